@@ -738,10 +738,7 @@ def test_says_what_can_not_be_called_and_goes_on(tmp_path: Path) -> None:
         f"TypeError cannot pickle 'generator' object{returned}",
         ("PyboincError Executors cannot be nested: use ProcessPoolExecutor inside a job"),
         "PyboincError SystemExit: 1",
-        (
-            "MemoryError there is not enough memory for this call: "
-            "let it do less at once, or run fewer calls at a time, as by Executor(1)"
-        ),
+        "MemoryError ",
         "NoneType 1",
     ]
     assert ran.stdout.splitlines() == said, ran.stderr
@@ -912,7 +909,7 @@ def test_two_scripts_in_a_folder_at_a_time(tmp_path: Path) -> None:
     with open(path, "w") as gate:  # once the call is under way
         second = script.go("shapes.py", ".")
         assert (second.code, second.stdout) == (3, "")
-        assert "after that one, or let its Executor work in a directory of its own" in second.stderr
+        assert "wait for it to end or stop it" in second.stderr
         elsewhere = script.go("/dev/null", "new folder")
         assert elsewhere.stdout == "6 \n", elsewhere.stderr
         gate.write("open")

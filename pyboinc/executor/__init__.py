@@ -15,7 +15,7 @@ Volunteers' computers have no copy of the program, so they need more steps:
 
 * ``function_for_volunteers.py`` encodes the variables and calls (``variable_pickler.py``,
   ``call_encoder.py``);
-* ``volunteer_call_queue.py`` gets an archive from ``archive_builder.py``, which packs it
+* ``call_queue.py`` gets an archive from ``archive_builder.py``, which packs it
   (``archive_for_volunteers.py``) and tests it before anything is sent (``trials.py``);
 * :mod:`pyboinc.slave.calls` executes the calls on the volunteer's computer.
 """

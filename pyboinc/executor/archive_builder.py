@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from pyboinc.app.include_patterns import IncludedFiles
@@ -18,8 +18,8 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_for_volunteers import (
     Needs,
     VolunteerArchive,
-    load_archive,
-    pack_archive,
+    load_bundle,
+    pack_bundle,
 )
 from pyboinc.executor.earlier_results import StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
@@ -31,7 +31,6 @@ from pyboinc.printed import shorten_list
 from pyboinc.reuse.call_reads import ARGUMENTS, first_change, state_of, without_written
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE as FILES_LEFT_WARNING
-from pyboinc.worker.own_files import DIRECTORY
 from pyboinc.worker.processes import LINUX
 
 _SAMPLE_SECONDS = 2.0
@@ -41,26 +40,20 @@ _MAX_SAMPLE_SIZE = 32
 _MAX_NAMES_SHOWN = 3
 
 
+@dataclass
 class ArchiveBuilder:
     """Builds tested archives for *function*; tells *store* which classes outputs may contain."""
 
-    def __init__(
-        self,
-        function: FunctionForVolunteers,
-        settings: Settings,
-        store: Calls,
-        launcher: TrialLauncher,
-    ) -> None:
-        self._function = function
-        self._program = function.program
-        self._store = store
-        self._launcher = launcher
-        self._include = settings.include
-        self._is_simulation = settings.backend == "simulated"  # must not depend on real time
-        is_lab = settings.backend == "lab"
-        self._destination = "the lab's computers" if is_lab else "volunteers' computers"
-        self.call_time = CallTime()
-        """The duration of calls, as measured by the trials."""
+    function: FunctionForVolunteers
+    settings: Settings
+    store: Calls
+    launcher: TrialLauncher
+    call_time: CallTime = field(default_factory=CallTime)
+    """The duration of calls, as measured by the trials."""
+
+    @property
+    def _destination(self) -> str:
+        return "the lab's computers" if self.settings.backend == "lab" else "volunteers' computers"
 
     def build(
         self,
@@ -70,39 +63,37 @@ class ArchiveBuilder:
     ) -> VolunteerArchive:
         """Build an archive with *shared_values*; raise ``ConfigurationError`` if a trial fails."""
         if not LINUX:  # the program can't be forked, so there is nothing to compare with
-            included = self._included_files()
-            everything = Needs(
-                included_files=included, sends_named_files=True, sends_arguments=True
-            )
-            return self._pack(everything, shared_values)
+            needs = Needs(sends_named_files=True, sends_arguments=True)
+            return self._pack(needs, shared_values)
         local = self._run_locally([first_call])
         if local.output.results:  # empty if the call was killed
-            self._function.allow_classes_in(local.output.results[0])
+            self.function.allow_classes_in(local.output.results[0])
         for needs in self._candidate_needs(first_call, local):
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
             if not problem:
                 break
-        while problem and self._function.add_package_settings(trials.differing_package_settings()):
+        while problem and self.function.add_package_settings(trials.differing_package_settings()):
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
         problem = problem or self._compare_sample(archive, other_calls, local.seconds)
         if problem:
             raise ConfigurationError(f"nothing was sent to {self._destination}: {problem}")
-        archive.bundle = replace(
-            archive.bundle, notes=(*archive.bundle.notes, *self._notes(trials))
-        )
+        notes = *archive.bundle.notes, *self._notes(trials)
+        archive.bundle = replace(archive.bundle, notes=notes)
         return archive
 
     def reload(self, stored: StoredArchive) -> VolunteerArchive | None:
         """Return the archive of an earlier run, unless it is out of date."""
         needs = Needs(**stored.manifest["needs"])
-        has_changed = first_change(needs.reads, self._program.job_directory, {})
+        has_changed = first_change(needs.reads, self.function.program.job_directory, {})
         if has_changed or self._included_files() != needs.included_files:
             return None
         # The archive's pickles include these settings, so they are needed for the comparison too.
-        self._function.add_package_settings(stored.manifest["package_settings"])
-        return load_archive(self._function, needs, stored.path)
+        self.function.add_package_settings(stored.manifest["package_settings"])
+        revision = self.function.definitions_revision
+        bundle = load_bundle(self.function, stored.path)
+        return VolunteerArchive(self.function, revision, needs, bundle) if bundle else None
 
     def time_sample(self, calls: Sequence[VolunteerCall]) -> None:
         """Run a sample of *calls* locally, only to record how long they take."""
@@ -111,13 +102,12 @@ class ArchiveBuilder:
     def _candidate_needs(self, first_call: VolunteerCall, local: Trial) -> Iterator[Needs]:
         """Yield what the *local* trial was seen to need, then what it may have used unobserved."""
         reads = without_written(local.output.records[0].reads) if local.output.records else {}
-        use_counts = self._function.encoder.use_counts
-        named_files = {self._program.recorded_name(path): path for path in first_call.files}
+        use_counts = self.function.encoder.use_counts
+        named_files = {self.function.program.recorded_name(path): path for path in first_call.files}
         # A file that only this call names is sent with the call, not in the archive.
         own_files = {name for name, path in named_files.items() if use_counts[path] == 1}
         needs = Needs(
             reads={name: state for name, state in reads.items() if name not in own_files},
-            included_files=self._included_files(),
             output_folders=self._output_directories(local),
             sends_named_files=not named_files.keys().isdisjoint(reads),
             sends_arguments=ARGUMENTS in reads,
@@ -131,33 +121,35 @@ class ArchiveBuilder:
 
     def _output_directories(self, local: Trial) -> list[str]:
         """Return the directories that the trial wrote to, except those that it created."""
-        roots = self._function.live.runner.writable_directories
+        roots = self.function.live.runner.writable_directories
         kinds = {
             os.path.join(roots[change.root], change.name): change.kind
             for change in local.output.file_changes
         }
-        created = {path for path, kind in kinds.items() if kind == DIRECTORY}
+        created = {path for path, kind in kinds.items() if kind == "folder"}
         existing = {os.path.dirname(path) for path in kinds} - created
-        return sorted(relative_name(path, self._program.job_directory) for path in existing)
+        return sorted(relative_name(path, self.function.program.job_directory) for path in existing)
 
     def _included_files(self) -> list[str]:
-        """Return the files that the user's ``include`` setting selects."""
-        program = self._program
+        program = self.function.program
         root = Path(program.script).parent if program.script else Path(program.working_directory)
-        paths = IncludedFiles(root, self._include).files
+        paths = IncludedFiles(root, self.settings.include).files
         return [program.recorded_name(str(path)) for path in paths]
 
     def _pack(self, needs: Needs, shared_values: Mapping[str, bytes]) -> VolunteerArchive:
         """Pack the needed files as they are now, and allow the function's classes in outputs."""
-        names = [*needs.reads, *needs.included_files]
-        current = {name: state_of(name, self._program.job_directory) for name in names}
-        self._store.classes.add_installed(self._function.classes())
-        needs = replace(needs, reads=current)
-        return pack_archive(self._function, needs, shared_values, self._destination)
+        revision = self.function.definitions_revision  # first: the program may add more meanwhile
+        included = self._included_files()
+        names = [*needs.reads, *included]
+        current = {name: state_of(name, self.function.program.job_directory) for name in names}
+        self.store.classes.add_installed(self.function.classes())
+        needs = replace(needs, reads=current, included_files=included)
+        bundle = pack_bundle(self.function, needs, shared_values, self._destination)
+        return VolunteerArchive(self.function, revision, needs, bundle)
 
     def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
-        trial = self._launcher.run_in_fork([call.local_call for call in calls])
-        if not self._is_simulation:
+        trial = self.launcher.run_in_fork([call.local_call for call in calls])
+        if self.settings.backend != "simulated":  # a simulation must not depend on real time
             self.call_time.record(max(1, len(trial.output.results)), trial.seconds)
         return trial
 
@@ -165,8 +157,8 @@ class ArchiveBuilder:
         self, archive: VolunteerArchive, local: Trial, calls: Sequence[VolunteerCall]
     ) -> tuple[TrialPair, str | None]:
         """Run *calls* in the sandbox; return both trials, and a description of any problem."""
-        sandboxed = self._launcher.run_in_sandbox(archive.bundle, archive.encode_input(calls))
-        trials = TrialPair(self._function.name, local, sandboxed)
+        sandboxed = self.launcher.run_in_sandbox(archive.bundle, archive.encode_input(calls))
+        trials = TrialPair(self.function.name, local, sandboxed)
         problem = trials.describe_difference()
         if problem:
             repeat = self._run_locally(calls)
@@ -184,13 +176,12 @@ class ArchiveBuilder:
         """Try as many *calls* as the time budget allows; describe any problem."""
         affordable = int(_SAMPLE_SECONDS / max(call_seconds, 0.01))
         sample = _sample(calls, min(affordable, _MAX_SAMPLE_SIZE))
-        if not sample or self._is_simulation:
+        if not sample or self.settings.backend == "simulated":
             return None
         _, problem = self._compare(archive, self._run_locally(sample), sample)
         return problem
 
     def _notes(self, trials: TrialPair) -> Iterator[str]:
-        """Yield notes for the user about what the trials showed."""
         name, local, sandboxed = trials
         if local.was_cut_short or not sandboxed.output.results:
             yield f"a call of {name}() takes long, so only its beginning was tried here"
@@ -199,7 +190,7 @@ class ArchiveBuilder:
         for line in sandboxed.stderr.splitlines():
             if FILES_LEFT_WARNING in line:
                 yield f"{name}() {line}"
-        if unsent := sorted(variable for _, variable in self._function.unsent_variables):
+        if unsent := sorted(variable for _, variable in self.function.unsent_variables):
             yield (
                 f"{shorten_list(unsent, _MAX_NAMES_SHOWN)} cannot be sent: each job creates its "
                 f"own, and what {name}() changes in it is lost"

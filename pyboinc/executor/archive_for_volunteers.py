@@ -18,7 +18,7 @@ from typing import Any
 from zipfile import ZipFile
 
 from pyboinc import codec
-from pyboinc.app.bundle import FUNCTION_SUFFIX
+from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
 from pyboinc.app.job_files import check_size
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
@@ -35,6 +35,7 @@ from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 
 _MAX_FILES_SHOWN = 5
+_SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
 
 _NOT_REQUESTED_BY_NAME = RequestedBy.SOURCE | RequestedBy.PATTERN
 """The strictest rules for what may be sent, which keep back keys and other private files."""
@@ -59,38 +60,18 @@ class Needs:
     """Whether the program's command-line arguments are sent, because results depend on them."""
 
 
+@dataclass
 class VolunteerArchive:
-    """The archive *data* of *function*, which has the *shared_values* of these names.
+    """An archive of *function*, which has the definitions up to *revision*."""
 
-    ``bundle`` describes it to the backends.
-    """
-
-    def __init__(
-        self,
-        function: FunctionForVolunteers,
-        needs: Needs,
-        data: bytes,
-        shared_values: Iterable[str],
-        notes: tuple[str, ...] = (),
-    ) -> None:
-        self._function = function
-        self._revision = function.definitions_revision
-        self.needs = needs
-        self.bundle = replace(
-            function.local_archive,
-            digest=sha256(data).hexdigest(),
-            data=data,
-            slave=_entry_script_name(function),
-            modules=tuple(sorted(function.program.modules)),
-            external=tuple(function.packages()),
-            preload=function.program.modules_to_preload(),
-            notes=notes,
-            parts=frozenset(shared_values),
-        )
+    function: FunctionForVolunteers
+    revision: int
+    needs: Needs
+    bundle: Bundle
 
     def can_serve(self, shared_values: Set[str]) -> bool:
         """Whether the archive has these values, and all functions and classes that calls use."""
-        is_current = self._revision == self._function.definitions_revision
+        is_current = self.revision == self.function.definitions_revision
         return is_current and shared_values <= self.bundle.parts
 
     def encode_input(self, calls: Sequence[VolunteerCall]) -> bytes:
@@ -101,11 +82,11 @@ class VolunteerArchive:
             for name, value in call.large_values.items()
             if name not in self.bundle.parts
         }
-        return encode_job_input(self._function.name, calls, attachments | self._files_for(calls))
+        return encode_job_input(self.function.name, calls, attachments | self._files_for(calls))
 
     def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, bytes]:
         """Return the files that *calls* name, plus any that changed since the archive was built."""
-        program, archived = self._function.program, self.needs.reads
+        program, archived = self.function.program, self.needs.reads
         directory = program.job_directory
         names = {name for name, state in archived.items() if state_of(name, directory) != state}
         if self.needs.sends_named_files:
@@ -119,12 +100,12 @@ class VolunteerArchive:
         return files
 
 
-def pack_archive(
+def pack_bundle(
     function: FunctionForVolunteers,
     needs: Needs,
     shared_values: Mapping[str, bytes],
     destination: str,
-) -> VolunteerArchive:
+) -> Bundle:
     """Pack the archive for *function*; *destination* names the computers in its summary."""
     program = function.program
     data_files, notes = _read_data_files(program, needs)
@@ -149,29 +130,37 @@ def pack_archive(
     }
     # What follows is not counted: the library is ours, and shared values have their own limit.
     check_size(f"{function.name}()", {name: len(content) for name, content in members.items()})
-    members |= _in_directory(layout.LIBRARY_DIRECTORY, slave_half.source_files())
-    members |= _in_directory(layout.SHARED_VALUES_DIRECTORY, shared_values)
+    for name, content in slave_half.source_files().items():
+        members[f"{layout.LIBRARY_DIRECTORY}/{name}"] = content
+    for name, content in shared_values.items():
+        members[_SHARED_PREFIX + name] = content
     members[_entry_script_name(function)] = _ENTRY_SCRIPT.read_bytes()
-    data = uncompressed_zip(members)
-    return VolunteerArchive(function, needs, data, shared_values, (summary, *notes))
+    return _bundle(function, uncompressed_zip(members), shared_values, summary, *notes)
 
 
-def load_archive(
-    function: FunctionForVolunteers, needs: Needs, path: Path
-) -> VolunteerArchive | None:
+def load_bundle(function: FunctionForVolunteers, path: Path) -> Bundle | None:
     """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
-    prefix = f"{layout.SHARED_VALUES_DIRECTORY}/"
     with ZipFile(path) as archive:
         if archive.read(layout.DEFINITIONS_FILE) != function.pickled_definitions:
             return None
-        shared = [
-            name.removeprefix(prefix) for name in archive.namelist() if name.startswith(prefix)
-        ]
-    return VolunteerArchive(function, needs, path.read_bytes(), shared)
+        shared = [name for name in archive.namelist() if name.startswith(_SHARED_PREFIX)]
+    return _bundle(function, path.read_bytes(), map(os.path.basename, shared))
 
 
-def _in_directory(directory: str, files: Mapping[str, bytes]) -> dict[str, bytes]:
-    return {f"{directory}/{name}": content for name, content in files.items()}
+def _bundle(
+    function: FunctionForVolunteers, data: bytes, shared_values: Iterable[str], *notes: str
+) -> Bundle:
+    return replace(
+        function.local_archive,
+        digest=sha256(data).hexdigest(),
+        data=data,
+        slave=_entry_script_name(function),
+        modules=tuple(sorted(function.program.modules)),
+        external=tuple(function.packages()),
+        preload=function.program.modules_to_preload(),
+        notes=notes,
+        parts=frozenset(shared_values),
+    )
 
 
 def _entry_script_name(function: FunctionForVolunteers) -> str:

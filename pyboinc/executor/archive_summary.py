@@ -2,36 +2,30 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Collection, Iterable, Mapping
+from textwrap import TextWrapper, shorten
 from types import ModuleType
 from typing import Any
 
 from pyboinc.config.limits import format_size
 
+_MAX_CHARACTERS_SHOWN = 30
 _LINE_WIDTH = 110
 _INDENT = 16
+
 _NO_BREAK = "\0"
 """Temporarily replaces spaces at which a line must not be wrapped."""
-
-_MAX_CHARACTERS_SHOWN = 30
-"""The longest value that is shown in full."""
 
 
 def format_summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
     """Return the *headline*, followed by the items of *sections* under their headings."""
     lines = [f"{headline}, where others can read it:"]
+    wrapper = TextWrapper(_LINE_WIDTH, subsequent_indent=" " * _INDENT, break_on_hyphens=False)
     for title, items in sections.items():
         # A line may only end between two items.
         if text := ", ".join(item.replace(" ", _NO_BREAK) for item in items):
-            heading, indent = f"  {title}".ljust(_INDENT), " " * _INDENT
-            lines += textwrap.wrap(
-                text,
-                _LINE_WIDTH,
-                initial_indent=heading,
-                subsequent_indent=indent,
-                break_on_hyphens=False,
-            )
+            wrapper.initial_indent = f"  {title}".ljust(_INDENT)
+            lines += wrapper.wrap(text)
     return "\n".join(lines).replace(_NO_BREAK, " ")
 
 
@@ -77,5 +71,4 @@ def _describe_value(value: Any) -> str:
 
 
 def _shorten(names: Iterable[Any]) -> str:
-    """Join *names* with commas, truncated to fit on a line."""
-    return textwrap.shorten(", ".join(map(str, names)), 60, placeholder=" ...") or "empty"
+    return shorten(", ".join(map(str, names)), 60, placeholder=" ...") or "empty"

@@ -65,7 +65,6 @@ class LoadedClassRegistry(Registry):
     """A codec registry that accepts every class the program has loaded."""
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Return how to rebuild objects of the class with this name."""
         cls = imported_attribute(module, name)
         # Trusted: calls come with a signed archive, so `__setstate__` may run.
         return rebuilder_for(cls, trusted=True) if isinstance(cls, type) else None
@@ -99,7 +98,10 @@ class CallEncoder(LoadedClassRegistry):
         self.use_counts: Counter[str] = Counter()
         """How many calls refer to each large value and each file."""
         self.functions = _OnDemandFunctions(self)
-        self._large_values = _LargeValueCache(job_directory)
+        self._job_directory = job_directory
+        # Each large object is encoded once, and only one copy of equal encodings is kept.
+        self._large_by_name: WeakValueDictionary[str, LargeValue] = WeakValueDictionary()
+        self._large_by_id: dict[int, tuple[Any, LargeValue | None]] = {}  # keeps each id taken
         # What the call that is being encoded refers to.
         self._paths = _PathRegistry(job_directory)
         self._values_of_call: dict[str, LargeValue] = {}
@@ -115,23 +117,19 @@ class CallEncoder(LoadedClassRegistry):
 
         *generator_states* belong to the random generators in *arguments*.
         """
-
-        def encode_call(arguments: Arguments, has_stand_ins: bool) -> EncodedCall:
-            call = function, has_stand_ins, list(generator_states), *arguments
-            return self._encode_value(call, name)
-
-        try:
-            return encode_call(arguments, has_stand_ins=False)
+        states = list(generator_states)
+        try:  # the second field says whether the arguments contain stand-ins
+            return self._encode_value((function, False, states, *arguments), name)
         except EncodeError:
             replaced = replace_items(arguments, self._stand_in_for)
             if replaced is arguments:
                 self._raise_for_bad_argument(arguments, name)
                 raise
-            return encode_call(replaced, has_stand_ins=True)
+            return self._encode_value((function, True, states, *replaced), name)
 
     def forget_objects(self) -> None:
         """Encode large objects afresh from now on, as the program may have mutated them."""
-        self._large_values.forget_objects()
+        self._large_by_id.clear()
 
     def definition_count(self) -> int:
         """Count the functions and classes that calls have referred to so far."""
@@ -139,11 +137,8 @@ class CallEncoder(LoadedClassRegistry):
 
     def classes(self) -> list[type]:
         """Return the classes that have instances in the encoded calls."""
-        return [
-            cls
-            for cls, rebuilder in [*self.by_class.items()]
-            if type(rebuilder) is not FunctionRebuilder
-        ]
+        rebuilders = self.by_class.copy()  # another thread may be adding to it
+        return [cls for cls in rebuilders if type(rebuilders[cls]) is not FunctionRebuilder]
 
     def _encode_value(self, value: Any, description: str) -> EncodedCall:
         self._values_of_call, self._paths.files = {}, set()
@@ -153,7 +148,6 @@ class CallEncoder(LoadedClassRegistry):
         return EncodedCall(data, self._values_of_call, files)
 
     def _raise_for_bad_argument(self, arguments: Arguments, function_name: str) -> None:
-        """Raise an ``EncodeError`` naming the first argument that can't be encoded, if any."""
         positional, keywords = arguments
         numbered = {f"argument {number}": value for number, value in enumerate(positional, 1)}
         for name, value in {**numbered, **keywords}.items():
@@ -180,7 +174,9 @@ class CallEncoder(LoadedClassRegistry):
 
     def _add_large_value(self, item: Any) -> str | None:
         """Attach *item* to the current call; return its name, or None if it must be inline."""
-        large = self._large_values.encode(item)
+        if id(item) not in self._large_by_id:
+            self._large_by_id[id(item)] = item, self._encode_large_value(item)
+        _, large = self._large_by_id[id(item)]
         if large is None:
             return None
         name = large.name
@@ -188,6 +184,16 @@ class CallEncoder(LoadedClassRegistry):
             name = f"{len(self._values_of_call)}-{name}"
         self._values_of_call[name] = large
         return name
+
+    def _encode_large_value(self, item: Any) -> LargeValue | None:
+        paths = _PathRegistry(self._job_directory)
+        try:
+            data = codec.encode(item, "a part of the call", paths, CALLS_BUDGET)
+        except EncodeError:  # it contains instances of classes
+            return None
+        digest = blake2b(data, digest_size=_NAME_SUFFIX_LENGTH // 2).hexdigest()
+        name = f"{type(item).__name__}-{digest}"
+        return self._large_by_name.setdefault(name, LargeValue(name, data, item, paths.files))
 
     # The codec's hooks.
 
@@ -203,40 +209,11 @@ class CallEncoder(LoadedClassRegistry):
         return self._add_large_value(item) if _is_large_plain_data(item) else None
 
     def persistent_load(self, name: str) -> Any:
-        """Return the original object that *name* refers to."""
         if name in self._values_of_call:
             return self._values_of_call[name].original
         if name in self.definitions:
             return self.definitions[name]
         return self._paths.persistent_load(name)
-
-
-class _LargeValueCache:
-    """Encodes each large object once, and keeps only one copy of equal encodings."""
-
-    def __init__(self, job_directory: str) -> None:
-        self._job_directory = job_directory
-        self._by_name: WeakValueDictionary[str, LargeValue] = WeakValueDictionary()
-        self._by_id: dict[int, tuple[Any, LargeValue | None]] = {}  # the object keeps its id taken
-
-    def forget_objects(self) -> None:
-        self._by_id.clear()
-
-    def encode(self, item: Any) -> LargeValue | None:
-        """Return the encoded *item*; None if it contains instances of classes."""
-        if id(item) not in self._by_id:
-            self._by_id[id(item)] = item, self._encode(item)
-        return self._by_id[id(item)][1]
-
-    def _encode(self, item: Any) -> LargeValue | None:
-        paths = _PathRegistry(self._job_directory)
-        try:
-            data = codec.encode(item, "a part of the call", paths, CALLS_BUDGET)
-        except EncodeError:
-            return None
-        digest = blake2b(data, digest_size=_NAME_SUFFIX_LENGTH // 2).hexdigest()
-        name = f"{type(item).__name__}-{digest}"
-        return self._by_name.setdefault(name, LargeValue(name, data, item, paths.files))
 
 
 class _OnDemandFunctions(dict[tuple[str, str], Any]):

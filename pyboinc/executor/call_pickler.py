@@ -15,8 +15,9 @@ from typing import Any, NamedTuple
 from weakref import WeakMethod, ref
 
 from pyboinc.executor.exceptions import append_advice
-from pyboinc.executor.pickles import dump_call, dumps, save_pickle
+from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
+from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Reached
 from pyboinc.slave.calls.call_runner import KEY_BYTES
@@ -81,7 +82,7 @@ class CallPickler:
         original = self._original()
         if function is original and isinstance(function, FunctionType | type):
             return _IN_COPY
-        dependencies = self._find_dependencies(function, "function")
+        dependencies = find_dependencies(function, "function", self._names_read)
         # Each `obj.method` access creates a new object, so methods are compared by equality.
         if function is original or (type(function) is MethodType and function == original):
             state = dependencies.key()  # a callable object may have changed since its first call
@@ -98,17 +99,12 @@ class CallPickler:
             return Call(arguments, self._unique_key(text_of(arguments)))
         states, seeds = self._track_generators((saved.function, arguments, keywords))
         try:
-            content = dump_call((saved.path, arguments, keywords, states), self._directory)
+            content = dumps((saved.path, arguments, keywords, states), self._directory)
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
-        arguments_digest = hash_dependencies(self._find_dependencies((arguments, keywords), "call"))
-        key = self._unique_key(saved.digest + arguments_digest + seeds)
+        dependencies = find_dependencies((arguments, keywords), "call", self._names_read)
+        key = self._unique_key(saved.digest + hash_dependencies(dependencies) + seeds)
         return Call(content, key, needs_reseeding=bool(states))
-
-    def _find_dependencies(self, value: Any, name: str) -> Reached:
-        dependencies = Reached(self._names_read)
-        dependencies.add(value, name)
-        return dependencies
 
     def _track_generators(self, value: object) -> tuple[list[str], bytes]:
         """Record the random generators in *value*; return the states to reseed, and bytes to hash.

@@ -1,16 +1,32 @@
-"""Queues the calls of one function until they are grouped into jobs."""
+"""Queues the calls of one function until they are grouped into jobs, and picks each job's archive.
+
+For volunteers, the *archive* is a zip file with the program's code and data.  Building and testing
+one is slow, so it serves many jobs, even in later runs.  Another is built only when calls refer to
+a function or class that it lacks, or share a large argument that it lacks.
+"""
 
 from __future__ import annotations
 
+import os
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence, Set
+from dataclasses import replace
+from typing import cast
 
 from pyboinc.app.bundle import Bundle
+from pyboinc.app.job_files import MAX_ARCHIVE_BYTES
+from pyboinc.errors import ConfigurationError
+from pyboinc.executor.archive_builder import ArchiveBuilder
+from pyboinc.executor.archive_for_volunteers import VolunteerArchive
 from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.function_for_volunteers import VolunteerCall
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.program_calls import Call, encode_job_input
 from pyboinc.executor.result_matcher import ResultMatcher
+
+_MAX_BYTES_FOR_LATER_JOBS = MAX_ARCHIVE_BYTES // 4
+"""How much of an archive may be filled with values that only waiting calls need."""
 
 _MAX_INPUT_BYTES = 4 << 20
 """The input size limit for a job with several calls."""
@@ -66,3 +82,78 @@ def _may_join(call: Call, job: Sequence[Call], max_calls: int) -> bool:
     if call.chunk is not job[0].chunk or len(job) >= call.max_calls_in_job:
         return False
     return call.chunk is not None or len(job) < max_calls
+
+
+class VolunteerCallQueue(CallQueue):
+    """A queue whose jobs are sent to other computers, with archives from *builder*."""
+
+    jobs_need_copy = False
+
+    def __init__(self, builder: ArchiveBuilder, earlier: EarlierResults) -> None:
+        super().__init__(builder.function, earlier)
+        self._builder = builder
+        self.call_time = builder.call_time
+        self._waiting_calls = cast("Sequence[VolunteerCall]", self.waiting)
+        self._earlier_archives = [
+            archive
+            for archive in earlier.archives()
+            if archive.edition == builder.function.edition and archive.manifest
+        ]
+        self._archives: list[VolunteerArchive] = []
+        self._refusal: ConfigurationError | None = None
+
+    def input_size(self, call: Call) -> int:
+        """Estimate how many bytes *call* adds to the input of its job, including its files."""
+        sends_files = self._archives and self._archives[-1].needs.sends_named_files
+        files = filter(os.path.isfile, cast(VolunteerCall, call).files if sends_files else ())
+        return super().input_size(call) + sum(map(os.path.getsize, files))
+
+    def prepare_job(self, calls: Sequence[Call]) -> tuple[Bundle, bytes]:
+        """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
+        job_calls = cast("Sequence[VolunteerCall]", calls)
+        archive = self._archive_for(job_calls)
+        return archive.bundle, archive.encode_input(job_calls)
+
+    def time_calls(self) -> None:
+        """Time some calls locally, so that jobs can be sized before they are created."""
+        self._archive_for([self._waiting_calls[0]])
+        if self.call_time.seconds is None:  # the archive was reused, so no trial has run
+            self._builder.time_sample(self._waiting_calls)
+
+    def _archive_for(self, calls: Sequence[VolunteerCall]) -> VolunteerArchive:
+        if self._refusal:
+            raise self._refusal
+        needed = self._shared_values(calls, MAX_ARCHIVE_BYTES)
+        for archive in self._archives:
+            if archive.can_serve(needed.keys()):
+                return archive
+        try:
+            archive = self._reload_archive(needed.keys()) or self._builder.build(
+                needed | self._shared_values(self._waiting_calls, _MAX_BYTES_FOR_LATER_JOBS),
+                calls[0],
+                self._waiting_calls,
+            )
+        except ConfigurationError as refusal:
+            self._refusal = refusal
+            raise
+        self._builder.store.archives.add_function(archive.bundle)
+        archive.bundle = replace(archive.bundle, data=b"")  # it is on disk now: free the memory
+        self._archives.append(archive)
+        return archive
+
+    def _reload_archive(self, needed: Set[str]) -> VolunteerArchive | None:
+        """Return the latest archive of an earlier run if it will do; it gets only one chance."""
+        stored, self._earlier_archives = self._earlier_archives, []
+        archive = self._builder.reload(stored[-1]) if stored else None
+        return archive if archive and archive.can_serve(needed) else None
+
+    def _shared_values(self, calls: Iterable[VolunteerCall], max_bytes: int) -> dict[str, bytes]:
+        """Return the large values in *calls* that several calls use, up to *max_bytes* in total."""
+        use_counts = self._builder.function.encoder.use_counts
+        shared: dict[str, bytes] = {}
+        for call in calls:
+            for name, value in call.large_values.items():
+                if use_counts[name] > 1 and name not in shared and len(value.data) <= max_bytes:
+                    shared[name] = value.data
+                    max_bytes -= len(value.data)
+        return shared

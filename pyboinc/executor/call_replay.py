@@ -17,13 +17,13 @@ from typing import Any
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.earlier_results import EarlierResults
-from pyboinc.executor.editions import function_number
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.inbox import Submission
 from pyboinc.executor.job_output import JobOutput, unseal_output
 from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.jobdir import JobDirectory
-from pyboinc.worker.job_server import begin_job, exit_after
+from pyboinc.worker.job_server import begin_job
+from pyboinc.worker.processes import exit_after
 
 SLOT_VARIABLE = "PYBOINC_REPLAY"
 """The environment variable that holds the path of the slot."""
@@ -37,14 +37,14 @@ DEBUG_FILE = "debug"
 
 def function_id(state_directory: str, script_name: str, edition: str) -> str:
     """Identify a function within one run, in a way that survives the user's attempts to fix it."""
-    return f"{state_directory} {script_name} {function_number(edition)}"
+    function_number = edition.split(" ")[1]
+    return f"{state_directory} {script_name} {function_number}"
 
 
 class ReplayRunner(LocalRunner):
     """Runs a call with its output on the terminal, and optionally debugs it."""
 
     def _on_error(self, error: BaseException) -> None:
-        super()._on_error(error)
         if Path(os.environ[SLOT_VARIABLE], DEBUG_FILE).exists():
             pdb.post_mortem(error.__traceback__)
 

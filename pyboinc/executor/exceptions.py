@@ -1,34 +1,22 @@
 """Passes exceptions that the user's functions raised in jobs on to the user's program.
 
-An exception from a volunteer's computer arrives as a plain tuple (:class:`EncodedException`).  It
-is untrusted data, so it is rebuilt without running any of the user's code.
+An exception from a volunteer's computer is untrusted data, so it is rebuilt without running any of
+the user's code.  It arrives as ``(module, class name, arguments, attributes, traceback text)``.
+If there are objects to encode, *arguments* is the bytes of ``(arguments, attributes)``.  In an
+``ExceptionGroup``, the message is followed by the encoded inner exceptions.
 """
 
 from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import PyboincError, RejectedResult
 
 _SILENT_EXCEPTIONS = SystemExit, KeyboardInterrupt, GeneratorExit
 """Raising one of these from a future would end the program without an explanation."""
-
-
-class EncodedException(NamedTuple):
-    """The fields of an exception, in the order in which jobs send them."""
-
-    module: str
-    class_name: str
-    arguments: Any
-    """A tuple.  If there are objects to encode: the bytes of ``(arguments, attributes)``.
-
-    For an ``ExceptionGroup``, the message is followed by the encoded inner exceptions.
-    """
-    attributes: dict[str, Any]
-    traceback_text: str
 
 
 class SlaveTraceback(PyboincError):
@@ -39,41 +27,40 @@ class SlaveTraceback(PyboincError):
 
 
 def is_encoded_exception(value: Any) -> bool:
-    """Whether *value* is a tuple with the field types of :class:`EncodedException`."""
+    """Whether *value* has the types of an encoded exception."""
     allowed_types = (str, str, tuple, dict, str), (str, str, bytes, dict, str)
     return type(value) is tuple and tuple(map(type, value)) in allowed_types
 
 
 def decode_exception(fields: tuple[Any, ...], decode: Callable[[bytes], Any]) -> BaseException:
     """Rebuild the exception with these *fields*, after decoding any objects in them."""
-    return rebuild_exception(_decode_objects(EncodedException(*fields), decode))
+    return rebuild_exception(_decode_objects(fields, decode))
 
 
-def _decode_objects(encoded: EncodedException, decode: Callable[[bytes], Any]) -> tuple[Any, ...]:
-    arguments, attributes = encoded.arguments, encoded.attributes
+def _decode_objects(fields: tuple[Any, ...], decode: Callable[[bytes], Any]) -> tuple[Any, ...]:
+    module, class_name, arguments, attributes, traceback_text = fields
     if type(arguments) is bytes:
         decoded = decode(arguments)
         if type(decoded) is not tuple or tuple(map(type, decoded)) != (tuple, dict):
             raise RejectedResult("it contains a malformed exception")
         arguments, attributes = decoded
     arguments = tuple(
-        _decode_objects(EncodedException(*item), decode) if is_encoded_exception(item) else item
-        for item in arguments
+        _decode_objects(item, decode) if is_encoded_exception(item) else item for item in arguments
     )
-    return tuple(encoded._replace(arguments=arguments, attributes=attributes))
+    return module, class_name, arguments, attributes, traceback_text
 
 
 def rebuild_exception(fields: tuple[Any, ...]) -> BaseException:
     """Rebuild an exception from decoded *fields*; as a ``PyboincError`` if its class won't do."""
-    encoded = EncodedException(*fields)
-    cls = imported_attribute(encoded.module, encoded.class_name)
+    module, class_name, arguments, attributes, traceback_text = fields
+    cls = imported_attribute(module, class_name)
     is_exception_class = isinstance(cls, type) and issubclass(cls, BaseException)
     if is_exception_class and not issubclass(cls, _SILENT_EXCEPTIONS):
-        error = _instantiate(cls, encoded.arguments)
-        error.__dict__.update(encoded.attributes)
+        error = _instantiate(cls, arguments)
+        error.__dict__.update(attributes)
     else:
-        error = error_from_traceback(encoded.traceback_text)
-    error.__cause__ = SlaveTraceback(encoded.traceback_text)
+        error = error_from_traceback(traceback_text)
+    error.__cause__ = SlaveTraceback(traceback_text)
     return error
 
 
@@ -103,7 +90,7 @@ def error_from_traceback(traceback_text: str) -> PyboincError:
 
 def append_advice(error: BaseException, advice: str) -> None:
     """Append *advice* to the message of *error*, or as a note if its ``args`` may matter."""
-    if type(error) in (TypeError, AttributeError, pickle.PicklingError, MemoryError):
-        error.args = ("; ".join(filter(None, [str(error), advice])),)
+    if type(error) in (TypeError, AttributeError, pickle.PicklingError):
+        error.args = (f"{error}; {advice}",)
     else:
         error.add_note(advice)

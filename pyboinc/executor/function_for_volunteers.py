@@ -7,7 +7,6 @@ call is encoded twice, for volunteers and for a local fork, so that a test can c
 
 from __future__ import annotations
 
-import os
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
@@ -22,9 +21,10 @@ from pyboinc.executor.call_encoder import CallEncoder, LargeValue
 from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.program_calls import Arguments, Call
 from pyboinc.executor.program_files import ProgramFiles
+from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.executor.unwrapping import split_callable
 from pyboinc.executor.variable_pickler import VariableName, names_in_pickle, pickle_with_variables
-from pyboinc.reuse.object_keys import Reached, is_users
+from pyboinc.reuse.object_keys import is_users
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
 
@@ -42,10 +42,6 @@ class VolunteerCall(Call):
     files: Collection[str] = ()
     """The files whose paths appear in its arguments."""
 
-    def file_bytes(self) -> int:
-        """Return the total size of :attr:`files`."""
-        return sum(os.path.getsize(path) for path in self.files if os.path.isfile(path))
-
 
 class FunctionForVolunteers(FunctionSnapshot):
     """A function together with everything that volunteers need to call it."""
@@ -57,18 +53,13 @@ class FunctionForVolunteers(FunctionSnapshot):
         self.encoder = CallEncoder(str(live.directory))
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
-        self._plain_function = split_callable(live.function).function
+        self._plain_function, _, _ = split_callable(live.function)
         self._result_classes: list[type] = []
         self.pickled_variables, self.unsent_variables = pickle_with_variables(
             (self._plain_function, live.initializer), live.dependencies, str(live.directory)
         )
         self._pickle_lock = Lock()  # the program's thread and the master's both add definitions
         self._update_definitions()
-
-    @property
-    def definitions_revision(self) -> int:
-        """A number that grows whenever a call refers to a new function or class."""
-        return self.encoder.definition_count()
 
     def classes(self) -> list[type]:
         """Return the classes whose instances appear in arguments or results."""
@@ -82,7 +73,6 @@ class FunctionForVolunteers(FunctionSnapshot):
         return sorted(name for name in names if not is_users(name) and name in sys.modules)
 
     def sent_variables(self) -> dict[VariableName, Any]:
-        """Return the variables that are in the archive."""
         variables = self.live.dependencies.variables
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
@@ -106,7 +96,6 @@ class FunctionForVolunteers(FunctionSnapshot):
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
         """Encode one call per item of *arguments* now, before the program can mutate them."""
         arguments = list(arguments)
-        revision_before = self.definitions_revision
         plain_function, bound_arguments, bound_keywords = split_callable(function)
         # A different function object with the same code, such as a closure, is sent with the call.
         variant = None if plain_function is self._plain_function else plain_function
@@ -116,7 +105,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         for local_call, (positional, keywords) in zip(local_calls, arguments, strict=True):
             all_arguments = (*bound_arguments, *positional), {**bound_keywords, **keywords}
             calls.append(self._encode_call(local_call, variant, all_arguments))
-        if self.definitions_revision > revision_before:
+        if self.encoder.definition_count() > self.definitions_revision:
             self._update_definitions()
         return calls
 
@@ -139,8 +128,9 @@ class FunctionForVolunteers(FunctionSnapshot):
     def _update_definitions(self) -> None:
         """Pickle the definitions now, not when they are needed: the program may change them."""
         with self._pickle_lock:
-            definitions, dependencies = dict(self.encoder.definitions), Reached()
-            dependencies.add(definitions, "")
+            revision = self.encoder.definition_count()
+            definitions = dict(self.encoder.definitions)
+            dependencies = find_dependencies(definitions, "")
             for name in self.live.dependencies.variables:  # these are in the other pickle
                 dependencies.variables.pop(name, None)
             dependencies.variables.update(self.package_settings)
@@ -153,3 +143,4 @@ class FunctionForVolunteers(FunctionSnapshot):
             self.pickled_definitions, _ = pickle_with_variables(
                 (definitions, installed_classes), dependencies, self.program.job_directory
             )
+            self.definitions_revision = revision  # set last: the pickle has at least this many

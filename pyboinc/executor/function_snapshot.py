@@ -1,14 +1,26 @@
 """Takes a snapshot of the program when a function is first submitted to an ``Executor``.
 
 The program keeps running while its calls wait, so jobs can't rely on its current state.  Instead it
-is forked once per function, and each local job is forked from that idle *copy*.  The snapshot also
-records the *edition*, a text that identifies this version of the program to later runs.
+is forked once per function, and each local job is forked from that idle *copy*.
+
+A function's digest covers only the code and variables that it refers to, but its results may depend
+on more.  So every job's archive stores the *edition*, a text that identifies the version of the
+whole program to later runs::
+
+    FUNCTION_DIGEST FUNCTION_NUMBER PROGRAM_DIGEST CLOCK_READINGS
+    __main__.RATE 5f0c...
+    __main__.model 9a41...
+
+The function number tells functions of the same name apart.  Each further line has the name and the
+digest of one dependency of the function.
 """
 
 from __future__ import annotations
 
+import os
+import sys
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Set
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -17,15 +29,19 @@ from typing import Any
 from pyboinc.app.bundle import Bundle
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.executor.call_pickler import CallPickler, hash_dependencies
-from pyboinc.executor.editions import format_edition
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner, writable_directories
 from pyboinc.executor.program_calls import Arguments, Call
+from pyboinc.executor.surroundings import hash_process_settings
+from pyboinc.master.caller import arguments_if_running
+from pyboinc.reuse.call_reads import Reads
 from pyboinc.reuse.call_recorder import read_by_program
 from pyboinc.reuse.function_keys import function_name, reach
-from pyboinc.reuse.hashing import digest
+from pyboinc.reuse.hashing import digest, text_of
+from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
 from pyboinc.slave.calls import EDITION_FILE
 from pyboinc.slave.calls.random_streams import Streams
+from pyboinc.users_files import users_file
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 from pyboinc.worker.program_copy import ProgramCopy
 
@@ -73,7 +89,7 @@ class FunctionSnapshot:
         self.state_directory = live.runner.state_directory
         self.seeds = live.runner.random_streams.seeds
         """The seed of each random generator that the function uses, by name."""
-        self.edition = format_edition(function_digest, number, live.dependencies, live.files_read)
+        self.edition = _format_edition(function_digest, number, live)
         self.local_archive = _local_archive(self.name, self.edition)
         self._pickler = CallPickler(
             live.function,
@@ -85,7 +101,6 @@ class FunctionSnapshot:
         self._copy: ProgramCopy | None = None
 
     def fork_copy(self, live: LiveFunction) -> None:
-        """Fork the copy of the program."""
         self._copy = ProgramCopy(
             f"{self.state_directory}/bundles/{self.local_archive.digest}",
             live.runner,
@@ -94,7 +109,6 @@ class FunctionSnapshot:
         )
 
     def kill_copy(self) -> None:
-        """Kill the copy, once no more calls are expected."""
         if self._copy:
             self._copy.kill()
 
@@ -116,3 +130,33 @@ def _local_archive(name: str, edition: str) -> Bundle:
         preload=(),
         data_files=(),
     )
+
+
+def _format_edition(function_digest: bytes, number: int, live: LiveFunction) -> str:
+    dependencies = live.dependencies
+    program_digest = _hash_program(dependencies.modules, live.files_read)
+    lines = [f"{function_digest.hex()} {number} {program_digest} {dependencies.clock_readings}"]
+    lines += [f"{name} {value.hex()}" for name, value in sorted(dependencies.keys.items())]
+    return "\n".join(lines) + "\n"
+
+
+def changed_dependencies(old_edition: str, new_edition: str) -> list[str]:
+    """Return the names of the dependencies that are new or different in *new_edition*."""
+    old_lines = set(old_edition.splitlines()[1:])
+    new_lines = new_edition.splitlines()[1:]
+    return [line.rpartition(" ")[0] for line in new_lines if line not in old_lines]
+
+
+def _hash_program(modules: Set[str], reads: Reads) -> str:
+    """Hash what may affect any function: the user's source files and process-wide settings.
+
+    The options of arbitrary *modules* can't be enumerated, but a program that sets them differently
+    must have other command-line arguments or must have read other files.  So both are hashed too if
+    the function uses a module whose settings are not tracked.
+    """
+    paths = {users_file(module) for module in list(sys.modules.values())} - {""}
+    contents = [Path(path).read_bytes() for path in sorted(paths) if os.path.isfile(path)]
+    if modules - MODULES_WITH_SETTINGS:
+        script = getattr(sys.modules["__main__"], "__file__", None) or ""
+        contents.append(text_of((arguments_if_running(script), sorted(reads.items()))))
+    return digest(*hash_process_settings().values(), *contents).hex()

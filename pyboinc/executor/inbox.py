@@ -7,7 +7,7 @@ import threading
 import time
 from collections.abc import Sequence
 from concurrent.futures import Future
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.program_calls import Call
@@ -20,12 +20,7 @@ _CONFIRMING_POLLS = 2
 _CPU_TICK_SECONDS = 0.002
 """A program that uses less CPU time than this is only polling its futures, not computing."""
 
-
-class Submission(NamedTuple):
-    """A call, and the function that it is for."""
-
-    function: FunctionSnapshot
-    call: Call
+Submission = tuple[FunctionSnapshot, Call]
 
 
 class Inbox:
@@ -37,21 +32,19 @@ class Inbox:
         self.expects_more = True
 
     def put(self, submissions: Sequence[Submission]) -> None:
-        """Add *submissions*, and expect more."""
         with self._changed:
             self._submissions += submissions
             self.expects_more = True
             self._changed.notify_all()
 
     def take(self) -> list[Submission]:
-        """Remove and return all submissions."""
         with self._changed:
             submissions, self._submissions = self._submissions, []
             return submissions
 
     def futures(self) -> list[Future[Any]]:
         """Return the futures of the queued calls; takes no lock, so it is safe after Ctrl-C."""
-        return [submission.call.future for submission in self._submissions]
+        return [call.future for _, call in self._submissions]
 
     def stop_waiting(self) -> None:
         """Expect no more calls until the next :meth:`put`."""

@@ -9,13 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from pyboinc.app.function_jobs import PICKLE_MARK
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
-from pyboinc.executor.pickles import is_sealed, loads, unseal
-from pyboinc.executor.program_calls import PICKLED_EXCEPTION, PLAIN_RESULT, CallRecord
+from pyboinc.executor.pickles import loads, unseal
+from pyboinc.executor.program_calls import CallRecord
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave.calls import CALLS_BUDGET
-from pyboinc.worker.own_files import DIRECTORY, Change
+from pyboinc.worker.own_files import Change
 
 
 class JobOutput(NamedTuple):
@@ -39,7 +40,7 @@ class JobOutput(NamedTuple):
         digests = {"result": key_of(result)}
         if position == len(self.results) - 1:
             # Skip directories: creating one is only a change if it did not exist yet.
-            files = [change for change in self.file_changes if change.kind != DIRECTORY]
+            files = [change for change in self.file_changes if change.kind != "folder"]
             digests |= {f"file {file.name}": key_of(file.content_or_digest()) for file in files}
         if result is None and len(digests) == 1 and self.records:
             record = self.records[position]
@@ -64,7 +65,7 @@ def unpack_output(state_directory: str, decode: Callable[..., Any], raw_output: 
     for position, item in exceptions.items():
         if type(position) is not int or not is_encoded_exception(item):
             raise RejectedResult("it contains a malformed exception")
-    if type(results) is bytes and is_sealed(results):
+    if type(results) is bytes and results.startswith(PICKLE_MARK):
         return unseal_output(state_directory, results)
     if type(results) is bytes:
         results = decode(results, CALLS_BUDGET)
@@ -80,8 +81,8 @@ def unseal_output(state_directory: str, data: bytes) -> JobOutput:
     results: list[Any] = []
     exceptions: dict[int, BaseException] = {}
     for position, record in enumerate(records):
-        value = record.value if record.kind == PLAIN_RESULT else loads(record.value)
-        if record.kind == PICKLED_EXCEPTION:
+        value = record.value if record.kind == "plain" else loads(record.value)
+        if record.kind == "raised":
             error, traceback_text = value
             error.__cause__ = SlaveTraceback(traceback_text)
             exceptions[position], value = error, None

@@ -52,7 +52,6 @@ class CallTime:
         return max(self._seconds_by_job_size, default=0) > 1
 
     def record(self, call_count: int, seconds: float) -> None:
-        """Record that a job with *call_count* calls took *seconds*."""
         self._seconds_by_job_size[call_count] = seconds
 
     def record_job(self, job: Job, call_count: int) -> None:
@@ -157,7 +156,6 @@ class LocalJobSizes(JobSizes):
         return min(share, call_time.calls_within(self._JOB_SECONDS))
 
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
-        """Return the limits that override the settings for a job of *call_count* calls."""
         return self._fork_limits or super().limits(call_time, call_count)
 
 

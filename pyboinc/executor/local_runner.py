@@ -18,16 +18,8 @@ from typing import Any
 
 from pyboinc import slave
 from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
-from pyboinc.executor.pickles import dumps, load_call, load_saved_pickle, loads, seal
-from pyboinc.executor.program_calls import (
-    PICKLED_EXCEPTION,
-    PICKLED_RESULT,
-    PLAIN_RESULT,
-    PLAIN_VALUE_BYTES,
-    Arguments,
-    CallRecord,
-    is_plain,
-)
+from pyboinc.executor.pickles import dumps, load_saved_pickle, loads, seal
+from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments, CallRecord, is_plain
 from pyboinc.executor.surroundings import write_surroundings
 from pyboinc.executor.unwrapping import split_callable
 from pyboinc.reuse.call_recorder import CallRecorder
@@ -41,11 +33,6 @@ MAX_TRIAL_SECONDS = 30
 
 _MAX_PRINTED_BYTES = 1 << 20
 """The most output per call and stream that is passed on to the program."""
-
-_OUT_OF_MEMORY_ADVICE = (
-    "there is not enough memory for this call: "
-    "let it do less at once, or run fewer calls at a time, as by Executor(1)"
-)
 
 
 def writable_directories(job_directory: Path) -> list[str]:
@@ -62,7 +49,6 @@ class LocalRunner:
     random_streams: Streams
     """Gives each call its own numbers from the program's random generators."""
     state_directory: str
-    """The ``.pyboinc`` directory in the job directory."""
     writable_directories: list[str]
 
     counts_named_files_as_read = True
@@ -70,7 +56,7 @@ class LocalRunner:
 
     was_interrupted = False
 
-    def run_job(self, job: slave.Instance, view: PrivateView | None) -> None:
+    def run_job(self, job: slave.Instance, view: PrivateView | None) -> int:
         """Execute the calls of *job*; *view* keeps their writes private until they are accepted."""
         if view:
             view.begin_job()
@@ -84,6 +70,7 @@ class LocalRunner:
             job.return_output(([record.value for record in records], {}))
         else:
             job.return_output((seal(self.state_directory, (records, file_changes)), {}))
+        return 0
 
     def _execute_calls(self, job: slave.Instance, view: PrivateView | None) -> list[CallRecord]:
         """Execute calls until none is left, the output is half full, or one writes a file."""
@@ -96,12 +83,10 @@ class LocalRunner:
         records: list[CallRecord] = []
         output_bytes = 0
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
-            slave.set_current(
-                CallInstance(job, position, len(calls))
-            )  # for the user's progress reports
+            slave.set_current(CallInstance(job, position, len(calls)))  # for progress reports
             self.random_streams.begin(key)
             kind, value = self._execute_call(content, key, recorder)
-            printed, logged = self._take_printed(), view.take_log_writes() if view else {}
+            printed, logged = self._take_printed(), view.logs.take() if view else {}
             seeds_drawn = self.random_streams.used_seeds()
             records.append(CallRecord(kind, value, recorder.take(), seeds_drawn, printed, logged))
             if len(calls) > 1:
@@ -125,15 +110,15 @@ class LocalRunner:
                 recorder.watch_arguments([*arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
-                return PLAIN_RESULT, result
-            return PICKLED_RESULT, _pickle_result(result)
+                return "plain", result
+            return "result", _pickle_result(result)
         except BaseException as error:  # noqa: BLE001  # passed on to the call's future
             self._on_error(error)
-            return PICKLED_EXCEPTION, _pickle_exception(error)
+            return "raised", _pickle_exception(error)
 
     def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Callable[..., Any], Arguments]:
         """Return a call's function and arguments; reseed generators that other calls also got."""
-        function_path, arguments, keywords, generator_states = load_call(content)
+        function_path, arguments, keywords, generator_states = loads(content)
         function = load_saved_pickle(function_path) if function_path else self.function
         if generator_states:
             generators = generators_in((function, arguments, keywords))
@@ -142,8 +127,7 @@ class LocalRunner:
         return function, (arguments, keywords)
 
     def _on_error(self, error: BaseException) -> None:
-        if isinstance(error, MemoryError):
-            append_advice(error, _OUT_OF_MEMORY_ADVICE)
+        """Called with each exception that a call raises."""
 
     def _take_printed(self) -> tuple[str, str]:
         """Return and clear the captured stdout and stderr, which are redirected to files."""
@@ -155,12 +139,13 @@ class TrialRunner(LocalRunner):
 
     counts_named_files_as_read = False
 
-    def run_job(self, job: slave.Instance, view: PrivateView | None) -> None:
+    def run_job(self, job: slave.Instance, view: PrivateView | None) -> int:
         """Record the variables and settings that the function sees, then run the job."""
         signal.signal(signal.SIGALRM, self._interrupt)
         signal.alarm(MAX_TRIAL_SECONDS)
-        write_surroundings(split_callable(self.function).function, self.initializer, job.slot)
-        super().run_job(job, view)
+        plain_function, _, _ = split_callable(self.function)
+        write_surroundings(plain_function, self.initializer, job.slot)
+        return super().run_job(job, view)
 
     def _interrupt(self, *_: object) -> None:
         self.was_interrupted = True
@@ -186,9 +171,9 @@ def _take_text(descriptor: int, stream: Any) -> str:
 
 
 def _alter_result(record: CallRecord, alter: Callable[[Any], Any]) -> CallRecord:
-    if record.kind == PLAIN_RESULT:
+    if record.kind == "plain":
         return record._replace(value=alter(record.value))
-    if record.kind == PICKLED_RESULT:
+    if record.kind == "result":
         return record._replace(value=dumps(alter(loads(record.value))))
     return record
 

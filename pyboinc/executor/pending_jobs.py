@@ -67,7 +67,6 @@ class PendingJobs:
         return [len(job.calls) for job in self._jobs.values()]
 
     def add(self, sequence: int, queue: CallQueue, calls: list[Call]) -> None:
-        """Wait for a new job that contains these *calls*."""
         self._jobs[sequence] = _PendingJob(queue, dict(enumerate(calls)))
 
     # Reusing earlier jobs.

@@ -26,23 +26,23 @@ from pyboinc.errors import RejectedResult
 from pyboinc.reuse.object_keys import closure_of
 
 _PROTOCOL = 5
-
 _KEY_FILE = "key"
-"""The file in ``.pyboinc`` that holds the secret key."""
-
 _LARGE_ARRAY_BYTES = 1 << 14
 
 
-def dumps(value: Any) -> bytes:
-    """Pickle *value*, including any lambdas and nested functions in it."""
+def dumps(value: Any, array_directory: str | None = None) -> bytes:
+    """Pickle *value*, saving its large arrays as files in *array_directory* if that is given."""
     file = io.BytesIO()
-    _Pickler(file, _PROTOCOL).dump(value)
+    if array_directory:
+        _ArraySavingPickler(file, array_directory).dump(value)
+    else:
+        _Pickler(file, _PROTOCOL).dump(value)
     return file.getvalue()
 
 
 def loads(data: bytes) -> Any:
-    """Unpickle trusted *data*: made by this process, or verified by :func:`unseal`."""
-    return pickle.loads(data)
+    """Unpickle trusted *data*: made by this program, or verified by :func:`unseal`."""
+    return _Unpickler(io.BytesIO(data)).load()
 
 
 def create_secret_key(state_directory: Path) -> None:
@@ -55,11 +55,6 @@ def seal(state_directory: str, value: Any) -> bytes:
     """Return a pickle of *value* with a signature, which :func:`unseal` checks."""
     data = dumps(value)
     return PICKLE_MARK + _signature(state_directory, data) + data
-
-
-def is_sealed(data: bytes) -> bool:
-    """Whether *data* starts like the output of :func:`seal`; the signature is not checked."""
-    return data.startswith(PICKLE_MARK)
 
 
 def unseal(state_directory: str, data: bytes) -> Any:
@@ -76,8 +71,6 @@ def _signature(state_directory: str, data: bytes) -> bytes:
 
 
 class _Pickler(pickle.Pickler):
-    """A pickler that stores lambdas and nested functions by value."""
-
     def reducer_override(self, value: Any) -> Any:
         if not is_local_function(value):
             return NotImplemented
@@ -126,23 +119,10 @@ def save_pickle(data: bytes, directory: str) -> str:
 @cache
 def load_saved_pickle(path: str) -> Any:
     """Load a file written by :func:`save_pickle`, caching the value in this process."""
-    with open(path, "rb") as file:
-        return pickle.load(file)
+    return pickle.loads(Path(path).read_bytes())
 
 
-def dump_call(call: Any, directory: str) -> bytes:
-    """Return a pickle of *call*; its large arrays are saved as files in *directory*."""
-    file = io.BytesIO()
-    _CallPickler(file, directory).dump(call)
-    return file.getvalue()
-
-
-def load_call(data: bytes) -> Any:
-    """Load a pickle made by :func:`dump_call`; each call gets its own copy of every array."""
-    return _CallUnpickler(io.BytesIO(data)).load()
-
-
-class _CallPickler(_Pickler):
+class _ArraySavingPickler(_Pickler):
     def __init__(self, file: io.BytesIO, directory: str) -> None:
         super().__init__(file, _PROTOCOL)
         self._directory = directory
@@ -154,7 +134,7 @@ class _CallPickler(_Pickler):
         return None
 
 
-class _CallUnpickler(pickle.Unpickler):
+class _Unpickler(pickle.Unpickler):
     def persistent_load(self, path: str) -> Any:
-        with open(path, "rb") as file:
+        with open(path, "rb") as file:  # not cached: each call gets its own copy of an array
             return pickle.load(file)

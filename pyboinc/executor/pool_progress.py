@@ -19,7 +19,6 @@ class CallProgress:
         self._failed = 0
 
     def add(self, future: Future[Any]) -> None:
-        """Track the *future* of a new call."""
         self._submitted += 1
         self.unfinished.add(future)
         future.add_done_callback(self._on_done)

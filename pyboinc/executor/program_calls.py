@@ -2,11 +2,10 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
-from typing import Any, Final, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 from pyboinc import codec
 from pyboinc.reuse.call_reads import Reads
@@ -22,11 +21,6 @@ PLAIN_VALUE_BYTES = 9
 _MAX_PLAIN_INT_BITS = 1 << 13
 """Well below the 4300 digits beyond which Python refuses to convert an ``int`` to text."""
 
-# The kinds of a CallRecord, as they are stored.
-PLAIN_RESULT: Final = "plain"
-PICKLED_RESULT: Final = "result"
-PICKLED_EXCEPTION: Final = "raised"
-
 
 @dataclass(eq=False)
 class Call:
@@ -39,7 +33,7 @@ class Call:
     future: Future[Any] = field(default_factory=Future)
     chunk: object = None
     """Calls with the same ``chunk`` object share a job; None leaves the grouping open."""
-    max_calls_in_job: int = sys.maxsize
+    max_calls_in_job: int = 1 << 15
     is_reused: bool = False
     """Whether its result comes from an earlier run."""
     is_spot_check: bool = False
@@ -70,7 +64,7 @@ class CallRecord(NamedTuple):
     def is_bare_value(self) -> bool:
         """Whether the record consists of a plain result and nothing else."""
         has_details = self.reads or self.seeds_drawn or any(self.printed) or self.logged
-        return self.kind == PLAIN_RESULT and not has_details
+        return self.kind == "plain" and not has_details
 
 
 def is_plain(value: Any) -> bool:

@@ -50,7 +50,6 @@ class ProgramFiles:
         }
 
     def installed_packages(self) -> list[str]:
-        """Return the installed packages that the program has imported."""
         imported = {name.partition(".")[0] for name in sys.modules} - sys.stdlib_module_names
         return sorted(name for name in imported - {"pyboinc"} if not is_users(name))
 

@@ -18,8 +18,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
-from pyboinc.executor.editions import changed_dependencies
-from pyboinc.executor.function_snapshot import FunctionSnapshot
+from pyboinc.executor.function_snapshot import FunctionSnapshot, changed_dependencies
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import Call
 from pyboinc.printed import shorten_list
@@ -39,7 +38,9 @@ _FAILED_JOB_DIGESTS = {"failure": b""}
 
 
 @dataclass
-class _SpotCheck:
+class SpotCheck:
+    """A *call* that is being repeated, and the calls that wait for the verdict."""
+
     call: Call
     edition_digest: str
     expected: dict[str, bytes]
@@ -69,20 +70,15 @@ class ResultMatcher:
         self._edition_digest = digest(function.edition.encode()).hex()
         self._checks_path = Path(function.state_directory, _PASSED_CHECKS_FILE)
         self._is_trusted = dict.fromkeys(self._equivalent_editions(self._edition_digest), True)
-        self._check: _SpotCheck | None = None
+        self.check: SpotCheck | None = None
         self._owes_explanation = True  # until an earlier result is found
-
-    @property
-    def is_checking(self) -> bool:
-        """Whether a spot check is in progress."""
-        return self._check is not None
 
     def best_candidate_first(self, calls: list[Call]) -> list[Call]:
         """Return *calls* with the best candidate for a spot check moved to the front.
 
         That is the call with the longest earlier result: a short one may stay the same by chance.
         """
-        if self._check:
+        if self.check:
             return calls
         sizes = {}
         for index, call in enumerate(calls[:_MAX_CANDIDATES]):
@@ -99,7 +95,7 @@ class ResultMatcher:
         """
         while earlier := self._find(call):
             job = self._earlier.summary(earlier)
-            if job.edition_digest not in self._is_trusted and (self._check or job.is_finished):
+            if job.edition_digest not in self._is_trusted and (self.check or job.is_finished):
                 return None
             self._earlier.claim(call.key, earlier)  # if it is unusable, this discards it
             can_resume = job.edition_digest == self._edition_digest or not self._jobs_need_copy
@@ -114,15 +110,15 @@ class ResultMatcher:
         earlier = self._find_unchecked(call)
         if earlier is None:
             return False
-        if self._check is None:
+        if self.check is None:
             output = self._earlier.read_output(earlier.sequence)
             if output is None:
                 return False
             edition_digest = self._earlier.summary(earlier).edition_digest
-            self._check = _SpotCheck(call, edition_digest, output.digests(earlier.position))
+            self.check = SpotCheck(call, edition_digest, output.digests(earlier.position))
             self._waiting.append(_repeat_of(call))
             self._owes_explanation = False
-        self._check.postponed.append(call)
+        self.check.postponed.append(call)
         return True
 
     def judge(self, output: JobOutput | None, position: int = 0) -> bool | None:
@@ -130,7 +126,7 @@ class ResultMatcher:
 
         Return whether the edition is trusted, or None if the call was queued for a second repeat.
         """
-        check = self._check
+        check = self.check
         assert check is not None
         actual = output.digests(position) if output else _FAILED_JOB_DIGESTS
         # Files that only the earlier call wrote are ignored: this time they already existed.
@@ -152,7 +148,7 @@ class ResultMatcher:
 
     def end_check(self) -> list[Call]:
         """End the spot check; return the calls that waited for it."""
-        check, self._check = self._check, None
+        check, self.check = self.check, None
         return check.postponed if check else []
 
     def explain_once(self) -> str | None:

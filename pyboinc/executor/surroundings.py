@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import sys
 import time
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
@@ -26,10 +27,17 @@ PACKAGE_SEPARATOR = "::"
 """Separates module and variable in the name of an installed package's variable."""
 
 
+def find_dependencies(value: Any, name: str, names_read: Iterable[str] = ()) -> Reached:
+    """Return everything that is reachable from *value*, which is listed under *name*."""
+    dependencies = Reached(names_read)
+    dependencies.add(value, name)
+    return dependencies
+
+
 def write_surroundings(function: Any, initializer: Any, directory: str) -> None:
     """Write the surroundings of *function* and *initializer* to a file in *directory*."""
-    dependencies, root = Reached(), "the function"
-    dependencies.add((function, initializer), root)
+    root = "the function"
+    dependencies = find_dependencies((function, initializer), root)
     own_package = str(getattr(function, "__module__", "")).partition(".")[0]
     hashes = dependencies.keys | hash_process_settings()
     hashes |= _hash_package_variables({*dependencies.packages, own_package})
@@ -48,7 +56,6 @@ def read_surroundings(directory: str) -> dict[str, str]:
 
 
 def hash_process_settings() -> dict[str, bytes]:
-    """Return the hashes of process-wide settings, by name."""
     values: dict[str, Any] = {
         "the time zone": time.tzname,
         "the recursion limit": sys.getrecursionlimit(),

@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Container, Sequence
 from contextlib import closing
+from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
@@ -47,7 +48,6 @@ class Trial(NamedTuple):
 
     @property
     def was_cut_short(self) -> bool:
-        """Whether the job was interrupted by the time limit."""
         return self.seconds >= MAX_TRIAL_SECONDS
 
 
@@ -121,61 +121,50 @@ def _result_text(output: JobOutput, position: int) -> str:
         return f"another {type(value).__name__}"
 
 
+@dataclass
 class TrialLauncher:
     """Runs trial jobs of *function*, calling *stop_if_requested* periodically while it waits."""
 
-    def __init__(
-        self,
-        function: FunctionSnapshot,
-        settings: Settings,
-        unpack: Unpack,
-        stop_if_requested: Callable[[], object],
-    ) -> None:
-        self._function = function
-        self._settings = settings
-        self._unpack = unpack
-        self._stop_if_requested = stop_if_requested
+    function: FunctionSnapshot
+    settings: Settings
+    unpack: Unpack
+    stop_if_requested: Callable[[], object]
 
     def run_in_fork(self, calls: Sequence[Call]) -> Trial:
         """Run *calls* in a fork of the program; it inherits all memory, so that is not limited."""
-        archive = self._function.local_archive
-        # The archive's path is how the worker finds the program's copy.
-        path = Path(self._function.state_directory, "bundles", f"{archive.digest}.zip")
-        job_input = encode_job_input(self._function.name, calls, {})
-        with _temporary_directory() as directory:
-            return self._run(self._request(directory, path, archive.slave, job_input, math.inf), ())
+        job_input = encode_job_input(self.function.name, calls, {})
+        return self._run(self.function.local_archive, job_input, math.inf, is_sandboxed=False)
 
     def run_in_sandbox(self, archive: Bundle, job_input: bytes) -> Trial:
         """Run a volunteer's job with no access to the user's files."""
-        with _temporary_directory() as directory:
-            path = Path(directory, "bundles", f"{archive.digest}.zip")
-            path.parent.mkdir()
-            path.write_bytes(archive.data)
-            request = self._request(
-                directory, path, archive.slave, job_input, self._settings.memory
+        return self._run(archive, job_input, self.settings.memory, is_sandboxed=True)
+
+    def _run(self, archive: Bundle, job_input: bytes, memory: float, is_sandboxed: bool) -> Trial:
+        preload = ["pyboinc.executor.trial_sandbox"] if is_sandboxed else []
+        with (
+            TemporaryDirectory(prefix="pyboinc-try-", ignore_cleanup_errors=True) as directory,
+            closing(Worker(choose_isolation(self.settings.isolation), preload)) as worker,
+        ):
+            # The archive's path is how the worker finds the program's copy.
+            path = Path(self.function.state_directory, "bundles", f"{archive.digest}.zip")
+            if is_sandboxed:
+                path = Path(directory, "bundles", path.name)
+                path.parent.mkdir()
+                path.write_bytes(archive.data)
+            request = RunRequest(
+                name="try",
+                slot=f"{directory}/slot",
+                archive=str(path),
+                slave=archive.slave,
+                input=job_input,
+                time_limit=2.0 * MAX_TRIAL_SECONDS,
+                memory=memory,
+                disk=self.settings.disk,
+                max_output=self.settings.max_output,
             )
-            return self._run(request, preload=["pyboinc.executor.trial_sandbox"])
-
-    def _request(
-        self, directory: str, archive: Path, script: str, job_input: bytes, memory: float
-    ) -> RunRequest:
-        return RunRequest(
-            name="try",
-            slot=f"{directory}/slot",
-            archive=str(archive),
-            slave=script,
-            input=job_input,
-            time_limit=2.0 * MAX_TRIAL_SECONDS,
-            memory=memory,
-            disk=self._settings.disk,
-            max_output=self._settings.max_output,
-        )
-
-    def _run(self, request: RunRequest, preload: Sequence[str]) -> Trial:
-        with closing(Worker(choose_isolation(self._settings.isolation), preload)) as worker:
             worker.start(request)
             while not (ended := worker.reports()):
-                self._stop_if_requested()
+                self.stop_if_requested()
                 worker.wait(_POLL_SECONDS)
             return self._read_trial(request.slot, ended[0])
 
@@ -186,10 +175,6 @@ class TrialLauncher:
         stderr = read_stderr(slot).rstrip()
         if ended.exit_status:
             cause = f"{ended.reason} reached" if ended.reason else stderr
-            raise ConfigurationError(f"{self._function.name}() fails as a volunteer's job: {cause}")
+            raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
         raw_output = codec.decode(Path(slot, OUTPUT).read_bytes(), codec.Registry({}), CALLS_BUDGET)
-        return Trial(self._unpack(raw_output), read_surroundings(slot), ended.elapsed, stderr)
-
-
-def _temporary_directory() -> TemporaryDirectory[str]:
-    return TemporaryDirectory(prefix="pyboinc-try-", ignore_cleanup_errors=True)
+        return Trial(self.unpack(raw_output), read_surroundings(slot), ended.elapsed, stderr)

@@ -6,18 +6,12 @@ import copy
 import functools
 from collections.abc import Callable
 from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
-from typing import Any, NamedTuple
+from typing import Any
 
 _CACHED_FUNCTION_TYPE = type(functools.cache(print))
 _FUNCTION_TYPES = FunctionType, BuiltinFunctionType, type, _CACHED_FUNCTION_TYPE
 
-
-class SplitCallable(NamedTuple):
-    """A function and the arguments bound to it; if it is None, the first argument is called."""
-
-    function: Callable[..., Any] | None
-    arguments: tuple[Any, ...]
-    keywords: dict[str, Any]
+SplitCallable = tuple[Callable[..., Any] | None, tuple[Any, ...], dict[str, Any]]
 
 
 def split_callable(function: Callable[..., Any]) -> SplitCallable:
@@ -35,13 +29,13 @@ def split_callable(function: Callable[..., Any]) -> SplitCallable:
         function = function.func
     owner = getattr(function, "__self__", None)
     if isinstance(function, MethodType):
-        return SplitCallable(function.__func__, (owner, *arguments), keywords)
+        return function.__func__, (owner, *arguments), keywords
     is_bound_to_instance = not isinstance(owner, ModuleType | type | None)
     if isinstance(function, BuiltinFunctionType) and is_bound_to_instance:
-        return SplitCallable(getattr(type(owner), function.__name__), (owner, *arguments), keywords)
+        return getattr(type(owner), function.__name__), (owner, *arguments), keywords
     if isinstance(function, _FUNCTION_TYPES):
-        return SplitCallable(function, arguments, keywords)
-    return SplitCallable(None, (_without_wrapper_attributes(function), *arguments), keywords)
+        return function, arguments, keywords
+    return None, (_without_wrapper_attributes(function), *arguments), keywords
 
 
 def _without_wrapper_attributes(function: Any) -> Any:

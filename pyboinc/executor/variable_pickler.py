@@ -28,14 +28,8 @@ from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.executor.program_files import is_users_path
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
-from pyboinc.slave.calls import SIGNED_BUDGET, by_value
+from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
-from pyboinc.slave.calls.random_generators import (
-    generator_class_names,
-    is_generator,
-    library_class,
-    module_of_generator,
-)
 from pyboinc.slave.program import names_in
 from pyboinc.users_files import is_users_file
 
@@ -50,7 +44,6 @@ _LOCK_FACTORIES: dict[type, Any] = {
     type(threading.Lock()): threading.Lock,
     type(threading.RLock()): threading.RLock,
 }
-
 
 _SHORT_STRING_PATTERN = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
 """Matches a short dotted name in a pickle: SHORT_BINUNICODE, length, text, MEMOIZE."""
@@ -113,18 +106,18 @@ class _Pickler(pickle.Pickler):
             return (value.__name__,)
         if self._job_directory and (path := encode_path(value, self._job_directory, is_users_path)):
             return path
-        if not is_generator(value):
+        if not random_generators.is_generator(value):
             return None
-        name = module_of_generator(value) or self._generators.get(id(value), "")
+        name = random_generators.module_of_generator(value) or self._generators.get(id(value), "")
         if not name:
             return None
-        if type(value) is library_class(value):
-            return name, *generator_class_names(value)
+        if type(value) is random_generators.library_class(value):
+            return name, *random_generators.generator_class_names(value)
         # Only the first reference has the attributes, which may lead back to the generator.
         attributes = {} if name in self._described else dict(getattr(value, "__dict__", {}))
         attributes.pop("gauss_next", None)  # part of the state of a random.Random
         self._described.add(name)
-        return name, *generator_class_names(value), type(value), attributes
+        return name, *random_generators.generator_class_names(value), type(value), attributes
 
     def reducer_override(self, value: Any) -> Any:
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):

@@ -14,6 +14,7 @@ import struct
 from hashlib import sha256
 
 from pyboinc.worker.framing import Receiver
+from pyboinc.worker.processes import close_all
 from pyboinc.worker.server_pipes import Server, open_pipes
 
 
@@ -42,9 +43,8 @@ def request_job_server(archive_directory: str, parent_socket: int) -> Server:
         keeper_ends, server_ends = open_pipes()
         server_lifeline, lifeline = os.pipe()  # closes when this keeper dies
         # Descriptors can only be sent along with some data.
-        socket.send_fds(connection, [b"-"], [*server_ends.descriptors(), server_lifeline])
-        server_ends.close()
-        os.close(server_lifeline)
+        socket.send_fds(connection, [b"-"], [*server_ends, server_lifeline])
+        close_all(*server_ends, server_lifeline)
         receiver = Receiver()
         while data := connection.recv(1000):
             for pid, shared_memory in receiver.unpack(data):
@@ -60,17 +60,12 @@ def _connect_to_copy(connection: socket.socket, pid: int, archive_directory: str
         except ConnectionRefusedError:
             if pid <= 1:
                 raise
-            pid = _parent_pid(pid)
+            with open(f"/proc/{pid}/stat", "rb") as file:  # PID (NAME) STATE PARENT ...
+                pid = int(file.read().rpartition(b")")[2].split()[1])
 
 
 def _peer_pid_and_user(connection: socket.socket) -> tuple[int, int]:
-    credentials = connection.getsockopt(
-        socket.SOL_SOCKET, socket.SO_PEERCRED, struct.calcsize("3i")
-    )
+    size = struct.calcsize("3i")
+    credentials = connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, size)
     pid, user, _group = struct.unpack("3i", credentials)
     return pid, user
-
-
-def _parent_pid(pid: int) -> int:
-    with open(f"/proc/{pid}/stat", "rb") as file:
-        return int(file.read().rpartition(b")")[2].split()[1])

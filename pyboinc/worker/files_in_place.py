@@ -4,34 +4,32 @@ Jobs write to a private view of the directories and return a list of changes.  W
 result is used, new or from an earlier run, its changes are applied unless a journal shows that the
 files still contain them.  The files are therefore correct after a kill, and in a later run even if
 that run deleted or truncated them.
+
+One job's contribution to one file is a *segment*.  The journal has a JSON line for each::
+
+    [file, number of earlier segments kept, job, offset, length, fingerprint]
+
+The line is written before the segment, so after a kill the journal may list too much, but never too
+little.  The fingerprint shows whether the file really contains the segment.
 """
 
 from __future__ import annotations
 
 import io
+import json
 import os
 import shutil
 import stat
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Container, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import BinaryIO
+from typing import BinaryIO, NamedTuple
 
 from pyboinc import disk
-from pyboinc.worker import write_journal
-from pyboinc.worker.own_files import (
-    DIRECTORY,
-    FILE,
-    LINK,
-    MAX_INLINE_BYTES,
-    REMOVED,
-    SHARED,
-    WHOLE,
-    Change,
-    content_hash,
-    hash_start,
-)
-from pyboinc.worker.write_journal import Segment, WriteJournal, fingerprint
+from pyboinc.worker.own_files import MAX_INLINE_BYTES, WHOLE, Change, content_hash, hash_start
+
+_MISSING_FINGERPRINT = ""
 
 _TEMPORARY_NAME = ".pyboinc-part"
 """The name of a file while it is being written.  It is fixed, so kills can't pile up leftovers."""
@@ -51,11 +49,11 @@ class ChangeApplier:
         """
         writes = self._plan(job, changes)
         # A direct change to a database can't be repeated from the stored result.
-        lost_shared = is_reused and any(write.change.kind == SHARED for write in writes)
+        lost_shared = is_reused and any(write.change.kind == "shared" for write in writes)
         if lost_shared or any(write.is_outdated() for write in writes):
             return False
         for write in writes:
-            if write.change.kind == REMOVED:
+            if write.change.kind == "removed":
                 disk.remove_tree(Path(write.path))
         self._record(job, writes)
         for write in writes:
@@ -66,7 +64,7 @@ class ChangeApplier:
                 self._record(job, [write])
         for write in reversed(writes):  # restrict directories last, once their files are written
             mode = write.change.mode
-            if write.change.kind == DIRECTORY and (mode & stat.S_IRWXU) != stat.S_IRWXU:
+            if write.change.kind == "folder" and (mode & stat.S_IRWXU) != stat.S_IRWXU:
                 os.chmod(write.path, mode)
         return True
 
@@ -75,8 +73,7 @@ class ChangeApplier:
         writes = []
         for change in changes:
             write = _Write(change, f"{self._roots[change.root]}/{change.name}")
-            self._journal.drop_lost_segments(write.file_id, write.path)
-            if not self._journal.has_segment(write.file_id, job):
+            if job not in self._journal.jobs_present(write.file_id, write.path):
                 write.choose_offset(self._journal.interrupted_offset(write.file_id, job))
                 writes.append(write)
         return writes
@@ -132,13 +129,13 @@ class _Write:
     def expected(self) -> tuple[int, str]:
         """Return the length and the fingerprint that the journal should find afterwards."""
         change = self.change
-        if change.kind == REMOVED:
-            return 0, write_journal.MISSING_FINGERPRINT
-        if change.kind == DIRECTORY:
-            return 0, write_journal.DIRECTORY_FINGERPRINT
-        if change.kind == LINK:
+        if change.kind == "removed":
+            return 0, _MISSING_FINGERPRINT
+        if change.kind == "folder":
+            return 0, "folder"
+        if change.kind == "link":
             return 0, str(change.content)
-        if change.kind == SHARED:
+        if change.kind == "shared":
             return 0, fingerprint(self.path, 0, 0)
         if isinstance(change.content, str):
             length = os.path.getsize(change.content) if change.is_append else WHOLE
@@ -152,11 +149,11 @@ class _Write:
         os.makedirs(os.path.dirname(self.path), exist_ok=True)
         if self.change.is_append:
             self._append()
-        elif self.change.kind == DIRECTORY:
+        elif self.change.kind == "folder":
             self._make_directory()
         elif self._would_undo_newer_write():
             self._remove_content_file()
-        elif self.change.kind in (FILE, LINK):
+        elif self.change.kind in ("file", "link"):
             replacement = self._create_replacement()
             if os.path.isdir(self.path) and not os.path.islink(self.path):
                 disk.remove_tree(Path(self.path))
@@ -187,7 +184,7 @@ class _Write:
         change = self.change
         new = os.path.join(os.path.dirname(self.path), _TEMPORARY_NAME)
         disk.remove(Path(new))
-        if change.kind == LINK:
+        if change.kind == "link":
             os.symlink(change.content, new)
             return new
         if isinstance(change.content, str):
@@ -209,3 +206,90 @@ class _Write:
     def _remove_content_file(self) -> None:
         if self.change.content_path:
             disk.remove(Path(self.change.content_path))
+
+
+class Segment(NamedTuple):
+    """What *job* wrote to a file: *length* bytes at *offset*; a length of ``WHOLE`` replaces it."""
+
+    job: str
+    offset: int
+    length: int
+    fingerprint: str
+
+
+class WriteJournal:
+    """The journal in the file *path*; the user's files are identified by any unique string."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._segments: dict[str, dict[str, Segment]] = defaultdict(dict)  # by job, oldest first
+        self._first_lost: dict[str, Segment] = {}
+        data = path.read_bytes() if path.exists() else b""
+        end = data.rfind(b"\n") + 1
+        if end < len(data):  # a kill left the last line incomplete
+            os.truncate(path, end)
+        for line in data[:end].splitlines():
+            file, kept, *segment = json.loads(line)
+            self._add(file, kept, Segment(*segment))
+
+    def jobs_present(self, file: str, path: str) -> Container[str]:
+        """Return the jobs whose segments *file*, which is at *path*, still has; forget the others.
+
+        Segments before the last intact one count as present, even if later jobs overwrote them.
+        """
+        segments = self._segments[file]
+        while segments:
+            last = next(reversed(segments.values()))
+            if fingerprint(path, last.offset, last.length) == last.fingerprint:
+                break
+            segments.popitem()
+            self._first_lost[file] = last
+        return segments
+
+    def interrupted_offset(self, file: str, job: str) -> int | None:
+        """Return where *job* began to write, if its segment is the first that *file* lacks."""
+        lost = self._first_lost.get(file)
+        return lost.offset if lost and lost.job == job else None
+
+    def record(self, segments: Sequence[tuple[str, Segment]], sync: bool) -> None:
+        """Append a line for each ``(file, segment)``; with *sync*, wait until it is on disk."""
+        lines = []
+        for file, segment in segments:
+            kept = len(self._segments[file])
+            self._add(file, kept, segment)
+            lines.append(json.dumps([file, kept, *segment]) + "\n")
+        with disk.wrap_os_errors("write", self._path), open(self._path, "a") as journal:
+            disk.crash_point("append", self._path)
+            journal.write("".join(lines))
+            if sync:
+                journal.flush()
+                os.fsync(journal.fileno())
+
+    def _add(self, file: str, kept: int, segment: Segment) -> None:
+        segments = self._segments[file]
+        while len(segments) > kept:
+            segments.popitem()
+        segments.pop(segment.job, None)  # so that it becomes the last one
+        segments[segment.job] = segment
+        self._first_lost.pop(file, None)
+
+
+def fingerprint(path: str, offset: int, length: int) -> str:
+    """Return a string that changes when a segment of *path* changes.
+
+    For a regular file it is a digest of the segment's beginning.  For a large whole file, and for a
+    *length* of 0, it is the file's size and modification time.
+    """
+    if not os.path.lexists(path):
+        return _MISSING_FINGERPRINT
+    status = os.lstat(path)
+    if stat.S_ISLNK(status.st_mode):
+        return os.readlink(path)
+    if not stat.S_ISREG(status.st_mode):
+        return "folder"
+    if length == 0 or (length == WHOLE and status.st_size > MAX_INLINE_BYTES):
+        return f"{status.st_size} {status.st_mtime_ns}"
+    with open(path, "rb") as file:
+        file.seek(offset)
+        data = file.read(MAX_INLINE_BYTES if length == WHOLE else min(length, MAX_INLINE_BYTES))
+    return content_hash(data).hexdigest()

@@ -32,9 +32,8 @@ from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable
+    from collections.abc import Iterable
     from types import ModuleType
-    from typing import Any, NoReturn
 
 MAX_SLOT_PATH_LENGTH = 70
 """Leaves ``multiprocessing`` room for its sockets, whose paths are limited to 107 characters."""
@@ -63,12 +62,11 @@ def main(pipes: PipeEnds, isolation: str, preload: Iterable[str]) -> None:
     if isolation == "spawn" and not processes.LINUX:
         processes.watch_parent(os.getppid())
     preloaded = set(sys.modules) - modules_before
-    starter: _ForkingStarter | _SpawningStarter
-    starter = _ForkingStarter(preloaded) if isolation == "fork" else _SpawningStarter()
+    start_slave = _ForkingStarter(preloaded).start if isolation == "fork" else _spawn_slave
     os.write(pipes.statuses, pack(isolation))
     for request in read_orders(pipes):
         _enter_slot(request.slot)
-        pid = starter.start(request)
+        pid = start_slave(request)
         os.write(pipes.statuses, pack(wait_for_slave(pipes, request, pid)))
     processes.kill_children()
 
@@ -98,16 +96,28 @@ def _exit_with_keeper() -> None:
         processes.die_with(keeper, KEEPER_DIED_SIGNAL)
 
 
-class _ProgramCache:
-    """Keeps programs compiled, and one of them importable; *preloaded* modules must not hide it."""
+class _ForkingStarter:
+    """Starts slaves by forking this process, which has imported the *preloaded* modules."""
 
     def __init__(self, preloaded: set[str]) -> None:
         self._preloaded = preloaded
         self._programs: dict[tuple[str, str], Program] = {}
         self._active: Program | None = None
-        self._hidden_modules: dict[str, ModuleType] = {}
+        self._hidden_modules: dict[str, ModuleType] = {}  # preloaded, but named like the program's
+        processes.make_lifeline()
+        send_to_stderr()
 
-    def activate(self, request: RunRequest) -> Program:
+    def start(self, request: RunRequest) -> int:
+        """Start a slave that dies with this process; return its process ID."""
+        program = self._activate(request)
+        slave.set_current(EmulatedInstance(request.slot, program.classes, request.max_output))
+        pid = os.fork()
+        if pid == 0:
+            processes.exit_after(partial(_run_forked_slave, program, request))
+        processes.kill_on_pipe_close(LIFELINE, pid, whole_group=True)
+        return pid
+
+    def _activate(self, request: RunRequest) -> Program:
         """Make the modules of the requested program importable, in place of the last program's."""
         key = request.program_directory, request.slave
         program = self._programs.get(key)
@@ -133,45 +143,14 @@ class _ProgramCache:
         return program
 
 
-class _ForkingStarter:
-    """Starts slaves by forking this process, which has imported the *preloaded* modules."""
-
-    def __init__(self, preloaded: set[str]) -> None:
-        self._programs = _ProgramCache(preloaded)
-        self._resets = _resets_after_fork()
-        processes.make_lifeline()
-        send_to_stderr()
-
-    def start(self, request: RunRequest) -> int:
-        """Start a slave that dies with this process; return its process ID."""
-        program = self._programs.activate(request)
-        _begin_instance(program, request.slot, request.max_output)
-        pid = os.fork()
-        if pid == 0:
-            _run_forked_slave(program, request, self._resets)
-        processes.kill_on_pipe_close(LIFELINE, pid, whole_group=True)
-        return pid
-
-
-def _begin_instance(program: Program, slot: str, max_output: int) -> None:
-    slave.set_current(EmulatedInstance(slot, program.classes, max_output))
-
-
-def _run_forked_slave(
-    program: Program, request: RunRequest, resets: Iterable[Callable[[], object]]
-) -> NoReturn:
-    """Run the slave in this newly forked process, then exit."""
-    status = 1
-    try:
-        os.setpgid(0, 0)
-        os.closerange(3, LIFELINE)  # the server's descriptors
-        for reset in resets:
-            reset()
-        status = _run_and_record(program, request.fault, request.salt)
-    except BaseException as error:  # noqa: BLE001  # must never return to the server's loop
-        sys.excepthook(type(error), error, error.__traceback__)
-    finally:
-        os._exit(status)
+def _run_forked_slave(program: Program, request: RunRequest) -> int:
+    os.setpgid(0, 0)
+    os.closerange(3, LIFELINE)  # the server's descriptors
+    if "numpy.random" in sys.modules:  # unlike `random`, it does not reseed itself after a fork
+        sys.modules["numpy.random"].seed()
+    if "tempfile" in sys.modules:
+        vars(sys.modules["tempfile"])["tempdir"] = None  # each slave has its own
+    return _run_and_record(program, request.fault, request.salt)
 
 
 def _run_and_record(program: Program, fault: str | None, salt: int) -> int:
@@ -191,41 +170,21 @@ def _is_emulator_slot(slot: str) -> bool:
     return os.path.exists(f"{slot}/../../{SEED_RECORDS}")
 
 
-def _resets_after_fork() -> list[Callable[[], object]]:
-    """Return functions that give a forked slave its own random numbers and temporary directory.
-
-    The ``random`` module reseeds itself after a fork; NumPy's global generator does not.
-    """
-    numpy_random: Any = sys.modules.get("numpy.random")
-    tempfile: Any = sys.modules.get("tempfile")
-    resets: list[Callable[[], object]] = []
-    if numpy_random is not None:
-        resets.append(numpy_random.seed)
-    if tempfile is not None:
-        resets.append(lambda: setattr(tempfile, "tempdir", None))
-    return resets
-
-
-class _SpawningStarter:
-    """Starts each slave as a fresh interpreter, with the same options as this one."""
-
-    def __init__(self) -> None:
-        # orig_argv is sys.argv preceded by the interpreter and its options.
-        interpreter_with_options = sys.orig_argv[: -len(sys.argv)]
-        boot, root = sys.argv[:2]  # see boot.py for the command line
-        self._command = [*interpreter_with_options, boot, root, "slave", str(os.getpid())]
-
-    def start(self, request: RunRequest) -> int:
-        """Start a slave; return its process ID."""
-        arguments = [request.slot, request.program_directory, request.slave]
-        arguments += [str(request.max_output), request.fault or "", str(request.salt)]
-        return os.posix_spawn(sys.executable, [*self._command, *arguments], os.environ, setpgroup=0)
+def _spawn_slave(request: RunRequest) -> int:
+    """Start a slave as a fresh interpreter with this one's options; return its process ID."""
+    # orig_argv is sys.argv preceded by the interpreter and its options.
+    interpreter_with_options = sys.orig_argv[: -len(sys.argv)]
+    boot, root = sys.argv[:2]  # see boot.py for the command line
+    command = [*interpreter_with_options, boot, root, "slave", str(os.getpid())]
+    command += [request.slot, request.program_directory, request.slave]
+    command += [str(request.max_output), request.fault or "", str(request.salt)]
+    return os.posix_spawn(sys.executable, command, os.environ, setpgroup=0)
 
 
 def run_spawned_slave(arguments: list[str]) -> int:
     """Run a slave in this fresh interpreter; return its exit status.
 
-    *arguments* is the command line built by :class:`_SpawningStarter`.
+    *arguments* is the command line built by :func:`_spawn_slave`.
     """
     server, slot, directory, name, max_output, fault, salt = arguments
     processes.die_with(int(server), signal.SIGKILL)
@@ -233,6 +192,6 @@ def run_spawned_slave(arguments: list[str]) -> int:
         processes.watch_parent(int(server))
     program = Program(directory, name)
     program.install()
-    _begin_instance(program, slot, int(max_output))
+    slave.set_current(EmulatedInstance(slot, program.classes, int(max_output)))
     send_to_stderr()
     return _run_and_record(program, fault, int(salt))

@@ -19,7 +19,6 @@ _HEADER_BYTES = 4
 
 
 def pack(message: Any) -> bytes:
-    """Return *message* as bytes to send."""
     data = marshal.dumps(message, _MARSHAL_FORMAT)
     return len(data).to_bytes(_HEADER_BYTES, "little") + data
 

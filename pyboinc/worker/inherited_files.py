@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 
 class OpenFile(NamedTuple):
-    """A file that a process has open."""
+    """A file that a process has open.  Stored outputs refer to this class by name."""
 
     descriptor: int
     path: str
@@ -48,7 +48,7 @@ class LogCapture:
     """
 
     def __init__(self) -> None:
-        self._offsets: dict[OpenFile, int] = {}
+        self._offsets: dict[int, tuple[OpenFile, int]] = {}  # by descriptor
         self._originals: dict[int, int] = {}
 
     def start(self) -> None:
@@ -61,7 +61,7 @@ class LogCapture:
         if fcntl.fcntl(file.descriptor, fcntl.F_GETFL) & os.O_APPEND:
             offset = os.fstat(file.descriptor).st_size
         self._originals[file.descriptor] = os.dup(file.descriptor)
-        self._offsets[file] = offset
+        self._offsets[file.descriptor] = file, offset
         buffer = os.memfd_create("log")
         os.ftruncate(buffer, offset)  # so that tell() gives the same position as in the program
         os.lseek(buffer, offset, os.SEEK_SET)
@@ -71,7 +71,7 @@ class LogCapture:
     def take(self) -> LogWrites:
         """Return what was written since the last call, and empty the buffers."""
         writes = {}
-        for file, offset in self._offsets.items():
+        for file, offset in self._offsets.values():
             if length := os.fstat(file.descriptor).st_size - offset:
                 writes[file] = os.pread(file.descriptor, length, offset)
                 os.ftruncate(file.descriptor, offset)
@@ -81,11 +81,7 @@ class LogCapture:
         """Stop capturing *descriptor*, so that it refers to the real file again."""
         if descriptor in self._originals:
             os.dup2(self._originals.pop(descriptor), descriptor, os.get_inheritable(descriptor))
-            self._offsets = {
-                file: offset
-                for file, offset in self._offsets.items()
-                if file.descriptor != descriptor
-            }
+            del self._offsets[descriptor]
 
 
 def replace_descriptor(descriptor: int, replacement: int) -> None:

@@ -9,11 +9,10 @@ from __future__ import annotations
 import os
 import select
 import signal
-import sys
 import time
 import warnings
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
 from typing import NoReturn
@@ -23,13 +22,12 @@ from pyboinc.app.user_classes import TYPES_FILE, UserClasses
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say
-from pyboinc.worker.processes import empty_stdin
+from pyboinc.worker.processes import empty_stdin, flush_streams
 
 MAX_VERDICT_SECONDS = 60.0
 """How long ``validate`` or ``compare`` may take."""
 
-_NEED_CHECK_SECONDS = 1.0
-"""The interval between checks that the answer is still needed."""
+_POLL_SECONDS = 1.0
 
 _END_MARKER = "\0"
 """Terminates an answer; if it is missing, the process died before finishing."""
@@ -57,7 +55,7 @@ def call_in_fork(
     Raises :class:`NoAnswer` if the fork exits early or takes longer than *seconds*, and
     :class:`BackendError` if *is_needed* returns False in the meantime.
     """
-    _flush_stdout()  # or the child would print the buffered text again
+    flush_streams()  # or the child would print the buffered text again
     reader, writer = os.pipe()
     with warnings.catch_warnings():
         warnings.simplefilter("ignore", DeprecationWarning)  # our web server thread is harmless
@@ -73,7 +71,7 @@ def call_in_fork(
         while (remaining := deadline - time.monotonic()) > 0:
             if not is_needed():
                 raise BackendError("the run ended while an output was being validated")
-            if select.select([reader], [], [], min(remaining, _NEED_CHECK_SECONDS))[0]:
+            if select.select([reader], [], [], min(remaining, _POLL_SECONDS))[0]:
                 data = os.read(reader, 1 << 16)
                 answer += data
                 if answer.endswith(_END_MARKER.encode()):
@@ -94,17 +92,13 @@ def _write_answer(function: Callable[[], Iterable[str]], writer: int) -> NoRetur
         with open(writer, "w", encoding="utf-8", errors="replace", newline="") as pipe:
             for text in function():
                 print(text, end="", file=pipe, flush=True)
-            _flush_stdout()  # the parent kills this process as soon as it sees the marker
+            flush_streams()  # the parent kills this process as soon as it sees the marker
             pipe.write(_END_MARKER)
     finally:
         os._exit(0)  # the status is ignored: only the marker shows success
 
 
-def _flush_stdout() -> None:
-    with suppress(AttributeError, OSError, ValueError):  # it may be None, broken or closed
-        sys.stdout.flush()
-
-
+@dataclass
 class Validator:
     """Validates and compares job outputs, using the rules in a job directory's ``app_types.py``.
 
@@ -112,32 +106,22 @@ class Validator:
     The methods stop waiting for the user's code once *is_needed* returns False.
     """
 
-    def __init__(
-        self,
-        job_directory: Path,
-        classes: UserClasses,
-        max_output: int,
-        is_needed: Callable[[], bool] = lambda: True,
-    ) -> None:
-        self._directory = job_directory
-        self._classes = classes
-        self._max_output = max_output
-        self._is_needed = is_needed
+    job_directory: Path
+    classes: UserClasses
+    max_output: int
+    is_needed: Callable[[], bool] = lambda: True
 
     def add(self, modules: Collection[str]) -> None:
         """Also accept outputs that contain classes from *modules*."""
-        self._classes.add(modules)
+        self.classes.add(modules)
 
     @cached_property
     def _user_rules(self) -> UserRules:
-        return load_user_rules(self._directory)
-
-    def _in_process(self) -> OutputValidator:
-        return OutputValidator(self._classes, self._max_output, self._user_rules)
+        return load_user_rules(self.job_directory)
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""
-        validator = self._in_process()
+        validator = OutputValidator(self.classes, self.max_output, self._user_rules)
         if self._user_rules.validate is None:
             return validator.refusal(data)
         try:
@@ -147,7 +131,8 @@ class Validator:
 
     def same(self, output: bytes, other: bytes) -> bool:
         """Return whether two outputs agree."""
-        validator, compare = self._in_process(), self._user_rules.compare
+        validator = OutputValidator(self.classes, self.max_output, self._user_rules)
+        compare = self._user_rules.compare
         if output == other or compare in (None, bitwise) or isinstance(compare, CloseTo):
             return validator.same(output, other)  # none of the user's code runs
         try:
@@ -157,7 +142,7 @@ class Validator:
             return False
 
     def _call_isolated(self, function: Callable[[], str]) -> str:
-        return call_in_fork(lambda: [function()], MAX_VERDICT_SECONDS, self._is_needed)
+        return call_in_fork(lambda: [function()], MAX_VERDICT_SECONDS, self.is_needed)
 
     def tolerates_rounding(self) -> bool:
         """Return whether outputs can agree without being bit-for-bit identical."""

@@ -7,21 +7,20 @@ kills this server when its keeper dies, and the other kills the running job when
 
 from __future__ import annotations
 
+import ctypes
 import os
+import re
 import signal
 import sys
-from collections.abc import Callable
-from contextlib import suppress
+from functools import partial
 from socket import socket
-from typing import NoReturn, Protocol, TextIO
+from typing import Protocol, TextIO
 
 from pyboinc import slave
 from pyboinc.slave.posix import memory_used
 from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.framing import pack
-from pyboinc.worker.native_threads import use_one_thread
 from pyboinc.worker.private_view import PrivateView, create_private_view
-from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
 from pyboinc.worker.slots import PRINTED_FILES, read_printed
 
@@ -30,7 +29,22 @@ SCRATCH_DIRECTORY = "own"
 
 _NO_RESULT = b"the call ended its process (os._exit, or another program?)\n"
 
-_is_in_job = False
+_THREADED_LIBRARY_PATTERN = re.compile(
+    r"/\S*(?:openblas|gomp|iomp|libomp|mkl_rt|blis)\S*\.so\S*$", re.MULTILINE
+)
+_THREAD_COUNT_SETTERS = (
+    "omp_set_num_threads",
+    "MKL_Set_Num_Threads",
+    "bli_thread_set_num_threads",
+    *(
+        f"{prefix}openblas_set_num_threads{suffix}"
+        for prefix in ("", "scipy_")
+        for suffix in ("", "64_", "_64")
+    ),
+)
+
+is_in_job = False
+"""Whether this process is running an ``Executor``'s job."""
 
 
 class JobRunner(Protocol):
@@ -39,8 +53,8 @@ class JobRunner(Protocol):
     writable_directories: list[str]
     state_directory: str
 
-    def run_job(self, job: slave.Instance, view: PrivateView | None) -> None:
-        """Run *job*; *view* is None if the system can't keep a job's files private."""
+    def run_job(self, job: slave.Instance, view: PrivateView | None) -> int:
+        """Run *job*, and return the exit status; *view* is None if files can't be kept private."""
 
 
 def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline: int) -> None:
@@ -54,21 +68,21 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
     connection.sendall(pack((os.getpid(), memory_used())))
     connection.close()
     server_pid = os.getpid()
-    server_descriptors = pipes.orders, pipes.pids, pipes.statuses, lifeline, job_lifeline_writer
 
     def run_forked_job() -> int:
         os.setpgid(0, 0)
         processes.kill_on_pipe_close(job_lifeline, os.getpid(), whole_group=True)
         if os.getppid() != server_pid:  # it died before the lifeline was armed
             return 1
-        for descriptor in server_descriptors:
-            os.close(descriptor)
-        return _run_job(runner, view, request)
+        processes.close_all(pipes.orders, pipes.pids, pipes.statuses, lifeline, job_lifeline_writer)
+        _redirect_output(request.slot)
+        run_job = partial(runner.run_job, begin_job(request.slot, request.max_output), view)
+        return slave_faults.run(run_job, request.fault, request.salt)
 
     for request in read_orders(pipes):
         pid = os.fork()
         if pid == 0:
-            exit_after(run_forked_job)
+            processes.exit_after(run_forked_job)
         status, peak_memory = wait_for_slave(pipes, request, pid)
         if status:
             os.write(pipes.stderr, read_printed(request.slot))
@@ -87,51 +101,30 @@ def _prepare_process(pipes: PipeEnds, lifeline: int) -> None:
     processes.offer_to_oom_killer()
     processes.empty_stdin()
     os.dup2(pipes.stderr, 2)
-    use_one_thread()
+    _use_one_thread()
 
 
-def _run_job(runner: JobRunner, view: PrivateView | None, request: RunRequest) -> int:
-    _redirect_output(request.slot)
-    job = begin_job(request.slot, request.max_output)
-
-    def run_without_fault() -> int:
-        runner.run_job(job, view)
-        return 0
-
-    return slave_faults.run(run_without_fault, request.fault, request.salt)
+def _use_one_thread() -> None:
+    """Limit each loaded numerical library to one thread, because a fork inherits no others."""
+    with open("/proc/self/maps", encoding="utf-8", errors="replace") as maps:
+        paths = set(_THREADED_LIBRARY_PATTERN.findall(maps.read()))
+    for path in paths:
+        library = ctypes.CDLL(path)
+        for name in _THREAD_COUNT_SETTERS:
+            if hasattr(library, name):
+                getattr(library, name)(1)
+    for name in ("torch", "numba"):
+        if name in sys.modules:
+            sys.modules[name].set_num_threads(1)
 
 
 def begin_job(slot: str, max_output: int) -> slave.Instance:
     """Mark this process as running the job in the working directory *slot*; return that job."""
-    global _is_in_job
-    _is_in_job = True
+    global is_in_job
+    is_in_job = True
     job = slave.Instance(slot, slave.ModuleRegistry(()), max_output)  # no classes: it uses pickles
     slave.set_current(job)
     return job
-
-
-def is_in_job() -> bool:
-    """Whether this process is running an ``Executor``'s job."""
-    return _is_in_job
-
-
-def exit_after(function: Callable[[], int | None]) -> NoReturn:
-    """Call *function*, then exit with its status without returning to the user's program."""
-    status = 1
-    try:
-        status = function() or 0
-    except BaseException as error:  # noqa: BLE001  # reported as Python would at the top level
-        sys.excepthook(type(error), error, error.__traceback__)
-    finally:
-        with suppress(BaseException):
-            flush_streams()
-        os._exit(status)
-
-
-def flush_streams() -> None:
-    """Flush stdout and stderr, if they exist."""
-    for stream in filter(None, (sys.stdout, sys.stderr)):
-        stream.flush()
 
 
 def _redirect_output(slot: str) -> None:

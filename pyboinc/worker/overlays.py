@@ -20,7 +20,6 @@ import re
 import stat
 import struct
 from collections.abc import Iterable
-from functools import cache
 from typing import Any, NamedTuple
 
 # Flags of mount(2) and unshare(2), from Linux's mount.h and sched.h.
@@ -192,15 +191,9 @@ def _mount_points() -> list[str]:
     return [os.fsdecode(path) for path in points]
 
 
-@cache
-def _libc() -> ctypes.CDLL:
-    """Return the C library, loaded once for a process and its children."""
-    return ctypes.CDLL(None, use_errno=True)
-
-
 def _call_c_function(name: str, *arguments: Any) -> None:
     """Call the function *name* of the C library; raises ``OSError`` if it fails."""
-    if getattr(_libc(), name)(*arguments):
+    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
         number = ctypes.get_errno()
         raise OSError(number, f"{name}: {os.strerror(number)}")
 

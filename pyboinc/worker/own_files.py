@@ -14,15 +14,9 @@ import stat
 from collections.abc import Iterator, Mapping
 from functools import partial
 from hashlib import blake2b, file_digest
-from typing import Final, Literal, NamedTuple
+from typing import Literal, NamedTuple
 
 from pyboinc.worker.overlays import SCRATCH_MOUNT, Overlay, is_opaque
-
-REMOVED: Final = "removed"
-DIRECTORY: Final = "folder"
-LINK: Final = "link"
-FILE: Final = "file"
-SHARED: Final = "shared"
 
 MAX_INLINE_BYTES = 1 << 20
 """How much file content a job's changes may hold inline; the rest is passed in files."""
@@ -38,11 +32,11 @@ class Change(NamedTuple):
 
     Stored outputs refer to this class by name.  The fields that each kind uses::
 
-        REMOVED     none
-        SHARED      none; the job modified the real file directly, as with a database
-        DIRECTORY   mode
-        LINK        content: the target
-        FILE        mode, offset, content, base_digest
+        removed   none
+        shared    none; the job modified the real file directly, as with a database
+        folder    mode
+        link      content: the target
+        file      mode, offset, content, base_digest
     """
 
     kind: Literal["removed", "folder", "link", "file", "shared"]
@@ -58,13 +52,12 @@ class Change(NamedTuple):
 
     @property
     def is_append(self) -> bool:
-        """Whether the change adds to the end of a file."""
-        return self.kind == FILE and self.offset != WHOLE
+        return self.kind == "file" and self.offset != WHOLE
 
     @property
     def content_path(self) -> str | None:
         """The file that holds the data, if it is not inline."""
-        return self.content if self.kind == FILE and isinstance(self.content, str) else None
+        return self.content if self.kind == "file" and isinstance(self.content, str) else None
 
     def content_or_digest(self) -> bytes | str:
         """Return the content, or its digest if it is not inline."""
@@ -91,17 +84,17 @@ class ChangeCollector:
             status = os.lstat(upper)
             file_type, mode = stat.S_IFMT(status.st_mode), stat.S_IMODE(status.st_mode)
             if file_type == stat.S_IFCHR:  # a whiteout: the overlay's marker for a deleted file
-                yield Change(REMOVED, overlay.position, name)
+                yield Change("removed", overlay.position, name)
             elif file_type == stat.S_IFLNK and (target := os.readlink(upper)) == lower:
-                yield Change(SHARED, overlay.position, name)
+                yield Change("shared", overlay.position, name)
             elif file_type == stat.S_IFLNK:
-                yield Change(LINK, overlay.position, name, content=target)
+                yield Change("link", overlay.position, name, content=target)
             elif file_type == stat.S_IFDIR:
                 was_recreated = is_opaque(upper)
                 if was_recreated:
-                    yield Change(REMOVED, overlay.position, name)
+                    yield Change("removed", overlay.position, name)
                 if was_recreated or mode != _mode(lower):
-                    yield Change(DIRECTORY, overlay.position, name, mode)
+                    yield Change("folder", overlay.position, name, mode)
                 _add_permissions(upper, mode, stat.S_IRWXU)
                 yield from self.changes_in(overlay, f"{name}/")
             elif file_type == stat.S_IFREG:
@@ -109,7 +102,7 @@ class ChangeCollector:
                 offset, base_digest = self._find_offset(f"{overlay.path}/{name}", upper, lower)
                 if offset == WHOLE or offset < status.st_size or mode != _mode(lower):
                     content = self._read_content(upper, 0 if offset == WHOLE else offset)
-                    yield Change(FILE, overlay.position, name, mode, offset, content, base_digest)
+                    yield Change("file", overlay.position, name, mode, offset, content, base_digest)
 
     def _find_offset(self, path: str, upper: str, lower: str) -> tuple[int, str]:
         """Return the ``offset`` and ``base_digest`` of the change to the file *path*."""

@@ -21,7 +21,7 @@ from pyboinc.removal import remove
 from pyboinc.worker import overlays
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 from pyboinc.worker.file_sharing import SharingHook
-from pyboinc.worker.inherited_files import LogCapture, LogWrites
+from pyboinc.worker.inherited_files import LogCapture
 from pyboinc.worker.own_files import Change, ChangeCollector
 from pyboinc.worker.processes import LINUX
 
@@ -54,22 +54,18 @@ class PrivateView:
     """The private files of one job at a time; raises ``OSError`` if mounting is not allowed."""
 
     def __init__(
-        self,
-        directories: Sequence[str],
-        shared: Sequence[str],
-        scratch: str,
-        watcher: DirectoryWatcher,
+        self, roots: Sequence[str], shared: Sequence[str], scratch: str, watcher: DirectoryWatcher
     ) -> None:
         self._watcher = watcher
         self._working_directory = os.getcwd()
         self._scratch = f"{os.path.realpath(scratch)}/{secrets.token_hex(8)}"
         os.makedirs(self._scratch)
         overlays.enter_namespace()
-        self._overlays = overlays.mount_all(directories, shared, self._scratch)
+        self._overlays = overlays.mount_all(roots, shared, self._scratch)
         os.chdir("/")  # an overlay does not refresh a working directory
         # Only jobs use these, each in its own fork, so they start empty for every job.
-        self._logs = LogCapture()
-        self._hook = SharingHook(self._logs)
+        self.logs = LogCapture()
+        self._hook = SharingHook(self.logs)
 
     def run_self_test(self) -> bool:
         """Act as a job; return False if new directories look like replaced ones (Linux < 5.15)."""
@@ -86,12 +82,11 @@ class PrivateView:
         """Start a job in this process: it sees the current files, and its writes are private."""
         os.chdir(self._working_directory)
         overlays.drop_capabilities()
-        self._logs.start()
+        self.logs.start()
         self._watcher.start()
         sys.addaudithook(self._hook.on_audit_event)
 
     def has_written(self) -> bool:
-        """Whether the job has written anything."""
         return any(os.listdir(overlay.upper) for overlay in self._overlays)
 
     def has_private_copy(self, path: str) -> bool:
@@ -107,10 +102,6 @@ class PrivateView:
     def opened_files(self) -> set[str]:
         """Return the untouched files that were opened since the last call."""
         return {path for path, _ in self._watcher.read_events() if self.is_untouched(path)}
-
-    def take_log_writes(self) -> LogWrites:
-        """Return and clear what the job wrote to files that the program has open."""
-        return self._logs.take()
 
     def take_changes(self) -> list[Change]:
         """Return and discard what the job wrote; call this when the job ends."""

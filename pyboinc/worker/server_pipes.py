@@ -12,6 +12,7 @@ A *keeper* supervises one worker's jobs.  Its server is either its own fork serv
 from __future__ import annotations
 
 import os
+from collections import namedtuple
 
 from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.framing import Receiver
@@ -21,24 +22,8 @@ TYPE_CHECKING = False  # importing `typing` would slow down the start of each wo
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-
-class PipeEnds:
-    """One side's descriptors of the four pipes."""
-
-    def __init__(self, orders: int, pids: int, statuses: int, stderr: int) -> None:
-        self.orders = orders
-        self.pids = pids
-        self.statuses = statuses
-        self.stderr = stderr
-
-    def descriptors(self) -> list[int]:
-        """Return the descriptors, in the order of the constructor's arguments."""
-        return [self.orders, self.pids, self.statuses, self.stderr]
-
-    def close(self) -> None:
-        """Close all four ends."""
-        for descriptor in self.descriptors():
-            os.close(descriptor)
+PipeEnds = namedtuple("PipeEnds", ["orders", "pids", "statuses", "stderr"])
+"""One side's descriptors of the four pipes."""
 
 
 class Server:
@@ -54,14 +39,12 @@ class Server:
         self.pid = pid
         self.pipes = pipes
         self.shared_memory = shared_memory
-        self._lifeline = lifeline
+        self._descriptors = pipes if lifeline is None else (*pipes, lifeline)
         os.set_blocking(pipes.stderr, False)
 
     def close(self) -> None:
         """Close all descriptors, so that the server ends."""
-        self.pipes.close()
-        if self._lifeline is not None:
-            os.close(self._lifeline)
+        processes.close_all(*self._descriptors)
 
 
 def open_pipes() -> tuple[PipeEnds, PipeEnds]:

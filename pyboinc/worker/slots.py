@@ -15,7 +15,7 @@ import os
 import stat
 import time
 
-from pyboinc.errors import RejectedResult
+from pyboinc.errors import PyboincError
 from pyboinc.slave import INPUT, OUTPUT, OUTPUT_TOO_BIG
 
 STDERR = "stderr.txt"
@@ -34,8 +34,6 @@ _MAX_PRINTED_BYTES = 1 << 14
 
 _TIME_TOLERANCE_SECONDS = 1e-6
 """How much a file system may round a modification time."""
-
-_STAT_BLOCK_BYTES = 512
 
 _REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG)
 """Files that are removed even when an instance resumes."""
@@ -142,7 +140,7 @@ class Slot:
                             directories.append(entry.path)
             except OSError:
                 continue  # the slave removed the directory or our permissions
-        return blocks * _STAT_BLOCK_BYTES
+        return blocks * 512  # the unit of st_blocks
 
     def output_size(self) -> int | None:
         """Return the size of the output in bytes; None if there is none."""
@@ -157,18 +155,10 @@ class Slot:
 
         The slave writes that size to a marker file.  If the file is unreadable, the size is 0.
         """
-        try:
-            descriptor = os.open(
-                OUTPUT_TOO_BIG, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
-            )
-        except OSError:
-            return 0 if os.path.lexists(OUTPUT_TOO_BIG) else None
-        try:
-            return int(os.read(descriptor, 20))
-        except (OSError, ValueError):
-            return 0
-        finally:
-            os.close(descriptor)
+        if not os.path.lexists(OUTPUT_TOO_BIG):
+            return None
+        text = _read_untrusted(OUTPUT_TOO_BIG, 20).strip()
+        return int(text) if text.isdigit() else 0
 
 
 def has_begun(slot: str, sent_at: float) -> bool:
@@ -214,10 +204,13 @@ def read_printed(slot: str) -> bytes:
 
 def read_stderr(slot: str) -> str:
     """Return the stored stderr of the slave in *slot*; "" if it wrote nothing."""
-    from pyboinc import disk  # imported late: the keeper loads this module but not `disk`
+    return _read_untrusted(f"{slot}/{STDERR}", _MAX_STDERR_FILE_BYTES).decode("utf-8", "replace")
+
+
+def _read_untrusted(path: str, limit: int) -> bytes:
+    from pyboinc import disk  # imported late: the keeper seldom needs it
 
     try:
-        data = disk.read_bounded(f"{slot}/{STDERR}", _MAX_STDERR_FILE_BYTES)
-    except (OSError, RejectedResult):  # a slave may have done anything to its slot
-        return ""
-    return data.decode("utf-8", "replace")
+        return disk.read_bounded(path, limit)
+    except (OSError, PyboincError):  # a slave may have done anything to its slot
+        return b""

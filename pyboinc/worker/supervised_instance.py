@@ -34,7 +34,6 @@ class SupervisedInstance:
         self._next_sample = _SAMPLE_SECONDS
 
     def run_time(self) -> float:
-        """Return the wall-clock seconds since the instance started."""
         return time.monotonic() - self.start_time
 
     def seconds_to_next_check(self) -> float:

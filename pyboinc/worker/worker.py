@@ -63,10 +63,7 @@ class Worker:
     """
 
     def __init__(
-        self,
-        isolation: Isolation = "fork",
-        preload: Sequence[str] = (),
-        job_directory: str = "",
+        self, isolation: Isolation = "fork", preload: Sequence[str] = (), job_directory: str = ""
     ) -> None:
         self.isolation: Isolation = isolation
         self.is_ready = False
@@ -90,7 +87,6 @@ class Worker:
             raise
 
     def fileno(self) -> int:
-        """Return the descriptor that becomes readable when there are reports."""
         return self._channel.fileno()
 
     def start(self, request: RunRequest) -> None:
@@ -147,7 +143,6 @@ class Worker:
         self._channel.wait(seconds)
 
     def alive(self) -> bool:
-        """Return whether this worker can still run instances."""
         return self._channel.fileno() >= 0
 
     def check_system(self, stderr: str) -> None:
