@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from collections import Counter, deque
 from pathlib import Path
@@ -11,9 +12,9 @@ from typing import Any
 import pytest
 
 from pyboinc.executor import archive_for_volunteers
-from pyboinc.executor.archive_summary import describe_variables
 from pyboinc.executor.call_encoder import CallEncoder
 from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
 from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.executor.pickles import dumps, loads
@@ -64,7 +65,8 @@ def test_a_torn_line_of_passed_checks_is_ignored(tmp_path: Path) -> None:
 def test_the_summary_shows_no_truncated_number() -> None:
     """The first digits of a long number would look like its value."""
     values = {("__main__", "big"): 2**20_000, ("__main__", "small"): 12}
-    assert describe_variables(values) == ["big (int, 20,001 bits)", "small = 12"]
+    described = archive_for_volunteers._describe_variables(values)
+    assert described == ["big (int, 20,001 bits)", "small = 12"]
 
 
 @pytest.mark.parametrize(("seconds_west", "offset"), [(-19_800, "-5:30"), (0, "+0"), (3600, "+1")])
@@ -77,3 +79,13 @@ def test_a_time_zone_without_a_name_keeps_its_minutes(
         patch.setattr(time, "timezone", seconds_west)
         zone = archive_for_volunteers._time_zone()
     assert zone == f"<{time.tzname[0]}>{offset}"
+
+
+def test_an_archive_claims_only_definitions_that_were_pickled(tmp_path: Path) -> None:
+    """The master packs in its own thread, while the program may be encoding a call."""
+    function = FunctionForVolunteers(LiveFunction(abs, None, tmp_path, LocalRunner), 0, Counter())
+    pickled = function.definitions_revision
+    function.encoder.encode(((re.compile("a"),), {}), "abs")
+    assert function.definitions_revision == pickled
+    function.encode_calls(abs, [((re.compile("b"),), {})])
+    assert function.definitions_revision == pickled + 2

@@ -18,7 +18,7 @@ import pytest
 from pyboinc import codec, slave
 from pyboinc.faults import FaultPlan
 from pyboinc.worker import slave_faults
-from pyboinc.worker.wrong_values import make_wrong
+from pyboinc.worker.slave_faults import make_wrong
 
 SALTS = [*range(6), 257, 2**40 + 1]
 
@@ -180,11 +180,7 @@ class Struck(Exception):
 @pytest.mark.parametrize("fault", ["crash", "hang", "error"])
 @pytest.mark.parametrize("reads", [True, False])
 def test_every_slave_is_struck(
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    status: int,
-    fault: str,
-    reads: bool,
+    monkeypatch: pytest.MonkeyPatch, status: int, fault: str, reads: bool
 ) -> None:
     """Faults: a fault strikes when the input is read, else at the end, but for one that failed."""
 
@@ -201,12 +197,11 @@ def test_every_slave_is_struck(
     monkeypatch.setattr(slave, "_instance", slave.Instance("/slot", slave.ModuleRegistry([])))
     for name in ("crash", "hang", "error"):
         monkeypatch.setattr(slave_faults, name, strike)
-    if reads or (status == 0 and fault != "error"):
+    if reads or status == 0:
         with pytest.raises(Struck):
             slave_faults.run(run, fault, 0)
     else:
-        assert slave_faults.run(run, fault, 0) == (status or 1)
-        assert ("injected error" in capsys.readouterr().err) == (status == 0)
+        assert slave_faults.run(run, fault, 0) == status
 
 
 def test_some_faults_strike_before_all_else(monkeypatch: pytest.MonkeyPatch) -> None:

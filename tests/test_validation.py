@@ -28,7 +28,7 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.project import Outcome, ValidateState
 from pyboinc.worker import isolated_validator as judge_module
 from pyboinc.worker.isolated_validator import Validator, call_in_fork
-from pyboinc.worker.wrong_values import make_wrong
+from pyboinc.worker.slave_faults import make_wrong
 
 MAX_OUTPUT = 10_000
 

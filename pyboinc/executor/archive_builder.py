@@ -15,12 +15,8 @@ from pathlib import Path
 from pyboinc.app.include_patterns import IncludedFiles
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
-from pyboinc.executor.archive_for_volunteers import (
-    Needs,
-    VolunteerArchive,
-    load_bundle,
-    pack_bundle,
-)
+from pyboinc.executor import archive_for_volunteers as packing
+from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
 from pyboinc.executor.earlier_results import StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.job_sizes import CallTime
@@ -49,7 +45,6 @@ class ArchiveBuilder:
     store: Calls
     launcher: TrialLauncher
     call_time: CallTime = field(default_factory=CallTime)
-    """The duration of calls, as measured by the trials."""
 
     @property
     def _destination(self) -> str:
@@ -76,7 +71,10 @@ class ArchiveBuilder:
         while problem and self.function.add_package_settings(trials.differing_package_settings()):
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
-        problem = problem or self._compare_sample(archive, other_calls, local.seconds)
+        affordable = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
+        sample = _sample(other_calls, affordable)
+        if sample and not problem and self.settings.backend != "simulated":
+            _, problem = self._compare(archive, self._run_locally(sample), sample)
         if problem:
             raise ConfigurationError(f"nothing was sent to {self._destination}: {problem}")
         notes = *archive.bundle.notes, *self._notes(trials)
@@ -92,12 +90,11 @@ class ArchiveBuilder:
         # The archive's pickles include these settings, so they are needed for the comparison too.
         self.function.add_package_settings(stored.manifest["package_settings"])
         revision = self.function.definitions_revision
-        bundle = load_bundle(self.function, stored.path)
+        bundle = packing.load_bundle(self.function, stored.path)
         return VolunteerArchive(self.function, revision, needs, bundle) if bundle else None
 
     def time_sample(self, calls: Sequence[VolunteerCall]) -> None:
-        """Run a sample of *calls* locally, only to record how long they take."""
-        self._run_locally(_sample(calls, _MAX_SAMPLE_SIZE))
+        self._run_locally(_sample(calls, len(calls)))
 
     def _candidate_needs(self, first_call: VolunteerCall, local: Trial) -> Iterator[Needs]:
         """Yield what the *local* trial was seen to need, then what it may have used unobserved."""
@@ -144,7 +141,7 @@ class ArchiveBuilder:
         current = {name: state_of(name, self.function.program.job_directory) for name in names}
         self.store.classes.add_installed(self.function.classes())
         needs = replace(needs, reads=current, included_files=included)
-        bundle = pack_bundle(self.function, needs, shared_values, self._destination)
+        bundle = packing.pack_bundle(self.function, needs, shared_values, self._destination)
         return VolunteerArchive(self.function, revision, needs, bundle)
 
     def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
@@ -170,17 +167,6 @@ class ArchiveBuilder:
                 )
         return trials, problem
 
-    def _compare_sample(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], call_seconds: float
-    ) -> str | None:
-        """Try as many *calls* as the time budget allows; describe any problem."""
-        affordable = int(_SAMPLE_SECONDS / max(call_seconds, 0.01))
-        sample = _sample(calls, min(affordable, _MAX_SAMPLE_SIZE))
-        if not sample or self.settings.backend == "simulated":
-            return None
-        _, problem = self._compare(archive, self._run_locally(sample), sample)
-        return problem
-
     def _notes(self, trials: TrialPair) -> Iterator[str]:
         name, local, sandboxed = trials
         if local.was_cut_short or not sandboxed.output.results:
@@ -199,5 +185,5 @@ class ArchiveBuilder:
 
 def _sample(calls: Sequence[VolunteerCall], count: int) -> list[VolunteerCall]:
     """Return up to *count* evenly spaced *calls*, starting with the last."""
-    count = min(count, len(calls))
+    count = min(count, len(calls), _MAX_SAMPLE_SIZE)
     return [calls[-1 - len(calls) * step // count] for step in range(count)]

@@ -2,18 +2,20 @@
 
 The archive contains the script, the user's imported modules, the variables that the function uses,
 the files that its first call read, and the part of PyBOINC that executes calls.  Nothing else
-leaves the user's computer.  The *manifest* tells the volunteer's side how to set up the program.
-*Shared values* are large arguments used by many calls, stored in the archive only once.
+leaves the user's computer, and a *summary* shows the user what does.  The *manifest* tells the
+volunteer's side how to set up the program.  *Shared values* are large arguments of many calls.
 """
 
 from __future__ import annotations
 
 import os
 import time
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from dataclasses import asdict, dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
+from textwrap import TextWrapper, shorten
+from types import ModuleType
 from typing import Any
 from zipfile import ZipFile
 
@@ -23,10 +25,9 @@ from pyboinc.app.job_files import check_size
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
 from pyboinc.app.zip_writer import uncompressed_zip
-from pyboinc.executor.archive_summary import describe_files, describe_variables, format_summary
+from pyboinc.config.limits import format_size
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
-from pyboinc.executor.program_files import ProgramFiles
 from pyboinc.master.caller import program_arguments
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.call_reads import Reads, state_of
@@ -35,6 +36,13 @@ from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 
 _MAX_FILES_SHOWN = 5
+_MAX_CHARACTERS_SHOWN = 30
+_LINE_WIDTH = 110
+_INDENT = 16
+
+_NO_BREAK = "\0"
+"""Temporarily replaces spaces at which a line must not be wrapped."""
+
 _SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
 
 _NOT_REQUESTED_BY_NAME = RequestedBy.SOURCE | RequestedBy.PATTERN
@@ -51,7 +59,6 @@ class Needs:
     reads: Reads = field(default_factory=dict)
     """The files and environment variables (``$NAME``) that the first call read, with digests."""
     included_files: list[str] = field(default_factory=list)
-    """Files that the user asked to send, with the ``include`` setting."""
     output_folders: list[str] = field(default_factory=list)
     """Directories that must exist because calls write to them."""
     sends_named_files: bool = False
@@ -108,18 +115,20 @@ def pack_bundle(
 ) -> Bundle:
     """Pack the archive for *function*; *destination* names the computers in its summary."""
     program = function.program
-    data_files, notes = _read_data_files(program, needs)
+    data_files, refused = _read_data_files(function, needs)
+    notes = [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
     files = program.sources | data_files
     manifest = _manifest(function, needs, data_files)
+    sizes = {program.display_name(name): len(files[name]) for name in files}
     sections = {
-        "files": describe_files({program.display_name(name): files[name] for name in files}),
-        "variables": describe_variables(function.sent_variables()),
+        "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
+        "variables": _describe_variables(function.sent_variables()),
         "arguments": [" ".join(manifest["arguments"])],
         "environment": [f"{name}={value}" for name, value in manifest["environment"].items()],
         "each call": ["the files that it names"] if needs.sends_named_files else [],
         "they need": function.packages(),
     }
-    summary = format_summary(f"{function.name}() takes this to {destination}", sections)
+    summary = _format_summary(f"{function.name}() takes this to {destination}", sections)
     members = {
         **{f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": files[name] for name in files},
         layout.MANIFEST_FILE: codec.encode(manifest, "the manifest", codec.Registry({})),
@@ -189,8 +198,11 @@ def _manifest(
     }
 
 
-def _read_data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, bytes], list[str]]:
-    """Return the data files to send, and notes for the user about files that are withheld."""
+def _read_data_files(
+    function: FunctionForVolunteers, needs: Needs
+) -> tuple[dict[str, bytes], list[str]]:
+    """Return the data files to send, and those that are withheld, each with the reason."""
+    program = function.program
     files: dict[str, bytes] = {}
     refused = []
     for read in needs.reads:
@@ -203,8 +215,7 @@ def _read_data_files(program: ProgramFiles, needs: Needs) -> tuple[dict[str, byt
             refused.append(f"{name} ({reason})")
         else:
             files[name] = path.read_bytes()
-    notes = [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
-    return files, notes
+    return files, refused
 
 
 def _time_zone() -> str:
@@ -214,3 +225,52 @@ def _time_zone() -> str:
     hours, minutes = divmod(abs(time.timezone) // 60, 60)
     offset = f"{sign}{hours}:{minutes:02}" if minutes else f"{sign}{hours}"
     return name or f"<{time.tzname[0]}>{offset}"
+
+
+def _format_summary(headline: str, sections: Mapping[str, Iterable[str]]) -> str:
+    lines = [f"{headline}, where others can read it:"]
+    wrapper = TextWrapper(_LINE_WIDTH, subsequent_indent=" " * _INDENT, break_on_hyphens=False)
+    for title, items in sections.items():
+        # A line may only end between two items.
+        if text := ", ".join(item.replace(" ", _NO_BREAK) for item in items):
+            wrapper.initial_indent = f"  {title}".ljust(_INDENT)
+            lines += wrapper.wrap(text)
+    return "\n".join(lines).replace(_NO_BREAK, " ")
+
+
+def _describe_variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
+    descriptions = []
+    for module, name in sorted(values):
+        value = values[module, name]
+        if isinstance(value, ModuleType) or getattr(value, "__name__", "") == name:
+            continue  # code is listed with the files
+        full_name = name if module == "__main__" else f"{module}.{name}"
+        descriptions.append(full_name + _describe_value(value))
+    return descriptions
+
+
+def _describe_value(value: Any) -> str:
+    if isinstance(value, int) and abs(value) >= 10**_MAX_CHARACTERS_SHOWN:
+        return f" (int, {value.bit_length():,} bits)"
+    if value is None or isinstance(value, int | float | complex):
+        return f" = {value!r}"
+    if isinstance(value, str):
+        is_short = len(value) <= _MAX_CHARACTERS_SHOWN
+        return f" = {value!r}" if is_short else f" (text, {len(value):,} characters)"
+    if hasattr(value, "columns") and hasattr(value, "index"):  # a table
+        return f" ({len(value):,} rows: {_shorten(value.columns)})"
+    shape = getattr(value, "shape", None)
+    if isinstance(shape, tuple) and hasattr(value, "dtype"):  # an array
+        dimensions = " x ".join(map(str, shape)) or "1"
+        return f" ({dimensions} {value.dtype})"
+    if isinstance(value, Mapping):
+        return f" ({_shorten(value)})"
+    if isinstance(value, Collection):
+        return f" ({type(value).__name__}, {len(value):,} items)"
+    if callable(value) or not getattr(value, "__dict__", None):
+        return ""
+    return f" ({type(value).__name__}: {_shorten(vars(value))})"
+
+
+def _shorten(names: Iterable[Any]) -> str:
+    return shorten(", ".join(map(str, names)), 60, placeholder=" ...") or "empty"

@@ -32,7 +32,7 @@ from pyboinc.codec.registry import Registry, rebuilder_for
 from pyboinc.errors import EncodeError
 from pyboinc.executor.pickles import is_local_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
-from pyboinc.executor.program_files import is_users_path
+from pyboinc.executor.variable_pickler import is_users_path
 from pyboinc.reuse.call_recorder import looks_like_path
 from pyboinc.slave.calls import CALLS_BUDGET, PLAIN_TYPES, portable_paths
 from pyboinc.slave.calls.call_runner import EncodedNamespace, NamedClass, replace_items
@@ -136,7 +136,6 @@ class CallEncoder(LoadedClassRegistry):
         return len(self.by_class) + len(self.definitions)
 
     def classes(self) -> list[type]:
-        """Return the classes that have instances in the encoded calls."""
         rebuilders = self.by_class.copy()  # another thread may be adding to it
         return [cls for cls in rebuilders if type(rebuilders[cls]) is not FunctionRebuilder]
 
@@ -154,7 +153,6 @@ class CallEncoder(LoadedClassRegistry):
             self._encode_value(value, f"{name} of {function_name}()")
 
     def _stand_in_for(self, value: Any) -> Any:
-        """Return an encodable stand-in for a class or ``SimpleNamespace``; else *value* itself."""
         if type(value) is SimpleNamespace:
             return EncodedNamespace(replace_items(vars(value), self._stand_in_for))
         return NamedClass(self._add_definition(value)) if isinstance(value, type) else value
@@ -198,7 +196,6 @@ class CallEncoder(LoadedClassRegistry):
     # The codec's hooks.
 
     def persistent_id(self, item: Any) -> str | None:
-        """Register *item* and return its name, or return None to encode it inline."""
         if type(item) in PLAIN_TYPES and type(item) not in (str, bytes):
             return None
         if isinstance(item, re.Pattern | logging.Logger) or is_local_function(item):
@@ -242,7 +239,6 @@ class _OnDemandFunctions(dict[tuple[str, str], Any]):
 
 
 def _is_large_plain_data(item: Any) -> bool:
-    """Whether *item* is a large text, array, table or collection of plain values."""
     cls = type(item)
     if cls in (str, bytes, bytearray):
         return len(item) >= _LARGE_VALUE_BYTES

@@ -24,12 +24,6 @@ from pyboinc.slave.calls.call_runner import KEY_BYTES
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
 
-_SAVED_PICKLES = "parts"
-"""The directory in ``.pyboinc`` for the large arrays and the functions that calls refer to."""
-
-_UNSEEDED_PREFIX = "?"
-"""How the state of a random generator starts if the program has not seeded it."""
-
 
 class _SavedFunction(NamedTuple):
     """A function that the copy lacks, pickled to the file at *path*."""
@@ -46,22 +40,17 @@ _IN_COPY = _SavedFunction(None, "", b"")
 class CallPickler:
     """Pickles calls of *function*, the object that the copy has.
 
-    Of an argument's attributes, only those in *names_read* by the function affect the key.
-    *call_counts* counts this run's calls by key.
+    Of an argument's attributes, only those that the function reads affect the key.  Large arrays
+    and other functions are saved in *directory*.  *call_counts* counts this run's calls by key.
     """
 
     def __init__(
-        self,
-        function: Callable[..., Any],
-        function_digest: bytes,
-        names_read: Iterable[str],
-        state_directory: str,
-        call_counts: Counter[bytes],
+        self, function: Any, dependencies: Reached, directory: str, call_counts: Counter[bytes]
     ) -> None:
+        self.function_digest = _hash_dependencies(dependencies)
         self._original = _weak_reference(function)
-        self._function_digest = function_digest
-        self._names_read = names_read
-        self._directory = f"{state_directory}/{_SAVED_PICKLES}"
+        self._names_read = dependencies.names_read
+        self._directory = directory
         self._call_counts = call_counts
         self._first_state: bytes | None = None  # the digest of a callable object at its first call
         self._generators_passed: dict[int, Any] = {}  # by id
@@ -90,7 +79,7 @@ class CallPickler:
             if state == self._first_state:
                 return _IN_COPY
         path = save_pickle(dumps(function), self._directory)
-        return _SavedFunction(function, path, hash_dependencies(dependencies))
+        return _SavedFunction(function, path, _hash_dependencies(dependencies))
 
     def _pickle_call(
         self, saved: _SavedFunction, arguments: tuple[Any, ...], keywords: dict[str, Any]
@@ -103,7 +92,7 @@ class CallPickler:
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
         dependencies = find_dependencies((arguments, keywords), "call", self._names_read)
-        key = self._unique_key(saved.digest + hash_dependencies(dependencies) + seeds)
+        key = self._unique_key(saved.digest + _hash_dependencies(dependencies) + seeds)
         return Call(content, key, needs_reseeding=bool(states))
 
     def _track_generators(self, value: object) -> tuple[list[str], bytes]:
@@ -118,25 +107,24 @@ class CallPickler:
         states = [state_digest(generator) for generator in generators.values()]
         were_passed_before = not self._generators_passed.keys().isdisjoint(generators)
         self._generators_passed.update(generators)
-        seeds = ["" if state.startswith(_UNSEEDED_PREFIX) else state for state in states]
+        seeds = ["" if state.startswith("?") else state for state in states]  # "?": not seeded
         return states if were_passed_before else [], f"{seeds} {were_passed_before}".encode()
 
     def _unique_key(self, identity: bytes) -> bytes:
         """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
-        key = digest(self._function_digest, identity)
+        key = digest(self.function_digest, identity)
         repeats = self._call_counts[key]
         self._call_counts[key] += 1
         return digest(key, b"%d" % repeats) if repeats else key
 
 
-def hash_dependencies(dependencies: Reached) -> bytes:
+def _hash_dependencies(dependencies: Reached) -> bytes:
     """Hash *dependencies*; randomly if they include shared memory, which calls may have to fill."""
     combined = dependencies.key()
     return digest(combined, os.urandom(KEY_BYTES)) if dependencies.has_shared_memory else combined
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:
-    """Return a weak reference to *function*, or a strong one if it supports none."""
     try:
         return WeakMethod(function) if type(function) is MethodType else ref(function)
     except TypeError:

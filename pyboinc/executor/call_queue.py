@@ -29,10 +29,7 @@ _MAX_BYTES_FOR_LATER_JOBS = MAX_ARCHIVE_BYTES // 4
 """How much of an archive may be filled with values that only waiting calls need."""
 
 _MAX_INPUT_BYTES = 4 << 20
-"""The input size limit for a job with several calls."""
-
-_BYTES_PER_ARGUMENT = 64
-"""The estimated encoded size of a plain argument."""
+_ESTIMATED_BYTES_PER_ARGUMENT = 64
 
 
 class CallQueue:
@@ -47,7 +44,6 @@ class CallQueue:
         self.new_calls: list[Call] = []
         """Calls that have not been looked up in the *earlier* results yet."""
         self.waiting: deque[Call] = deque()
-        """Calls that need a job."""
         self.call_time = CallTime()
         self.matcher = ResultMatcher(function, earlier, self.waiting, self.jobs_need_copy)
 
@@ -71,10 +67,9 @@ class CallQueue:
     def input_size(self, call: Call) -> int:
         """Estimate how many bytes *call* adds to the input of its job."""
         length = len(call.content)
-        return length if type(call.content) is bytes else length * _BYTES_PER_ARGUMENT
+        return length if type(call.content) is bytes else length * _ESTIMATED_BYTES_PER_ARGUMENT
 
     def prepare_job(self, calls: Sequence[Call]) -> tuple[Bundle, bytes]:
-        """Return the archive and the input for a job with these *calls*."""
         return self._local_archive, encode_job_input(self.name, calls, {})
 
 
@@ -103,7 +98,6 @@ class VolunteerCallQueue(CallQueue):
         self._refusal: ConfigurationError | None = None
 
     def input_size(self, call: Call) -> int:
-        """Estimate how many bytes *call* adds to the input of its job, including its files."""
         sends_files = self._archives and self._archives[-1].needs.sends_named_files
         files = filter(os.path.isfile, cast(VolunteerCall, call).files if sends_files else ())
         return super().input_size(call) + sum(map(os.path.getsize, files))
@@ -115,7 +109,6 @@ class VolunteerCallQueue(CallQueue):
         return archive.bundle, archive.encode_input(job_calls)
 
     def time_calls(self) -> None:
-        """Time some calls locally, so that jobs can be sized before they are created."""
         self._archive_for([self._waiting_calls[0]])
         if self.call_time.seconds is None:  # the archive was reused, so no trial has run
             self._builder.time_sample(self._waiting_calls)
@@ -148,7 +141,6 @@ class VolunteerCallQueue(CallQueue):
         return archive if archive and archive.can_serve(needed) else None
 
     def _shared_values(self, calls: Iterable[VolunteerCall], max_bytes: int) -> dict[str, bytes]:
-        """Return the large values in *calls* that several calls use, up to *max_bytes* in total."""
         use_counts = self._builder.function.encoder.use_counts
         shared: dict[str, bytes] = {}
         for call in calls:

@@ -26,7 +26,6 @@ from pyboinc.worker.job_server import begin_job
 from pyboinc.worker.processes import exit_after
 
 SLOT_VARIABLE = "PYBOINC_REPLAY"
-"""The environment variable that holds the path of the slot."""
 
 FUNCTION_FILE = "function"
 """The file in the slot with the :func:`function_id`; it is removed when the call begins."""
@@ -68,7 +67,6 @@ class Replay:
         return JobOutput(results)
 
     def complete_from_storage(self, submissions: Sequence[Submission]) -> None:
-        """Complete the futures of the *submissions* with the results of earlier runs."""
         for function, call in submissions:
             earlier = self._earlier.find(call.key, function.seeds, is_trusted={})
             output = self._earlier.read_output(earlier.sequence) if earlier else None

@@ -27,13 +27,11 @@ class SlaveTraceback(PyboincError):
 
 
 def is_encoded_exception(value: Any) -> bool:
-    """Whether *value* has the types of an encoded exception."""
     allowed_types = (str, str, tuple, dict, str), (str, str, bytes, dict, str)
     return type(value) is tuple and tuple(map(type, value)) in allowed_types
 
 
 def decode_exception(fields: tuple[Any, ...], decode: Callable[[bytes], Any]) -> BaseException:
-    """Rebuild the exception with these *fields*, after decoding any objects in them."""
     return rebuild_exception(_decode_objects(fields, decode))
 
 

@@ -7,40 +7,117 @@ call is encoded twice, for volunteers and for a local fork, so that a test can c
 
 from __future__ import annotations
 
+import os
+import posixpath
 import sys
 from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from threading import Lock
+from types import ModuleType
 from typing import Any
 
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
 from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
-from pyboinc.executor.program_calls import Arguments, Call
-from pyboinc.executor.program_files import ProgramFiles
+from pyboinc.executor.program_calls import Arguments, Call, split_callable
 from pyboinc.executor.surroundings import find_dependencies
-from pyboinc.executor.unwrapping import split_callable
 from pyboinc.executor.variable_pickler import VariableName, names_in_pickle, pickle_with_variables
-from pyboinc.reuse.object_keys import is_users
+from pyboinc.reuse.object_keys import is_importable, is_users
+from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
+from pyboinc.users_files import is_users_file, users_file
 
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
 
 @dataclass(eq=False, kw_only=True)
 class VolunteerCall(Call):
-    """A call encoded for volunteers."""
-
     local_call: Call
-    """The same call, encoded for a local fork of the program."""
     large_values: Mapping[str, LargeValue] = field(default_factory=dict)
     """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
     """The files whose paths appear in its arguments."""
+
+
+class ProgramFiles:
+    """The user's script and the user's modules that it has imported so far.
+
+    Files are named by their paths relative to *job_directory*.
+    """
+
+    def __init__(self, job_directory: str) -> None:
+        main = sys.modules["__main__"]
+        self.job_directory = job_directory
+        self.working_directory = os.getcwd()
+        self.script = users_file(main) if is_importable("__main__") else ""
+        self.package = getattr(main, "__package__", None) or ""
+        #: the path of each module's file
+        self.modules: dict[str, str] = {}
+        for name, module in list(sys.modules.items()):
+            path = users_file(module)
+            if name not in ("__main__", "__mp_main__") and path.endswith(".py"):
+                self.modules[name] = path
+        #: the content of the script and of each module, by file name
+        self.sources = {
+            relative_name(path, job_directory): Path(path).read_bytes()
+            for path in {self.script, *self.modules.values()} - {""}
+        }
+
+    def installed_packages(self) -> list[str]:
+        imported = {name.partition(".")[0] for name in sys.modules} - sys.stdlib_module_names
+        return sorted(name for name in imported - {"pyboinc"} if not is_users(name))
+
+    def modules_to_preload(self) -> tuple[str, ...]:
+        """Return the installed modules from which the user's code imported anything.
+
+        Jobs start faster in a process that has already imported them.
+        """
+        packages = set(self.installed_packages())
+        modules = set()
+        for importer in ("__main__", *self.modules):
+            for value in list(vars(sys.modules[importer]).values()):
+                attribute = "__name__" if isinstance(value, ModuleType) else "__module__"
+                modules.add(str(getattr(value, attribute, "")))
+        return tuple(sorted(name for name in modules if name.partition(".")[0] in packages))
+
+    def manifest(self) -> dict[str, Any]:
+        """Return the entries of the archive's manifest that describe how to import the program."""
+        directory = self.job_directory
+        import_path = [os.path.abspath(entry) for entry in sys.path if os.path.isdir(entry or ".")]
+        return {
+            "job_directory": self.archive_path("."),
+            "working_directory": relative_name(self.working_directory, directory),
+            "script": self.script and relative_name(self.script, directory),
+            "package": self.package,
+            "modules": {
+                name: relative_name(path, directory) for name, path in self.modules.items()
+            },
+            "import_path": [
+                relative_name(entry, directory) for entry in import_path if is_users_file(entry)
+            ],
+            "packages": self.installed_packages(),
+        }
+
+    def recorded_name(self, path: str) -> str:
+        """Return *path* as recorded reads spell it: relative if it is in the job directory."""
+        return path.removeprefix(os.path.join(self.job_directory, ""))
+
+    def display_name(self, name: str) -> str:
+        return relative_name(absolute_path(name, self.job_directory), self.working_directory)
+
+    def archive_path(self, name: str) -> str:
+        """Return the path of the file *name* inside the archive.
+
+        The archive mirrors the parents of the job directory, so that ``../data.csv`` has a place
+        too.  Each directory on that path is renamed ``_``, to keep its name private.
+        """
+        parents = "/".join("_" for _ in Path(self.job_directory).parts[1:])
+        return posixpath.normpath(posixpath.join(parents, name))
 
 
 class FunctionForVolunteers(FunctionSnapshot):
@@ -53,16 +130,15 @@ class FunctionForVolunteers(FunctionSnapshot):
         self.encoder = CallEncoder(str(live.directory))
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
-        self._plain_function, _, _ = split_callable(live.function)
+        self._plain_function, _, _ = split_callable(live.runner.function)
         self._result_classes: list[type] = []
         self.pickled_variables, self.unsent_variables = pickle_with_variables(
-            (self._plain_function, live.initializer), live.dependencies, str(live.directory)
+            (self._plain_function, live.runner.initializer), live.dependencies, str(live.directory)
         )
         self._pickle_lock = Lock()  # the program's thread and the master's both add definitions
         self._update_definitions()
 
     def classes(self) -> list[type]:
-        """Return the classes whose instances appear in arguments or results."""
         return [*self.encoder.classes(), *self._result_classes]
 
     def packages(self) -> list[str]:
@@ -94,7 +170,6 @@ class FunctionForVolunteers(FunctionSnapshot):
             self._update_definitions()
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
-        """Encode one call per item of *arguments* now, before the program can mutate them."""
         arguments = list(arguments)
         plain_function, bound_arguments, bound_keywords = split_callable(function)
         # A different function object with the same code, such as a closure, is sent with the call.
@@ -110,7 +185,6 @@ class FunctionForVolunteers(FunctionSnapshot):
         return calls
 
     def _encode_call(self, local: Call, variant: Any, arguments: Arguments) -> VolunteerCall:
-        """Encode a call for volunteers; on failure, set the error on its future."""
         call = VolunteerCall(local.content, local.key, local.future, local_call=local)
         positional, _ = arguments
         if _NUMBER_TYPES.issuperset(map(type, positional)) and positional == local.content:

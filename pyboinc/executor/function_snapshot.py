@@ -28,7 +28,7 @@ from typing import Any
 
 from pyboinc.app.bundle import Bundle
 from pyboinc.app.zip_writer import uncompressed_zip
-from pyboinc.executor.call_pickler import CallPickler, hash_dependencies
+from pyboinc.executor.call_pickler import CallPickler
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner, writable_directories
 from pyboinc.executor.program_calls import Arguments, Call
@@ -59,21 +59,15 @@ class LiveFunction:
         directory: Path,
         runner_class: type[LocalRunner],
     ) -> None:
-        self.function = function
-        self.initializer = initializer
         self.directory = directory
         self.files_read = read_by_program(str(directory))
         self.dependencies = reach(function, initializer)
         if self.dependencies.hides_files:  # a cache may hold the content of any file read so far
             for name, state in self.files_read.items():
                 self.dependencies.keys[name] = digest(state.encode())
-        self.runner = runner_class(
-            function,
-            initializer,
-            Streams(self.dependencies.generators),
-            str(directory / ".pyboinc"),
-            writable_directories(directory),
-        )
+        streams, state = Streams(self.dependencies.generators), str(directory / ".pyboinc")
+        writable = writable_directories(directory)
+        self.runner = runner_class(function, initializer, streams, state, writable)
 
 
 class FunctionSnapshot:
@@ -84,20 +78,14 @@ class FunctionSnapshot:
     """
 
     def __init__(self, live: LiveFunction, number: int, call_counts: Counter[bytes]) -> None:
-        function_digest = hash_dependencies(live.dependencies)
-        self.name = function_name(live.function)
+        self.name = function_name(live.runner.function)
         self.state_directory = live.runner.state_directory
         self.seeds = live.runner.random_streams.seeds
         """The seed of each random generator that the function uses, by name."""
-        self.edition = _format_edition(function_digest, number, live)
+        parts = f"{self.state_directory}/parts"
+        self._pickler = CallPickler(live.runner.function, live.dependencies, parts, call_counts)
+        self.edition = _format_edition(self._pickler.function_digest, number, live)
         self.local_archive = _local_archive(self.name, self.edition)
-        self._pickler = CallPickler(
-            live.function,
-            function_digest,
-            live.dependencies.names_read,
-            self.state_directory,
-            call_counts,
-        )
         self._copy: ProgramCopy | None = None
 
     def fork_copy(self, live: LiveFunction) -> None:
@@ -141,7 +129,6 @@ def _format_edition(function_digest: bytes, number: int, live: LiveFunction) -> 
 
 
 def changed_dependencies(old_edition: str, new_edition: str) -> list[str]:
-    """Return the names of the dependencies that are new or different in *new_edition*."""
     old_lines = set(old_edition.splitlines()[1:])
     new_lines = new_edition.splitlines()[1:]
     return [line.rpartition(" ")[0] for line in new_lines if line not in old_lines]

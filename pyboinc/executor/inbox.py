@@ -89,7 +89,6 @@ def _is_main_thread_blocked() -> bool:
 
 
 def _main_thread_cpu_ticks() -> int:
-    """Return the processor time of the main thread, in ticks; 0 if it is not known."""
     main = threading.main_thread().ident
     if main is None or not hasattr(time, "pthread_getcpuclockid"):  # macOS
         return 0

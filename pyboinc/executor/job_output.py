@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from pyboinc.app.function_jobs import PICKLE_MARK
+from pyboinc.app.shown_values import PICKLE_MARK
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
 from pyboinc.executor.pickles import loads, unseal
@@ -76,7 +76,6 @@ def unpack_output(state_directory: str, decode: Callable[..., Any], raw_output: 
 
 
 def unseal_output(state_directory: str, data: bytes) -> JobOutput:
-    """Decode the signed output of a local job; raise ``RejectedResult`` on a bad signature."""
     records, file_changes = unseal(state_directory, data)
     results: list[Any] = []
     exceptions: dict[int, BaseException] = {}

@@ -48,7 +48,6 @@ class CallTime:
 
     @property
     def is_reliable(self) -> bool:
-        """Whether a job with several calls has been measured."""
         return max(self._seconds_by_job_size, default=0) > 1
 
     def record(self, call_count: int, seconds: float) -> None:
@@ -93,11 +92,9 @@ class JobSizes:
         return True
 
     def needs_timing(self, waiting: int) -> bool:
-        """Whether to time some of the *waiting* calls locally before creating jobs."""
         return self._estimates_work and waiting >= self._MIN_CALLS_FOR_TIMING
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
-        """Return how many of the *waiting* calls go into the next job."""
         is_lab = self._settings.backend == "lab"
         target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
@@ -128,15 +125,6 @@ class LocalJobSizes(JobSizes):
         super().__init__(settings)
         self._workers = workers
         self._estimates_work = False
-        self._fork_limits = self._default_fork_limits() if LINUX else {}
-
-    def _default_fork_limits(self) -> dict[str, float]:
-        """Return the limits that the user has not set; as in any pool, jobs may use all memory."""
-        settings = self._settings
-        limits = {"memory": float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))}
-        if not settings.failure_rate and not settings.fault:  # no faults are injected
-            limits["max_errors"] = self._MAX_ERRORS
-        return {name: limit for name, limit in limits.items() if settings.origin(name) == "default"}
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         """Allow a few jobs per worker, but only one until *call_time* is reliable."""
@@ -156,7 +144,13 @@ class LocalJobSizes(JobSizes):
         return min(share, call_time.calls_within(self._JOB_SECONDS))
 
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
-        return self._fork_limits or super().limits(call_time, call_count)
+        """Return the limits that the user has not set; as in any pool, jobs may use all memory."""
+        settings = self._settings
+        defaults = {"memory": float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))}
+        if not settings.failure_rate and not settings.fault:  # no faults are injected
+            defaults["max_errors"] = self._MAX_ERRORS
+        unset = {name: defaults[name] for name in defaults if settings.origin(name) == "default"}
+        return unset if unset and LINUX else super().limits(call_time, call_count)
 
 
 def choose_job_sizes(settings: Settings, workers: int | None = None) -> JobSizes:

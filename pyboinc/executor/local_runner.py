@@ -19,9 +19,8 @@ from typing import Any
 from pyboinc import slave
 from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
 from pyboinc.executor.pickles import dumps, load_saved_pickle, loads, seal
-from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments, CallRecord, is_plain
+from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, CallRecord, is_plain, split_callable
 from pyboinc.executor.surroundings import write_surroundings
-from pyboinc.executor.unwrapping import split_callable
 from pyboinc.reuse.call_recorder import CallRecorder
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_generators import generators_in
@@ -36,7 +35,6 @@ _MAX_PRINTED_BYTES = 1 << 20
 
 
 def writable_directories(job_directory: Path) -> list[str]:
-    """Return the directories in which calls may write: the job directory and the current one."""
     return list(dict.fromkeys([os.path.realpath(job_directory), os.path.realpath(os.curdir)]))
 
 
@@ -66,7 +64,8 @@ class LocalRunner:
             alter, job.alter_output = job.alter_output, None
             records = [_alter_result(record, alter) for record in records]
         file_changes = view.take_changes() if view else []
-        if not file_changes and all(record.is_bare_value for record in records):
+        are_bare_values = all(record == CallRecord("plain", record.value) for record in records)
+        if are_bare_values and not file_changes:
             job.return_output(([record.value for record in records], {}))
         else:
             job.return_output((seal(self.state_directory, (records, file_changes)), {}))
@@ -100,10 +99,9 @@ class LocalRunner:
         return records
 
     def _execute_call(self, content: Any, key: bytes, recorder: CallRecorder) -> tuple[Any, Any]:
-        """Execute one call; return the ``kind`` and ``value`` of its record."""
         try:
             if type(content) is bytes:
-                function, (arguments, keywords) = self._unpickle_call(content, key)
+                function, arguments, keywords = self._unpickle_call(content, key)
             else:
                 function, arguments, keywords = self.function, content, {}
             if self.counts_named_files_as_read:
@@ -116,7 +114,7 @@ class LocalRunner:
             self._on_error(error)
             return "raised", _pickle_exception(error)
 
-    def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Callable[..., Any], Arguments]:
+    def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Any, Any, Any]:
         """Return a call's function and arguments; reseed generators that other calls also got."""
         function_path, arguments, keywords, generator_states = loads(content)
         function = load_saved_pickle(function_path) if function_path else self.function
@@ -124,13 +122,12 @@ class LocalRunner:
             generators = generators_in((function, arguments, keywords))
             for generator, state in zip(generators, generator_states, strict=True):
                 seed_for_call(generator, state, key)
-        return function, (arguments, keywords)
+        return function, arguments, keywords
 
     def _on_error(self, error: BaseException) -> None:
         """Called with each exception that a call raises."""
 
     def _take_printed(self) -> tuple[str, str]:
-        """Return and clear the captured stdout and stderr, which are redirected to files."""
         return _take_text(1, sys.stdout), _take_text(2, sys.stderr)
 
 
@@ -140,7 +137,6 @@ class TrialRunner(LocalRunner):
     counts_named_files_as_read = False
 
     def run_job(self, job: slave.Instance, view: PrivateView | None) -> int:
-        """Record the variables and settings that the function sees, then run the job."""
         signal.signal(signal.SIGALRM, self._interrupt)
         signal.alarm(MAX_TRIAL_SECONDS)
         plain_function, _, _ = split_callable(self.function)
@@ -157,7 +153,6 @@ class _TrialTimeout(BaseException):
 
 
 def _take_text(descriptor: int, stream: Any) -> str:
-    """Return the content of the file behind a standard *stream*, and truncate the file."""
     stream.flush()
     size = os.fstat(descriptor).st_size
     if not size:

@@ -63,7 +63,6 @@ class PendingJobs:
         return len(self._jobs)
 
     def sizes(self) -> list[int]:
-        """Return the number of awaited calls in each job."""
         return [len(job.calls) for job in self._jobs.values()]
 
     def add(self, sequence: int, queue: CallQueue, calls: list[Call]) -> None:
@@ -103,13 +102,11 @@ class PendingJobs:
         return True
 
     def _finish_lookups(self) -> None:
-        self.earlier.clear_caches()
-        if changes := self.earlier.take_changes():
+        if changes := self.earlier.end_lookups():
             others = f", and {len(changes) - 1:,} more" if len(changes) > 1 else ""
             self._batch.tell_once(f"{changes[0]}{others}: calls that used it are made anew")
 
     def _retry(self, queue: CallQueue, call: Call) -> None:
-        """Requeue *call*, unless another earlier job has a result for it."""
         call.is_reused = False
         self._finish_lookups()
         if call.is_spot_check or not self._try_to_reuse(queue, call):
@@ -136,11 +133,14 @@ class PendingJobs:
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         job = self._jobs.pop(sequence)
-        if not self._apply_file_changes(sequence, list(job.calls.values()), output):
-            for call in job.calls.values():
-                call.is_reused = False
-                job.queue.waiting.append(call)
-            return
+        calls = job.calls.values()
+        if output.file_changes and not any(call.is_spot_check for call in calls):
+            is_reused = any(call.is_reused for call in calls)
+            if not self._files.try_apply(str(sequence), output.file_changes, is_reused):
+                for call in calls:  # their files are outdated
+                    call.is_reused = False
+                    job.queue.waiting.append(call)
+                return
         for position, call in job.calls.items():
             if position < len(output.results):
                 self._deliver_result(job.queue, call, output, position)
@@ -148,26 +148,18 @@ class PendingJobs:
                 call.max_calls_in_job = len(output.results) or call.max_calls_in_job
                 self._retry(job.queue, call)
 
-    def _apply_file_changes(self, sequence: int, calls: list[Call], output: JobOutput) -> bool:
-        """Write the job's files; return False if they are outdated and it must run again."""
-        if not output.file_changes or any(call.is_spot_check for call in calls):
-            return True
-        is_reused = any(call.is_reused for call in calls)
-        return self._files.try_apply(str(sequence), output.file_changes, is_reused)
-
     def _deliver_result(
         self, queue: CallQueue, call: Call, output: JobOutput, position: int
     ) -> None:
-        error = output.exceptions.get(position)
-        if error is not None and call.is_reused:
+        if call.is_reused and position in output.exceptions:
             self._retry(queue, call)
         elif call.is_spot_check:
             self._judge_spot_check(queue, output, position)
         else:
             if output.records:
                 _show_printed(output.records[position])
-            if error is not None:
-                call.future.set_exception(error)
+            if position in output.exceptions:
+                call.future.set_exception(output.exceptions[position])
             else:
                 call.future.set_result(output.results[position])
 
@@ -221,7 +213,6 @@ class PendingJobs:
 
 
 def _show_printed(record: CallRecord) -> None:
-    """Write a call's captured output to the program's streams and log files."""
     for text, stream in zip(record.printed, (sys.stdout, sys.stderr), strict=True):
         if text and stream is not None:
             stream.write(text)

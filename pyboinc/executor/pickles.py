@@ -52,7 +52,6 @@ def create_secret_key(state_directory: Path) -> None:
 
 
 def seal(state_directory: str, value: Any) -> bytes:
-    """Return a pickle of *value* with a signature, which :func:`unseal` checks."""
     data = dumps(value)
     return PICKLE_MARK + _signature(state_directory, data) + data
 
@@ -108,7 +107,6 @@ def _fill_closure(function: Any, values: dict[str, Any]) -> None:
 
 
 def save_pickle(data: bytes, directory: str) -> str:
-    """Save *data* in *directory* under its hash; return the file's path."""
     path = Path(directory, sha256(data).hexdigest())
     if not path.exists():
         disk.make_directory(path.parent)
@@ -118,7 +116,6 @@ def save_pickle(data: bytes, directory: str) -> str:
 
 @cache
 def load_saved_pickle(path: str) -> Any:
-    """Load a file written by :func:`save_pickle`, caching the value in this process."""
     return pickle.loads(Path(path).read_bytes())
 
 

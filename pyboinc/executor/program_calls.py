@@ -1,10 +1,13 @@
-"""Data types for a call submitted to an ``Executor``, and for what it did in a local job."""
+"""Describes a call submitted to an ``Executor``: its function, its arguments, and what it did."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import copy
+import functools
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass, field
+from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Literal, NamedTuple
 
 from pyboinc import codec
@@ -13,13 +16,15 @@ from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.worker.inherited_files import LogWrites
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
-"""The positional arguments of a call, and its keyword arguments."""
 
 PLAIN_VALUE_BYTES = 9
 """The estimated encoded size of a plain value, such as a number."""
 
 _MAX_PLAIN_INT_BITS = 1 << 13
 """Well below the 4300 digits beyond which Python refuses to convert an ``int`` to text."""
+
+_CACHED_FUNCTION_TYPE = type(functools.cache(print))
+_FUNCTION_TYPES = FunctionType, BuiltinFunctionType, type, _CACHED_FUNCTION_TYPE
 
 
 @dataclass(eq=False)
@@ -35,7 +40,6 @@ class Call:
     """Calls with the same ``chunk`` object share a job; None leaves the grouping open."""
     max_calls_in_job: int = 1 << 15
     is_reused: bool = False
-    """Whether its result comes from an earlier run."""
     is_spot_check: bool = False
     """Whether it only repeats an earlier call, to test that earlier results are still valid."""
     needs_reseeding: bool = False
@@ -60,12 +64,6 @@ class CallRecord(NamedTuple):
     logged: LogWrites = {}  # noqa: RUF012  # never mutated
     """What it wrote to files that the program has open."""
 
-    @property
-    def is_bare_value(self) -> bool:
-        """Whether the record consists of a plain result and nothing else."""
-        has_details = self.reads or self.seeds_drawn or any(self.printed) or self.logged
-        return self.kind == "plain" and not has_details
-
 
 def is_plain(value: Any) -> bool:
     """Whether *value* is a number, a string or the like, which is stored without pickling."""
@@ -88,3 +86,41 @@ def encode_job_input(name: str, calls: Sequence[Call], attachments: dict[str, by
     else:
         body = contents, attachments
     return codec.encode((keys, body), f"the calls of {name}()", codec.Registry({}))
+
+
+def split_callable(function: Callable[..., Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+    """Return the underlying function, and the arguments and keywords bound to it.
+
+    A ``functools.partial`` yields the function inside.  A bound method such as ``line.at`` yields
+    the class's function, with ``line`` as the first argument.  A callable object, such as SciPy's
+    wrappers, yields None, with the object as the first argument.
+    """
+    arguments: tuple[Any, ...] = ()
+    keywords: dict[str, Any] = {}
+    while type(function) is functools.partial:
+        arguments = (*function.args, *arguments)
+        keywords = {**function.keywords, **keywords}
+        function = function.func
+    owner = getattr(function, "__self__", None)
+    if isinstance(function, MethodType):
+        return function.__func__, (owner, *arguments), keywords
+    is_bound_to_instance = not isinstance(owner, ModuleType | type | None)
+    if isinstance(function, BuiltinFunctionType) and is_bound_to_instance:
+        return getattr(type(owner), function.__name__), (owner, *arguments), keywords
+    if isinstance(function, _FUNCTION_TYPES):
+        return function, arguments, keywords
+    return None, (_without_wrapper_attributes(function), *arguments), keywords
+
+
+def _without_wrapper_attributes(function: Any) -> Any:
+    """Strip the attributes set by ``functools.update_wrapper`` from a copy of a callable object.
+
+    With them, the wrapper would be sent under the name of the function that it wraps.
+    """
+    attributes = {*functools.WRAPPER_ASSIGNMENTS, "__wrapped__"}
+    if attributes.isdisjoint(getattr(function, "__dict__", ())):
+        return function
+    function = copy.copy(function)
+    for name in attributes:
+        vars(function).pop(name, None)
+    return function

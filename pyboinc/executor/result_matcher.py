@@ -29,8 +29,6 @@ _PASSED_CHECKS_FILE = "checked"
 """The file in ``.pyboinc`` with a line ``OLD NEW`` (edition digests) per passed spot check."""
 
 _MAX_CANDIDATES = 1000
-"""How many calls are considered for a spot check."""
-
 _MAX_NAMES_SHOWN = 3
 
 _FAILED_JOB_DIGESTS = {"failure": b""}
@@ -49,6 +47,7 @@ class SpotCheck:
     postponed: list[Call] = field(default_factory=list)
 
 
+@dataclass
 class ResultMatcher:
     """Looks up calls of *function* in the *earlier* results; adds spot checks to *waiting*.
 
@@ -56,21 +55,16 @@ class ResultMatcher:
     job of another edition can't be resumed.
     """
 
-    def __init__(
-        self,
-        function: FunctionSnapshot,
-        earlier: EarlierResults,
-        waiting: deque[Call],
-        jobs_need_copy: bool,
-    ) -> None:
-        self._function = function
-        self._earlier = earlier
-        self._waiting = waiting
-        self._jobs_need_copy = jobs_need_copy
-        self._edition_digest = digest(function.edition.encode()).hex()
-        self._checks_path = Path(function.state_directory, _PASSED_CHECKS_FILE)
+    function: FunctionSnapshot
+    earlier: EarlierResults
+    waiting: deque[Call]
+    jobs_need_copy: bool
+    check: SpotCheck | None = None
+
+    def __post_init__(self) -> None:
+        self._edition_digest = digest(self.function.edition.encode()).hex()
+        self._checks_path = Path(self.function.state_directory, _PASSED_CHECKS_FILE)
         self._is_trusted = dict.fromkeys(self._equivalent_editions(self._edition_digest), True)
-        self.check: SpotCheck | None = None
         self._owes_explanation = True  # until an earlier result is found
 
     def best_candidate_first(self, calls: list[Call]) -> list[Call]:
@@ -83,7 +77,7 @@ class ResultMatcher:
         sizes = {}
         for index, call in enumerate(calls[:_MAX_CANDIDATES]):
             if earlier := self._find_unchecked(call):
-                summary = self._earlier.summary(earlier)
+                summary = self.earlier.summary(earlier)
                 sizes[index] = summary.result_sizes[earlier.position] if summary.is_finished else 0
         best = max(sizes, key=sizes.__getitem__, default=0)
         return [calls[best], *calls[:best], *calls[best + 1 :]]
@@ -94,11 +88,11 @@ class ResultMatcher:
         Return None if there is none, or if that depends on a spot check: see :meth:`postpone`.
         """
         while earlier := self._find(call):
-            job = self._earlier.summary(earlier)
+            job = self.earlier.summary(earlier)
             if job.edition_digest not in self._is_trusted and (self.check or job.is_finished):
                 return None
-            self._earlier.claim(call.key, earlier)  # if it is unusable, this discards it
-            can_resume = job.edition_digest == self._edition_digest or not self._jobs_need_copy
+            self.earlier.claim(call.key, earlier)  # if it is unusable, this discards it
+            can_resume = job.edition_digest == self._edition_digest or not self.jobs_need_copy
             if self._is_trusted.get(job.edition_digest) and (job.is_finished or can_resume):
                 self._owes_explanation = False
                 if earlier.sequence not in failed_jobs:
@@ -111,12 +105,12 @@ class ResultMatcher:
         if earlier is None:
             return False
         if self.check is None:
-            output = self._earlier.read_output(earlier.sequence)
+            output = self.earlier.read_output(earlier.sequence)
             if output is None:
                 return False
-            edition_digest = self._earlier.summary(earlier).edition_digest
+            edition_digest = self.earlier.summary(earlier).edition_digest
             self.check = SpotCheck(call, edition_digest, output.digests(earlier.position))
-            self._waiting.append(_repeat_of(call))
+            self.waiting.append(_repeat_of(call))
             self._owes_explanation = False
         self.check.postponed.append(call)
         return True
@@ -135,7 +129,7 @@ class ResultMatcher:
             is_trusted = True
         elif check.first_repeat is None:
             check.first_repeat = actual
-            self._waiting.appendleft(_repeat_of(check.call))
+            self.waiting.appendleft(_repeat_of(check.call))
             return None
         else:
             is_trusted = differences.isdisjoint(check.first_repeat.items())
@@ -147,7 +141,6 @@ class ResultMatcher:
         return is_trusted
 
     def end_check(self) -> list[Call]:
-        """End the spot check; return the calls that waited for it."""
         check, self.check = self.check, None
         return check.postponed if check else []
 
@@ -156,8 +149,8 @@ class ResultMatcher:
         if not self._owes_explanation:
             return None
         self._owes_explanation = False
-        name, edition = self._function.name, self._function.edition
-        archives = self._earlier.archives(self._function.local_archive.slave)
+        name, edition = self.function.name, self.function.edition
+        archives = self.earlier.archives(self.function.local_archive.slave)
         other_editions = [archive.edition for archive in archives if archive.edition != edition]
         changed = changed_dependencies(other_editions[-1], edition) if other_editions else []
         if not changed:
@@ -167,11 +160,11 @@ class ResultMatcher:
         return f"{name}() is computed anew: since the last run {names} changed"
 
     def _find(self, call: Call) -> EarlierCall | None:
-        return self._earlier.find(call.key, self._function.seeds, self._is_trusted)
+        return self.earlier.find(call.key, self.function.seeds, self._is_trusted)
 
     def _find_unchecked(self, call: Call) -> EarlierCall | None:
         earlier = self._find(call)
-        if earlier and self._earlier.summary(earlier).edition_digest not in self._is_trusted:
+        if earlier and self.earlier.summary(earlier).edition_digest not in self._is_trusted:
             return earlier
         return None
 

@@ -28,14 +28,12 @@ PACKAGE_SEPARATOR = "::"
 
 
 def find_dependencies(value: Any, name: str, names_read: Iterable[str] = ()) -> Reached:
-    """Return everything that is reachable from *value*, which is listed under *name*."""
     dependencies = Reached(names_read)
     dependencies.add(value, name)
     return dependencies
 
 
 def write_surroundings(function: Any, initializer: Any, directory: str) -> None:
-    """Write the surroundings of *function* and *initializer* to a file in *directory*."""
     root = "the function"
     dependencies = find_dependencies((function, initializer), root)
     own_package = str(getattr(function, "__module__", "")).partition(".")[0]

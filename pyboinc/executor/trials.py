@@ -72,7 +72,6 @@ class TrialPair(NamedTuple):
         return None
 
     def differing_package_settings(self) -> list[tuple[str, str]]:
-        """Return ``(module, name)`` for each variable of an installed package that differs."""
         names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_surroundings())
         return [(module, variable) for module, separator, variable in names if separator]
 
@@ -136,7 +135,6 @@ class TrialLauncher:
         return self._run(self.function.local_archive, job_input, math.inf, is_sandboxed=False)
 
     def run_in_sandbox(self, archive: Bundle, job_input: bytes) -> Trial:
-        """Run a volunteer's job with no access to the user's files."""
         return self._run(archive, job_input, self.settings.memory, is_sandboxed=True)
 
     def _run(self, archive: Bundle, job_input: bytes, memory: float, is_sandboxed: bool) -> Trial:
@@ -169,7 +167,6 @@ class TrialLauncher:
             return self._read_trial(request.slot, ended[0])
 
     def _read_trial(self, slot: str, ended: EndedInstance) -> Trial:
-        """Read a job's output from its *slot*; raise ``ConfigurationError`` if the job failed."""
         if ended.reason == "time limit":
             return Trial(JobOutput(), {}, ended.elapsed, "")
         stderr = read_stderr(slot).rstrip()

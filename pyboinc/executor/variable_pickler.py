@@ -26,12 +26,13 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.executor.program_files import is_users_path
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.program import names_in
 from pyboinc.users_files import is_users_file
+
+_MAX_PATH_LENGTH = 1000
 
 _SENTINELS = {
     id(value): name
@@ -49,7 +50,6 @@ _SHORT_STRING_PATTERN = re.compile(rb"\x8c[\0-\xff](\w+)[\w.]*\x94")
 """Matches a short dotted name in a pickle: SHORT_BINUNICODE, length, text, MEMOIZE."""
 
 VariableName = tuple[str, str]
-"""The name of a module, and of a variable in it."""
 
 
 def pickle_with_variables(
@@ -78,6 +78,15 @@ def pickle_with_variables(
         return dumps((value, variables)), set()
     picklable = {name: item for name, item in variables.items() if can_pickle(item)}
     return dumps((value, picklable)), variables.keys() - picklable.keys()
+
+
+def is_users_path(text: str) -> bool:
+    """Whether *text* is the path of a file or directory of the user's, which may not exist yet."""
+    parent = os.path.dirname(text)
+    could_be_path = len(text) <= _MAX_PATH_LENGTH and "\0" not in text and text.strip("/")
+    if not could_be_path or not is_users_file(text):
+        return False
+    return os.path.lexists(text) or (parent != "/" and os.path.isdir(parent))
 
 
 def names_in_pickle(data: bytes) -> set[str]:
@@ -146,7 +155,6 @@ class _Pickler(pickle.Pickler):
 
 
 def _can_import(definition: FunctionType | type) -> bool:
-    """Whether another process can find a function or class by its name."""
     module = definition.__module__
     found = imported_attribute(module, definition.__qualname__)
     return found is definition and is_importable(module)

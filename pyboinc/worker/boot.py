@@ -12,19 +12,13 @@ from __future__ import annotations
 import os
 import sys
 
-TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
-if TYPE_CHECKING:
-    from collections.abc import Sequence
-
 EXIT_SYSTEM_FAILED = 71
 """The exit status after an ``OSError`` for which no slave is to blame (``EX_OSERR``)."""
 
 END_MESSAGE_START = "pyboinc: a worker of the emulator ends: "
-"""The prefix of the message on stderr that accompanies ``EXIT_SYSTEM_FAILED``."""
 
 
-def main(arguments: Sequence[str]) -> int:
-    """Run a keeper or a spawned slave, as selected by *arguments*; return the exit status."""
+def main(arguments: list[str]) -> int:
     _, role, *role_arguments = arguments
     if role == "keeper":  # imported late, so that each role loads only what it needs
         from pyboinc.worker.keeper import main as run

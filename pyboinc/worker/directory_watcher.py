@@ -20,7 +20,6 @@ from pyboinc.users_files import is_users_file
 # From Linux's inotify.h.
 _IN_MODIFY, _IN_OPEN, _IN_MOVED_TO, _IN_CREATE, _IN_ISDIR = 0x2, 0x20, 0x80, 0x100, 0x40000000
 _EVENT_HEADER = struct.Struct("iIII")
-
 _WRITES = _IN_MODIFY | _IN_MOVED_TO | _IN_CREATE
 
 _MAX_DIRECTORIES = 1000
@@ -28,7 +27,6 @@ _MAX_DIRECTORIES = 1000
 
 
 def _walk_directories(roots: Iterable[str]) -> Iterator[str]:
-    """Yield *roots* and the user's directories below them, except hidden ones."""
     for root in roots:
         for directory, names, _ in os.walk(root):
             yield directory
@@ -55,7 +53,6 @@ class DirectoryWatcher:
         self._watches: dict[int, str] = {}
 
     def start(self, watch_writes: bool = False) -> None:
-        """Start watching for opened files, and optionally for written files."""
         for directory in self._directories:
             self.watch(directory, watch_writes)
 
@@ -96,7 +93,6 @@ class DirectoryWatcher:
 
 
 def _identity(descriptor: int) -> tuple[int, int] | None:
-    """Return the device and inode of an open file; None if *descriptor* is not open."""
     try:
         status = os.fstat(descriptor)
     except OSError:

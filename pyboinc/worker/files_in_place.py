@@ -69,7 +69,6 @@ class ChangeApplier:
         return True
 
     def _plan(self, job: str, changes: Sequence[Change]) -> list[_Write]:
-        """Return a write for each change that the files lack."""
         writes = []
         for change in changes:
             write = _Write(change, f"{self._roots[change.root]}/{change.name}")
@@ -150,7 +149,10 @@ class _Write:
         if self.change.is_append:
             self._append()
         elif self.change.kind == "folder":
-            self._make_directory()
+            if not os.path.isdir(self.path):
+                disk.remove(Path(self.path))
+                os.mkdir(self.path)
+            os.chmod(self.path, self.change.mode | stat.S_IRWXU)
         elif self._would_undo_newer_write():
             self._remove_content_file()
         elif self.change.kind in ("file", "link"):
@@ -167,12 +169,6 @@ class _Write:
         os.chmod(self.path, self.change.mode)
         self._remove_content_file()
 
-    def _make_directory(self) -> None:
-        if not os.path.isdir(self.path):
-            disk.remove(Path(self.path))
-            os.mkdir(self.path)
-        os.chmod(self.path, self.change.mode | stat.S_IRWXU)
-
     def _would_undo_newer_write(self) -> bool:
         """Whether the job only rewrote what it found, and the file has changed since."""
         if not (self.change.base_digest and os.path.isfile(self.path)):
@@ -180,7 +176,6 @@ class _Write:
         return hash_start(self.path, os.path.getsize(self.path)) != self.change.base_digest
 
     def _create_replacement(self) -> str:
-        """Return the path of a new link or file to move into place."""
         change = self.change
         new = os.path.join(os.path.dirname(self.path), _TEMPORARY_NAME)
         disk.remove(Path(new))

@@ -16,6 +16,7 @@ import os
 import signal
 import sys
 from functools import partial
+from types import ModuleType
 
 from pyboinc import slave
 from pyboinc.in_slave import IN_SLOT
@@ -30,11 +31,6 @@ from pyboinc.worker.read_recorder import ReadRecorder
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
 
-TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
-if TYPE_CHECKING:
-    from collections.abc import Iterable
-    from types import ModuleType
-
 MAX_SLOT_PATH_LENGTH = 70
 """Leaves ``multiprocessing`` room for its sockets, whose paths are limited to 107 characters."""
 
@@ -42,7 +38,7 @@ KEEPER_DIED_SIGNAL: int = signal.SIGRTMIN + 7 if processes.LINUX else 0
 """The signal that the fork server receives when the keeper dies; chosen to be otherwise unused."""
 
 
-def main(pipes: PipeEnds, isolation: str, preload: Iterable[str]) -> None:
+def main(pipes: PipeEnds, isolation: str, preload: list[str]) -> None:
     """Run the fork server until the keeper closes the *pipes*, or dies.
 
     The first message to the keeper is the isolation actually used, "fork" or "spawn".  Forking is
@@ -72,14 +68,11 @@ def main(pipes: PipeEnds, isolation: str, preload: Iterable[str]) -> None:
 
 
 def _enter_slot(slot: str) -> None:
-    """Change to *slot*, and point the environment that the slave will inherit at it."""
     os.chdir(slot)
     os.environ[IN_SLOT] = slot
     os.environ["HOME"] = f"{slot}/{slave.FILES_DIRECTORY}"
-    if len(slot) > MAX_SLOT_PATH_LENGTH and processes.LINUX:
-        os.environ["TMPDIR"] = f"/proc/{os.getpid()}/cwd"  # a short alias for the slot
-    else:
-        os.environ["TMPDIR"] = slot
+    needs_alias = len(slot) > MAX_SLOT_PATH_LENGTH and processes.LINUX
+    os.environ["TMPDIR"] = f"/proc/{os.getpid()}/cwd" if needs_alias else slot
 
 
 def _exit_with_keeper() -> None:
@@ -108,7 +101,6 @@ class _ForkingStarter:
         send_to_stderr()
 
     def start(self, request: RunRequest) -> int:
-        """Start a slave that dies with this process; return its process ID."""
         program = self._activate(request)
         slave.set_current(EmulatedInstance(request.slot, program.classes, request.max_output))
         pid = os.fork()
@@ -154,7 +146,6 @@ def _run_forked_slave(program: Program, request: RunRequest) -> int:
 
 
 def _run_and_record(program: Program, fault: str | None, salt: int) -> int:
-    """Run the slave, injecting *fault* if given, and record what it reads outside its slot."""
     instance = slave.current()
     is_pool_call = program.slave.endswith(".call.py")  # an Executor records its own reads
     records_reads = not is_pool_call and _is_emulator_slot(instance.slot)

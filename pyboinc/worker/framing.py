@@ -44,7 +44,6 @@ class Receiver:
         return messages
 
     def _message_end(self) -> int:
-        """Return where the next message ends, or where its header ends if that is incomplete."""
         if len(self._buffer) < _HEADER_BYTES:
             return _HEADER_BYTES
         return _HEADER_BYTES + int.from_bytes(self._buffer[:_HEADER_BYTES], "little")

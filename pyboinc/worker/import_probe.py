@@ -43,7 +43,6 @@ def variables_in_slave(job_directory: Path, archive: Path, script: str, *modules
 
 
 def _run_probe(job_directory: Path, directory: str, arguments: list[str]) -> None:
-    """Run :func:`main` in a new process, in *directory* and with a job's environment."""
     environment = processes.slave_environment(str(job_directory))
     environment |= {IN_SLOT: directory, "HOME": directory, "TMPDIR": directory}
     null = subprocess.DEVNULL

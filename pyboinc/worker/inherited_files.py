@@ -52,24 +52,19 @@ class LogCapture:
         self._originals: dict[int, int] = {}
 
     def start(self) -> None:
-        """Redirect the files that are open now."""
         for file in list(list_open_files(os.O_WRONLY)):
-            self._redirect(file)
-
-    def _redirect(self, file: OpenFile) -> None:
-        offset = os.lseek(file.descriptor, 0, os.SEEK_CUR)
-        if fcntl.fcntl(file.descriptor, fcntl.F_GETFL) & os.O_APPEND:
-            offset = os.fstat(file.descriptor).st_size
-        self._originals[file.descriptor] = os.dup(file.descriptor)
-        self._offsets[file.descriptor] = file, offset
-        buffer = os.memfd_create("log")
-        os.ftruncate(buffer, offset)  # so that tell() gives the same position as in the program
-        os.lseek(buffer, offset, os.SEEK_SET)
-        fcntl.fcntl(buffer, fcntl.F_SETFL, os.O_APPEND)
-        replace_descriptor(file.descriptor, buffer)
+            offset = os.lseek(file.descriptor, 0, os.SEEK_CUR)
+            if fcntl.fcntl(file.descriptor, fcntl.F_GETFL) & os.O_APPEND:
+                offset = os.fstat(file.descriptor).st_size
+            self._originals[file.descriptor] = os.dup(file.descriptor)
+            self._offsets[file.descriptor] = file, offset
+            buffer = os.memfd_create("log")
+            os.ftruncate(buffer, offset)  # so that tell() gives the same position as in the program
+            os.lseek(buffer, offset, os.SEEK_SET)
+            fcntl.fcntl(buffer, fcntl.F_SETFL, os.O_APPEND)
+            replace_descriptor(file.descriptor, buffer)
 
     def take(self) -> LogWrites:
-        """Return what was written since the last call, and empty the buffers."""
         writes = {}
         for file, offset in self._offsets.values():
             if length := os.fstat(file.descriptor).st_size - offset:

@@ -25,8 +25,6 @@ from pyboinc.log import log, say
 from pyboinc.worker.processes import empty_stdin, flush_streams
 
 MAX_VERDICT_SECONDS = 60.0
-"""How long ``validate`` or ``compare`` may take."""
-
 _POLL_SECONDS = 1.0
 
 _END_MARKER = "\0"
@@ -86,7 +84,6 @@ def call_in_fork(
 
 
 def _write_answer(function: Callable[[], Iterable[str]], writer: int) -> NoReturn:
-    """In the forked child: write the answer to the pipe *writer*, then exit."""
     try:
         empty_stdin()
         with open(writer, "w", encoding="utf-8", errors="replace", newline="") as pipe:
@@ -112,7 +109,6 @@ class Validator:
     is_needed: Callable[[], bool] = lambda: True
 
     def add(self, modules: Collection[str]) -> None:
-        """Also accept outputs that contain classes from *modules*."""
         self.classes.add(modules)
 
     @cached_property
@@ -130,7 +126,6 @@ class Validator:
             return _log_failure("validate", reason)
 
     def same(self, output: bytes, other: bytes) -> bool:
-        """Return whether two outputs agree."""
         validator = OutputValidator(self.classes, self.max_output, self._user_rules)
         compare = self._user_rules.compare
         if output == other or compare in (None, bitwise) or isinstance(compare, CloseTo):

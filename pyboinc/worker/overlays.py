@@ -118,7 +118,6 @@ def _mount_overlay(overlay: Overlay) -> None:
 
 
 def _mount_real_files(overlay: Overlay, paths: Iterable[str]) -> None:
-    """Mount the real files at those *paths* that lie inside *overlay*."""
     inner_paths = [path for path in paths if path.startswith(f"{overlay.path}/")]
     last_mounted = None
     for path in sorted(inner_paths, key=lambda path: path.split("/")):
@@ -177,7 +176,6 @@ def can_copy_up(path: str) -> bool:
 
 
 def _writable_foreign_directories(path: str) -> list[str]:
-    """Return the subdirectories of *path* that we can write to but do not own."""
     with os.scandir(path) as entries:
         children = [entry.path for entry in entries if entry.is_dir(follow_symlinks=False)]
     return [child for child in children if not can_copy_up(child) and os.access(child, os.W_OK)]
@@ -192,7 +190,6 @@ def _mount_points() -> list[str]:
 
 
 def _call_c_function(name: str, *arguments: Any) -> None:
-    """Call the function *name* of the C library; raises ``OSError`` if it fails."""
     if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
         number = ctypes.get_errno()
         raise OSError(number, f"{name}: {os.strerror(number)}")

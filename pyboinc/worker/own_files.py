@@ -56,11 +56,9 @@ class Change(NamedTuple):
 
     @property
     def content_path(self) -> str | None:
-        """The file that holds the data, if it is not inline."""
         return self.content if self.kind == "file" and isinstance(self.content, str) else None
 
     def content_or_digest(self) -> bytes | str:
-        """Return the content, or its digest if it is not inline."""
         path = self.content_path
         return os.path.basename(path).partition("-")[0] if path else self.content
 
@@ -95,17 +93,16 @@ class ChangeCollector:
                     yield Change("removed", overlay.position, name)
                 if was_recreated or mode != _mode(lower):
                     yield Change("folder", overlay.position, name, mode)
-                _add_permissions(upper, mode, stat.S_IRWXU)
+                os.chmod(upper, mode | stat.S_IRWXU)  # a call may have removed these permissions
                 yield from self.changes_in(overlay, f"{name}/")
             elif file_type == stat.S_IFREG:
-                _add_permissions(upper, mode, stat.S_IRUSR)
+                os.chmod(upper, mode | stat.S_IRUSR)
                 offset, base_digest = self._find_offset(f"{overlay.path}/{name}", upper, lower)
                 if offset == WHOLE or offset < status.st_size or mode != _mode(lower):
                     content = self._read_content(upper, 0 if offset == WHOLE else offset)
                     yield Change("file", overlay.position, name, mode, offset, content, base_digest)
 
     def _find_offset(self, path: str, upper: str, lower: str) -> tuple[int, str]:
-        """Return the ``offset`` and ``base_digest`` of the change to the file *path*."""
         if path in self._append_offsets:
             offset = self._append_offsets[path]
             is_intact = offset == 0 or _have_same_start(upper, lower, offset)
@@ -137,7 +134,6 @@ class ChangeCollector:
 
 
 def hash_start(path: str, size: int) -> str:
-    """Return a digest of the first *size* bytes of a file."""
     digest = content_hash()
     for block in _read_blocks(path, size):
         digest.update(block)
@@ -145,7 +141,6 @@ def hash_start(path: str, size: int) -> str:
 
 
 def _have_same_start(path: str, other: str, size: int) -> bool:
-    """Whether two files have at least *size* bytes, and those are equal."""
     if min(os.path.getsize(path), os.path.getsize(other)) < size:
         return False
     return all(map(bytes.__eq__, _read_blocks(path, size), _read_blocks(other, size)))
@@ -159,9 +154,3 @@ def _read_blocks(path: str, size: int) -> Iterator[bytes]:
 
 def _mode(path: str) -> int | None:
     return stat.S_IMODE(os.lstat(path).st_mode) if os.path.lexists(path) else None
-
-
-def _add_permissions(path: str, mode: int, needed: int) -> None:
-    """Add the *needed* permissions to *path*; a call may have removed them."""
-    if (mode & needed) != needed:
-        os.chmod(path, mode | needed)

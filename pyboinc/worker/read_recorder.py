@@ -28,9 +28,7 @@ if TYPE_CHECKING:
     from typing import Any
 
 WRITTEN_SUFFIX = ".written"
-
 _MAX_VALUES_SEARCHED = 1000
-"""How many values of a job's input are searched for paths."""
 
 _FILE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
 """The clock used for file timestamps; 5 is Linux's CLOCK_REALTIME_COARSE."""
@@ -115,7 +113,6 @@ class ReadRecorder:
         return None if is_code or path.startswith(self._ignored_prefixes) else path
 
     def _record_use(self, path: str) -> None:
-        """Record a file as read, or as written if it has changed during this job."""
         if not os.path.isfile(path):
             return
         if self._start_time_ns <= os.stat(path).st_ctime_ns <= time.time_ns():
@@ -144,7 +141,6 @@ class ReadRecorder:
 
 
 def _find_paths(job_input: object) -> Iterator[str]:
-    """Yield the absolute paths among the first values of an input, in a breadth-first search."""
     values = [job_input]
     for value in values:  # the list is the search queue
         if isinstance(value, str | os.PathLike):

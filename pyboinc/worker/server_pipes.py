@@ -13,14 +13,11 @@ from __future__ import annotations
 
 import os
 from collections import namedtuple
+from collections.abc import Iterator
 
 from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.framing import Receiver
 from pyboinc.worker.run_request import RunRequest
-
-TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
-if TYPE_CHECKING:
-    from collections.abc import Iterator
 
 PipeEnds = namedtuple("PipeEnds", ["orders", "pids", "statuses", "stderr"])
 """One side's descriptors of the four pipes."""
@@ -43,12 +40,10 @@ class Server:
         os.set_blocking(pipes.stderr, False)
 
     def close(self) -> None:
-        """Close all descriptors, so that the server ends."""
         processes.close_all(*self._descriptors)
 
 
 def open_pipes() -> tuple[PipeEnds, PipeEnds]:
-    """Open the four pipes; return the keeper's ends and the server's ends."""
     stderr, server_stderr = os.pipe()
     pids, server_pids = os.pipe()
     statuses, server_statuses = os.pipe()

@@ -23,9 +23,6 @@ STDERR = "stderr.txt"
 KEPT_STDERR_BYTES = 1 << 15
 """How much of the beginning of stderr is kept, and how much of its end."""
 
-_MAX_STDERR_FILE_BYTES = 4 * KEPT_STDERR_BYTES
-"""The limit for reading ``stderr.txt``, which is normally smaller."""
-
 PRINTED_FILES = ("stdout.txt", "printed_errors.txt")
 """The files that capture stdout and stderr of a job that is a fork of the user's program."""
 
@@ -33,7 +30,6 @@ _MAX_PRINTED_BYTES = 1 << 14
 """How much of the end of each such file is shown for a failed or running job."""
 
 _TIME_TOLERANCE_SECONDS = 1e-6
-"""How much a file system may round a modification time."""
 
 _REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG)
 """Files that are removed even when an instance resumes."""
@@ -45,32 +41,26 @@ class BoundedStderr:
     def __init__(self) -> None:
         self.total_bytes = 0
         self._tail = b""
-        self._descriptor: int | None = None
 
     def write(self, data: bytes) -> None:
         """Write *data* to the file if it belongs to the beginning; otherwise keep it in memory."""
         room = max(0, KEPT_STDERR_BYTES - self.total_bytes)
         self.total_bytes += len(data)
-        if room:
-            self._append(data[:room])
+        self._append(data[:room])
         self._tail = (self._tail + data[room:])[-KEPT_STDERR_BYTES:]
 
     def close(self) -> None:
-        """Append the end to the file, and close it."""
-        if self._descriptor is not None:
-            left_out = self.total_bytes - KEPT_STDERR_BYTES - len(self._tail)
-            if left_out > 0:
-                self._append(b"\n[... %d bytes left out ...]\n" % left_out)
-            self._append(self._tail)
-            os.close(self._descriptor)
-            self._descriptor = None
+        left_out = self.total_bytes - KEPT_STDERR_BYTES - len(self._tail)
+        if left_out > 0:
+            self._append(b"\n[... %d bytes left out ...]\n" % left_out)
+        self._append(self._tail)
 
     def _append(self, data: bytes) -> None:
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
-            if self._descriptor is None:
-                flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_NOFOLLOW | os.O_CLOEXEC
-                self._descriptor = os.open(STDERR, flags, 0o666)
-            os.write(self._descriptor, data)
+            if data:
+                with open(os.open(STDERR, flags, 0o666), "wb") as file:
+                    file.write(data)
         except OSError:
             pass  # the disk is full: the result matters more than its stderr
 
@@ -113,7 +103,6 @@ class Slot:
                 _remove(name)
 
     def _enter(self) -> list[str]:
-        """Change into the slot, creating it if necessary; return the names of its files."""
         try:
             os.chdir(self.path)
         except FileNotFoundError:
@@ -143,7 +132,6 @@ class Slot:
         return blocks * 512  # the unit of st_blocks
 
     def output_size(self) -> int | None:
-        """Return the size of the output in bytes; None if there is none."""
         try:
             status = os.stat(OUTPUT, follow_symlinks=False)
         except OSError:
@@ -204,7 +192,7 @@ def read_printed(slot: str) -> bytes:
 
 def read_stderr(slot: str) -> str:
     """Return the stored stderr of the slave in *slot*; "" if it wrote nothing."""
-    return _read_untrusted(f"{slot}/{STDERR}", _MAX_STDERR_FILE_BYTES).decode("utf-8", "replace")
+    return _read_untrusted(f"{slot}/{STDERR}", 4 * KEPT_STDERR_BYTES).decode("utf-8", "replace")
 
 
 def _read_untrusted(path: str, limit: int) -> bytes:

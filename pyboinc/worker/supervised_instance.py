@@ -12,7 +12,6 @@ from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import Slot
 
 _SAMPLE_SECONDS = 0.1
-"""How often the memory and disk of a running instance are measured."""
 
 _PAUSE_TO_SAMPLE_RATIO = 20
 """The minimum ratio of the pause between measurements to the duration of a measurement."""
@@ -22,7 +21,7 @@ _NO_OUTPUT = b"the slave's process ended without an output (os._exit, or another
 
 
 class SupervisedInstance:
-    """A waiting or running instance, in its *slot* (working directory)."""
+    """A waiting or running instance; its reports are the fields of an ``EndedInstance``."""
 
     def __init__(self, request: RunRequest) -> None:
         self.request = request
@@ -37,11 +36,9 @@ class SupervisedInstance:
         return time.monotonic() - self.start_time
 
     def seconds_to_next_check(self) -> float:
-        """Return how long it is until :meth:`check_limits` is due."""
         return max(0.0, min(self._next_sample, self.request.time_limit) - self.run_time())
 
     def check_limits(self, pid: int, shared_memory: int) -> str | None:
-        """Return the limit that the process *pid* exceeds, not counting its *shared_memory*."""
         start = self.run_time()
         if start >= self.request.time_limit:
             return "time limit"
@@ -51,7 +48,7 @@ class SupervisedInstance:
         return exceeded
 
     def report_exit(self, wait_status: int, max_rss: int, shared_memory: int) -> tuple[object, ...]:
-        """Check the limits one last time; return the fields of an ``EndedInstance``."""
+        """Check the limits one last time, and report how the instance ended."""
         elapsed = self.run_time()
         by_signal = os.WIFSIGNALED(wait_status)
         status = os.WTERMSIG(wait_status) if by_signal else os.WEXITSTATUS(wait_status)
@@ -69,12 +66,9 @@ class SupervisedInstance:
         return self.request.name, status, by_signal, self.reason, elapsed, self._bytes_used
 
     def report_cancellation(self, reason: str) -> tuple[object, ...]:
-        """Return the fields of an ``EndedInstance`` for an instance that was still waiting."""
         return self.request.name, int(signal.SIGKILL), True, reason, 0.0
 
     def report_failed_start(self, reason: str | None) -> tuple[object, ...]:
-        """Return the fields of an ``EndedInstance`` for an instance that could not start."""
-        self.slot.stderr.close()
         return self.request.name, 1, False, reason, 0.0
 
     def _check_usage(self, memory: int) -> str | None:

@@ -139,7 +139,6 @@ class Worker:
         return ended
 
     def wait(self, seconds: float) -> None:
-        """Wait until there may be reports, but at most *seconds*."""
         self._channel.wait(seconds)
 
     def alive(self) -> bool:
