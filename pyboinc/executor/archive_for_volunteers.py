@@ -48,9 +48,6 @@ _SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
 _NOT_REQUESTED_BY_NAME = RequestedBy.SOURCE | RequestedBy.PATTERN
 """The strictest rules for what may be sent, which keep back keys and other private files."""
 
-_ENTRY_SCRIPT = Path(layout.__file__).with_name("begin.py")
-"""The program that a volunteer's computer starts; it is archived under the function's name."""
-
 
 @dataclass(frozen=True)
 class Needs:
@@ -143,7 +140,7 @@ def pack_bundle(
         members[f"{layout.LIBRARY_DIRECTORY}/{name}"] = content
     for name, content in shared_values.items():
         members[_SHARED_PREFIX + name] = content
-    members[_entry_script_name(function)] = _ENTRY_SCRIPT.read_bytes()
+    members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
     return _bundle(function, uncompressed_zip(members), shared_values, summary, *notes)
 
 

@@ -87,7 +87,7 @@ class ResultMatcher:
 
         Return None if there is none, or if that depends on a spot check: see :meth:`postpone`.
         """
-        while earlier := self._find(call):
+        while earlier := self.earlier.find(call.key, self.function.seeds, self._is_trusted):
             job = self.earlier.summary(earlier)
             if job.edition_digest not in self._is_trusted and (self.check or job.is_finished):
                 return None
@@ -159,11 +159,8 @@ class ResultMatcher:
         names = shorten_list(list(dict.fromkeys(map(display_name, root_causes))), _MAX_NAMES_SHOWN)
         return f"{name}() is computed anew: since the last run {names} changed"
 
-    def _find(self, call: Call) -> EarlierCall | None:
-        return self.earlier.find(call.key, self.function.seeds, self._is_trusted)
-
     def _find_unchecked(self, call: Call) -> EarlierCall | None:
-        earlier = self._find(call)
+        earlier = self.earlier.find(call.key, self.function.seeds, self._is_trusted)
         if earlier and self.earlier.summary(earlier).edition_digest not in self._is_trusted:
             return earlier
         return None

@@ -162,7 +162,6 @@ def _is_emulator_slot(slot: str) -> bool:
 
 
 def _spawn_slave(request: RunRequest) -> int:
-    """Start a slave as a fresh interpreter with this one's options; return its process ID."""
     # orig_argv is sys.argv preceded by the interpreter and its options.
     interpreter_with_options = sys.orig_argv[: -len(sys.argv)]
     boot, root = sys.argv[:2]  # see boot.py for the command line

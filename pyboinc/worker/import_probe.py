@@ -27,8 +27,7 @@ from pyboinc.slave.module_variables import variables_record
 from pyboinc.slave.program import Program, names_in, place_data
 from pyboinc.worker import processes
 
-_MAX_SECONDS = 10.0
-"""The timeout for the imports, which delay the first job."""
+_MAX_SECONDS = 10.0  # the imports delay the first job
 
 
 @cache  # also a failure: it would recur, and cost as much again
