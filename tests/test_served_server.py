@@ -61,6 +61,8 @@ def test_a_quorum_may_wait_for_clients(tmp_path: Path) -> None:
     run = Crowd(place, place.start(*SERVE, "--hosts=1", "--quorum=2"), cpus=1).run()
     place.check(run)
     assert run.stderr.count("there are 1; its jobs wait for 1 more to attach") == 1
+    kinds = place.select("select substr(host, 1, 4) from result order by workunit, host")
+    assert kinds == [("boin",), ("host",)] * 2, "the one emulated host counts once for each job"
 
 
 STEPS = [

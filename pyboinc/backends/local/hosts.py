@@ -70,6 +70,14 @@ class EmulatedHosts:
         self._faults = faults
         self._latency = latency
 
+    def may_take(self, quorum: int, siblings: Sequence[Result]) -> bool:
+        """Whether a host may take a job's next instance without counting twice in its *quorum*.
+
+        Once enough different hosts have answered, any may be asked again to settle a disagreement.
+        """
+        counted = quorum_hosts(siblings)
+        return len(counted) >= quorum or sum(map(is_emulated, counted)) < self._host_count
+
     def plan(self, sequence: int, instance: int, siblings: Sequence[Result]) -> InstancePlan:
         """Draw the host and faults of an instance; *siblings* are the job's other results."""
         draws = uniforms(self._faults.seed, "host", sequence, instance)

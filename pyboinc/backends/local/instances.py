@@ -57,6 +57,7 @@ class InstanceRunner:
         self._spool = spool
         self._faults = FaultPlan(options.failure_rate, parse_faults(options.faults), options.seed)
         self._hosts = EmulatedHosts(options.hosts, self._faults, Latency.parse(options.latency))
+        self._serves_clients = options.serves_clients
         self._reporter = Reporter(emulator, timers, self._faults)
         self._slots_directory = f"{options.directory}/.pyboinc/local/slots"
         self._archives_directory = f"{options.directory}/.pyboinc/bundles"
@@ -99,8 +100,12 @@ class InstanceRunner:
         while not self._reporter.is_server_down and (lane := self._workers.lane_with_room()):
             if self._interrupted:
                 self._resume_instance(lane, *self._interrupted.pop())
-            elif unsent := self._emulator.unsent.take():
-                self._send_instance(lane, *unsent)
+            elif unsent := self._emulator.unsent.take(for_client=False):
+                quorum, siblings = unsent.job.workunit.min_quorum, unsent.job.results
+                if self._serves_clients and not self._hosts.may_take(quorum, siblings):
+                    self._emulator.unsent.add(*unsent, for_clients_only=True)
+                else:
+                    self._send_instance(lane, *unsent)
             else:
                 break
         self._workers.rebalance()

@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass
 from socket import socket
-from typing import Protocol, Self
+from typing import ClassVar, Protocol, Self
 
 from pyboinc.errors import BackendError
 from pyboinc.log import log
@@ -35,6 +35,7 @@ class ServerOptions:
     modules: tuple[str, ...]  # the modules whose classes may occur in outputs
     archives: Mapping[str, str]  # the digests of outdated code archives and of their replacements
     verbose: bool = False
+    serves_clients: ClassVar[bool] = False  # whether real BOINC clients can take jobs, too
 
     def as_json(self) -> str:
         return json.dumps(asdict(self))

@@ -40,6 +40,7 @@ class UnsentQueue:
             _Entry(-priority, job_count if is_retry else sequence, job_id, instance)
             for priority, is_retry, sequence, job_id, instance in rows
         )
+        self._client_entries: list[_Entry] = []  # those that no emulated host may take
 
     def add_new(self, job: StoredJob, result: Result, job_count: int) -> None:
         """Add a new instance; if it is a retry, it goes behind the *job_count* existing jobs."""
@@ -47,16 +48,19 @@ class UnsentQueue:
             self._jobs_ahead_of_retry[job.workunit.id, result.instance] = job_count
         self.add(job, result)
 
-    def add(self, job: StoredJob, result: Result) -> None:
+    def add(self, job: StoredJob, result: Result, for_clients_only: bool = False) -> None:
         """Add an instance at its position, as when it was taken but could not be sent."""
         job_id, instance = job.workunit.id, result.instance
         jobs_ahead = self._jobs_ahead_of_retry.get((job_id, instance), job.details.sequence)
-        heapq.heappush(self._entries, _Entry(-job.workunit.priority, jobs_ahead, job_id, instance))
+        entries = self._client_entries if for_clients_only else self._entries
+        heapq.heappush(entries, _Entry(-job.workunit.priority, jobs_ahead, job_id, instance))
 
-    def take(self) -> JobResult | None:
+    def take(self, for_client: bool = True) -> JobResult | None:
         """Remove and return the next instance, skipping outdated entries; None if there is none."""
-        while self._entries:
-            entry = heapq.heappop(self._entries)
+        heaps = [self._entries, self._client_entries] if for_client else [self._entries]
+        while any(heaps):
+            heap = min(filter(None, heaps), key=lambda entries: entries[0])
+            entry = heapq.heappop(heap)
             job = self._get_job(entry.job_id)
             result = job.results[entry.instance]
             has_same_priority = entry.negated_priority == -job.workunit.priority

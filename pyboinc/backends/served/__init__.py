@@ -25,6 +25,8 @@ from pyboinc.jobdir import JobDirectory
 class ServedOptions(ServerOptions):
     """The local server's options, plus those for serving BOINC clients."""
 
+    serves_clients = True
+
     host: str = "127.0.0.1"
     port: int = 0  # 0 for the port of the last run, or any free one
     clients: int = 0  # the number of clients that PyBOINC starts itself
