@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import aclosing, closing
 from pathlib import Path
 from socket import socket
 from unittest.mock import Mock
 
 import pytest
+from aiohttp import web
+from aiohttp.test_utils import make_mocked_request
 
 from pyboinc import disk
 from pyboinc.backends import Backend, Counts
@@ -19,6 +21,7 @@ from pyboinc.jobdir import RunRecord
 from pyboinc.lab import batch_manager, lab_batch, project_process
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.reverse_proxy import ReverseProxy
 
 
 @pytest.fixture
@@ -74,3 +77,20 @@ def test_a_helper_that_always_dies_is_an_error(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(project_process, "_Helper", lambda: Mock(fork=Mock(return_value=None)))
     with socket() as commands, pytest.raises(BackendError, match="cannot start projects"):
         project_process.Forker().start("{}", commands)
+
+
+def test_a_project_that_ends_during_a_request_is_unavailable() -> None:
+    """Clients are told to come back later, and get no HTTP 500."""
+
+    async def hang_up(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await reader.readuntil(b"\r\n\r\n")
+        writer.close()
+
+    async def forward() -> None:
+        project = await asyncio.start_server(hang_up, "127.0.0.1", 0)
+        url = f"http://127.0.0.1:{project.sockets[0].getsockname()[1]}/"
+        async with project, aclosing(ReverseProxy()) as proxy:
+            await proxy.forward(make_mocked_request("POST", "/cgi"), url, {})
+
+    with pytest.raises(web.HTTPServiceUnavailable):
+        asyncio.run(forward())

@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 from boinc_lab import BOINC
@@ -50,8 +51,9 @@ def test_a_client_that_is_attached_once(tmp_path: Path) -> None:
     try:
         attach = ["--acct_mgr", "attach", lab.address.url, "office", lab.word]
         command = ["boinccmd", "--host", f"127.0.0.1:{port}", "--passwd", "word", *attach]
-        while subprocess.run(command, capture_output=True, check=False).returncode:
-            assert client.poll() is None
+        deadline = time.monotonic() + 100  # a refused login must fail the test, not hang it
+        while (attempt := subprocess.run(command, capture_output=True, timeout=100)).returncode:
+            assert client.poll() is None and time.monotonic() < deadline, attempt
         pool = Place(tmp_path / "pool", {"fit.py": POOL})
         ann = lab.invite("ann")
         started = pool.start("--lab", environ=ann, command=(sys.executable, "fit.py"))

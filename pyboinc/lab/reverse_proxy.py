@@ -47,21 +47,21 @@ class ReverseProxy:
         headers = {**dict(_end_to_end_headers(request.headers)), **extra_headers}
         body = request.content if request.body_exists else None
         try:
-            async with self._session.request(
+            upstream = await self._session.request(
                 request.method, url, headers=headers, data=body, allow_redirects=False
-            ) as upstream:
-                response = web.StreamResponse(
-                    status=upstream.status, headers=_end_to_end_headers(upstream.headers)
-                )
-                if upstream.content_length is not None:
-                    response.content_length = upstream.content_length
-                await response.prepare(request)
-                async for chunk in upstream.content.iter_chunked(_CHUNK_SIZE):
-                    await response.write(chunk)
-                await response.write_eof()
-                return response
-        except aiohttp.ClientConnectorError:
+            )
+        except aiohttp.ClientError:  # the project is starting, or has just ended
             raise service_unavailable() from None
+        async with upstream:
+            response = web.StreamResponse(
+                status=upstream.status, headers=_end_to_end_headers(upstream.headers)
+            )
+            response.content_length = upstream.content_length
+            await response.prepare(request)
+            async for chunk in upstream.content.iter_chunked(_CHUNK_SIZE):
+                await response.write(chunk)
+            await response.write_eof()
+            return response
 
 
 def _end_to_end_headers(headers: Mapping[str, str]) -> list[tuple[str, str]]:
