@@ -309,20 +309,15 @@ def _rename(source: Path | str, target: Path | str) -> None:
         mode = os.lstat(source).st_mode
         if not (stat.S_ISREG(mode) or stat.S_ISLNK(mode)):
             raise
-        _copy(source, target, is_plain_file=stat.S_ISREG(mode))
+        import shutil  # rarely needed, and slow to import
+
+        temporary = _temporary_for(Path(target))
+        shutil.copy2(source, temporary, follow_symlinks=False)
+        if stat.S_ISREG(mode):
+            with open(temporary, "rb") as copied:
+                os.fsync(copied.fileno())
+        os.rename(temporary, target)
         os.unlink(source)
-
-
-def _copy(source: Path | str, target: Path | str, is_plain_file: bool) -> None:
-    """Copy a file or a link atomically, syncing a file's content first."""
-    import shutil  # rarely needed, and slow to import
-
-    temporary = _temporary_for(Path(target))
-    shutil.copy2(source, temporary, follow_symlinks=False)
-    if is_plain_file:
-        with open(temporary, "rb") as copied:
-            os.fsync(copied.fileno())
-    os.rename(temporary, target)
 
 
 def move_all(step: str, names: Iterable[str], source: Path, target: Path) -> None:

@@ -32,7 +32,6 @@ def say(text: str) -> None:
 
 
 def _print(text: str) -> None:
-    """Write *text* as a line to stderr, and flush it."""
     if sys.stderr is None:
         return  # stderr was closed at startup (2>&-); print() would fall back to stdout
     text = printable(text)
@@ -69,10 +68,12 @@ class _FileHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         """Append a line in a single write, so that lines of several processes don't mix."""
-        if not self._is_same_directory():
-            return
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
         try:
+            status = os.stat(os.path.dirname(self._path))
+            self._directory_status = self._directory_status or status
+            if not os.path.samestat(status, self._directory_status):
+                return  # the job directory was moved, and a different one has its path now
             # Reopen for every line, because another process may have rotated the file.
             descriptor = os.open(self._path, flags | os.O_CLOEXEC, 0o600)
             try:
@@ -84,21 +85,11 @@ class _FileHandler(logging.Handler):
         except OSError:
             pass
 
-    def _is_same_directory(self) -> bool:
-        """Return False once the job directory was moved: a different one may now have its path."""
-        try:
-            status = os.stat(os.path.dirname(self._path))
-        except OSError:
-            return False
-        self._directory_status = self._directory_status or status
-        return os.path.samestat(status, self._directory_status)
-
 
 class _StderrHandler(logging.Handler):
     """Prints records, except those of :func:`say`, which are on stderr already."""
 
     def emit(self, record: logging.LogRecord) -> None:
-        """Print *record* on stderr."""
         if not getattr(record, "said", False):
             _print(self.format(record))
 

@@ -15,7 +15,6 @@ from contextlib import contextmanager
 from shlex import quote
 
 _MAX_LINE_CHARACTERS = 400
-"""Lines of untrusted output are truncated to this length."""
 
 _ALLOWED_BLANKS = (
     "\xa0\u1680\u2000\u2001\u2002\u2003\u2004\u2005\u2006\u2007\u2008\u2009\u200a"
@@ -86,11 +85,6 @@ def _shell_escape(byte: int) -> str:
     if character in "'\\":
         return f"\\{character}"
     return character if 32 <= byte < 127 else f"\\{byte:03o}"
-
-
-def escape_for_crontab(command: str) -> str:
-    """Escape *command* for a crontab, where a bare ``%`` would end it."""
-    return command.replace("%", r"\%")
 
 
 @contextmanager

@@ -34,7 +34,6 @@ _SEED_FIXTURE = "pyboinc_seed"
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add ``--pyboinc-seed``."""
     parser.getgroup("pyboinc").addoption(
         "--pyboinc-seed",
         type=int,
@@ -45,7 +44,6 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Register the ``pyboinc_seeds`` marker."""
     config.addinivalue_line(
         "markers", f"{_SEEDS_MARK}(number): run the test with this many random seeds"
     )
@@ -61,15 +59,11 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
             f"{metafunc.definition.nodeid}: pyboinc_seeds needs a test that uses pyboinc_simulate, "
             "pyboinc_project or pyboinc_seed"
         )
-    first: int = metafunc.config.getoption("--pyboinc-seed")
-    seeds = range(first, first + _number_of_seeds(mark))
-    metafunc.parametrize(_SEED_FIXTURE, seeds, ids=[f"seed{seed}" for seed in seeds])
-
-
-def _number_of_seeds(mark: pytest.Mark) -> int:
     if len(mark.args) != 1 or not isinstance(mark.args[0], int) or mark.args[0] < 1:
         raise pytest.UsageError(f"pyboinc_seeds{mark.args}: write pyboinc_seeds(20)")
-    return mark.args[0]
+    first: int = metafunc.config.getoption("--pyboinc-seed")
+    seeds = range(first, first + mark.args[0])
+    metafunc.parametrize(_SEED_FIXTURE, seeds, ids=[f"seed{seed}" for seed in seeds])
 
 
 @pytest.fixture

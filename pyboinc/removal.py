@@ -21,7 +21,8 @@ def remove(path: str) -> None:
     """
     if _unlink_unless_directory(path):
         return
-    unused_paths = _unused_paths(path)
+    numbered_paths = (f"{path}/.{number}" for number in count())
+    unused_paths = (candidate for candidate in numbered_paths if not os.path.lexists(candidate))
     _make_writable(path)
     while names := os.listdir(path):
         for name in names:
@@ -46,12 +47,6 @@ def _make_writable(path: str) -> None:
         os.chmod(path, 0o700)
     except PermissionError:
         pass  # it belongs to another user, but our group may still have access
-
-
-def _unused_paths(directory: str) -> Iterator[str]:
-    """Return an endless iterator of unused paths in *directory*."""
-    paths = (f"{directory}/.{number}" for number in count())
-    return (path for path in paths if not os.path.lexists(path))
 
 
 def _remove_one_level(path: str, unused_paths: Iterator[str]) -> None:

@@ -20,24 +20,11 @@ _SYSTEM_DIRECTORIES = (
     *("/Applications/", "/Library/", "/System/"),
 )
 
-_SHARED_MEMORY = "/dev/shm/"
-"""An exception to _SYSTEM_DIRECTORIES: users may keep files in this part of /dev."""
-
-_PREFIX_SUBDIRECTORIES = ("bin", "lib", "lib64", "include", "share", "etc")
-
-
-_real_directory = lru_cache(maxsize=4096)(os.path.realpath)
-
 
 @lru_cache(maxsize=4096)
 def is_users_file(path: str) -> bool:
     """Return whether the absolute *path* is the user's, both as given and with links resolved."""
-    if os.path.islink(path):
-        real_path = os.path.realpath(path)
-    else:  # many files share a directory, which then is resolved only once
-        directory, name = os.path.split(path)
-        real_path = os.path.join(_real_directory(directory), name)
-    return not any(map(_is_installed, {path, real_path}))
+    return not any(map(_is_installed, {path, os.path.realpath(path)}))
 
 
 def users_file(module: object) -> str:
@@ -65,7 +52,8 @@ def _is_installed(path: str) -> bool:
     is_in_package = "/site-packages/" in path or "/dist-packages/" in path
     if is_in_package or path.startswith(_python_directories()):
         return True
-    return path.startswith(_SYSTEM_DIRECTORIES) and not path.startswith(_SHARED_MEMORY)
+    # Users may keep files in this part of /dev.
+    return path.startswith(_SYSTEM_DIRECTORIES) and not path.startswith("/dev/shm/")
 
 
 @cache
@@ -75,7 +63,8 @@ def _python_directories() -> tuple[str, ...]:
     This is not all of ``sys.prefix``, because users may keep programs in a virtual environment.
     """
     prefixes = {sys.prefix, sys.base_prefix}
-    paths = {os.path.join(prefix, name) for prefix in prefixes for name in _PREFIX_SUBDIRECTORIES}
+    names = ("bin", "lib", "lib64", "include", "share", "etc")
+    paths = {os.path.join(prefix, name) for prefix in prefixes for name in names}
     paths |= {*site.getsitepackages(), site.getusersitepackages(), os.path.dirname(os.__file__)}
     package = os.path.dirname(__file__)
     # In a checkout the simulator is beside this package; otherwise it is an installed package.

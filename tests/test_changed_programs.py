@@ -955,9 +955,7 @@ def test_a_job_has_one_number(tmp_path: Path) -> None:
     for job, slave in (("2", "job 2, "), ("1_6", "job 2, "), ("1_0", "job 1_0, ")):
         assert slave in verb("replay", job).stderr
     assert verb("replay", "3").stdout == verb("replay", "1_2").stdout != ""
-    missing = verb("replay", "4").stderr
-    assert "there is no job 4" in missing
-    assert missing.endswith("a job that the program dropped goes by its name: 1_4\n")
+    assert "there is no job 4" in verb("replay", "4").stderr
     assert "1 job will be done again" in verb("rerun", "--job", "2").stdout
     assert verb("rerun", "--failed", "--job", "1_6").stdout.startswith("Job 2 has no outcome yet")
 

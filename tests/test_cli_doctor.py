@@ -13,7 +13,7 @@ import pytest
 from cli_apps import make_app, python, verb
 
 from pyboinc import disk
-from pyboinc.cli import doctor_checks
+from pyboinc.cli import doctor
 from pyboinc.cli.doctor_findings import Finding, Status
 from pyboinc.cli.init import read_template
 from pyboinc.config.table import count_cores
@@ -62,13 +62,13 @@ def test_limits_that_are_too_low_are_named_with_the_command(
 ) -> None:
     """doctor: ulimit -n and -u, with the number to give; no limit is well."""
     monkeypatch.setattr(resource, "getrlimit", lambda which: (10, 4096))
-    files, processes = bad(doctor_checks.check_limits())
+    files, processes = bad(doctor.check_limits())
     assert files.text == f"10 open files, {count_cores()} cores"
     assert files.remedy.startswith("allow at least 256: ulimit -n 256")
     assert f"ulimit -u {64 + 8 * count_cores()}" in processes.remedy
     unlimited = (resource.RLIM_INFINITY, resource.RLIM_INFINITY)
     monkeypatch.setattr(resource, "getrlimit", lambda which: unlimited)
-    assert [one.text.partition(",")[0] for one in doctor_checks.check_limits()] == [
+    assert [one.text.partition(",")[0] for one in doctor.check_limits()] == [
         "no limit on open files",
         "no limit on processes",
     ]
@@ -79,19 +79,17 @@ def test_a_trial_that_fails_says_with_what_words(
 ) -> None:
     """doctor: the last words of the trial are the start of the search; scratch is removed."""
     monkeypatch.setenv("TMPDIR", str(tmp_path))
-    monkeypatch.setattr(doctor_checks.tempfile, "tempdir", None)
-    monkeypatch.setattr(
-        doctor_checks, "read_template", lambda name: "raise OSError('no forks left')"
-    )
-    (finding,) = doctor_checks.run_trial()
+    monkeypatch.setattr(doctor.tempfile, "tempdir", None)
+    monkeypatch.setattr(doctor, "read_template", lambda name: "raise OSError('no forks left')")
+    (finding,) = doctor.run_trial()
     assert finding.status is Status.FAULT
     assert "OSError: no forks left" in finding.remedy
-    monkeypatch.setattr(doctor_checks, "read_template", lambda name: "")
-    (finding,) = doctor_checks.run_trial()
+    monkeypatch.setattr(doctor, "read_template", lambda name: "")
+    (finding,) = doctor.run_trial()
     assert "exit code 0" in finding.remedy
-    monkeypatch.setattr(doctor_checks, "read_template", lambda name: "import time; time.sleep(60)")
-    monkeypatch.setattr(doctor_checks, "MAX_TRIAL_SECONDS", 0.1)
-    (finding,) = doctor_checks.run_trial()
+    monkeypatch.setattr(doctor, "read_template", lambda name: "import time; time.sleep(60)")
+    monkeypatch.setattr(doctor, "MAX_TRIAL_SECONDS", 0.1)
+    (finding,) = doctor.run_trial()
     assert (finding.status, finding.remedy) == (Status.FAULT, "it did not end within 0.1 s")
     assert list(tmp_path.iterdir()) == []
 
@@ -100,25 +98,22 @@ def test_a_trial_that_fails_says_with_what_words(
 
 
 def test_the_disk_of_the_directory_is_tried(tmp_path: Path) -> None:
-    """doctor: writing, flock and fsync; nothing is left there."""
-    found = list(doctor_checks.check_storage(tmp_path))
+    """doctor: writing and flock; nothing is left there."""
+    found = list(doctor.check_storage(tmp_path))
     assert bad(found) == []
     assert any(one.text == "locks hold (flock)" for one in found)
-    assert any(one.text.startswith("fsync takes") for one in found)
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_full_disk_and_a_slow_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """doctor: too little room is a fault; a slow disk and a shared one are worth a note."""
+def test_a_full_disk_and_a_shared_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """doctor: too little room is a fault; a shared disk is worth a note."""
     usage = type(shutil.disk_usage(tmp_path))(100, 99, 1)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
-    monkeypatch.setattr(doctor_checks, "SLOW_FSYNC_SECONDS", 0.0)
-    monkeypatch.setattr(doctor_checks, "file_system_of", lambda path: "nfs4")
-    found = list(doctor_checks.check_storage(tmp_path))
+    monkeypatch.setattr(doctor, "file_system_of", lambda path: "nfs4")
+    found = list(doctor.check_storage(tmp_path))
     assert [one.text for one in bad(found)] == ["0.0 GB free"]
     remarks = " ".join(one.text for one in notes(found))
     assert "a network file system (nfs4)" in remarks
-    assert "fsync takes" in remarks
 
 
 def test_a_directory_where_nothing_can_be_written(
@@ -129,8 +124,8 @@ def test_a_directory_where_nothing_can_be_written(
     def refuse(**_: object) -> None:
         raise OSError(30, "Read-only file system")
 
-    monkeypatch.setattr(doctor_checks.tempfile, "NamedTemporaryFile", refuse)
-    (finding,) = bad(doctor_checks.check_storage(tmp_path))
+    monkeypatch.setattr(doctor.tempfile, "NamedTemporaryFile", refuse)
+    (finding,) = bad(doctor.check_storage(tmp_path))
     assert finding.text == "nothing can be written here"
     assert "the file system is read-only" in finding.remedy
 
@@ -142,7 +137,7 @@ def test_a_disk_with_room_for_a_name_only(tmp_path: Path, monkeypatch: pytest.Mo
         raise disk.job_directory_error("lock", path, OSError(errno.ENOSPC, "No space left"))
 
     monkeypatch.setattr(locks, "take_lock", refuse)
-    (finding,) = bad(doctor_checks.check_storage(tmp_path))
+    (finding,) = bad(doctor.check_storage(tmp_path))
     assert finding.text == "nothing can be written here"
     assert "the disk is full" in finding.remedy
     assert list(tmp_path.iterdir()) == []
@@ -153,7 +148,7 @@ def test_locks_that_do_not_hold_are_a_fault(
 ) -> None:
     """doctor: a file system without flock would let two masters in."""
     monkeypatch.setattr(locks, "lock_holder", lambda path: None)
-    (finding,) = bad(doctor_checks.check_storage(tmp_path))
+    (finding,) = bad(doctor.check_storage(tmp_path))
     assert finding.text == "locks do not hold (flock)"
     assert "local disk" in finding.remedy
 
@@ -172,10 +167,10 @@ server:/big /home/ann/my\\040data cifs rw 0 0
 def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None:
     """doctor: the innermost mount point counts, also with a blank in its name."""
     (tmp_path / "mounts").write_text(MOUNTS)
-    assert doctor_checks.file_system_of(Path(path), tmp_path / "mounts") == kind
-    assert doctor_checks.file_system_of(Path(path), tmp_path / "none") == "unknown"
+    assert doctor.file_system_of(Path(path), tmp_path / "mounts") == kind
+    assert doctor.file_system_of(Path(path), tmp_path / "none") == "unknown"
     (tmp_path / "mounts").write_text("")
-    assert doctor_checks.file_system_of(Path(path), tmp_path / "mounts") == "unknown"
+    assert doctor.file_system_of(Path(path), tmp_path / "mounts") == "unknown"
 
 
 # The programs
@@ -183,22 +178,22 @@ def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None
 
 def test_the_state_of_a_batch(tmp_path: Path) -> None:
     """doctor: how far it is, or that it is damaged."""
-    (one,) = doctor_checks.check_stored_batch(tmp_path)
+    (one,) = doctor.check_stored_batch(tmp_path)
     assert (one.status, one.text) == (Status.OK, "no batch has been started here")
     app = tmp_path / "app"
     app.mkdir()
     for name in ("app_types.py", "app_master.py", "app_slave.py"):
         (app / name).write_text(read_template(name).replace("range(100)", "range(3)"))
     assert python("app_master.py", "--seed", "1", cwd=app).returncode == 0
-    (one,) = doctor_checks.check_stored_batch(app)
+    (one,) = doctor.check_stored_batch(app)
     assert (one.status, one.text) == (Status.OK, "batch 1: 3 of 3 handled")
 
     (app / ".pyboinc" / "run.json").write_text(json.dumps({"format": 1}))
-    (damaged,) = bad(doctor_checks.check_stored_batch(app))
+    (damaged,) = bad(doctor.check_stored_batch(app))
     assert damaged.text == "the batch here cannot be read"
 
 
 def test_the_last_mount_on_a_directory_counts(tmp_path: Path) -> None:
     """doctor: a network file system that is mounted over a local one is found."""
     (tmp_path / "mounts").write_text("none /data tmpfs rw 0 0\nserver:/ /data nfs4 rw 0 0\n")
-    assert doctor_checks.file_system_of(Path("/data/job"), tmp_path / "mounts") == "nfs4"
+    assert doctor.file_system_of(Path("/data/job"), tmp_path / "mounts") == "nfs4"

@@ -12,10 +12,10 @@ from click.testing import CliRunner
 from hypothesis import given
 from hypothesis import strategies as st
 
+from pyboinc.backends.boinc.project import cron_line
 from pyboinc.cli import main
 from pyboinc.log import say
 from pyboinc.printed import (
-    escape_for_crontab,
     excerpt,
     pluralize,
     printable,
@@ -90,9 +90,7 @@ def test_a_name_that_is_not_utf_8_can_be_copied(tmp_path: Path) -> None:
 
 def test_a_per_cent_does_not_end_a_line_of_cron() -> None:
     """Commands: cron takes a bare ``%`` for the end of the line."""
-    assert (
-        escape_for_crontab(shell_quote("cd", "/home/ada/50% done")) == r"cd '/home/ada/50\% done'"
-    )
+    assert r"cd '/home/ada/50\% done' &&" in cron_line(Path("/home/ada/50% done"))
 
 
 def test_a_report_names_any_file(tmp_path: Path) -> None:

@@ -373,7 +373,7 @@ def test_a_terminal_shows_how_far_the_runs_are(monkeypatch: pytest.MonkeyPatch) 
         watch(0, Progress(1.0, 5000, 864_000.0))
         watch(1, Progress(0.5, 300, 432_000.0))
     shown = terminal.getvalue()
-    assert "1 of 2 runs" in shown and "75 %" in shown and "15 days" in shown
+    assert "1 of 2 runs" in shown and "75%" in shown and "15 days" in shown
     assert "events/s" in shown
 
 

@@ -225,23 +225,21 @@ def test_a_simulation_in_which_nothing_fails(tmp_path: Path) -> None:
     """Simulate: which flags would tell more is said; study-1.2 is no package within study-1."""
     result = simulate(Place(tmp_path / "study-1.2", calls=2), "--seed=7")
     assert result.stdout.endswith("1 run with faults: the same answer as without\n")
-    assert "nothing failed in this simulation; to test your program against" in result.stderr
+    assert "nothing failed in this simulation; add --failure-rate" in result.stderr
 
 
 def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kills: as many as asked for, at points of the seed's, in each of many runs, side by side.
 
-    The progress bar counts the starts of all processes, and none of the run without faults;
-    without a terminal a line says how many there will be.
+    The progress bar counts the starts of all processes, and none of the run without faults.
     """
     shown = []
 
     @contextmanager
-    def progress_bar(total: float) -> Iterator[Callable[[float, str, str], None]]:
-        yield lambda *what: shown.append((total, *what))
+    def progress_bar(total: int, unit: str) -> Iterator[Callable[[int, float], None]]:
+        yield lambda case, starts: shown.append((total, case, starts))
 
     monkeypatch.setattr(simulate_program, "progress_bar", progress_bar)
-    monkeypatch.setattr(simulate_program, "_MANY_STARTS", 6)
     flags = ("--failure-rate=0.3", "--seed=3", "--seeds=2", "--master-crashes=2", "--json")
     result = simulate(place, *flags, processes=2)
     assert result.exit_code == 0, result.output
@@ -250,9 +248,7 @@ def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> 
     first, second = (run["killed_before"] for run in runs)
     assert (len(first), len(second)) == (2, 2)
     assert first != second
-    assert "pyboinc: starting the master 6 times\n" in result.stderr
-    assert len(shown) == 6
-    assert shown[-1] == (6, 6, "6 of 6 starts of the master", "")
+    assert sorted(shown) == [(6, case, starts) for case in (0, 1) for starts in (1, 2, 3)]
 
 
 def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -19,7 +19,7 @@ from pyboinc.cli.options import INTERRUPTED_EXIT_CODE, echo, repair_dashes
 from pyboinc.errors import PyboincError
 from pyboinc.master import refuse_windows
 from pyboinc.printed import shell_quote
-from pyboinc.typed.spelling import nearest
+from pyboinc.typed.spelling import suggest_name
 
 VERBS = (
     "init",
@@ -58,11 +58,9 @@ class Verbs(click.Group):
     """A click group that imports each verb's module on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        """Return the verbs, for ``--help``."""
         return list(VERBS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        """Return the verb *cmd_name*, or None."""
         if cmd_name not in VERBS:
             return None
         refuse_windows()
@@ -75,8 +73,7 @@ class Verbs(click.Group):
         """Split *args* into the verb and its arguments; suggest a similar verb after a typo."""
         name = args[0].lower()
         if name not in VERBS and not name.startswith("-"):
-            near = nearest(name, VERBS)
-            hint = f"did you mean {near}?" if near else f"choose from {', '.join(VERBS)}."
+            hint = suggest_name(name, VERBS)
             if name.endswith(".py"):
                 hint = f"to run a program: {shell_quote('pyboinc', 'run', args[0])}"
             ctx.fail(f"there is no verb {name!r}; {hint}")
@@ -86,12 +83,12 @@ class Verbs(click.Group):
         return verb, command, words
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        """Parse the options that precede the verb."""
         return super().parse_args(ctx, repair_dashes(self, args))
 
     def invoke(self, ctx: click.Context) -> Any:
         """Run the verb, turning expected errors into a message and an exit code."""
-        _escape_unencodable_output()
+        if isinstance(sys.stdout, io.TextIOWrapper):
+            sys.stdout.reconfigure(errors="backslashreplace")  # as stderr does
         try:
             return super().invoke(ctx)
         except KeyboardInterrupt:
@@ -102,12 +99,6 @@ class Verbs(click.Group):
             raise  # click exits quietly on a closed pipe
         except OSError as error:
             _exit_with(ctx, disk.job_directory_error("use", error.filename or "a file", error))
-
-
-def _escape_unencodable_output() -> None:
-    """Make stdout escape characters that it can't encode, as stderr already does."""
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="backslashreplace")
 
 
 def _exit_with(ctx: click.Context, error: PyboincError) -> None:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import tempfile
 from collections.abc import Mapping, Sequence
-from enum import Enum, auto
 from pathlib import Path
 
 import click
@@ -18,7 +17,7 @@ from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.app.versions.self_contained import Builder
 from pyboinc.backends.boinc.project import setup_command
 from pyboinc.cli.keygen import PUBLIC_KEY_FILE
-from pyboinc.cli.options import echo
+from pyboinc.cli.options import NEW_DIRECTORY, echo
 from pyboinc.errors import ConfigurationError
 from pyboinc.log import say
 from pyboinc.printed import shell_quote
@@ -31,19 +30,6 @@ MIRROR_VARIABLE = "UV_PYTHON_INSTALL_MIRROR"
 """The variable that uv reads; users who can't reach GitHub may already have set it."""
 
 _MIRROR_ADVICE = f"name a mirror or a directory that has it (--mirror, or {MIRROR_VARIABLE})"
-
-
-class _Kind(Enum):
-    """Which kind of app versions the user has asked for."""
-
-    SMALL = auto()
-    BUNDLED = auto()
-    ANY = auto()  # bundled where possible
-
-    def supports(self, platform: str) -> bool:
-        if self is _Kind.SMALL:
-            return platform != versions.WINDOWS  # Windows has no python3
-        return self is _Kind.ANY or platform in TARGETS  # the platforms with a Python to download
 
 
 @click.command(short_help="Build the app versions that volunteers download.")
@@ -92,7 +78,7 @@ class _Kind(Enum):
 @click.option("--version", default="1.0", show_default=True, help="Use a new one for each build.")
 @click.option(
     "--output",
-    type=click.Path(file_okay=False, path_type=Path),
+    type=NEW_DIRECTORY,
     default=".",
     help="The directory in which apps/ is created. Default: the current one.",
 )
@@ -116,52 +102,54 @@ def command(
             f"there is no public key {key_file}: create one with pyboinc keygen, or name the "
             "project's key with --public-key FILE"
         )
-    kind = _choose_kind(small, must_bundle=self_contained or bool(packages))
-    public_key = signing.read_public_key(key_file)
-    app_versions = [
-        versions.AppVersion(app, version, platform, public_key)
-        for platform in _platforms_to_build(platforms, kind)
-    ]
-    if kind is _Kind.SMALL:
-        _build_small(app_versions, output)
-    else:
-        try:
-            build_versions(app_versions, output, packages, mirror)
-        except DownloadFailed as error:
-            # Small versions will do, unless the user has explicitly asked for more than they offer.
-            if kind is _Kind.BUNDLED or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
-                raise ConfigurationError(
-                    f"{error}: {_MIRROR_ADVICE}, or build small versions (--python3)"
-                ) from None
-            _fall_back_to_small(app_versions, output, error)
-    echo(f"They run only code signed with the key {key_id(public_key)}.")
-    setup = f"{setup_command(Path('PROJECT_DIR'), app)} --apps {shell_quote(output)}"
-    echo(f"To add them to a project, on its server: {setup}")
-
-
-def _choose_kind(small: bool, must_bundle: bool) -> _Kind:
+    must_bundle = self_contained or bool(packages)
     if small and must_bundle:
         raise ConfigurationError(
             "--python3 versions use the volunteer's own Python and packages: "
             "leave out --python3, or --with and --self-contained"
         )
+    public_key = signing.read_public_key(key_file)
+    names = _platforms_to_build(platforms, small, must_bundle)
+    app_versions = [versions.AppVersion(app, version, name, public_key) for name in names]
+    try:
+        if small:
+            _build_small(app_versions, output)
+        else:
+            build_versions(app_versions, output, packages, mirror)
+    except DownloadFailed as error:
+        # Small versions will do, unless the user has explicitly asked for more than they offer.
+        if must_bundle or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
+            raise ConfigurationError(
+                f"{error}: {_MIRROR_ADVICE}, or build small versions (--python3)"
+            ) from None
+        _build_small(app_versions, output)
+        say(
+            f"{error}, so these are small versions for Linux and macOS, which the volunteers' own "
+            f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and build again "
+            "with a higher --version"
+        )
+    echo(f"They run only code signed with the key {key_id(public_key)}.")
+    setup = f"{setup_command(Path('PROJECT_DIR'), app)} --apps {shell_quote(output)}"
+    echo(f"To add them to a project, on its server: {setup}")
+
+
+def _platforms_to_build(requested: Sequence[str], small: bool, must_bundle: bool) -> list[str]:
+    """Validate the *requested* platforms; default to all that support this kind of version."""
+    supported = list(versions.PLATFORMS)
     if small:
-        return _Kind.SMALL
-    return _Kind.BUNDLED if must_bundle else _Kind.ANY
-
-
-def _platforms_to_build(requested: Sequence[str], kind: _Kind) -> list[str]:
-    """Validate the *requested* platforms; default to all that support this *kind* of version."""
+        supported.remove(versions.WINDOWS)
+    elif must_bundle:
+        supported = [platform for platform in supported if platform in TARGETS]
     if not requested or ALL_PLATFORMS in requested:
-        return list(filter(kind.supports, versions.PLATFORMS))
+        return supported
     for platform in requested:
         if platform not in versions.PLATFORMS:
             hint = suggest_name(platform, [*versions.PLATFORMS, ALL_PLATFORMS])
             raise ConfigurationError(f"there is no platform {platform}: {hint}")
-        if not kind.supports(platform):
+        if platform not in supported:
             raise ConfigurationError(
                 f"{platform} has no python3 that could run a small version: leave out --python3"
-                if kind is _Kind.SMALL
+                if small
                 else f"there is no Python for {platform} to bundle; use --python3"
             )
     return list(dict.fromkeys(requested))
@@ -186,26 +174,14 @@ def build_versions(
 
 def _build_small(app_versions: Sequence[versions.AppVersion], output: Path) -> None:
     for app_version in app_versions:
-        if _Kind.SMALL.supports(app_version.platform):
+        if app_version.platform != versions.WINDOWS:  # Windows has no python3
             files = system_python.build(app_version)
             _write_and_list(app_version, output, files, "run by the volunteer's python3")
-
-
-def _fall_back_to_small(
-    app_versions: Sequence[versions.AppVersion], output: Path, error: DownloadFailed
-) -> None:
-    _build_small(app_versions, output)
-    say(
-        f"{error}, so these are small versions for Linux and macOS, which the volunteers' own "
-        f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and build again with "
-        "a higher --version"
-    )
 
 
 def _write_and_list(
     app_version: versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
 ) -> None:
-    """Write the *files* of an app version below *output*, and print their names and sizes."""
     is_new = versions.write_version(app_version, output, files)
     echo(f"{app_version.directory(output)} {description}{'' if is_new else ' (unchanged)'}")
     for name, data in files.items():

@@ -66,7 +66,6 @@ def _load_batch(job_directory: JobDirectory) -> StoredBatch | None:
 
 
 def _describe_jobs(batch: StoredBatch) -> None:
-    """Print the number of jobs, and what will happen to the unhandled ones."""
     journal = batch.directory.journal
     total, handled = journal.call_count, len(journal.handled)
     echo(f"  batch {batch.record.batch or '-'}: {total} jobs, {handled} of them handled")
@@ -77,7 +76,6 @@ def _describe_jobs(batch: StoredBatch) -> None:
 
 
 def _describe_files(job_directory: JobDirectory) -> None:
-    """Print which files will be removed."""
     outcomes = len(cleaning.outcome_paths(job_directory))
     echo(f"  pyboinc_checkpoint, and {outcomes} outcomes in new/ and old/")
     tree = os.walk(job_directory.state)

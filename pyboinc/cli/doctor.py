@@ -1,18 +1,40 @@
-"""``pyboinc doctor``: checks this computer and a job directory, or a BOINC project."""
+"""``pyboinc doctor``: checks this computer and a job directory, or a BOINC project.
+
+Each check is a function that yields findings, and leaves no files behind.  Those of a project are
+in the ``doctor_*`` modules.
+"""
 
 from __future__ import annotations
 
+import os
+import resource
+import subprocess
 import sys
+import tempfile
 from collections.abc import Iterator
 from itertools import chain
 from pathlib import Path
+from platform import python_version
 
 import click
 
-from pyboinc.cli import doctor_checks
-from pyboinc.cli.doctor_findings import Finding, Status
-from pyboinc.cli.options import directory_argument, echo
+from pyboinc import config, disk
+from pyboinc.cli.doctor_findings import Finding, Status, check_free_space
+from pyboinc.cli.init import APP_FILES, EXPECTED_ANSWER, read_template
+from pyboinc.cli.options import PROJECT_DIRECTORY, directory_argument, echo
+from pyboinc.cli.stored_batch import StoredBatch
+from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
+from pyboinc.jobdir import locks
+from pyboinc.printed import shell_quote
+
+NETWORK_FILE_SYSTEMS = (
+    *("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs"),
+    *("lustre", "gluster", "ceph", "gpfs"),
+)
+"""Name prefixes of file systems that several computers may share."""
+
+MAX_TRIAL_SECONDS = 120.0
 
 
 @click.command(short_help="Check this computer and a directory.")
@@ -21,7 +43,7 @@ from pyboinc.errors import PyboincError
 @click.option(
     "--project",
     metavar="PROJECT_DIR",
-    type=click.Path(path_type=Path, readable=False),  # our own error has better advice
+    type=PROJECT_DIRECTORY,
     help="Check this BOINC project instead, and whether it can use DIR.",
 )
 @click.option("--app", default="pyboinc", show_default=True, help="The project's app.")
@@ -32,20 +54,28 @@ def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> 
     """
     path = directory.absolute()
     if project is None:
-        findings = doctor_checks.check_computer(path)
+        findings = _check_computer(path)
         if not no_trial:
-            findings = chain(findings, doctor_checks.run_trial())
+            findings = chain(findings, run_trial())
     else:
         findings = _check_project(project, app, path)
     fault_count = 0
     for finding in findings:
-        if finding.status is Status.FAULT:
-            fault_count += 1
+        fault_count += finding.status is Status.FAULT
         echo(f"{finding.status:4}  {finding.text}")
-        if finding.remedy:
-            echo("\n".join(f"        {line}" for line in finding.remedy.splitlines()))
+        for line in finding.remedy.splitlines():
+            echo(f"        {line}")
     echo(f"{fault_count} to mend." if fault_count else "All is well.")
     sys.exit(2 if fault_count else 0)
+
+
+def _check_computer(job_directory: Path) -> Iterator[Finding]:
+    """Run all checks of this computer and of *job_directory*, except the trial."""
+    yield Finding.ok(f"Python {python_version()} ({sys.executable})")
+    yield from check_limits()
+    yield from check_settings(job_directory)
+    yield from check_storage(job_directory)
+    yield from check_stored_batch(job_directory)
 
 
 def _check_project(root: Path, app: str, job_directory: Path) -> Iterator[Finding]:
@@ -66,9 +96,124 @@ def _check_project(root: Path, app: str, job_directory: Path) -> Iterator[Findin
     checks = doctor_project.CHECKS, doctor_web.CHECKS, doctor_work.CHECKS, doctor_permissions.CHECKS
     for check in chain(*checks):
         yield from check(project)
-    if _is_job_directory(job_directory):
+    if (job_directory / "new").is_dir() or (job_directory / "app_master.py").is_file():
         yield from doctor_permissions.check_job_directory(project, job_directory)
 
 
-def _is_job_directory(path: Path) -> bool:
-    return (path / "new").is_dir() or (path / "app_master.py").is_file()
+def check_limits() -> Iterator[Finding]:
+    for limit, description, flag, needed in (
+        (resource.RLIMIT_NOFILE, "open files", "n", 256),
+        (resource.RLIMIT_NPROC, "processes", "u", 64 + 8 * count_cores()),  # a few for each job
+    ):
+        allowed, _ = resource.getrlimit(limit)
+        is_unlimited = allowed == resource.RLIM_INFINITY
+        amount = "no limit on" if is_unlimited else allowed
+        yield Finding.fault_unless(
+            is_unlimited or allowed >= needed,
+            f"{amount} {description}, {count_cores()} cores",
+            f"allow at least {needed}: ulimit -{flag} {needed}, or /etc/security/limits.conf",
+        )
+
+
+def run_trial() -> Iterator[Finding]:
+    """Run a hundred jobs on the emulator, in a scratch directory, and check the answer."""
+    with tempfile.TemporaryDirectory(prefix="pyboinc-doctor-") as scratch:
+        for name in APP_FILES:
+            Path(scratch, name).write_text(read_template(name), "utf-8")
+        environment = {  # without the user's settings, which could send the jobs elsewhere
+            name: value for name, value in os.environ.items() if not name.startswith("PYBOINC_")
+        }
+        description = "a trial on the emulator: 100 jobs in real processes"
+        try:
+            run = subprocess.run(
+                [sys.executable, "-m", "pyboinc", "run", "--backend", "local", "app_master.py"],
+                cwd=scratch,
+                env=environment,
+                stdin=subprocess.DEVNULL,
+                capture_output=True,
+                text=True,
+                timeout=MAX_TRIAL_SECONDS,
+            )
+        except subprocess.TimeoutExpired:
+            yield Finding.fault(description, f"it did not end within {MAX_TRIAL_SECONDS:g} s")
+            return
+    error_lines = run.stderr.strip().splitlines() or [f"exit code {run.returncode}"]
+    yield Finding.fault_unless(
+        run.stdout.strip() == EXPECTED_ANSWER,
+        description,
+        f"it did not end with {EXPECTED_ANSWER!r}, but said: {error_lines[-1]}",
+    )
+
+
+def check_settings(path: Path) -> Iterator[Finding]:
+    try:
+        settings = config.load(path)
+    except PyboincError as error:
+        yield Finding.fault("the settings cannot be used", str(error))
+        return
+    settings_given = [
+        f"{row.name} ({row.origin})" for row in settings.describe() if row.origin != "default"
+    ]
+    yield Finding.ok(f"settings given: {', '.join(settings_given) or 'none'}")
+
+
+def check_storage(path: Path) -> Iterator[Finding]:
+    """Check the disk that holds *path*: free space, type, writability and locks."""
+    yield check_free_space(path)
+    kind = file_system_of(path)
+    if kind.startswith(NETWORK_FILE_SYSTEMS):
+        yield Finding.note(
+            f"a network file system ({kind})",
+            "run masters of this directory on one computer only: its locks may not hold elsewhere",
+        )
+    try:
+        with (
+            disk.wrap_os_errors("write", path),
+            tempfile.NamedTemporaryFile(prefix=".pyboinc-doctor-", dir=path) as file,
+        ):
+            os.write(file.fileno(), b"a full disk may still take an empty file")
+            lock = locks.take_lock(Path(file.name))
+            is_locked = locks.lock_holder(Path(file.name)) is not None
+            os.close(lock)
+    except PyboincError as error:
+        yield Finding.fault("nothing can be written here", str(error))
+        return
+    if is_locked:
+        yield Finding.ok("locks hold (flock)")
+    else:
+        yield Finding.fault("locks do not hold (flock)", "move the directory to a local disk")
+
+
+def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:
+    """Return the file system type of the innermost mount that contains *path*, or "unknown"."""
+    try:
+        lines = mounts.read_text("utf-8", "surrogateescape").splitlines()
+    except OSError:
+        return "unknown"
+    kind_by_depth = {0: "unknown"}
+    for line in lines:
+        _device, escaped_mount, kind, *_ = line.split(" ")
+        mount = Path(escaped_mount.replace("\\040", " "))  # the kernel's escape for a space
+        if path.resolve().is_relative_to(mount):
+            kind_by_depth[len(mount.parts)] = kind  # a later mount hides an earlier one
+    return kind_by_depth[max(kind_by_depth)]
+
+
+def check_stored_batch(path: Path) -> Iterator[Finding]:
+    if not (path / ".pyboinc").is_dir():
+        yield Finding.ok("no batch has been started here")
+        return
+    try:
+        batch = StoredBatch(path)
+        record, journal = batch.record, batch.journal
+    except PyboincError as error:
+        yield Finding.fault("the batch here cannot be read", str(error))
+        return
+    yield Finding.ok(
+        f"batch {record.batch or '-'}: {len(journal.handled)} of {journal.call_count} handled"
+    )
+    if project := record.project.get("project_dir"):
+        command = shell_quote("pyboinc", "doctor", batch.path, "--project", project)
+        if app := record.project.get("app"):
+            command += " " + shell_quote(f"--app={app}")
+        yield Finding.note(f"its jobs are at the project {project}", f"to check that: {command}")

@@ -40,12 +40,10 @@ class Finding(NamedTuple):
 
     @classmethod
     def fault_unless(cls, is_good: bool, text: str, remedy: str) -> Finding:
-        """Return an OK finding if *is_good*, otherwise a fault."""
         return cls.ok(text) if is_good else cls.fault(text, remedy)
 
 
 def check_free_space(path: Path, show_path: bool = False) -> Finding:
-    """Check that the disk that holds *path* is not nearly full."""
     free = shutil.disk_usage(path).free
     text = f"{free / 1e9:.1f} GB free" + (f" for {path}" if show_path else "")
     return Finding.fault_unless(

@@ -41,7 +41,6 @@ def check_this_user(project: InspectedProject) -> Finding:
 
 
 def check_web_server(project: InspectedProject) -> Iterator[Finding]:
-    """Check whether the web server's user belongs to the project's group."""
     root_stat = project.root.stat()
     group = group_name(root_stat.st_gid)
     accounts = [account for account in pwd.getpwall() if account.pw_name in _WEB_SERVER_USERS]
@@ -59,7 +58,6 @@ def check_web_server(project: InspectedProject) -> Iterator[Finding]:
 
 
 def check_password(project: InspectedProject) -> Iterator[Finding]:
-    """Check whether the database password is world-readable."""
     config = project.root / "config.xml"
     if config.stat().st_mode & stat.S_IROTH:
         yield Finding.note(
@@ -69,7 +67,6 @@ def check_password(project: InspectedProject) -> Iterator[Finding]:
 
 
 def check_disks(project: InspectedProject) -> Iterator[Finding]:
-    """Check the free space on the disks that hold the project, its inputs and its outputs."""
     checked_devices: set[int] = set()
     for path in (project.root, project.download_folder, project.upload_folder):
         if path.is_dir() and path.stat().st_dev not in checked_devices:
@@ -97,7 +94,6 @@ def check_cron(project: InspectedProject) -> Iterator[Finding]:
 
 
 def check_kept_outputs(project: InspectedProject) -> Iterator[Finding]:
-    """Report outputs that the assimilator could not put into their job directory."""
     directory = project.pyboinc_folder / "kept"
     if outputs := list(directory.glob("*/*")):
         yield Finding.note(
@@ -115,8 +111,7 @@ def check_job_directory(project: InspectedProject, path: Path) -> Iterator[Findi
         yield Finding.fault(text, barrier.command)
         return
     target = results if results.is_dir() else path
-    is_writable = owner.command_to_grant(target, "wx") is None
-    if is_writable:
+    if owner.command_to_grant(target, "wx") is None:
         yield Finding.ok(f"{target} can be written to by the daemons' user {owner.name}")
     else:
         quoted = shell_quote(results)
@@ -130,22 +125,13 @@ def check_job_directory(project: InspectedProject, path: Path) -> Iterator[Findi
             yield Finding.fault(f"{name} cannot be read by {owner.name}", remedy)
         elif (path / name).is_file():
             yield Finding.ok(f"{name} can be read by {owner.name}")
-    if project.read_validator_name() == "script":
-        yield from _check_output_rules(project, path)
-
-
-def _check_output_rules(project: InspectedProject, path: Path) -> Iterator[Finding]:
-    """Check that the validator's interpreter can import the classes of outputs."""
-    problem = try_loading_rules(project, path)
-    if problem and not problem.is_fatal:
-        remedy = f"it compares outputs byte for byte only: {problem.message}"
-        yield Finding.fault("the validator has an older PyBOINC than this one", remedy)
-    elif problem:
-        yield Finding.fault(
-            "the validator cannot load the classes of outputs",
-            f"until then it validates nothing: {problem.message}",
-        )
+    if project.read_validator_name() == "script" and (problem := try_loading_rules(project, path)):
+        if problem.is_fatal:
+            remedy = f"until then it validates nothing: {problem.message}"
+            yield Finding.fault("the validator cannot load the classes of outputs", remedy)
+        else:
+            remedy = f"it compares outputs byte for byte only: {problem.message}"
+            yield Finding.fault("the validator has an older PyBOINC than this one", remedy)
 
 
 CHECKS = (check_web_server, check_password, check_disks, check_cron, check_kept_outputs)
-"""The checks that always run.  The others depend on the user, or on a job directory."""

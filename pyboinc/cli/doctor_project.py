@@ -44,7 +44,6 @@ _MIN_PURGE_AGE_DAYS = 60
 """The age at which a batch's rows may be purged, assuming that its master won't run again."""
 
 _MAX_NAMES_SHOWN = 5
-_LOG_TAIL_BYTES = 4096
 
 
 class InspectedProject(Project):
@@ -62,7 +61,6 @@ class InspectedProject(Project):
 
 
 def check_location(project: InspectedProject) -> Iterator[Finding]:
-    """Check that the project is located where config.xml says."""
     if misplacement := find_misplacement(project):
         yield Finding.fault(misplacement.problem, misplacement.remedy)
 
@@ -78,21 +76,20 @@ def check_database(project: InspectedProject) -> Iterator[Finding]:
     yield Finding.ok(f"the database {login.database} lets {login.user} in")
     # BOINC stores version 1.05 as 105.
     names = [f"{number / 100:.2f} {platform}" for number, platform in sorted(registered.active)]
+    how_to_add = f"{project.setup_command} --apps DIR"
     yield Finding.fault_unless(
         bool(names),
         f"app versions: {', '.join(names) or 'none, so no volunteer can do its jobs'}",
-        f"pyboinc build makes some; to add them: {project.setup_command} --apps DIR",
+        f"pyboinc build makes some; to add them: {how_to_add}",
     )
     if names and not any("windows" in name for name in names):
         yield Finding.note(
             "no app version is for Windows, which most volunteers have",
-            "pyboinc build makes it, with the next --version; then "
-            f"{project.setup_command} --apps DIR",
+            f"pyboinc build makes it, with the next --version; then {how_to_add}",
         )
 
 
 def check_account(project: InspectedProject) -> Iterator[Finding]:
-    """Check that this user has an account for submitting batches."""
     if project.registered is None:
         return
     user = user_name(os.geteuid())
@@ -113,7 +110,6 @@ def check_account(project: InspectedProject) -> Iterator[Finding]:
 
 
 def check_orphaned_batches(project: InspectedProject) -> Iterator[Finding]:
-    """Report batches whose results no master will ever collect."""
     directory = project.pyboinc_folder / "batches"
     orphaned = [path.name for path in sorted(directory.glob("*")) if _is_orphaned(path)]
     if orphaned:
@@ -137,11 +133,7 @@ def _is_orphaned(batch_file: Path) -> bool:
 
 
 def check_setup(project: InspectedProject) -> Iterator[Finding]:
-    """Check that `pyboinc setup` would have nothing left to do.
-
-    Only the project's owner can run this check.  Other users' masters check what they need at
-    startup.
-    """
+    """Check that `pyboinc setup` would have nothing left to do.  Only the owner can tell."""
     if os.geteuid() != project.root.stat().st_uid:
         return
     try:
@@ -182,7 +174,6 @@ def check_daemon_config(project: InspectedProject) -> Iterator[Finding]:
 
 
 def _purges_too_early(command: str) -> bool:
-    """Return whether *command* runs db_purge on rows that a master may still need."""
     words = command.split()
     if not words or not words[0].endswith("db_purge"):
         return False
@@ -194,13 +185,10 @@ def _purges_too_early(command: str) -> bool:
 
 
 def check_daemons_running(project: InspectedProject) -> Iterator[Finding]:
-    """Check whether the daemons that belong on this computer are running."""
     pid_directory = project.root / f"pid_{host_name()}"
     if pid_directory.is_dir() and not os.access(pid_directory, os.X_OK):
-        yield Finding.note(
-            "cannot tell whether the daemons are running",
-            explain_access_denied(pid_directory, project.root),
-        )
+        reason = explain_access_denied(pid_directory, project.root)
+        yield Finding.note("cannot tell whether the daemons are running", reason)
         return
     expected = [
         daemon
@@ -220,17 +208,15 @@ def check_daemons_running(project: InspectedProject) -> Iterator[Finding]:
 
 
 def _read_last_line(log: Path) -> str:
-    """Return the last line of a daemon's log."""
     try:
         with open(log, "rb") as file:
-            file.seek(max(0, log.stat().st_size - _LOG_TAIL_BYTES))
+            file.seek(max(0, log.stat().st_size - 4096))  # a log may be huge
             return last_line(file.read().decode("utf-8", "replace"))
     except OSError:
         return ""
 
 
 def check_stop_files(project: InspectedProject) -> Iterator[Finding]:
-    """Check whether an earlier `bin/stop` has left files that stop the project."""
     for name, effect in _STOP_FILES.items():
         if (project.root / name).exists():
             yield Finding.fault(f"{name} is there: {effect}", "if that is not intended: bin/start")
@@ -238,11 +224,8 @@ def check_stop_files(project: InspectedProject) -> Iterator[Finding]:
 
 def check_keys(project: InspectedProject) -> Iterator[Finding]:
     """Check the signing keys: BOINC's for app versions, and PyBOINC's for slaves."""
-    yield Finding.fault_unless(
-        (project.key_folder / "code_sign_public").is_file(),
-        "keys/code_sign_public",
-        "make_project makes it",
-    )
+    has_public_key = (project.key_folder / "code_sign_public").is_file()
+    yield Finding.fault_unless(has_public_key, "keys/code_sign_public", "make_project makes it")
     if (project.key_folder / "code_sign_private").exists():
         yield Finding.note(
             "BOINC's private key code_sign_private is stored on this server",
@@ -279,8 +262,9 @@ def check_interpreters(project: InspectedProject) -> Iterator[Finding]:
         if shutil.which(interpreter):
             yield Finding.ok(f"{interpreter} is on PATH: for bin/{name}")
         else:
-            is_python = interpreter == "python"
-            remedy = "apt-get install python-is-python3" if is_python else "install it"
+            remedy = (
+                "apt-get install python-is-python3" if interpreter == "python" else "install it"
+            )
             yield Finding.fault(f"{interpreter} is not on PATH: for bin/{name}", remedy)
 
 

@@ -77,7 +77,6 @@ def check_scheduler(project: InspectedProject) -> Iterator[Finding]:
 
 
 def _remedy_for_scheduler(project: InspectedProject, problem: str) -> str:
-    """Return what to do about a scheduler that has this *problem*."""
     if log := re.search(r"can't open log file \((.*)\)", problem):
         # The path in the message is relative to a subdirectory of the project, such as cgi-bin.
         path = shell_quote(os.path.normpath(project.root / "cgi-bin" / log[1]))
@@ -88,7 +87,6 @@ def _remedy_for_scheduler(project: InspectedProject, problem: str) -> str:
 
 
 def check_uploads(project: InspectedProject) -> Iterator[Finding]:
-    """Check that clients can upload their results."""
     address = project.options.value("upload_url")
     try:
         _send_request(address, _UPLOAD_REQUEST, expect="<status>0</status>")

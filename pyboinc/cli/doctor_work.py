@@ -42,30 +42,27 @@ _OPEN_BATCHES_WITH_NOTHING_RUNNING = """
 
 
 def check_waiting_batches(project: InspectedProject) -> Iterator[Finding]:
-    """Report batches whose jobs are not being sent, and why."""
     if project.registered is None:
         return
+    open_states = BatchState.INIT.value, BatchState.IN_PROGRESS.value
+    parameters = open_states, project.app, ServerState.IN_PROGRESS.value
     try:
         with closing(Database(project.login, timeout=0)) as database:
-            yield from _diagnose_batches(project, database)
+            for (batch_id,) in database.execute(_OPEN_BATCHES_WITH_NOTHING_RUNNING, *parameters):
+                yield from _diagnose_batch(project, database, int(batch_id))
     except BackendError as error:
         yield Finding.fault("cannot tell whether jobs are waiting", str(error))
 
 
-def _diagnose_batches(project: InspectedProject, database: Database) -> Iterator[Finding]:
-    open_states = BatchState.INIT.value, BatchState.IN_PROGRESS.value
-    rows = database.execute(
-        _OPEN_BATCHES_WITH_NOTHING_RUNNING, open_states, project.app, ServerState.IN_PROGRESS.value
-    )
-    for (batch_id,) in rows:
-        since = oldest_unsent_time(database, int(batch_id))
-        if since is None or time.time() - since < _LONG_WAIT_SECONDS:
-            continue
-        if diagnosis := diagnose_unsent_jobs(database, project, since):
-            minutes = pluralize(int(time.time() - since) // 60, "minute")
-            text = f"batch {batch_id} has waited for {minutes}, and none of its jobs is sent"
-            status = Status.FAULT if diagnosis.is_fault else Status.NOTE
-            yield Finding(status, f"{text}: {diagnosis.cause}", diagnosis.remedy)
+def _diagnose_batch(project: InspectedProject, database: Database, batch: int) -> Iterator[Finding]:
+    since = oldest_unsent_time(database, batch)
+    if since is None or time.time() - since < _LONG_WAIT_SECONDS:
+        return
+    if diagnosis := diagnose_unsent_jobs(database, project, since):
+        minutes = pluralize(int(time.time() - since) // 60, "minute")
+        text = f"batch {batch} has waited for {minutes}, and none of its jobs is sent"
+        status = Status.FAULT if diagnosis.is_fault else Status.NOTE
+        yield Finding(status, f"{text}: {diagnosis.cause}", diagnosis.remedy)
 
 
 def check_versions(project: InspectedProject) -> Iterator[Finding]:

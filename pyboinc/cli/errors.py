@@ -9,9 +9,9 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import click
 
@@ -66,7 +66,8 @@ def command(directory: Path, as_json: bool, show_all: bool) -> None:
 
 
 def _collect_errors(batch: StoredBatch, show_all: bool) -> BatchErrors:
-    failed, raised = batch.failures(), list(_raised_exceptions(batch))
+    failed = sorted(batch.failures_by_job().values(), key=lambda failure: failure.index)
+    raised = list(_raised_exceptions(batch))
     under_way: list[Failure] = []
     retried: list[Failure] = []
     finished = {outcome.sequence for outcome in batch.directory.outcomes()}
@@ -117,7 +118,7 @@ def _with_relative_paths(text: str, directory: str) -> str:
 
 
 def _as_data(batch: StoredBatch, errors: BatchErrors) -> dict[str, object]:
-    def causes(failures: list[Failure]) -> list[Mapping[str, Any]]:
+    def causes(failures: list[Failure]) -> list[object]:
         return [cause_as_data(cause, batch.directory_suffix) for cause in group_by_cause(failures)]
 
     to_resubmit = batch.count_jobs_to_retry()

@@ -11,7 +11,7 @@ from pathlib import Path
 import click
 
 from pyboinc import disk
-from pyboinc.cli.options import echo
+from pyboinc.cli.options import ANY_PATH, echo
 from pyboinc.config import FILE_NAME
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import SETTINGS, Setting
@@ -48,7 +48,7 @@ _EXAMPLE_VALUES = {
 
 
 @click.command(short_help="Make a new app: three files that work.")
-@click.argument("directory", metavar="DIR", type=click.Path(path_type=Path))
+@click.argument("directory", metavar="DIR", type=ANY_PATH)
 def command(directory: Path) -> None:
     """Make a new app in DIR: three files that work, and a file of settings.
 
@@ -69,7 +69,6 @@ def command(directory: Path) -> None:
 
 
 def read_template(name: str) -> str:
-    """Return the template for *name*, one of :data:`APP_FILES`."""
     return (files("pyboinc.cli") / "templates" / f"{name}.txt").read_text("utf-8")
 
 
@@ -85,16 +84,11 @@ def _describe_setting(setting: Setting) -> str:
     if setting.default_text not in ("", "none"):
         text += f" (if not given: {setting.default_text})"
     explained = textwrap.fill(f"{text}.", 95, initial_indent="# ", subsequent_indent="# ")
-    return f"\n{explained}\n# {setting.name} = {_example_value(setting)}\n"
-
-
-def _example_value(setting: Setting) -> str:
     default = setting.default_value()
-    if setting.name in _EXAMPLE_VALUES:
-        return _EXAMPLE_VALUES[setting.name]
-    if isinstance(default, bool | int | float):
-        return format_value(default)
-    return f'"{format_value(default)}"'
+    value = format_value(default)
+    if not isinstance(default, bool | int | float):
+        value = f'"{value}"'
+    return f"\n{explained}\n# {setting.name} = {_EXAMPLE_VALUES.get(setting.name, value)}\n"
 
 
 def _next_steps(directory: Path) -> str:

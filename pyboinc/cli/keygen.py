@@ -9,17 +9,16 @@ import click
 
 from pyboinc import disk
 from pyboinc.app import signing
-from pyboinc.cli.options import echo
+from pyboinc.cli.options import FILE, NEW_DIRECTORY, echo
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id
 from pyboinc.typed.files import decode_text
 
 PRIVATE_KEY_FILE, PUBLIC_KEY_FILE = "pyboinc_private_key.pem", "pyboinc_public_key"
-"""The names of the files that ``pyboinc keygen`` makes."""
 
 passphrase_flag = click.option(
     "--passphrase-file",
-    type=click.Path(exists=True, dir_okay=False, path_type=Path),
+    type=FILE,
     metavar="FILE",
     help="Take the passphrase from the first line of FILE; else you are asked for it.",
 )
@@ -44,9 +43,7 @@ def read_passphrase(file: Path | None, key_name: str, new: bool = False) -> str:
 
 
 @click.command(short_help="Make the key that signs what volunteers run.")
-@click.argument(
-    "directory", metavar="[DIR]", default=".", type=click.Path(file_okay=False, path_type=Path)
-)
+@click.argument("directory", metavar="[DIR]", default=".", type=NEW_DIRECTORY)
 @click.option("--no-passphrase", is_flag=True, help="Do not encrypt the private key.")
 @passphrase_flag
 def command(directory: Path, no_passphrase: bool, passphrase_file: Path | None) -> None:

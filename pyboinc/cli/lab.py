@@ -11,13 +11,10 @@ import click
 
 from pyboinc.backends.served import check_installed
 from pyboinc.cli.lab_versions import update_versions, update_versions_or_warn
-from pyboinc.cli.options import echo, parsed_by
+from pyboinc.cli.options import DIRECTORY, FILE, NEW_DIRECTORY, echo, parsed_by
 from pyboinc.config import readers
 from pyboinc.lab.access_keys import OFFICE, AccessKeys
 from pyboinc.printed import shell_quote
-
-_ANY_FREE_PORT = "127.0.0.1:0"
-_FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
 
 
 def _parse_hours(text: str) -> tuple[int, int]:
@@ -28,7 +25,7 @@ def _parse_hours(text: str) -> tuple[int, int]:
 
 
 @click.command(short_help="Share office computers among the members of a lab.")
-@click.argument("directory", metavar="DIR", type=click.Path(file_okay=False, path_type=Path))
+@click.argument("directory", metavar="DIR", type=NEW_DIRECTORY)
 @click.option("--invite", metavar="NAME", help="Print the command with which NAME joins the lab.")
 @click.option("--withdraw", metavar="NAME", help="Revoke the keys of NAME.")
 @click.option(
@@ -50,8 +47,8 @@ def _parse_hours(text: str) -> tuple[int, int]:
     callback=parsed_by(readers.url),
     help="The lab's address, if it is behind a proxy.",
 )
-@click.option("--tls-certificate", type=_FILE, help="Serve HTTPS with this certificate.")
-@click.option("--tls-key", type=_FILE, help="The certificate's private key, if it is separate.")
+@click.option("--tls-certificate", type=FILE, help="Serve HTTPS with this certificate.")
+@click.option("--tls-key", type=FILE, help="The certificate's private key, if it is separate.")
 @click.option(
     "--hours",
     metavar="FROM-TO",
@@ -62,11 +59,11 @@ def _parse_hours(text: str) -> tuple[int, int]:
 @click.option(
     "--project",
     metavar="DIR",
-    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    type=DIRECTORY,
     help="Send the jobs to the real BOINC project in this directory.",
 )
 @click.option("--batch-user", metavar="USER", help="With --project: the account for the batches.")
-@click.option("--signing-key", type=_FILE, help="With --project: the key that signs jobs' code.")
+@click.option("--signing-key", type=FILE, help="With --project: the key that signs jobs' code.")
 def command(
     directory: Path,
     invite: str | None,
@@ -81,23 +78,21 @@ def command(
 
     --invite, --withdraw and --with do not serve: they change the lab, even while it is running.
     """
-    check_installed()
+    check_installed()  # the optional packages that the next line imports
+    from pyboinc.lab.server import Lab, LabOptions, archive_public_key, url_of
+
+    directory = directory.absolute()
     if not (invite or withdraw or packages):
-        _serve(directory.absolute(), server_flags)
+        lab = Lab(directory, LabOptions(**server_flags))
+        if server_flags["project"] is None:  # a real project has its own app versions
+            update_versions_or_warn(directory, archive_public_key(directory))
+        _print_instructions(directory, lab.url, lab.keys)
+        asyncio.run(lab.serve())
     elif any(server_flags.values()):
         raise click.UsageError(
             "--invite, --withdraw and --with do not start the lab; give the other flags in a "
             "separate command"
         )
-    else:
-        _administer(directory.absolute(), invite, withdraw, packages)
-
-
-def _administer(
-    directory: Path, invite: str | None, withdraw: str | None, packages: Sequence[str]
-) -> None:
-    from pyboinc.lab.server import archive_public_key, url_of  # needs optional packages
-
     if withdraw:
         AccessKeys(directory).withdraw(withdraw)
         echo(f"The keys of {withdraw} are revoked.")
@@ -107,29 +102,6 @@ def _administer(
         echo(f"Ask {invite} to run this once:\n    {shell_quote('pyboinc', 'join', url, key)}")
     if packages:
         update_versions(directory, archive_public_key(directory), packages)
-
-
-def _serve(directory: Path, flags: dict[str, Any]) -> None:
-    from pyboinc.lab.real_project import RealProject
-    from pyboinc.lab.server import Lab, LabOptions  # needs optional packages
-
-    real_project = None
-    if project := flags["project"]:
-        real_project = RealProject(project.absolute(), flags["batch_user"], flags["signing_key"])
-    options = LabOptions(
-        address=flags["serve"] or _ANY_FREE_PORT,
-        public_url=flags["public_url"],
-        tls_certificate=flags["tls_certificate"],
-        tls_key=flags["tls_key"],
-        real_project=real_project,
-        hours=flags["hours"],
-        while_in_use=flags["while_in_use"],
-    )
-    lab = Lab(directory, options)
-    if real_project is None:  # a real project has its own app versions
-        update_versions_or_warn(directory, lab.archive_public_key)
-    _print_instructions(directory, lab.url, lab.keys)
-    asyncio.run(lab.serve())
 
 
 def _print_instructions(directory: Path, url: str, keys: AccessKeys) -> None:

@@ -35,8 +35,7 @@ def update_versions(lab: Path, public_key: str, new_packages: Sequence[str] = ()
     skipped = _download_errors(TARGETS.keys() - {version.platform for version in existing})
     platforms = [platform for platform in TARGETS if platform not in skipped]
     if not platforms:
-        first_error, *_ = skipped.values()
-        raise ConfigurationError(f"{first_error}; {_MIRROR_ADVICE}")
+        raise ConfigurationError(f"{skipped[min(skipped)]}; {_MIRROR_ADVICE}")
     newest = max((version.number for version in existing), default=None)
     up_to_date = {version.platform for version in existing if version.number == newest}
     if new_packages or not up_to_date.issuperset(platforms):

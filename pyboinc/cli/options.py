@@ -3,40 +3,33 @@
 from __future__ import annotations
 
 import json
-import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import islice
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any
 
 import click
 
 from pyboinc.config.readers import MAX_COUNT, whole_number
-from pyboinc.config.table import BY_NAME, Setting
+from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import printable
 from pyboinc.typed.characters import plain_characters
 from pyboinc.typed.quantities import COUNT, Units
 from pyboinc.typed.spelling import nearest
 
-_JOB_NAME_PATTERN = re.compile(r"([A-Za-z0-9-]+_)?[0-9]+(\.out|\.error)?")
-
-_Command = TypeVar("_Command", bound=Callable[..., Any])
-
-
 INTERRUPTED_EXIT_CODE = 130
 """The exit code after the user presses Ctrl-C or declines a confirmation."""
 
+ANY_PATH = click.Path(path_type=Path)
+FILE = click.Path(exists=True, dir_okay=False, path_type=Path)
+DIRECTORY = click.Path(exists=True, file_okay=False, path_type=Path)
+NEW_DIRECTORY = click.Path(file_okay=False, path_type=Path)  # it need not exist yet
+PROJECT_DIRECTORY = click.Path(readable=False, path_type=Path)  # our own error has better advice
 
-class JobsAndDirectory(NamedTuple):
-    """The job names given on the command line, unparsed, and their job directory."""
 
-    jobs: list[str]
-    directory: Path
-
-
-class _JobDirectoryType(click.Path):
+class JobDirectoryType(click.Path):
     """The click type of a job directory.  The path of a file inside it is accepted too."""
 
     def __init__(self) -> None:
@@ -79,35 +72,10 @@ def parsed_by(parse: Callable[[str], object]) -> Callable[..., object]:
     return callback
 
 
-def directory_argument(command: _Command) -> _Command:
-    """Give *command* the argument DIR: a job directory, by default the current one."""
-    return click.argument("directory", metavar="[DIR]", type=_JobDirectoryType(), default=".")(
-        command
-    )
-
-
-def jobs_and_directory_argument(command: _Command) -> _Command:
-    """Give *command* the arguments ``[JOB]... [DIR]``.
-
-    The last word is DIR unless it looks like a job name.  The command receives a
-    :class:`JobsAndDirectory` in its parameter *directory*, a name that was released.
-    """
-
-    def split(
-        context: click.Context, argument: click.Parameter, words: tuple[str, ...]
-    ) -> JobsAndDirectory:
-        jobs, directory = list(words), "."
-        if jobs and not _is_job_name(Path(jobs[-1])):
-            directory = jobs.pop()
-        return JobsAndDirectory(jobs, _JobDirectoryType().convert(directory, argument, context))
-
-    metavar = "[JOB]... [DIR]"
-    return click.argument("directory", metavar=metavar, nargs=-1, callback=split)(command)
-
-
-def _is_job_name(word: Path) -> bool:
-    """Return whether *word* looks like 17, 1_17 or old/1_17.out, and is not a job directory."""
-    return bool(_JOB_NAME_PATTERN.fullmatch(word.name)) and not (word / ".pyboinc").is_dir()
+directory_argument = click.argument(
+    "directory", metavar="[DIR]", type=JobDirectoryType(), default="."
+)
+json_flag = click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 
 
 def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
@@ -143,23 +111,15 @@ def repair_dashes(command: click.Command, words: Sequence[str]) -> list[str]:
     return repaired
 
 
-def json_flag(command: _Command) -> _Command:
-    """Give *command* the flag ``--json``."""
-    add_flag = click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
-    return add_flag(command)
-
-
-def settings_options(*names: str) -> list[click.Option]:
-    """Return a click option for each setting in *names*, or for all settings if none is named."""
-    return [_option(BY_NAME[name]) for name in names or BY_NAME]
-
-
-def _option(setting: Setting) -> click.Option:
-    names = [setting.flag, setting.name]
-    text = f"{setting.help[0].upper()}{setting.help[1:]}."
-    if setting.is_flag:
-        return click.Option(names, is_flag=True, help=text)
-    return click.Option(names, metavar=setting.metavar, multiple=setting.multiple, help=text)
+def settings_options(*names: str) -> Iterator[click.Option]:
+    """Yield a click option for each setting in *names*, or for all settings if none is named."""
+    for name in names or BY_NAME:
+        setting = BY_NAME[name]
+        flags, text = [setting.flag, name], f"{setting.help[0].upper()}{setting.help[1:]}."
+        if setting.is_flag:
+            yield click.Option(flags, is_flag=True, help=text)
+        else:
+            yield click.Option(flags, metavar=setting.metavar, multiple=setting.multiple, help=text)
 
 
 def confirm(question: str, *, message_after_no: str, advice_for_scripts: str) -> None:
@@ -175,7 +135,7 @@ def confirm(question: str, *, message_after_no: str, advice_for_scripts: str) ->
         is_confirmed = False
     if not is_confirmed:
         echo(message_after_no)
-        raise click.exceptions.Exit(INTERRUPTED_EXIT_CODE)
+        sys.exit(INTERRUPTED_EXIT_CODE)
 
 
 def _can_ask() -> bool:
@@ -188,8 +148,13 @@ def echo(text: str = "", err: bool = False) -> None:
 
 
 def echo_json(value: object, indent: int | None = 1) -> None:
-    """Print *value* as JSON on stdout.
-
-    JSON escapes control characters, so text from a volunteer can't harm the terminal.
-    """
+    """Print *value* as JSON, whose escapes keep a volunteer's text from harming the terminal."""
     click.echo(json.dumps(value, indent=indent))
+
+
+def write_for_flag(flag: str, path: Path, text: str) -> None:
+    """Write *text* to the file that the user has named with *flag*."""
+    try:
+        path.write_text(text, "utf-8")
+    except OSError as error:
+        raise ConfigurationError(f"{flag} {path} cannot be written: {error.strerror}") from None

@@ -9,14 +9,12 @@ from __future__ import annotations
 import sys
 from collections.abc import Sequence
 from dataclasses import replace
-from enum import StrEnum
 from pathlib import Path
-from typing import NamedTuple
 
 import click
 
-from pyboinc.app.shown_values import JobTexts, program_name, texts_of_job
-from pyboinc.backends import WITHDRAWN, Attempt
+from pyboinc.app.shown_values import program_name, texts_of_job
+from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.pace import span_text
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
@@ -31,26 +29,7 @@ _NOTHING_PRINTED = {
 """Maps an attempt's outcome to the reason why it has no printed text."""
 
 
-class JobState(StrEnum):
-    QUEUED = "queued"
-    RUNNING = "running"
-    DONE = "done"
-    FAILED = "failed"
-
-
-_EXIT_CODES = {JobState.DONE: 0, JobState.FAILED: 1, JobState.RUNNING: 3, JobState.QUEUED: 3}
-
-
-class JobReport(NamedTuple):
-    """Everything that this command shows about a job."""
-
-    display_name: str
-    name: str
-    program: str
-    state: JobState
-    texts: JobTexts
-    """Its input and output as text or, for an executor's job, its function calls and results."""
-    attempts: tuple[Attempt, ...]
+_EXIT_CODES = {"done": 0, "failed": 1, "running": 3, "queued": 3}
 
 
 @click.command(short_help="Show what a job printed, and its result.")
@@ -64,70 +43,60 @@ def command(job: str, directory: Path, as_json: bool) -> None:
     printed so far.  Exits with 0 if it is done, 1 if it has failed, 3 if it is not done yet.
     """
     with open_to_read(directory) as batch:
-        report = _read_job(batch, batch.find_job(job))
+        sequence = batch.find_job(job)
+        spool, name = batch.directory.spool, batch.job_name(sequence)
+        call = spool.call(sequence)
+        texts = texts_of_job(call.slave, spool.data(call), batch.read_output(sequence))
+        failure = batch.failures_by_job().get(sequence)
+        attempts = _read_attempts(batch, name, failure, texts.printed)
+        state = _state_of(batch, sequence, failure, attempts)
+        number, program = batch.display_name(sequence), program_name(call.slave, batch.path)
+    values = {"input": texts.input, "output": texts.output, "calls": texts.calls}
     if as_json:
-        echo_json(_as_data(report))
+        summary = {"job": number, "name": name, "program": program, "state": state}
+        echo_json({**summary, **values, "attempts": list(map(_as_data, attempts))})
     else:
-        echo(_describe(report))
-    sys.exit(_EXIT_CODES[report.state])
+        echo(f"Job {number}, {program}: {state}")
+        for label, text in values.items():
+            if text:
+                echo(f"{label}:\n{text}" if "\n" in text else f"{label}: {text}")
+        _print_attempts(attempts)
+    sys.exit(_EXIT_CODES[state])
 
 
-def _read_job(batch: StoredBatch, sequence: int) -> JobReport:
-    """Return what is known about the job numbered *sequence*, which may still be running."""
-    spool, name = batch.directory.spool, batch.job_name(sequence)
-    job = spool.call(sequence)
-    texts = texts_of_job(job.slave, spool.data(job), batch.read_output(sequence))
-    failure = batch.failures_by_job().get(sequence)
+def _read_attempts(
+    batch: StoredBatch, name: str, failure: Failure | None, printed: str
+) -> list[Attempt]:
+    """Return a job's attempts.  *printed* is the text that a local job returns in its output."""
     attempts = batch.ask_project(lambda backend: backend.describe(name)) or ()
     if failure is not None:
         attempts = attempts or failure.attempts  # a real project eventually purges its rows
-    if texts.printed:  # a local job returns its printed text inside its output
-        attempts = tuple(
-            replace(attempt, stderr=texts.printed) if attempt.outcome == "success" else attempt
-            for attempt in attempts
-        )
-    return JobReport(
-        display_name=batch.display_name(sequence),
-        name=name,
-        program=program_name(job.slave, batch.path),
-        state=_state_of(batch, sequence, failure is not None, attempts),
-        texts=texts,
-        attempts=attempts,
-    )
+    return [
+        replace(attempt, stderr=printed) if printed and attempt.outcome == "success" else attempt
+        for attempt in attempts
+    ]
 
 
 def _state_of(
-    batch: StoredBatch, sequence: int, has_failed: bool, attempts: Sequence[Attempt]
-) -> JobState:
-    output_file = batch.directory.outcome(sequence, OUTPUT)
-    if output_file in batch.directory.outcomes():
-        return JobState.DONE
-    if has_failed:
-        return JobState.FAILED
-    is_running = any(attempt.outcome == "in progress" for attempt in attempts)
-    return JobState.RUNNING if is_running else JobState.QUEUED
+    batch: StoredBatch, sequence: int, failure: Failure | None, attempts: Sequence[Attempt]
+) -> str:
+    if batch.directory.outcome(sequence, OUTPUT) in batch.directory.outcomes():
+        return "done"
+    if failure is not None:
+        return "failed"
+    return "running" if any(attempt.outcome == "in progress" for attempt in attempts) else "queued"
 
 
-def _describe(report: JobReport) -> str:
-    """Format *report*; attempts with the same ending and the same text share a paragraph."""
-    lines = [f"Job {report.display_name}, {report.program}: {report.state}"]
-    for name, text in _values_by_name(report.texts).items():
-        if text:
-            lines.append(f"{name}:\n{text}" if "\n" in text else f"{name}: {text}")
-    paragraphs = ["\n".join(lines)]
+def _print_attempts(attempts: Sequence[Attempt]) -> None:
+    """Print a paragraph for each group of attempts with the same ending and the same text."""
     groups: dict[tuple[str, str], list[Attempt]] = {}
-    for attempt in report.attempts:
+    for attempt in attempts:
         groups.setdefault((describe_ending(attempt), attempt.stderr), []).append(attempt)
-    for (ending, printed), attempts in groups.items():
+    for (ending, printed), group in groups.items():
         text = excerpt(printed.rstrip("\n"))
         if not text:
-            text = f"({_NOTHING_PRINTED.get(attempts[0].outcome, 'nothing')})"
-        paragraphs.append(f"Printed on {_hosts_text(attempts)} ({ending}):\n{text}")
-    return "\n\n".join(paragraphs)
-
-
-def _values_by_name(texts: JobTexts) -> dict[str, str]:
-    return {"input": texts.input, "output": texts.output, "calls": texts.calls}
+            text = f"({_NOTHING_PRINTED.get(group[0].outcome, 'nothing')})"
+        echo(f"\nPrinted on {_hosts_text(group)} ({ending}):\n{text}")
 
 
 def _hosts_text(attempts: Sequence[Attempt]) -> str:
@@ -141,21 +110,11 @@ def _hosts_text(attempts: Sequence[Attempt]) -> str:
     return first.host
 
 
-def _as_data(report: JobReport) -> dict[str, object]:
+def _as_data(attempt: Attempt) -> dict[str, object]:
     return {
-        "job": report.display_name,
-        "name": report.name,
-        "program": report.program,
-        "state": report.state,
-        **_values_by_name(report.texts),
-        "attempts": [
-            {
-                "host": attempt.host,
-                "outcome": attempt.outcome,
-                "exit_status": attempt.exit_status,
-                "elapsed": attempt.elapsed,
-                "printed": attempt.stderr,
-            }
-            for attempt in report.attempts
-        ],
+        "host": attempt.host,
+        "outcome": attempt.outcome,
+        "exit_status": attempt.exit_status,
+        "elapsed": attempt.elapsed,
+        "printed": attempt.stderr,
     }

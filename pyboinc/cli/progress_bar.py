@@ -12,33 +12,29 @@ SHOWN_AFTER_SECONDS = 1.0
 
 
 @contextmanager
-def progress_bar(total: float) -> Iterator[Callable[[float, str, str], None]]:
-    """Show a progress bar for *total* units of work, if stderr is a terminal.
+def progress_bar(total: int, unit: str) -> Iterator[Callable[..., None]]:
+    """Show the progress of parallel tasks towards *total* units, if stderr is a terminal.
 
-    Yields a function ``show(done, left, right)`` that updates the bar and the text on either side.
+    Yields ``show(task, done, remark="")``, by which a task reports how many units it has done.
     """
     if not sys.stderr.isatty():
-        yield lambda done, left, right: None
+        yield lambda *report: None
         return
     from rich.console import Console
-    from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
+    from rich.progress import Progress
 
-    columns = (
-        TextColumn("{task.fields[left]}"),
-        BarColumn(),
-        TextColumn("{task.percentage:>3.0f} %  {task.fields[right]}"),
-        TimeRemainingColumn(),
-    )
-    console = Console(stderr=True)
     start_time = time.monotonic()
+    done_by_task: dict[int, float] = {}
     # auto_refresh would start a thread, which would not survive the simulator's forks.
-    with Progress(*columns, console=console, transient=True, auto_refresh=False) as progress:
-        bar = progress.add_task("", total=total, visible=False, left="", right="")
+    with Progress(console=Console(stderr=True), transient=True, auto_refresh=False) as progress:
+        bar = progress.add_task("", total=total, visible=False)
 
-        def show(done: float, left: str, right: str) -> None:
-            visible = time.monotonic() - start_time > SHOWN_AFTER_SECONDS
-            progress.update(
-                bar, completed=done, visible=visible, left=left, right=right, refresh=True
-            )
+        def show(task: int, done: float, remark: str = "") -> None:
+            done_by_task[task] = done
+            completed = sum(done_by_task.values())
+            text = f"{int(completed)} of {total} {unit}{remark}"
+            is_due = time.monotonic() - start_time > SHOWN_AFTER_SECONDS
+            progress.update(bar, completed=completed, description=text, visible=is_due)
+            progress.refresh()
 
         yield show

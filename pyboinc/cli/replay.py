@@ -3,29 +3,37 @@
 The *slave* (the user's program for the job) runs from the archive that its host received, in a
 temporary directory (the *slot*) and with a host's clean environment.  No faults are injected, and
 there are no limits on time, memory or disk.
+
+An executor's local job has no such program: its calls ran in a fork of the user's program, whose
+variables they need.  So one call is written to the slot, and the user's program is started again.
+When it submits that function, it performs the call itself, and exits.
 """
 
 from __future__ import annotations
 
 import os
+import subprocess
 import sys
 import tempfile
 from collections import Counter
 from pathlib import Path
+from zipfile import ZipFile
 
 import click
 
-from pyboinc import disk, slave
+from pyboinc import codec, disk, slave
 from pyboinc.app import bundle
 from pyboinc.app.shown_values import program_name, texts_of_job, tracebacks_in
-from pyboinc.cli import replay_in_program
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.errors import ConfigurationError
+from pyboinc.executor.call_replay import DEBUG_FILE, FUNCTION_FILE, SLOT_VARIABLE, function_id
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master.failures_text import signal_name
 from pyboinc.printed import excerpt, pluralize
+from pyboinc.slave.calls import CALLS_BUDGET, EDITION_FILE
+from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
 from pyboinc.worker import processes
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 
@@ -53,10 +61,9 @@ def _replay(batch: StoredBatch, sequence: int, slot: Path, pdb: bool, current: b
     """Run the job numbered *sequence* in *slot*, print its output, and return whether it worked."""
     job = batch.directory.spool.call(sequence)
     if job.slave.endswith(PROGRAM_SLAVE_ENDING):
-        # It ran in a fork of the user's program: there is no old code, and no limit on its output.
-        max_output = sys.maxsize
-        job_input = replay_in_program.prepare_slot(batch, job, slot, pdb)
-        status = replay_in_program.run_program(batch, job, slot, job_input)
+        max_output = sys.maxsize  # a job in a fork of the user's program has no limit
+        job_input = _write_one_call(batch, job, slot, pdb)
+        status = _run_program(batch, job, slot, job_input)
     else:
         max_output = batch.settings.max_output
         job_input = batch.directory.spool.data(job)
@@ -66,7 +73,10 @@ def _replay(batch: StoredBatch, sequence: int, slot: Path, pdb: bool, current: b
         echo(f"pyboinc: job {batch.display_name(sequence)}, {program}, in {slot}", err=True)
         status = _run_slave(slot, archive, job.slave, max_output, pdb)
     if status != 0 or not (slot / slave.OUTPUT).exists():
-        echo(f"pyboinc: {_failure_text(status)}", err=True)
+        if status < 0:
+            echo(f"pyboinc: the slave was killed by {signal_name(-status)}", err=True)
+        else:
+            echo(f"pyboinc: the slave failed with exit status {status}", err=True)
         return False
     output = disk.read_bounded(slot / slave.OUTPUT, max_output)
     if job.slave.endswith(bundle.FUNCTION_SUFFIX):  # any job of an executor
@@ -125,13 +135,7 @@ def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bo
     else:
         directories = {"HOME": str(slot / slave.FILES_DIRECTORY), "TMPDIR": str(slot)}
         environment = {**processes.slave_environment(), **directories}
-    return replay_in_program.run_in_foreground(command, environment, slot)
-
-
-def _failure_text(status: int) -> str:
-    if status < 0:
-        return f"the slave was killed by {signal_name(-status)}"
-    return f"the slave failed with exit status {status}"
+    return _run_in_foreground(command, environment, slot)
 
 
 def _print_calls(program: str, job_input: bytes, output: bytes) -> bool:
@@ -146,3 +150,59 @@ def _print_calls(program: str, job_input: bytes, output: bytes) -> bool:
         echo(_SUCCESS_MESSAGE, err=True)
     echo(texts_of_job(program, job_input, output).calls)
     return not tracebacks
+
+
+def _write_one_call(batch: StoredBatch, job: SpooledCall, slot: Path, pdb: bool) -> bytes:
+    """Write one function call of *job* to *slot*, and return it as the input of a job."""
+    raised_at = tracebacks_in(job.slave, batch.read_output(job.sequence) or b"").keys()
+    index = min(raised_at, default=0)
+    # An input is (the calls' hashes, (calls, attached files)).  A local job needs no files.
+    no_classes = codec.Registry({})  # the arguments are pickles, and stay undecoded
+    hashes, payload = codec.decode(batch.directory.spool.data(job), no_classes, CALLS_BUDGET)
+    calls, _ = calls_and_attachments(payload)
+    one_call: object = split_keys(hashes)[index], ([calls[index]], {})
+    job_input = codec.encode(one_call, "a call", no_classes, CALLS_BUDGET)
+    if len(calls) > 1:
+        which = "the first that raised an exception" if raised_at else "the first"
+        echo(f"pyboinc: this job has {len(calls)} calls; replaying {which}", err=True)
+    disk.publish(slot / slave.INPUT, job_input)
+    with ZipFile(batch.directory.bundle_path(job.bundle)) as archive:
+        function_version = archive.read(EDITION_FILE).decode()
+    function = function_id(str(batch.directory.state), job.slave, function_version)
+    disk.publish(slot / FUNCTION_FILE, function.encode())  # by this the program recognises it
+    if pdb:
+        disk.publish(slot / DEBUG_FILE, b"")
+    return job_input
+
+
+def _run_program(batch: StoredBatch, job: SpooledCall, slot: Path, job_input: bytes) -> int:
+    """Run the user's program until it performs the call in *slot*; return its exit status."""
+    if batch.master.argv is None:
+        call_text = texts_of_job(job.slave, job_input, None).calls
+        raise ConfigurationError(
+            f"the program of this job was a notebook, or has no file: call {call_text} there, in a "
+            "cell of its own, without the pool"
+        )
+    # The launcher is python or pyboinc, but PATH might resolve it to another installation.
+    launcher, *arguments = batch.master.argv
+    python = [sys.executable, "-m", "pyboinc"] if launcher == "pyboinc" else [sys.executable]
+    environment = {**os.environ, "PYBOINC_BACKEND": batch.record.backend, SLOT_VARIABLE: str(slot)}
+    status = _run_in_foreground([*python, *arguments], environment)
+    if (slot / FUNCTION_FILE).exists():  # the program removes it on reaching the call
+        raise ConfigurationError(
+            "the program ended without reaching this call; was it edited, or has its input "
+            f"changed?  Run it as usual: {batch.master.command}"
+        )
+    return status
+
+
+def _run_in_foreground(
+    command: list[str], environment: dict[str, str], cwd: Path | None = None
+) -> int:
+    """Run *command* and return its exit status; unlike ``subprocess.call``, ^C does not kill it."""
+    with subprocess.Popen(command, cwd=cwd, env=environment) as process:
+        try:
+            return process.wait()
+        except KeyboardInterrupt:
+            process.wait()  # the child got the same ^C, so let it exit
+            raise

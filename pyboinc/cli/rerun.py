@@ -6,12 +6,13 @@ file with a job's output or failure report.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from pathlib import Path
 
 import click
 
-from pyboinc.cli.options import JobsAndDirectory, echo, jobs_and_directory_argument
+from pyboinc.cli.options import JobDirectoryType, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
 from pyboinc.jobdir import OutcomeFile, previous
 from pyboinc.jobdir.compact import as_ranges, jobs_in
@@ -19,15 +20,17 @@ from pyboinc.printed import pluralize
 
 
 @click.command(short_help="Run jobs again.")
-@jobs_and_directory_argument
+@click.argument("directory", metavar="[JOB]... [DIR]", nargs=-1)  # the name was released
 @click.option("--failed", is_flag=True, help="All failed jobs.")
 @click.option("--job", "job_flags", metavar="JOB", multiple=True, help="The same as JOB.")
-def command(directory: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...]) -> None:
+def command(directory: tuple[str, ...], failed: bool, job_flags: tuple[str, ...]) -> None:
     """Mark each JOB of the batch in DIR to be run again when its master is next started.
 
     Their earlier outcomes are set aside, not removed.
     """
-    jobs, path = directory
+    jobs = list(directory)
+    path_text = jobs.pop() if jobs and not _is_job_name(Path(jobs[-1])) else "."
+    path = JobDirectoryType().convert(path_text, None, click.get_current_context())
     names = [*jobs, *job_flags]
     if not failed and not names:
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")
@@ -39,6 +42,12 @@ def command(directory: JobsAndDirectory, failed: bool, job_flags: tuple[str, ...
             _rerun(batch, sequences)
         else:
             echo("No job has failed: there is nothing to do again.")
+
+
+def _is_job_name(word: Path) -> bool:
+    """Return whether *word* looks like 17, 1_17 or old/1_17.out, and is not a job directory."""
+    match = re.fullmatch(r"([A-Za-z0-9-]+_)?[0-9]+(\.out|\.error)?", word.name)
+    return match is not None and not (word / ".pyboinc").is_dir()
 
 
 def _rerun(batch: StoredBatch, sequences: set[int]) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import click
 
 from pyboinc import config
-from pyboinc.cli.options import settings_options
+from pyboinc.cli.options import ANY_PATH, settings_options
 from pyboinc.master.program_runner import run
 
 
@@ -17,7 +17,7 @@ from pyboinc.master.program_runner import run
     context_settings={"allow_interspersed_args": False},
     params=[*settings_options()],
 )
-@click.argument("program", type=click.Path(path_type=Path))
+@click.argument("program", type=ANY_PATH)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
     """Run the master program PROGRAM, with ARGUMENTS in its sys.argv.

@@ -10,7 +10,7 @@ import click
 from pyboinc import config
 from pyboinc.backends.local.server_discovery import SERVER_SETTINGS
 from pyboinc.backends.served import check_installed
-from pyboinc.cli.options import settings_options
+from pyboinc.cli.options import ANY_PATH, settings_options
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.master.program_runner import run
@@ -25,7 +25,7 @@ _GENERAL_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")
     context_settings={"allow_interspersed_args": False},
     params=[*settings_options()],
 )
-@click.argument("program", metavar="[PROGRAM|DIR]", type=click.Path(path_type=Path), default=".")
+@click.argument("program", metavar="[PROGRAM|DIR]", type=ANY_PATH, default=".")
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
     """Let real BOINC clients do the jobs of a directory.

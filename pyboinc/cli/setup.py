@@ -16,8 +16,8 @@ from pyboinc.backends.boinc.setup.setup_planner import (
     SetupPlanner,
     SetupRequest,
 )
-from pyboinc.backends.boinc.setup.steps import Plan, RunProgram
-from pyboinc.cli.options import WholeNumber, confirm, echo
+from pyboinc.backends.boinc.setup.steps import RunProgram
+from pyboinc.cli.options import DIRECTORY, FILE, PROJECT_DIRECTORY, WholeNumber, confirm, echo
 from pyboinc.printed import shell_quote
 from pyboinc.typed.quantities import BYTES
 
@@ -27,23 +27,17 @@ Now start the project's daemons, in {root}:
 To restart daemons that exit, for example after a database outage, add this line to your crontab:
     {cron}"""
 
-_AFTER_REMOVAL = """\
-The app and its versions stay in the project's database, but are no longer sent to hosts."""
-
 
 @click.command(short_help="Prepare a BOINC project, on its server.")
-@click.argument("project", metavar="PROJECT_DIR", type=click.Path(path_type=Path, readable=False))
+@click.argument("project", metavar="PROJECT_DIR", type=PROJECT_DIRECTORY)
 @click.option("--app", default="pyboinc", show_default=True, help="The name of the app.")
 @click.option(
-    "--apps",
-    metavar="DIR",
-    type=click.Path(path_type=Path, file_okay=False, exists=True),
-    help="App versions to add: what `pyboinc build` wrote.",
+    "--apps", metavar="DIR", type=DIRECTORY, help="App versions to add: what `pyboinc build` wrote."
 )
 @click.option(
     "--public-key",
     metavar="FILE",
-    type=click.Path(path_type=Path, dir_okay=False, exists=True),
+    type=FILE,
     help="The public half of the key that signs slaves (`pyboinc keygen`).",
 )
 @click.option(
@@ -87,7 +81,14 @@ def command(
         request = SetupRequest(apps, public_key, validator, output_limit, force)
         plan = SetupPlanner(owned_project, request).make_plan()
     root = owned_project.root
-    _print_plan(plan, root)
+    if plan.steps:
+        echo(f"In {root}:")
+    for step in plan.steps:
+        echo(step.describe())
+    for note in plan.notes:
+        echo(f"note   {note}")
+    if not plan.steps:
+        echo("There is nothing to do.")
     if not plan.steps or dry_run:
         return
     if not yes:
@@ -102,20 +103,8 @@ def command(
         step.do(root)
     echo("Done.")
     if remove:
-        echo(_AFTER_REMOVAL)
+        echo("The app and its versions stay in the database, but are no longer sent to hosts.")
     if plan.needs_start:
         echo(_HOW_TO_START.format(root=root, cron=cron_line(root)))
     if not remove:
         echo(f"To see whether all is well: {shell_quote('pyboinc', 'doctor', '--project', root)}")
-
-
-def _print_plan(plan: Plan, root: Path) -> None:
-    """Print the steps of a *plan* for the project in *root*, and its notes."""
-    if plan.steps:
-        echo(f"In {root}:")
-    for step in plan.steps:
-        echo(step.describe())
-    for note in plan.notes:
-        echo(f"note   {note}")
-    if not plan.steps:
-        echo("There is nothing to do.")

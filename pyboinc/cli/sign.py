@@ -21,7 +21,7 @@ from pyboinc.app import signing
 from pyboinc.app.signing import program_in
 from pyboinc.app.versions import slave_half
 from pyboinc.cli.keygen import PRIVATE_KEY_FILE, passphrase_flag, read_passphrase
-from pyboinc.cli.options import confirm, echo
+from pyboinc.cli.options import ANY_PATH, confirm, echo
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.jobdir import JobDirectory, check_archive
 from pyboinc.master.changed_slaves import find_relevant_slave_changes
@@ -40,7 +40,6 @@ class SignableArchive:
 
     @property
     def signed_path(self) -> Path:
-        """The path of the signed archive."""
         return self.path.with_suffix(".signed")
 
     def is_signed(self, public_key: str) -> bool:
@@ -54,11 +53,13 @@ class SignableArchive:
         return fields["slave"] == self.slave and zipped == self.data
 
     def listing(self) -> Iterator[str]:
-        """Yield a line for each file, with its size, digest and name.
+        """Yield a headline, and a line for each file with its size, digest and name.
 
         Files identical to the installed PyBOINC are summarised in one line.  An archive made by
         ``pyboinc.Executor`` has a summary of what is sent with its function, which comes first.
         """
+        digest, slave = sha256(self.data).hexdigest(), printable_line(self.slave)
+        yield f"{self.path}\n  runs {slave}; {len(self.data):,} bytes, sha256 {digest}"
         library_files = {
             f"{LIBRARY_DIRECTORY}/{name}": data for name, data in slave_half.source_files().items()
         }
@@ -71,8 +72,7 @@ class SignableArchive:
             if data == library_files.get(name):
                 unchanged += 1
             elif not name.endswith("/"):
-                digest = sha256(data).hexdigest()
-                yield f"  {len(data):>10,} {digest[:16]} {printable_line(name)}"
+                yield f"  {len(data):>10,} {sha256(data).hexdigest()[:16]} {printable_line(name)}"
         if unchanged:
             yield f"  and {unchanged} files of PyBOINC, as they are here"
 
@@ -85,7 +85,7 @@ class SignableArchive:
     "--key",
     "key_file",
     metavar="FILE",
-    type=click.Path(path_type=Path),
+    type=ANY_PATH,
     help="The private key, from pyboinc keygen; else the setting signing_key.",
 )
 @click.option(
@@ -124,25 +124,18 @@ def command(
             if archive.is_signed(public_key):
                 echo(f"{archive.path} is signed already.")
                 continue
-            _show_and_confirm(archive, public_key, ask=not yes)
+            echo("\n".join(archive.listing()))
+            signer = f"the key {key_id(public_key)}"
+            echo(f"  to be signed by {signer}, and then run on volunteers' computers")
+            if not yes:
+                confirm(
+                    "Sign it?",
+                    message_after_no="Nothing more was signed.",
+                    advice_for_scripts="to sign it: the same command with --yes",
+                )
             signed = signing.sign_archive(archive.data, archive.slave, private_key)
             disk.publish(archive.signed_path, signed)
             echo(f"Signed: {archive.signed_path}")
-
-
-def _show_and_confirm(archive: SignableArchive, public_key: str, ask: bool) -> None:
-    """Print the archive's contents, and if *ask* is set, exit unless the user approves them."""
-    digest, slave = sha256(archive.data).hexdigest(), printable_line(archive.slave)
-    echo(f"{archive.path}\n  runs {slave}; {len(archive.data):,} bytes, sha256 {digest}")
-    for line in archive.listing():
-        echo(line)
-    echo(f"  to be signed by the key {key_id(public_key)}, and then run on volunteers' computers")
-    if ask:
-        confirm(
-            "Sign it?",
-            message_after_no="Nothing more was signed.",
-            advice_for_scripts="to sign it: the same command with --yes",
-        )
 
 
 def _read_archive(path: Path, slave: str) -> SignableArchive:

@@ -16,111 +16,59 @@ from typing import Any
 import click
 
 import pyboinc
-from pyboinc.cli.options import WholeNumber, json_flag, settings_options
+from pyboinc.cli.options import ANY_PATH, WholeNumber, json_flag, settings_options
 from pyboinc.config.table import BY_FLAG
 from pyboinc.errors import ConfigurationError
 
-DEFAULT_PROGRAM = Path("app_master.py")
-"""The program to test if one of :data:`PROGRAM_FLAGS` is given without a program."""
+_COUNT = WholeNumber(1)
+_SEED = WholeNumber(0, 2**63 - 1)
+
+
+def _option(usage: str, text: str, kind: Any = None) -> click.Option:
+    """Return the option that is written like *usage*; "..." at its end lets it be repeated."""
+    flag, metavar = usage.removesuffix("...").split()
+    return click.Option([flag], metavar=metavar, help=text, type=kind, multiple="..." in usage)
+
 
 _COMMON_FLAGS = (
-    click.Option(
-        ["--hosts"],
-        metavar="HOSTS",
-        multiple=True,
-        help="A number of hosts, or a file. Default: 20 for a program, 200 for a batch.",
+    _option(
+        "--hosts HOSTS...",
+        "A number of hosts, or a file. Default: 20 for a program, 200 for a batch.",
     ),
-    click.Option(
-        ["--seed"],
-        metavar="N",
-        type=WholeNumber(0, 2**63 - 1),
-        help="The random seed; the same seed gives the same run.",
-    ),
-    click.Option(
-        ["--seeds"],
-        metavar="N",
-        type=WholeNumber(1),
-        help="How many runs, each with another seed. Default: 1 for a program, 10 for a batch.",
+    _option("--seed N", "The random seed; the same seed gives the same run.", _SEED),
+    _option(
+        "--seeds N",
+        "How many runs, each with another seed. Default: 1 for a program, 10 for a batch.",
+        _COUNT,
     ),
     *settings_options("quorum", "max_errors", "delay_bound", "fpops"),
-    click.Option(
-        ["--processes"],
-        metavar="N",
-        type=WholeNumber(1),
-        help="How many runs at once. Default: one for each core.",
-    ),
+    _option("--processes N", "How many runs at once. Default: one for each core.", _COUNT),
 )
 
 PROGRAM_FLAGS = (
     *settings_options("failure_rate", "fault", "memory", "disk", "max_output", "include"),
     *settings_options("workers", "isolation"),
-    click.Option(
-        ["--master-crashes"],
-        metavar="K",
-        type=WholeNumber(1),
-        help="Kill the program K times, at random steps.",
-    ),
+    _option("--master-crashes K", "Kill the program K times, at random steps.", _COUNT),
     click.Option(
         ["--every-crash-point"],
         is_flag=True,
         help="Do one run for each step, and kill the program there.",
     ),
-    click.Option(
-        ["--crash-at"],
-        metavar="N",
-        multiple=True,
-        type=WholeNumber(1),
-        help="Kill it before step N; repeat the flag to kill its restarts too.",
-    ),
-    click.Option(
-        ["--trace"],
-        type=click.Path(path_type=Path),
-        metavar="FILE",
-        help="Write every event to FILE.",
-    ),
+    _option("--crash-at N...", "Kill it before step N; repeat to kill its restarts too.", _COUNT),
+    _option("--trace FILE", "Write every event to FILE.", ANY_PATH),
 )
-"""The flags that are only for testing a program."""
 
 BATCH_FLAGS = (
-    click.Option(["--jobs"], metavar="N", help="How many jobs. Default: 1000."),
-    click.Option(["--job-minutes"], metavar="N", help="How long a job takes on this computer."),
-    click.Option(
-        ["--job-gflop"],
-        metavar="N",
-        help="Or how many billion floating-point operations. Default: 3600.",
-    ),
-    click.Option(["--days"], metavar="N", help="When to stop, if jobs are left. Default: 365."),
-    click.Option(
-        ["--redundancy"],
-        metavar="N",
-        help="How many volunteers get each job at first. Default: the quorum.",
-    ),
-    click.Option(
-        ["--policy"],
-        metavar="NAME=VALUE",
-        multiple=True,
-        help="Change how the server or the volunteers' BOINC clients work.",
-    ),
-    click.Option(
-        ["--sweep"],
-        metavar="NAME=V1,V2",
-        multiple=True,
-        help="Compare some values, as in quorum=1,2,3.",
-    ),
-    click.Option(
-        ["--report"],
-        type=click.Path(path_type=Path),
-        metavar="FILE",
-        help="Write a page with charts.",
-    ),
-    click.Option(
-        ["--fail-if"],
-        metavar="CONDITION",
-        multiple=True,
-        help='Exit with code 1 if this holds, as in "p95_days>7".',
-    ),
+    _option("--jobs N", "How many jobs. Default: 1000."),
+    _option("--job-minutes N", "How long a job takes on this computer."),
+    _option("--job-gflop N", "Or how many billion floating-point operations. Default: 3600."),
+    _option("--days N", "When to stop, if jobs are left. Default: 365."),
+    _option("--redundancy N", "How many volunteers get each job at first. Default: the quorum."),
+    _option("--policy NAME=VALUE...", "Change how the server or the BOINC clients work."),
+    _option("--sweep NAME=V1,V2...", "Compare some values, as in quorum=1,2,3."),
+    _option("--report FILE", "Write a page with charts.", ANY_PATH),
+    _option("--fail-if CONDITION...", 'Exit with code 1 if this holds, as in "p95_days>7".'),
 )
-"""The flags that are only for planning a batch."""
 
 
 class _SimulateCommand(click.Command):
@@ -156,7 +104,7 @@ class _SimulateCommand(click.Command):
     short_help="Test a program on simulated volunteers, or plan a batch.",
     params=[*_COMMON_FLAGS, *PROGRAM_FLAGS, *BATCH_FLAGS],
 )
-@click.argument("program", type=click.Path(path_type=Path), required=False)
+@click.argument("program", type=ANY_PATH, required=False)
 @click.argument("arguments", nargs=-1, type=click.UNPROCESSED)
 @json_flag
 def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> None:
@@ -176,7 +124,7 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     program_flags_given = [flag.name for flag in PROGRAM_FLAGS if flags[flag.name]]
     batch_flags_given = [flag.name for flag in BATCH_FLAGS if flags[flag.name]]
     if program is None and program_flags_given and not batch_flags_given:
-        program = DEFAULT_PROGRAM
+        program = Path("app_master.py")
     if program is None:
         _refuse_flags(
             program_flags_given, "without a program; name it: pyboinc simulate app_master.py"
@@ -196,13 +144,11 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
 
 
 def _refuse_flags(names: list[str], reason: str) -> None:
-    """Raise if *names* is not empty; *reason* says why those flags don't apply."""
     if names:
         raise ConfigurationError(f"--{names[0].replace('_', '-')} has no meaning {reason}")
 
 
 def _check_installed() -> None:
-    """Raise unless the simulator and its dependencies are installed."""
     for name in ("numpy", "simpy"):
         if find_spec(name) is None:
             raise ConfigurationError(

@@ -10,17 +10,12 @@ import math
 from collections.abc import Sequence
 from typing import Any
 
-from pyboinc_simulator.plan.metrics import (
-    Summary,
-)
+from pyboinc_simulator.plan.metrics import Summary
 from pyboinc_simulator.plan.plan import Plan, days_text
 from pyboinc_simulator.plan.report import format_percent
 from pyboinc_simulator.plan.this_computer import describe_time_alone
 
 from pyboinc.cli.options import echo
-
-_MIN_SHARE_SHOWN = 5e-4
-"""Causes of waste with a smaller share are not listed."""
 
 
 def print_results(
@@ -37,19 +32,26 @@ def print_results(
 
 def _print_summary(summary: Summary, plan: Plan) -> None:
     mean = summary.mean
-    lines = [
-        ("finished", f"{_percentiles_text(summary, 'days')}  {_runs_in_time_text(summary, plan)}"),
-        ("last 10 %", _percentiles_text(summary, "tail_days")),
-        ("throughput", f"{_rate_text(mean('jobs_per_day'))} jobs a day"),
-        ("jobs", _jobs_text(summary)),
-        ("instances", _instances_text(summary)),
-        ("wasted", _waste_text(summary)),
-        ("server", _server_text(summary)),
-    ]
+    in_time = sum(map(math.isfinite, summary.values("days")))
+    runs = f"{in_time} of {len(summary.runs)} runs within {plan.days:g} days"
+    echo(f"finished    {_percentiles_text(summary, 'days')}  ({runs})")
+    echo(f"last 10 %   {_percentiles_text(summary, 'tail_days')}")
+    echo(f"throughput  {_rate_text(mean('jobs_per_day'))} jobs a day")
+    echo(
+        f"jobs        {mean('done'):,.0f} done ({mean('done') - mean('wrong'):,.1f} right,"
+        f" {mean('wrong'):,.1f} wrong but accepted), {mean('failed'):,.1f} failed,"
+        f" {mean('unfinished'):,.1f} left"
+    )
+    sent = _two_decimals(mean("results_per_job"))
+    echo(f"instances   {sent} sent per job done; {mean('missed'):,.0f} missed their deadline")
+    echo(f"wasted      {_waste_text(summary)}")
+    echo(
+        f"server      {_rate_text(mean('messages_per_day'))} requests and"
+        f" {_rate_text(mean('results_per_day'))} instances a day"
+        f" ({format_percent(mean('server_load'))} of what one computer can send)"
+    )
     if mean("data_load"):
-        lines.append(("data server", f"busy for {format_percent(mean('data_load'))} of the time"))
-    for name, text in lines:
-        echo(f"{name:12}{text}")
+        echo(f"data server busy for {format_percent(mean('data_load'))} of the time")
     median, hosts = summary.percentile("days", 50), summary.runs[0].hosts
     days = days_text(median) if math.isfinite(median) else f"more than {days_text(plan.days)}"
     volunteers = "volunteer" if hosts == 1 else "volunteers"
@@ -61,42 +63,14 @@ def _local_time_text(*plans: Plan) -> str:
     return describe_time_alone(*[(plan.jobs * plan.job_gflop, plan.job_gflop) for plan in plans])
 
 
-def _jobs_text(summary: Summary) -> str:
-    mean = summary.mean
-    return (
-        f"{mean('done'):,.0f} done ({mean('done') - mean('wrong'):,.1f} right,"
-        f" {mean('wrong'):,.1f} wrong but accepted), {mean('failed'):,.1f} failed,"
-        f" {mean('unfinished'):,.1f} left"
-    )
-
-
-def _instances_text(summary: Summary) -> str:
-    sent, missed = summary.mean("results_per_job"), summary.mean("missed")
-    return f"{_two_decimals(sent)} sent per job done; {missed:,.0f} missed their deadline"
-
-
 def _waste_text(summary: Summary) -> str:
     shares = [
         f"{cause} {format_percent(share)}"
         for cause, share in summary.mean_waste().items()
-        if share >= _MIN_SHARE_SHOWN
+        if share >= 0.0005  # less would be rounded to 0.0 %
     ]
     total = f"{format_percent(summary.mean('wasted'))} of the computing"
     return f"{total}: {', '.join(shares)}" if shares else total
-
-
-def _server_text(summary: Summary) -> str:
-    messages, results = summary.mean("messages_per_day"), summary.mean("results_per_day")
-    load = format_percent(summary.mean("server_load"))
-    return (
-        f"{_rate_text(messages)} requests and {_rate_text(results)} instances a day"
-        f" ({load} of what one computer can send)"
-    )
-
-
-def _runs_in_time_text(summary: Summary, plan: Plan) -> str:
-    finished = sum(math.isfinite(value) for value in summary.values("days"))
-    return f"({finished} of {len(summary.runs)} runs within {plan.days:g} days)"
 
 
 def _percentiles_text(summary: Summary, name: str) -> str:
@@ -139,13 +113,8 @@ def _print_comparison(summaries: Sequence[Summary], plans: Sequence[Plan]) -> No
     echo(f"the same jobs: {_local_time_text(*plans)}")
 
 
-def as_data(summaries: Sequence[Summary], failures: Sequence[str]) -> dict[str, Any]:
-    """Return what ``--json`` prints; a number that is infinite or unknown is null."""
-    points = [_summary_as_data(summary) for summary in summaries]
-    return {"failures": list(failures), "points": points}
-
-
-def _summary_as_data(summary: Summary) -> dict[str, Any]:
+def as_data(summary: Summary) -> dict[str, Any]:
+    """Return what ``--json`` prints about a plan; a number that is infinite or unknown is null."""
     days = {f"p{rank}": _number_or_null(summary.percentile("days", rank)) for rank in (50, 90, 99)}
     runs = []
     for run in summary.runs:

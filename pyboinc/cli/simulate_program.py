@@ -12,10 +12,11 @@ from __future__ import annotations
 
 import signal
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
 from itertools import islice
 from pathlib import Path
+from signal import SIG_DFL, SIGHUP, SIGTERM
 from statistics import median
 from typing import Any, NoReturn
 
@@ -28,13 +29,13 @@ from pyboinc_simulator.campaign.check import (
     settings_for,
     summarise_run,
 )
-from pyboinc_simulator.campaign.compare_runs import VARIES_WITHOUT_FAULTS, Comparison
+from pyboinc_simulator.campaign.compare_runs import VARIES_WITHOUT_FAULTS
 from pyboinc_simulator.plan.plan import days_text
 from pyboinc_simulator.plan.this_computer import describe_time_alone
 from pyboinc_simulator.volunteers.availability import DAY
 
 from pyboinc import config
-from pyboinc.cli.options import echo, echo_json
+from pyboinc.cli.options import echo, echo_json, write_for_flag
 from pyboinc.cli.progress_bar import progress_bar
 from pyboinc.config.limits import Limits
 from pyboinc.config.table import count_cores
@@ -43,28 +44,15 @@ from pyboinc.faults.draws import new_seed
 from pyboinc.printed import pluralize, printable_line, shorten_list
 
 _FLAGS_FOR_RUNS = ("seeds", "master_crashes", "crash_at", "every_crash_point", "processes")
-"""The flags that select which runs to perform."""
-
 _MAX_RUNS_LISTED = 20
 _MAX_DIFFERENCES_SHOWN = 3
-"""How many of the runs that differ are explained in full."""
-
-_NOTHING_FAILED = (
-    "pyboinc: nothing failed in this simulation; to test your program against failures, add "
-    "--failure-rate 0.3 --master-crashes 2 --seeds 5"
-)
-
-_MANY_STARTS = 50
-"""From this many master starts on, a notice replaces the progress bar if there is no terminal."""
-
 _MAX_FILES_NAMED = 8
-"""How many file names to list, separately for compared and uncompared files."""
 
 
 def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
     """Perform the runs selected by *flags*; return whether all matched the fault-free run."""
     if flags["trace"] is not None:
-        _write_trace(flags["trace"], ())  # fail early if the file can't be written
+        write_for_flag("--trace", flags["trace"], "")  # fail early if the file can't be written
     options = _read_options(program, arguments, flags)
     with _exit_on_termination(), closing(make_campaign(options)) as campaign:
         return _run_and_print(Check(options, campaign), flags["as_json"], flags["trace"])
@@ -73,11 +61,7 @@ def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]
 @contextmanager
 def _exit_on_termination() -> Iterator[None]:
     """Turn SIGTERM and SIGHUP into SystemExit, so that cleanup code runs."""
-    signals = [
-        number
-        for number in (signal.SIGTERM, signal.SIGHUP)
-        if signal.getsignal(number) is signal.SIG_DFL
-    ]
+    signals = [number for number in (SIGTERM, SIGHUP) if signal.getsignal(number) is SIG_DFL]
 
     def exit_on_signal(number: int, _frame: object) -> NoReturn:
         sys.exit(128 + number)  # the shell's convention
@@ -88,7 +72,7 @@ def _exit_on_termination() -> Iterator[None]:
         yield
     finally:
         for number in signals:
-            signal.signal(number, signal.SIG_DFL)
+            signal.signal(number, SIG_DFL)
 
 
 def _read_options(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> Options:
@@ -109,17 +93,18 @@ def _read_options(program: Path, arguments: Sequence[str], flags: dict[str, Any]
 
 
 def _run_and_print(check: Check, as_json: bool, trace: Path | None) -> bool:
-    """Perform all runs and print the results; return whether all matched the fault-free run."""
     fault_free = check.fault_free
     if not as_json:
         exit_code = fault_free.last_exit.exit_code
         echo(f"without faults: exit code {exit_code}, {summarise_run(fault_free)}")
     cases = check.cases()
-    with _show_progress(sum(case.master_starts for case in cases)) as on_progress:
+    starts = sum(case.master_starts for case in cases)
+    with progress_bar(starts, "starts of the master") as on_progress:
         verdicts = list(check.verdicts(cases, on_progress))
     verdicts.sort(key=lambda verdict: (verdict.case.seed, verdict.case.crash_at))
     if trace is not None:
-        _write_trace(trace, verdicts)
+        lines = [printable_line(line) for verdict in verdicts for line in verdict.run.trace]
+        write_for_flag("--trace", trace, "".join(f"{line}\n" for line in lines))
     differing = [verdict for verdict in verdicts if verdict.differences]
     if as_json:
         # "unsteady" explains that the program is not deterministic, even without faults.
@@ -144,13 +129,20 @@ def _print_verdicts(verdicts: Sequence[Verdict], differing: Sequence[Verdict]) -
             echo(f"  {line}")
     if differing:
         echo()
-    comparisons = [verdict.comparison for verdict in verdicts]
-    _print_not_compared(comparisons)
-    _print_conclusion(verdicts, _compared_in_all(comparisons))
+    compared = list(verdicts[0].comparison.compared)
+    not_compared: dict[str, str] = {}
+    for verdict in verdicts:
+        compared = [name for name in compared if name in verdict.comparison.compared]
+        not_compared.update(verdict.comparison.not_compared)
+    for name, reason in islice(not_compared.items(), _MAX_FILES_NAMED):
+        echo(f"NOT compared: {name}: {reason}")
+    if len(not_compared) > _MAX_FILES_NAMED:
+        echo(f"NOT compared: {len(not_compared) - _MAX_FILES_NAMED} more; --json names them")
+    _print_conclusion(verdicts, compared)
 
 
 def _print_conclusion(verdicts: Sequence[Verdict], compared: list[str]) -> None:
-    """Print how many runs differed, and the names of what was *compared*."""
+    """Print how many runs differed, and the names of what all of them have *compared*."""
     differing = sum(bool(verdict.differences) for verdict in verdicts)
     runs = pluralize(len(verdicts), "run")
     prefix = f"compared: {shorten_list(compared, _MAX_FILES_NAMED)}; " if compared else ""
@@ -163,7 +155,8 @@ def _print_conclusion(verdicts: Sequence[Verdict], compared: list[str]) -> None:
             outputs = pluralize(wrong, "wrong output was", "wrong outputs were")
             echo(f"pyboinc: {outputs} accepted; none changed what was compared", err=True)
         elif not any(verdict.run.retries or verdict.run.kill_steps for verdict in verdicts):
-            echo(_NOTHING_FAILED, err=True)
+            advice = "add --failure-rate 0.3 --master-crashes 2 --seeds 5"
+            echo(f"pyboinc: nothing failed in this simulation; {advice}", err=True)
     else:
         echo(
             f"{runs} with faults ended as without; there was nothing to compare, because the "
@@ -180,47 +173,3 @@ def _print_duration(check: Check, verdicts: Sequence[Verdict]) -> None:
     days = median(verdict.run.time for verdict in verdicts) / DAY
     alone = describe_time_alone((sum(job_gflops), max(job_gflops)))
     echo(f"{days_text(days)} on {pluralize(check.host_count, 'volunteer')}; {alone}")
-
-
-def _print_not_compared(comparisons: Sequence[Comparison]) -> None:
-    """Print which files were not compared in a run, and why."""
-    not_compared: dict[str, str] = {}
-    for comparison in comparisons:
-        not_compared.update(comparison.not_compared)
-    for name, reason in islice(not_compared.items(), _MAX_FILES_NAMED):
-        echo(f"NOT compared: {name}: {reason}")
-    if len(not_compared) > _MAX_FILES_NAMED:
-        echo(f"NOT compared: {len(not_compared) - _MAX_FILES_NAMED} more; --json names them")
-
-
-def _compared_in_all(comparisons: Sequence[Comparison]) -> list[str]:
-    """Return the names of the files and streams that every run compared."""
-    return [
-        name
-        for name in comparisons[0].compared
-        if all(name in comparison.compared for comparison in comparisons)
-    ]
-
-
-def _write_trace(path: Path, verdicts: Sequence[Verdict]) -> None:
-    lines = [line for verdict in verdicts for line in verdict.run.trace]
-    try:
-        path.write_text("".join(f"{printable_line(line)}\n" for line in lines), "utf-8")
-    except OSError as error:
-        raise ConfigurationError(f"--trace {path} cannot be written: {error.strerror}") from None
-
-
-@contextmanager
-def _show_progress(starts: int) -> Iterator[Callable[[int, int], None]]:
-    """Show how many of the master's *starts* are done; yield a callback that updates one case."""
-    if starts >= _MANY_STARTS and not sys.stderr.isatty():
-        echo(f"pyboinc: starting the master {starts} times", err=True)
-    starts_by_case: dict[int, int] = {}
-    with progress_bar(starts) as show:
-
-        def on_progress(case: int, started: int) -> None:
-            starts_by_case[case] = started
-            number = sum(starts_by_case.values())
-            show(number, f"{number} of {starts} starts of the master", "")
-
-        yield on_progress

@@ -11,7 +11,7 @@ import sys
 import time
 from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import click
 
@@ -24,31 +24,14 @@ from pyboinc.jobdir import locks
 from pyboinc.master.progress import Display
 from pyboinc.printed import excerpt_line, pluralize
 
-RATE_WINDOW_SECONDS = 60.0
-"""The job rate is measured over this much of the recent past."""
+_RATE_WINDOW_SECONDS = 60.0
+_MIN_OUTCOMES_FOR_RATE = 3
 
-LONG_JOB_SECONDS = 60.0
+_LONG_JOB_SECONDS = 60.0
 """The longest-running job is mentioned once it has run this long."""
 
 MIN_PERIOD_SECONDS = 1.0
 """The shortest pause between updates with ``--watch``."""
-
-_MIN_OUTCOMES_FOR_RATE = 3
-
-
-class Message(NamedTuple):
-    """A progress message (BOINC's "trickle") from the running instance of a job called *name*."""
-
-    name: str
-    time: float
-    text: str
-
-
-class SentJob(NamedTuple):
-    """A job, and the time when it was sent to a host."""
-
-    job: str
-    time: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,15 +50,14 @@ class Status:
     has_submitted: bool  # until it has, a batch without jobs is not finished
     running: bool
     pid: int | None  # a notebook's process is known even while it is not running as a master
-    last_message: Message | None = None
+    last_message: tuple[str, float, str] | None = None  # from a running job: name, time, text
     # The rest is known only while the master is running.
     elapsed: float | None = None
     rate: float | None = None  # jobs per second
-    longest_running: SentJob | None = None
+    longest_running: tuple[str, float] | None = None  # a job, and when it was sent
 
     @property
     def finished(self) -> bool:
-        """Whether all jobs have been handled."""
         return self.has_submitted and self.handled >= self.jobs.total
 
     @property
@@ -85,18 +67,15 @@ class Status:
 
     @property
     def time_left(self) -> float | None:
-        """The seconds that the remaining jobs will take at the current rate."""
         return time_left(self.jobs.total - self.progress, self.rate) if self.rate else None
 
     @property
     def exit_code(self) -> int:
-        """0 if all jobs are handled, 1 if they are but some failed, 3 if some are unhandled."""
         if not self.finished:
             return 3
         return 1 if self.jobs.failed else 0
 
     def as_data(self) -> dict[str, Any]:
-        """Return what ``--json`` prints."""
         states = ("total", "queued", "running", "done", "failed")
         jobs = {state: getattr(self.jobs, state) for state in states}
         return {
@@ -110,9 +89,9 @@ class Status:
             "rate": self.rate,
             "time_left": self.time_left,
             "quarantined": self.quarantined,
-            "trickle": self.last_message and self.last_message._asdict(),
+            "trickle": _named(self.last_message, "name", "time", "text"),
             "elapsed": self.elapsed,
-            "longest_running": self.longest_running and self.longest_running._asdict(),
+            "longest_running": _named(self.longest_running, "job", "time"),
             "running": self.running,
             "finished": self.finished,
             "fraction_done": min(1.0, self.progress / max(1, self.jobs.total)),
@@ -121,12 +100,16 @@ class Status:
         }
 
 
+def _named(values: tuple[object, ...] | None, *names: str) -> dict[str, object] | None:
+    return None if values is None else dict(zip(names, values, strict=True))
+
+
 def status_of(batch: StoredBatch, now: float) -> Status:
     """Return the progress of *batch* at the time *now* (seconds since the epoch)."""
     state_directory, journal = batch.directory.state, batch.journal
     # A master holds "lock" while it runs, and renames it to "idle" if its process lives on.
     pid = locks.lock_holder(state_directory / "lock")
-    message = batch.ask_project(lambda backend: backend.last_trickle())
+    quarantined = disk.listing_if_any(state_directory / "quarantine")
     status = Status(
         directory=str(batch.path),
         program=batch.master.name,
@@ -136,11 +119,11 @@ def status_of(batch: StoredBatch, now: float) -> Status:
         starts=batch.record.restarts + 1,
         handled=len(journal.handled),
         jobs=batch.counts(),
-        quarantined=_count_quarantined(batch),
+        quarantined=sum(name.endswith(".reason") for name in quarantined),
         has_submitted=bool(journal.phases),
         running=pid is not None,
         pid=locks.lock_holder(state_directory / "idle") if pid is None else pid,
-        last_message=Message(*message) if message else None,
+        last_message=batch.ask_project(lambda backend: backend.last_trickle()),
     )
     if not status.running:
         return status
@@ -148,8 +131,10 @@ def status_of(batch: StoredBatch, now: float) -> Status:
     rate = None
     if status.handled < status.jobs.total:  # prefer our measurement to the project's estimate
         rate = _jobs_per_second(batch, start_time, now) or status.jobs.pace or None
-    elapsed = max(0.0, now - start_time)
-    return replace(status, elapsed=elapsed, rate=rate, longest_running=_longest_running(batch))
+    if longest := batch.ask_project(lambda backend: backend.longest_running()):
+        sequence, sent_time = longest
+        status = replace(status, longest_running=(batch.display_name(sequence), sent_time))
+    return replace(status, elapsed=max(0.0, now - start_time), rate=rate)
 
 
 def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | None:
@@ -158,7 +143,7 @@ def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | 
     The rate comes from the modification times of the outcome files.  Moving a file preserves its
     time, so handling earlier results again does not inflate the rate.
     """
-    window = min(RATE_WINDOW_SECONDS, now - started)
+    window = min(_RATE_WINDOW_SECONDS, now - started)
     outcomes = batch.directory.outcomes().items()
     times = [_time_written(directory / outcome.file) for outcome, directory in outcomes]
     recent_count = sum(now - window <= written <= now for written in times)
@@ -167,24 +152,11 @@ def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | 
     return recent_count / window
 
 
-def _longest_running(batch: StoredBatch) -> SentJob | None:
-    longest = batch.ask_project(lambda backend: backend.longest_running())
-    if longest is None:
-        return None
-    sequence, sent_time = longest
-    return SentJob(batch.display_name(sequence), sent_time)
-
-
 def _time_written(path: Path) -> float:
     try:
         return os.stat(path, follow_symlinks=False).st_mtime
     except FileNotFoundError:  # the master has just moved it
         return 0.0
-
-
-def _count_quarantined(batch: StoredBatch) -> int:
-    directory = batch.directory.state / "quarantine"
-    return sum(name.endswith(".reason") for name in disk.listing_if_any(directory))
 
 
 def describe(status: Status, batch: StoredBatch, now: float) -> str:
@@ -209,7 +181,6 @@ def describe(status: Status, batch: StoredBatch, now: float) -> str:
 
 
 def _progress_lines(status: Status, batch: StoredBatch, now: float) -> list[str]:
-    """Return the lines about the speed and the running jobs of a batch that is under way."""
     times = f"{span_text(status.elapsed)} so far, {span_text(status.time_left)} left"
     percent = percent_text(status.progress, status.jobs.total)
     lines = [f"  {percent} done, {rate_text(status.rate)}, {times}"]
@@ -220,7 +191,7 @@ def _progress_lines(status: Status, batch: StoredBatch, now: float) -> list[str]
     if status.longest_running is not None:
         job, sent_time = status.longest_running
         age = now - sent_time
-        if age >= LONG_JOB_SECONDS:
+        if age >= _LONG_JOB_SECONDS:
             command = f"pyboinc output {job}{batch.directory_suffix}"
             lines.append(f"  job {job} was sent {span_text(age)} ago and is not back: {command}")
     return lines

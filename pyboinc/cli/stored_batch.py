@@ -28,15 +28,7 @@ from pyboinc.errors import (
     DirectoryDamaged,
     RejectedResult,
 )
-from pyboinc.jobdir import (
-    ERROR,
-    OUTPUT,
-    JobDirectory,
-    OutcomeFile,
-    copies,
-    locks,
-    read_outcome,
-)
+from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, copies, locks, read_outcome
 from pyboinc.jobdir.compact import jobs_in
 from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.run_record import RunRecord
@@ -60,9 +52,7 @@ class StoredBatch:
     def __init__(self, path: Path, directory: JobDirectory | None = None) -> None:
         self.path = path.absolute()
         self.directory = directory or JobDirectory(self.path, read_only=True)
-        if not self.directory.state.is_dir():
-            raise _no_batch_error(self.path)
-        if directory is None:
+        if directory is None and self.directory.state.is_dir():
             self.directory.load()
         if self.directory.record is None:
             raise _no_batch_error(self.path)
@@ -70,7 +60,6 @@ class StoredBatch:
 
     @cached_property
     def master(self) -> StoredMaster:
-        """The program that made the calls."""
         return StoredMaster(self.directory, self.journal.edition)
 
     @property
@@ -95,11 +84,7 @@ class StoredBatch:
         return find_backend(self.record.backend)(self.directory, self.settings)
 
     def ask_project(self, question: Callable[[Backend], _Answer]) -> _Answer | None:
-        """Return ``question(backend)``.
-
-        Return None if there are no jobs yet, or, with a warning on stderr, if the project is
-        unavailable.
-        """
+        """Return ``question(backend)``; None if the project has no jobs yet, or is unavailable."""
         if self.record.batch is None:
             return None
         # Load the settings outside the try, so that bad ones are not blamed on the project.
@@ -131,7 +116,6 @@ class StoredBatch:
         return self.job_name(sequence) if call is None else str(call)
 
     def read_output(self, sequence: int) -> bytes | None:
-        """Return a job's encoded output, or None if it has none."""
         name = f"{self.job_name(sequence)}.{OUTPUT}"
         return read_outcome(self.path, name, self.settings.max_output)
 
@@ -145,18 +129,11 @@ class StoredBatch:
             outcomes = self.directory.outcomes()
             counts = counts_of_called_jobs(counts, journal.program, journal.job_count, outcomes)
         # Until the next master resubmits them, the project counts jobs to be redone as finished.
-        done = max(0, counts.done - self._count_reruns(OUTPUT))
-        failed = max(0, counts.failed - self._count_reruns(ERROR) - len(self._jobs_to_retry))
+        reruns = {kind: len(list(jobs_in(jobs))) for kind, jobs in self.record.reruns.items()}
+        done = max(0, counts.done - reruns.get(OUTPUT, 0))
+        failed = max(0, counts.failed - reruns.get(ERROR, 0) - len(self._jobs_to_retry))
         queued = max(0, journal.call_count - done - failed - counts.running)
         return replace(counts, total=journal.call_count, queued=queued, done=done, failed=failed)
-
-    def _count_reruns(self, kind: str) -> int:
-        """Count the jobs marked by ``pyboinc rerun`` whose last outcome was of this *kind*."""
-        return len(list(jobs_in(self.record.reruns.get(kind, ()))))
-
-    def failures(self) -> list[Failure]:
-        """Return the failure reports in this directory, in the order of their calls."""
-        return sorted(self.failures_by_job().values(), key=lambda failure: failure.index)
 
     def failures_by_job(self) -> dict[int, Failure]:
         """Return the failure reports in this directory, keyed by sequence."""
@@ -165,10 +142,12 @@ class StoredBatch:
             call = self.call_of(outcome.sequence)
             if outcome.kind != ERROR or call is None:
                 continue
-            report = self._read_failure(outcome)
-            if report is None or (report.cancelled and outcome.sequence in self._jobs_to_retry):
-                continue
-            reports[outcome.sequence] = replace(report, index=call)
+            try:
+                report = failure_from_bytes(read_outcome(self.path, outcome.file) or b"")
+            except RejectedResult:
+                continue  # it is gone, or the master will quarantine it and record why
+            if not (report.cancelled and outcome.sequence in self._jobs_to_retry):
+                reports[outcome.sequence] = replace(report, index=call)
         return reports
 
     def count_jobs_to_retry(self) -> int:
@@ -177,7 +156,7 @@ class StoredBatch:
         That is all failed jobs if the first jobs all failed in the same way, and otherwise none.
         """
         if not self._jobs_to_retry:
-            return 0
+            return 0  # without reading every failure report
         return len(self.failures_by_job().keys() & self._jobs_to_retry)
 
     @cached_property
@@ -188,14 +167,6 @@ class StoredBatch:
         done = {outcome.sequence for outcome in self.directory.outcomes() if outcome.kind == OUTPUT}
         withdrawn = set(jobs_in(self.record.withdrawn)) - done
         return {job for job in withdrawn if self.call_of(job) is not None}
-
-    def _read_failure(self, outcome: OutcomeFile) -> Failure | None:
-        """Return the failure report in the file *outcome*; None if it can't be read."""
-        data = read_outcome(self.path, outcome.file)
-        try:
-            return None if data is None else failure_from_bytes(data)
-        except RejectedResult:
-            return None  # the master will quarantine the file and record why
 
     def find_job(self, text: str) -> int:
         """Return the sequence of the job that *text* refers to.
@@ -210,29 +181,20 @@ class StoredBatch:
                 f"or its name, as in {self.record.batch or 1}_17"
             )
         number = int(digits)
-        if batch_id:
-            self._check_in_range(number, self.journal.job_count)
-            return number
-        self._check_in_range(number, self.journal.call_count)
-        return self.journal.program.job_of(number)
-
-    def _check_in_range(self, number: int, total: int) -> None:
-        if number < total:
-            return
-        message = f"there is no job {number}; the batch in {self.path} has {total}, counted from 0"
-        if number < self.journal.job_count:
-            message += f"; a job that the program dropped goes by its name: {self.job_name(number)}"
-        raise ConfigurationError(message)
+        total = self.journal.job_count if batch_id else self.journal.call_count
+        if number >= total:
+            raise ConfigurationError(
+                f"there is no job {number}; the batch in {self.path} has {total}, counted from 0"
+            )
+        return number if batch_id else self.journal.program.job_of(number)
 
     def close(self) -> None:
-        """Close the job directory, and the backend if it was used."""
         if "backend" in self.__dict__:  # the cached property was used
             self.backend.close()
         self.directory.close()
 
 
 def _no_batch_error(path: Path) -> ConfigurationError:
-    """Return the error for a directory in which no master ever ran."""
     return ConfigurationError(
         f"there is no batch in {path}: no master program has run there. Start one (python "
         "app_master.py), or name its directory"

@@ -7,9 +7,7 @@ from collections.abc import Sequence
 
 from pyboinc import config
 from pyboinc.backends import Failure
-from pyboinc.errors import (
-    PyboincError,
-)
+from pyboinc.errors import PyboincError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.caller import absolute_path

@@ -187,14 +187,11 @@ def check_probabilities(
     probabilities: Mapping[FaultKind, float], failure_rate: float = 0.0
 ) -> None:
     """Raise ``ConfigurationError`` unless the probabilities form a valid :class:`FaultPlan`."""
-    if not 0 <= failure_rate <= 1:
-        raise ConfigurationError(
-            f"failure_rate: {failure_rate!r} is not a probability; give a number from 0 to 1"
-        )
-    for kind, probability in probabilities.items():
+    named = {f"fault {kind}": probability for kind, probability in probabilities.items()}
+    for name, probability in {"failure_rate": failure_rate, **named}.items():
         if not 0 <= probability <= 1:
             raise ConfigurationError(
-                f"fault {kind}: {probability!r} is not a probability; give a number from 0 to 1"
+                f"{name}: {probability!r} is not a probability; give a number from 0 to 1"
             )
     ending_kinds = [kind for kind in ENDING_KINDS if probabilities.get(kind)]
     total = failure_rate + sum(probabilities[kind] for kind in ending_kinds)
@@ -229,21 +226,15 @@ def parse_faults(text: str) -> dict[FaultKind, float]:
         kind = kind_named(name)
         if kind in faults:
             raise ConfigurationError(f"fault {kind} is given twice in {text!r}; give it once")
-        faults[kind] = _read_probability(kind, number.strip())
+        try:
+            probability = parse_number(number, SHARE)
+            if probability is None:
+                raise ValueError(f"is not a probability; write {kind}=P, P from 0 to 1")
+        except ValueError as error:
+            raise ConfigurationError(f"fault {kind}: {number.strip()!r} {error}") from None
+        faults[kind] = float(probability)
     check_probabilities(faults)
     return faults
-
-
-def _read_probability(kind: FaultKind, number: str) -> float:
-    try:
-        probability = parse_number(number, SHARE)
-    except ValueError as error:
-        raise ConfigurationError(f"fault {kind}: {number!r} {error}") from None
-    if probability is None:
-        raise ConfigurationError(
-            f"fault {kind}: {number!r} is not a probability; write {kind}=P, P from 0 to 1"
-        )
-    return float(probability)
 
 
 def format_faults(faults: Mapping[FaultKind, float]) -> str:

@@ -86,7 +86,6 @@ class _Family(NamedTuple):
     """Raises ``ValueError`` if the parameters do not fit each other."""
 
     def check(self, parameters: tuple[float, ...]) -> None:
-        """Raise ``ValueError`` unless the *parameters* are valid."""
         if self.ranges is not None:
             if len(parameters) != len(self.ranges):
                 raise ValueError(
@@ -109,9 +108,6 @@ _FAMILIES = {
     "hyperexponential": _Family(quantiles.hyperexponential, None, _check_phases),
     "empirical": _Family(quantiles.empirical, None, _check_quantiles),
 }
-
-_UNITLESS_FAMILIES = {"lognormal", "hyperexponential"}
-"""Families whose parameters are not in the unit of the values."""
 
 
 @dataclass(frozen=True)
@@ -161,12 +157,10 @@ class Distribution:
 
 
 def constant(value: float) -> Distribution:
-    """Return the distribution whose values are all the same."""
     return Distribution("constant", (value,))
 
 
 def exponential(mean: float) -> Distribution:
-    """Return the exponential distribution with this *mean*."""
     return Distribution("exponential", (mean,))
 
 
@@ -193,7 +187,7 @@ def split_notation(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
             share, _, value = part.partition("=")
             points += [_read_number(text, share, _NO_UNITS), _read_number(text, value, units)]
         return family, tuple(points)
-    if family in _UNITLESS_FAMILIES:
+    if family in ("lognormal", "hyperexponential"):  # their parameters are not in the values' unit
         units = _NO_UNITS
     return family, tuple(_read_number(text, part, units) for part in parts)
 
@@ -203,10 +197,8 @@ def _read_number(text: str, part: str, units: Units) -> float:
     where = "" if part == text.strip() else f"{text!r}: "
     try:
         number = parse_number(part, units)
+        if number is None or not math.isfinite(number):
+            raise ValueError("is not a number; write for example 3.5, uniform:1,4 or exponential:2")
     except ValueError as error:
         raise ConfigurationError(f"{where}{part!r} {error}") from None
-    if number is None or not math.isfinite(number):
-        raise ConfigurationError(
-            f"{where}{part!r} is not a number; write for example 3.5, uniform:1,4 or exponential:2"
-        )
     return float(number)

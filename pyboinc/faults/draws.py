@@ -20,10 +20,7 @@ import os
 import struct
 from hashlib import blake2b
 
-_PERSONALISATION = b"pyboinc.faults.1"
-_unpack_eight_words = struct.Struct(">8Q").unpack
 _UNIT_SCALE = 2.0**-53
-_SEED_COUNT = 1_000_000
 
 
 def _bencode(part: int | str) -> bytes:
@@ -36,7 +33,8 @@ def _bencode(part: int | str) -> bytes:
 def words(seed: int, *key: int | str) -> tuple[int, ...]:
     """Return eight unsigned 64-bit integers that depend on *seed* and *key* alone."""
     message = b"l" + _bencode(seed) + b"".join(map(_bencode, key)) + b"e"
-    return _unpack_eight_words(blake2b(message, digest_size=64, person=_PERSONALISATION).digest())
+    digest = blake2b(message, digest_size=64, person=b"pyboinc.faults.1").digest()
+    return struct.unpack(">8Q", digest)
 
 
 def uniforms(seed: int, *key: int | str) -> tuple[float, ...]:
@@ -51,4 +49,4 @@ def uniform(seed: int, *key: int | str) -> float:
 
 def new_seed() -> int:
     """Return a random seed of at most six digits, so that people can type it."""
-    return int.from_bytes(os.urandom(8), "big") % _SEED_COUNT
+    return int.from_bytes(os.urandom(8), "big") % 1_000_000

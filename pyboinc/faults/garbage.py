@@ -17,7 +17,6 @@ _TOUCH_COMMAND = b"touch " + EVIDENCE_FILE.encode()
 #: The kinds of garbage; a draw indexes this tuple, so the order matters.
 VARIANTS = ("truncated", "empty", "oversized", "hostile")
 
-#: What a hostile host sends instead of an output.
 HOSTILE_SAMPLES = (
     b"cos\nsystem\n(S'" + _TOUCH_COMMAND + b"'\ntR.",  # the classic: GLOBAL and REDUCE
     b"\x80\x04\x8c\x05posix\x8c\x06system\x93\x8c"

@@ -10,7 +10,6 @@ from __future__ import annotations
 import json
 import re
 import secrets
-from collections.abc import Mapping
 from hashlib import md5, sha256
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -40,15 +39,13 @@ class AccessKeys:
     """The credentials of the lab in the directory *path*, generated on first use."""
 
     def __init__(self, path: Path) -> None:
-        self._file, self._invited_file = path / "lab.json", path / "people.json"
-        contents = _read(self._file)
+        file, self._invited_file = path / "lab.json", path / "people.json"
+        contents = _read(file)
         if not contents:
             contents = {"format": 1, "word": secrets.token_hex(4), "key": secrets.token_hex(16)}
-            _write(self._file, contents)
+            _write(file, contents)
         if contents.get("format") != 1:
-            raise ConfigurationError(
-                f"{self._file} was written by a newer PyBOINC; upgrade this one"
-            )
+            raise ConfigurationError(f"{file} was written by a newer PyBOINC; upgrade this one")
         self.office_password = str(contents["word"])
         self.administrator_key = str(contents["key"])
 
@@ -82,14 +79,14 @@ class AccessKeys:
 
     def withdraw(self, name: str) -> None:
         """Revoke all keys of the person *name*."""
-        invited = dict(_read(self._invited_file))
+        invited = _read(self._invited_file)
         if invited.pop(name, None) is None:
             known = ", ".join(sorted(invited)) or "nobody"
             raise ConfigurationError(f"there is no invitation for {name!r} (invited: {known})")
         _write(self._invited_file, invited)
 
 
-def _write(path: Path, contents: Mapping[str, Any]) -> None:
+def _write(path: Path, contents: dict[str, Any]) -> None:
     disk.publish(path, json.dumps(contents, indent=1).encode() + b"\n", private=True)
 
 
@@ -97,9 +94,9 @@ def _digest(key: str) -> str:
     return sha256(key.encode()).hexdigest()
 
 
-def _read(path: Path) -> Mapping[str, Any]:
+def _read(path: Path) -> dict[str, Any]:
     try:
-        contents: Mapping[str, Any] = json.loads(disk.read_bounded(path, _MAX_BYTES))
+        contents: dict[str, Any] = json.loads(disk.read_bounded(path, _MAX_BYTES))
     except FileNotFoundError:
         return {}
     except ValueError:

@@ -28,7 +28,6 @@ from pyboinc.backends.served.tag_scanner import (
 REPEAT_SECONDS = 10
 """The polling interval of clients, and so the longest wait for a new program's first computer."""
 
-_BAD_PASSWORD = -206  # BOINC's ERR_BAD_PASSWD
 _MAX_CORES = 10_000
 
 _IDLE_MINUTES = 3
@@ -37,19 +36,13 @@ _IDLE_MINUTES = 3
 _BUSY_CPU_PERCENT = 25
 """Jobs pause while other programs use more of the processor than this."""
 
-_COMPUTER_TAGS = (
-    "name",
-    "password_hash",
-    "host_cpid",
-    "domain_name",
-    "p_ncpus",
-    "os_name",
-    "mod_time",
-)
+
+_LOGIN_TAGS = ("name", "password_hash")
+_COMPUTER_TAGS = ("host_cpid", "domain_name", "p_ncpus", "os_name", "mod_time")
 _PROJECT_TAGS = ("url", "attached_via_acct_mgr", "in_progress_dur", "not_started_dur")
 
 REFUSAL = (
-    f"<acct_mgr_reply>\n<error_num>{_BAD_PASSWORD}</error_num>\n"
+    "<acct_mgr_reply>\n<error_num>-206</error_num>\n"  # BOINC's ERR_BAD_PASSWD
     "<error_msg>Wrong name or password; ask the lab's administrator.</error_msg>\n"
     "</acct_mgr_reply>\n"
 )
@@ -103,7 +96,7 @@ class ProjectAccount(NamedTuple):
 def parse_request(body: bytes) -> ComputerRequest:
     """Parse a client's XML request.  Missing elements get empty or default values."""
     text = body.decode("utf-8", "replace")
-    computer = first_contents(text, _COMPUTER_TAGS)
+    computer = first_contents(text, _LOGIN_TAGS + _COMPUTER_TAGS)
     projects = {}
     for _, content in elements(text, ["project"]):
         project = first_contents(content, _PROJECT_TAGS)

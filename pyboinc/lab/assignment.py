@@ -7,23 +7,10 @@ module turns its choice into the list of accounts that the computer's BOINC clie
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
-from typing import NamedTuple
 
 from pyboinc.lab.account_manager import ComputerRequest, ProjectAccount, Role
 from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.fair_share import FairShare, Program
-
-
-class ComputerStatus(NamedTuple):
-    """An office computer, as of its last request."""
-
-    name: str
-    system: str
-    cores: int
-    last_request: float
-    programs: Collection[Program]
-    """The programs whose jobs it is running or, if there are none, its assigned program."""
+from pyboinc.lab.fair_share import FairShare
 
 
 class Assigner:
@@ -33,7 +20,7 @@ class Assigner:
         self._batches = batches
         self._real_project = real_project
         self._fair_share = FairShare()
-        self._last_requests: dict[str, ComputerRequest] = {}
+        self.computers = self._fair_share.computers
         self._listed_urls: dict[str, list[str]] = {}
         """The projects in the last reply, by the computer's identity."""
 
@@ -45,11 +32,12 @@ class Assigner:
         project only learns that its jobs are lost when the computer attaches again.
         """
         # After an outage, a client backs off for minutes unless it is told to contact projects.
-        is_first_request = request.identity not in self._last_requests
-        self._last_requests[request.identity] = request
+        is_first_request = request.identity not in self.computers
         projects = self._batches.projects().values()
         authenticators = {project.url: project.volunteer_key for project in projects}
         chosen, fallback = self._choose_urls(request)
+        computer = self.computers[request.identity]
+        computer.name, computer.system = request.domain_name, request.system
         if self._real_project is not None:
             authenticators[self._real_project.url] = self._real_project.authenticator
             chosen = chosen or self._real_project.url
@@ -74,19 +62,6 @@ class Assigner:
         chosen = self._fair_share.choose(request.identity, request.cores, running, waiting, now)
         fallback = self._fair_share.choose_fallback(chosen, waiting)
         return urls[chosen] if chosen else None, urls[fallback] if fallback else None
-
-    def computers(self) -> list[ComputerStatus]:
-        """Return the computers that have sent a request since the lab was started."""
-        return [
-            ComputerStatus(
-                name=self._last_requests[identity].domain_name,
-                system=self._last_requests[identity].system,
-                cores=computer.cores,
-                last_request=computer.last_request,
-                programs=computer.running or ([computer.works_for] if computer.works_for else []),
-            )
-            for identity, computer in self._fair_share.computers.items()
-        ]
 
 
 def _role_of(url: str, request: ComputerRequest, chosen: str | None, fallback: str | None) -> Role:

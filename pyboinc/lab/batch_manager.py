@@ -25,7 +25,6 @@ from pyboinc.lab.real_project import RealProject
 from pyboinc.log import log
 
 _POLL_SECONDS = 1.0
-
 _IDLE_SECONDS = 600.0
 """How long a finished batch stays open, in case its master submits more jobs."""
 
@@ -64,7 +63,6 @@ class BatchManager:
         return self._batches[path]
 
     def open_batches(self) -> list[LabBatch]:
-        """Return the batches that are currently open, oldest first."""
         return [batch for batch in self._batches.values() if batch.backend is not None]
 
     def projects(self) -> dict[LabBatch, ProjectAccess]:
@@ -79,10 +77,8 @@ class BatchManager:
         """Return the platforms and modules available to jobs (None if hosts use their own)."""
         modules: set[str] | None = None
         for version in versions_in(self._app_directory):
-            included = bundled_modules(
-                (self._app_directory / str(version) / "version.xml").read_bytes()
-            )
-            if included is not None:
+            manifest = self._app_directory / str(version) / "version.xml"
+            if (included := bundled_modules(manifest.read_bytes())) is not None:
                 modules = (modules or set()) | included
         return {
             "platforms": built_platforms(self._path, _APP),
@@ -96,8 +92,7 @@ class BatchManager:
                 raise ConfigurationError(
                     "this batch is at a real BOINC project; restart the lab with --project DIR"
                 )
-            settings = self._real_project.settings(directory.path)
-            return find_backend("boinc")(directory, settings)
+            return find_backend("boinc")(directory, self._real_project.settings(directory.path))
         apps = directory.path / "apps"
         if not apps.is_symlink():
             apps.symlink_to(self._path / "apps")
@@ -112,27 +107,21 @@ class BatchManager:
     async def run(self) -> None:
         """Resume the batches on disk, then poll all open batches until cancelled."""
         versions = versions_in(self._app_directory)
-        await self._resume()
-        self.ready.set()
-        while True:
-            if (current := versions_in(self._app_directory)) != versions:
-                versions = current  # `pyboinc lab DIR --with PACKAGE` has built new ones
-                await self._restart_projects()
-            await self._poll()
-            await self._retry_failed()
-            await asyncio.sleep(_POLL_SECONDS)
-
-    async def _resume(self) -> None:
         for metadata_file in sorted(self._path.glob("people/*/*/.pyboinc/about.json")):
             path = metadata_file.parents[1]
             batch = self.get_or_create(path.parent.name, path.name)
             if batch.retired_url is None:
                 await self._attempt(batch, batch.open)
-
-    async def _restart_projects(self) -> None:
-        for batch in self.open_batches():
-            await batch.in_thread(_close_or_warn, batch)
-            await self._attempt(batch, batch.open)
+        self.ready.set()
+        while True:
+            if (current := versions_in(self._app_directory)) != versions:
+                versions = current  # `pyboinc lab DIR --with PACKAGE` has built new ones
+                for batch in self.open_batches():
+                    await batch.in_thread(_close_or_warn, batch)
+                    await self._attempt(batch, batch.open)
+            await self._poll()
+            await self._retry_failed()
+            await asyncio.sleep(_POLL_SECONDS)
 
     async def _poll(self) -> None:
         for batch in self.open_batches():

@@ -61,7 +61,12 @@ class MasterApi:
         """Handle a request to ``door/``.  Errors are serialised for the master to re-raise."""
         try:
             person = self._authenticate(request)
-            fields, data = _decode(await request.read())
+            fields, data = unpack(await request.read())
+            if fields.get("protocol", PROTOCOL) > PROTOCOL:
+                raise ConfigurationError(
+                    "the lab has an older PyBOINC than this program; ask its administrator to "
+                    "upgrade it"
+                )
             if "token" in request.match_info:
                 batch = self._batches.get_or_create(person, request.match_info["token"])
                 body = await self._dispatch(request, batch, fields, data)
@@ -140,15 +145,6 @@ class MasterApi:
     def _capabilities(self) -> dict[str, Any]:
         """Return the platforms and packages that jobs can use, and how to add a package."""
         return {**self._batches.platforms_and_modules(), "add_package": self._add_package_command}
-
-
-def _decode(body: bytes) -> tuple[_Fields, bytes]:
-    fields, data = unpack(body)
-    if fields.get("protocol", PROTOCOL) > PROTOCOL:
-        raise ConfigurationError(
-            "the lab has an older PyBOINC than this program; ask its administrator to upgrade it"
-        )
-    return fields, data
 
 
 def _error_response(error: PyboincError, status: int) -> web.Response:

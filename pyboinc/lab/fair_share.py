@@ -11,7 +11,7 @@ A fallback program supplies work when the chosen program has none or can't be re
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -37,9 +37,16 @@ class Computer:
     """An office computer, as of its last request."""
 
     cores: int
+    name: str = ""
+    system: str = ""
     works_for: Program | None = None
     running: Collection[Program] = ()
     last_request: float = 0.0
+
+    @property
+    def programs(self) -> Collection[Program]:
+        """The programs whose jobs it is running or, if there are none, its assigned program."""
+        return self.running or ([self.works_for] if self.works_for else [])
 
 
 class FairShare:
@@ -67,8 +74,10 @@ class FairShare:
         computer = self.computers.setdefault(identity, Computer(cores))
         seconds = min(now - computer.last_request, _MAX_CHARGED_SECONDS)
         computer.cores, computer.running, computer.last_request = cores, running, now
-        for program in running:
-            self._charge(program, seconds * cores / len(running))
+        for name, person in running:
+            core_seconds = seconds * cores / len(running)
+            self._program_usage[name] = self._program_usage.get(name, 0.0) + core_seconds
+            self._person_usage[person] = self._person_usage.get(person, 0.0) + core_seconds
         self._level_returners(waiting)
         computer.works_for = self._start_new(waiting) or self._least_served(computer, waiting)
         return computer.works_for
@@ -78,11 +87,6 @@ class FairShare:
         person_scores, _ = self._scores()
         others = [program for program in waiting if program != chosen]
         return min(others, key=lambda program: person_scores[program.person], default=None)
-
-    def _charge(self, program: Program, core_seconds: float) -> None:
-        name, person = program
-        self._program_usage[name] = self._program_usage.get(name, 0.0) + core_seconds
-        self._person_usage[person] = self._person_usage.get(person, 0.0) + core_seconds
 
     def _level_returners(self, waiting: Sequence[Program]) -> None:
         """Keep people and programs from building up credit while they have no work."""
@@ -136,9 +140,7 @@ def _level(usage: _Usage, waiting: set[str], waiting_before: set[str]) -> None:
         usage[name] = max(usage.get(name, 0.0), lowest)
 
 
-def _lowest(
-    names: list[str], scores: Mapping[str, float], current: str | None, margin: float
-) -> str:
+def _lowest(names: list[str], scores: _Usage, current: str | None, margin: float) -> str:
     """Return the name with the lowest score, or *current* if that is within the *margin*."""
     best = min(names, key=scores.__getitem__)
     if current in names and scores[current] - scores[best] <= margin:

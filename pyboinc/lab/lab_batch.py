@@ -26,16 +26,13 @@ from pyboinc.jobdir import JobDirectory, RunRecord
 from pyboinc.lab.fair_share import Program
 from pyboinc.lab.project_process import ProjectBackend
 
-MakeBackend = Callable[[JobDirectory, str], Backend]
-"""Creates the backend for a job directory, given the rule by which it compares outputs."""
-
 _T = TypeVar("_T")
 
 
 class LabBatch:
     """The batch in the directory *path*, which ends in ``people/PERSON/TOKEN``."""
 
-    def __init__(self, path: Path, make_backend: MakeBackend) -> None:
+    def __init__(self, path: Path, make_backend: Callable[[JobDirectory, str], Backend]) -> None:
         self.token = path.name
         self.person = path.parent.name
         self.program = Program(f"{self.person}/{self.token}", self.person)
@@ -138,7 +135,7 @@ class LabBatch:
     @property
     def project(self) -> ProjectAccess | None:
         """The URLs and key of the batch's own project; None if it has none, or that is starting."""
-        backend = self.backend
+        backend = self.backend  # read once, because another thread may close the batch
         return backend.access if isinstance(backend, ProjectBackend) else None
 
     @property

@@ -79,7 +79,6 @@ class MasterSession:
         }
 
     def add_archive(self, digest: str, data: bytes) -> None:
-        """Store an archive of the code that jobs run."""
         self._batch.open()
         self._directory.archives.add(digest, data)
 
@@ -177,9 +176,7 @@ class MasterSession:
     def updates(self) -> tuple[dict[str, Any], bytes]:
         """Return the job counts and as many outcomes and :class:`Verdicts` questions as fit."""
         self._batch.poll()
-        counts = (
-            self._batch.counts
-        )  # read first, because an outcome is written before it is counted
+        counts = self._batch.counts  # read first: an outcome is written before it is counted
         errors: list[str] = []
         if backend := self._batch.backend:  # early warnings only, so they are not sent again
             errors = list(backend.first_errors)

@@ -89,7 +89,6 @@ class Verdicts:
         raise Undecided(question)
 
     def questions(self) -> list[Path]:
-        """Return the files with the questions that have no answer yet."""
         return sorted(self._directory.glob("*.question"))
 
     def store(self, answers: Mapping[str, bool]) -> None:
@@ -118,7 +117,7 @@ class _ListOfParts(Rebuilder):
         return [self.name, args]
 
     def call(self, context: LoadContext, args: tuple[Any, ...]) -> list[Any]:
-        return [self.name, args]
+        return self.new(args)
 
     def fill(self, instance: list[Any], state: Any, context: LoadContext) -> None:
         context.mark_filled(instance)

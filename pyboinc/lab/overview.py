@@ -18,13 +18,14 @@ from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.access_control import key_of, set_key_cookie
 from pyboinc.backends.served.pages import SECURITY_HEADERS
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
-from pyboinc.lab.assignment import Assigner, ComputerStatus
+from pyboinc.lab.assignment import Assigner
 from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.fair_share import Computer
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.printed import pluralize, printable_line
 
 _COOKIE = "pyboinc_lab"
-_REFRESH_SECONDS = 10
+_REFRESH = '<meta http-equiv="refresh" content="10">\n'
 _SILENT_SECONDS = 120.0
 """A computer that has not polled the lab for this long is shown as off."""
 
@@ -67,7 +68,6 @@ class StatusPage:
         self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
 
     def add_routes(self, app: web.Application, path: str) -> None:
-        """Register the page's routes with *app*, below *path*."""
         app.router.add_get(path, self._page)
         app.router.add_get(f"{path}page.css", self._send_style)
         app.router.add_post(f"{path}login", self._log_in)
@@ -92,8 +92,7 @@ class StatusPage:
         viewer = self.viewer(request)
         if viewer is None:
             return self._login_form("Enter your key to see what the lab is doing.")
-        refresh = f'<meta http-equiv="refresh" content="{_REFRESH_SECONDS}">\n'
-        return self._html(self._body(viewer), refresh=refresh)
+        return self._html(self._body(viewer), refresh=_REFRESH)
 
     def _login_form(self, message: str, status: int = 200) -> web.Response:
         form = _LOGIN.format(message=message, path=escape(self._public_path))
@@ -108,7 +107,7 @@ class StatusPage:
     def _body(self, viewer: KeyOwner) -> str:
         batches = [batch for batch in self._batches.open_batches() if batch.counts.total]
         batches.sort(key=lambda batch: (batch.is_finished, batch.person))
-        computers = [computer for computer in self._assigner.computers() if computer.name]
+        computers = [computer for computer in self._assigner.computers.values() if computer.name]
         computers.sort(key=lambda computer: computer.name)
         online = list(filter(_is_online, computers))
         unfinished = sum(not batch.is_finished for batch in batches)
@@ -130,13 +129,11 @@ class StatusPage:
         )
 
 
-def _is_online(computer: ComputerStatus) -> bool:
+def _is_online(computer: Computer) -> bool:
     return time.time() - computer.last_request < _SILENT_SECONDS
 
 
-def _program_row(
-    batch: LabBatch, computers: Iterable[ComputerStatus], viewer: KeyOwner
-) -> list[str]:
+def _program_row(batch: LabBatch, computers: Iterable[Computer], viewer: KeyOwner) -> list[str]:
     """Return the cells for *batch*; its name is a link if the *viewer* may see its jobs."""
     name, project, counts = escape(_program_name(batch)), batch.project, batch.counts
     if project is not None and viewer.may_see_jobs_of(batch.person):
@@ -151,7 +148,7 @@ def _program_row(
     ]
 
 
-def _computer_row(computer: ComputerStatus, batches: Iterable[LabBatch]) -> list[str]:
+def _computer_row(computer: Computer, batches: Iterable[LabBatch]) -> list[str]:
     programs = "; ".join(
         f"{batch.person}: {_program_name(batch)}"
         for batch in batches
@@ -169,14 +166,11 @@ def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """Return an HTML table.  *head* is plain text; the cells of *rows* must already be HTML."""
     if not rows:
         return "<p class='soft'>None.</p>"
-    cells = "".join(f"<th>{escape(name)}</th>" for name in head)
-    lines = (
-        "".join(
-            f'<td data-head="{escape(name)}">{cell}</td>'
-            for name, cell in zip(head, row, strict=True)
-        )
-        for row in rows
-    )
-    body = "".join(f"<tr>{line}</tr>" for line in lines)
-    table = f"<table><thead><tr>{cells}</tr></thead><tbody>{body}</tbody></table>"
+    headings = "".join(f"<th>{escape(name)}</th>" for name in head)
+    body = ""
+    for row in rows:
+        pairs = zip(head, row, strict=True)
+        cells = "".join(f'<td data-head="{escape(name)}">{cell}</td>' for name, cell in pairs)
+        body += f"<tr>{cells}</tr>"
+    table = f"<table><thead><tr>{headings}</tr></thead><tbody>{body}</tbody></table>"
     return f"<div class='wide'>{table}</div>"

@@ -64,7 +64,6 @@ class Forker:
         raise BackendError("the lab cannot start projects; its error output says why")
 
     def close(self) -> None:
-        """Stop the helper process."""
         helper, self._helper = self._helper, None
         if helper is not None:
             helper.stop()

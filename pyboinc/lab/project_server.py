@@ -23,15 +23,6 @@ from pyboinc.backends.served.server import ServedServer
 from pyboinc.lab.output_comparison import OutputComparer, Verdicts
 from pyboinc.worker.channel import Channel, channel_to_parent
 
-_REQUEST_SECONDS = 30.0
-"""How often a computer that holds jobs contacts the project.
-
-A client sends at most one request every seven seconds, which all its projects have to share.
-"""
-
-_SECONDS_PER_CPU = 120.0
-"""The work sent to a computer per core.  More would make other programs wait longer."""
-
 
 @dataclass(frozen=True, slots=True)
 class ProjectOptions(ServedOptions):
@@ -47,7 +38,9 @@ class ProjectServer(ServedServer):
     removes the file with the question, and the job is then *settled*: validated and delivered.
     """
 
-    _pacing = Pacing(_SECONDS_PER_CPU, _REQUEST_SECONDS)
+    # More work per core would make other programs wait longer.  Requests are rare because a client
+    # sends at most one every seven seconds, which all its projects have to share.
+    _pacing = Pacing(seconds_per_cpu=120.0, request_seconds=30.0)
 
     def _make_validator(self) -> OutputComparer:
         assert isinstance(self._options, ProjectOptions)
@@ -58,16 +51,12 @@ class ProjectServer(ServedServer):
         # Copies of all Pythons would take hundreds of megabytes for each batch.
         link_built_files(self._directory, self._options.app)
         super()._start_services()
-        self._settle_due()
-        self._settle_decided()
-
-    def _settle_due(self) -> None:
-        """Take up the jobs that were undecided, or became overdue, while the server was down."""
         emulator = self._emulator
         for identifier in emulator.store.unfinished_job_ids(emulator.batch):
             job = emulator.job(identifier)
-            if job.workunit.transition_time <= emulator.now():
+            if job.workunit.transition_time <= emulator.now():  # undecided, or overdue
                 emulator.settle(job)
+        self._settle_decided()
 
     def _settle_decided(self) -> None:
         """Every second, settle the jobs whose outputs the user's computer has now compared."""

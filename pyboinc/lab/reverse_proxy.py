@@ -10,16 +10,8 @@ from aiohttp import web
 
 from pyboinc.backends.served.connections import service_unavailable
 
-_DROPPED_HEADERS = {
-    "connection",
-    "content-length",
-    "host",
-    "keep-alive",
-    "te",
-    "trailer",
-    "transfer-encoding",
-    "upgrade",
-}
+_HOP_BY_HOP_HEADERS = {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"}
+_DROPPED_HEADERS = _HOP_BY_HOP_HEADERS | {"content-length", "host"}
 """Headers that describe one connection, and that aiohttp sets anew for the next."""
 
 _CHUNK_SIZE = 1 << 16
@@ -36,7 +28,6 @@ class ReverseProxy:
         )
 
     async def aclose(self) -> None:
-        """Close all connections."""
         await self._session.close()
 
     async def forward(

@@ -48,11 +48,13 @@ _CLIENT_PATHS = ("", "cgi", "file_upload_handler", "get_project_config.php", "do
 class LabOptions:
     """The flags of ``pyboinc lab``."""
 
-    address: str
+    serve: str | None
     public_url: str | None
     tls_certificate: Path | None
     tls_key: Path | None
-    real_project: RealProject | None
+    project: Path | None
+    batch_user: str | None
+    signing_key: Path | None
     hours: tuple[int, int] | None
     while_in_use: bool
 
@@ -78,7 +80,6 @@ class Lab:
 
     def __init__(self, path: Path, options: LabOptions) -> None:
         self._path = path
-        self._options = options
         self._tls_files = certificate_files(options.tls_certificate, options.tls_key)
         self._certificate = Certificate(*self._tls_files) if self._tls_files else None
 
@@ -87,19 +88,29 @@ class Lab:
         self._lock = locks.take_lock(path / "keys" / "lock")
         self.keys = AccessKeys(path)
         self._url_signing_key = load_or_make_key(path / "keys" / "account_manager")
-        self.archive_public_key = archive_public_key(path)
+        archive_public_key(path)  # generates the key before any batch needs it
         self._standby = Standby(path)  # waits until an earlier lab's standby has freed the port
 
-        host, port = split_address(options.address)
+        host, port = split_address(options.serve or "127.0.0.1:0")
         self._listener = listen_for_clients(path / "address", host, port)
         port = self._listener.getsockname()[1]
         self.url = Address(host, port, options.public_url or "", bool(self._certificate)).url
 
-        project = options.real_project
+        project = None
+        if options.project is not None:
+            project = RealProject(
+                options.project.absolute(), options.batch_user, options.signing_key
+            )
         self._batches = BatchManager(path, self.url, project)
         self._assigner = Assigner(self._batches, project.account(path) if project else None)
         self._page = StatusPage(self.keys, self._batches, self._assigner, urlsplit(self.url).path)
+        # The lab's own projects ration work, so a large buffer is safe, and it keeps clients asking
+        # while they still hold other projects' jobs.  A real project sends all that is requested.
+        buffer_days = 1.0 if project is None else 0.01
         self._preferences_time = int(time.time())
+        self._preferences = account_manager.preferences_xml(
+            options.hours, options.while_in_use, self._preferences_time, buffer_days
+        )
         disk.publish(path / "url", f"{self.url}\n".encode())
 
     async def serve(self) -> None:
@@ -140,19 +151,10 @@ class Lab:
             return web.Response(text=account_manager.REFUSAL, content_type="text/xml")
         accounts = self._assigner.assign(request)
         is_up_to_date = request.preferences_time == self._preferences_time
-        preferences = "" if is_up_to_date else self._preferences()
+        preferences = "" if is_up_to_date else self._preferences
         name = f"Lab at {self.url}"
         reply = account_manager.reply_xml(name, self._url_signing_key, accounts, preferences)
         return web.Response(text=reply, content_type="text/xml")
-
-    def _preferences(self) -> str:
-        options = self._options
-        # The lab's own projects ration work, so a large buffer is safe, and it keeps clients asking
-        # while they still hold other projects' jobs.  A real project sends all that is requested.
-        buffer_days = 1.0 if options.real_project is None else 0.01
-        return account_manager.preferences_xml(
-            options.hours, options.while_in_use, self._preferences_time, buffer_days
-        )
 
     async def _forward(self, proxy: ReverseProxy, request: web.Request) -> web.StreamResponse:
         """Proxy to a batch's project.  Only its owner and the administrator may see its pages."""

@@ -96,13 +96,11 @@ class _StandbyServer:
             app.router.add_route("*", f"/{{project:.+}}/{path}{{rest:.*}}", self._stall_transfer)
         app.router.add_route("*", "/{path:.*}", self._refuse)
         async with Connections(certificate).serve(app, self._listener):
-            while self._lab_lock.exists() and not self._has_new_lab():
+            # A killed process may close its end of the channel before it releases its lock.
+            no_new_lab = None, self._killed_lab
+            while self._lab_lock.exists() and locks.lock_holder(self._lab_lock) in no_new_lab:
                 await asyncio.sleep(_POLL_SECONDS)
             await self._hand_over()
-
-    def _has_new_lab(self) -> bool:
-        # A killed process may close its end of the channel before it releases its lock.
-        return locks.lock_holder(self._lab_lock) not in (None, self._killed_lab)
 
     async def _hand_over(self) -> None:
         host, port = self._listener.getsockname()[:2]
@@ -110,9 +108,7 @@ class _StandbyServer:
         os.close(self._port_lock)
         # A transfer that was redirected before the new lab listens would fail.
         with suppress(TimeoutError):
-            async with asyncio.timeout(_HANDOVER_SECONDS):
-                while not await _is_listening(host, port):
-                    await asyncio.sleep(_POLL_SECONDS)
+            await asyncio.wait_for(_wait_until_listening(host, port), _HANDOVER_SECONDS)
         self._lab_is_back.set()
 
     async def _answer_poll(self, request: web.Request) -> web.Response:
@@ -122,8 +118,7 @@ class _StandbyServer:
         async for _ in request.content.iter_any():
             pass  # discard the upload; the client resends it after the redirect
         with suppress(TimeoutError):
-            async with asyncio.timeout(_STALL_SECONDS):
-                await self._lab_is_back.wait()
+            await asyncio.wait_for(self._lab_is_back.wait(), _STALL_SECONDS)
         # Relative, because a proxy may have removed the beginning of the path.
         raise web.HTTPTemporaryRedirect(f"./{request.rel_url.raw_name}")
 
@@ -131,13 +126,13 @@ class _StandbyServer:
         raise service_unavailable()
 
 
-async def _is_listening(host: str, port: int) -> bool:
-    try:
-        _, writer = await asyncio.open_connection(host, port)
-    except OSError:
-        return False
-    writer.close()
-    return True
+async def _wait_until_listening(host: str, port: int) -> None:
+    while True:
+        with suppress(OSError):
+            _, writer = await asyncio.open_connection(host, port)
+            writer.close()
+            return
+        await asyncio.sleep(_POLL_SECONDS)
 
 
 def main(directory: str, lab_pid: str, listener: str, port_lock: str, *tls_files: str) -> None:

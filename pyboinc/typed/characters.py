@@ -21,8 +21,6 @@ _PLAIN_BY_LOOKALIKE = str.maketrans(
     {letter: plain for plain, letters in _LOOKALIKES.items() for letter in letters}
 )
 
-_QUOTES = ('"', "'")
-
 
 def plain_characters(text: str) -> str:
     """Return *text* with ASCII punctuation and spaces, and without invisible characters."""
@@ -37,7 +35,7 @@ def unquoted(text: str) -> str:
     """
     text = text.strip()
     first, last = plain_characters(text[:1]), plain_characters(text[-1:])
-    if len(text) > 1 and first == last and first in _QUOTES:
+    if len(text) > 1 and first == last and first in ('"', "'"):
         inner = text[1:-1]
         if first not in plain_characters(inner):
             return inner.strip()

@@ -45,10 +45,14 @@ def decode_text(data: bytes, path: Path, *, or_latin1: bool = False, secret: boo
     try:
         text = data.decode(encoding)
     except UnicodeDecodeError as error:
-        if or_latin1 and encoding == "utf-8":
-            text = data.decode("latin-1")
-        else:
-            raise _encoding_error(data, error, path, secret) from None
+        if not (or_latin1 and encoding == "utf-8"):
+            number = data.count(b"\n", 0, error.start) + 1
+            line = data.splitlines()[number - 1].decode("cp1252", "replace").strip()
+            quoted = "it" if secret or error.encoding != "utf-8" else repr(line[:100])
+            raise ConfigurationError(
+                f"{path}, line {number}: {quoted} is not in UTF-8; save the file as UTF-8"
+            ) from None
+        text = data.decode("latin-1")
     return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
@@ -56,29 +60,13 @@ def _detect_encoding(data: bytes) -> str:
     for mark, encoding in _BYTE_ORDER_MARKS.items():
         if data.startswith(mark):
             return encoding
-    if b"\x00" in data:
-        # In UTF-16, one of the two bytes of each ASCII character is zero.
-        even, odd = data[::2], data[1::2]
-        if _is_mostly_zero(odd) and 0 not in even:
-            return "utf-16-le"
-        if _is_mostly_zero(even) and 0 not in odd:
-            return "utf-16-be"
+    # In UTF-16, one of the two bytes of each ASCII character is zero.
+    even, odd = data[::2], data[1::2]
+    if odd.count(0) > len(odd) / 2 and 0 not in even:
+        return "utf-16-le"
+    if even.count(0) > len(even) / 2 and 0 not in odd:
+        return "utf-16-be"
     return "utf-8"
-
-
-def _is_mostly_zero(data: bytes) -> bool:
-    return data.count(0) > len(data) / 2
-
-
-def _encoding_error(
-    data: bytes, error: UnicodeDecodeError, path: Path, secret: bool
-) -> ConfigurationError:
-    number = data.count(b"\n", 0, error.start) + 1
-    line = data.splitlines()[number - 1].decode("cp1252", "replace").strip()
-    line_text = "it" if secret or error.encoding != "utf-8" else f"{line[:100]!r}"
-    return ConfigurationError(
-        f"{path}, line {number}: {line_text} is not in UTF-8; save the file as UTF-8"
-    )
 
 
 def parse_toml(data: bytes, path: Path) -> dict[str, Any]:

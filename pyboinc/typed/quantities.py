@@ -71,7 +71,6 @@ _PLAIN_DIGITS_PATTERN = re.compile(r"\d*|\d+(?:_\d+)+")  # 1000, 1_000
 _GROUPED_DIGITS_PATTERN = re.compile(r"\d{1,3}(?:([ '.,])\d{3})(?:\1\d{3})*")  # 1 000 000, 1'000
 _INFINITY_PATTERN = re.compile(r"[+-]?inf(?:inity)?", re.IGNORECASE)
 _MAX_CHARACTERS = 1_000
-"""Longer input is rejected without being parsed."""
 
 
 class WrittenFloat(float):
@@ -80,7 +79,6 @@ class WrittenFloat(float):
     text: str
 
     def __new__(cls, text: str) -> WrittenFloat:
-        """Parse *text* as a float."""
         number = super().__new__(cls, text)
         number.text = text
         return number
@@ -163,18 +161,14 @@ def _split_digits(text: str, whole: bool) -> tuple[str, str] | None:
     if not _PLAIN_DIGITS_PATTERN.fullmatch(decimals) or text.endswith(","):
         return None
     if _PLAIN_DIGITS_PATTERN.fullmatch(integer):
-        if whole or separator == ",":
-            _refuse_if_ambiguous(integer, decimals)
+        # The separator could also group thousands in 1,500, but not in 0,500 or 1,5.
+        may_be_grouped = len(decimals) == 3 and 1 <= len(integer) <= 3 and int(integer) != 0
+        if may_be_grouped and (whole or separator == ","):
+            as_fraction = f"{int(integer)}.{int(decimals):03}".rstrip("0").rstrip(".")
+            raise ValueError(
+                f"can be {as_fraction} or {int(integer + decimals)}; write the one that is meant, "
+                "without a thousands separator"
+            )
     elif not _GROUPED_DIGITS_PATTERN.fullmatch(integer):
         return None
     return re.sub(r"\D", "", integer), re.sub(r"\D", "", decimals)
-
-
-def _refuse_if_ambiguous(integer: str, decimals: str) -> None:
-    """Raise if the separator could also group thousands: in 1,500, but not in 0,500 or 1,5."""
-    if len(decimals) == 3 and 1 <= len(integer) <= 3 and int(integer) != 0:
-        as_fraction = f"{int(integer)}.{int(decimals):03}".rstrip("0").rstrip(".")
-        raise ValueError(
-            f"can be {as_fraction} or {int(integer + decimals)}; write the one that is meant, "
-            "without a thousands separator"
-        )

@@ -24,7 +24,7 @@ from pyboinc.backends.boinc.xml_elements import Element, parse
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir.run_record import RunRecord
-from pyboinc.printed import escape_for_crontab, shell_quote
+from pyboinc.printed import shell_quote
 
 CONFIG_XML = "config.xml"
 
@@ -182,7 +182,8 @@ def setup_command(root: Path, app: str) -> str:
 
 def cron_line(root: Path) -> str:
     """Return a crontab line that restarts any stopped daemons."""
-    return escape_for_crontab(f"*/5 * * * * {shell_quote('cd', root)} && bin/start --cron")
+    line = f"*/5 * * * * {shell_quote('cd', root)} && bin/start --cron"
+    return line.replace("%", r"\%")  # a bare % would end the command
 
 
 def find_project(settings: Settings, record: RunRecord | None) -> Project:
