@@ -331,7 +331,7 @@ def test_further_modules(judge: Callable[..., Validator], tmp_path: Path) -> Non
     one = judge("def validate(output): return output.value == 3")
     data = b"\x80\x04\x95\x11\x00\x00\x00\x00\x00\x00\x00\x8c\x05later\x8c\x05Later\x93)\x81."
     assert "later.Later" in one.refusal(data)
-    one._classes.add(["later"])
+    one.classes.add(["later"])
     one.add({"later"})
     assert one.refusal(data) is None
     sys.modules.pop("later", None)
