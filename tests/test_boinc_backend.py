@@ -25,7 +25,7 @@ from contract import BoincSide
 from pyboinc import config, disk
 from pyboinc.backends import Counts, Failure
 from pyboinc.backends.boinc import batch, database, standstill, watch
-from pyboinc.backends.boinc.archive_signing import NotSigned
+from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.batch import BatchState
 from pyboinc.backends.boinc.batch_table import create_batch

@@ -9,11 +9,8 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from contract import BoincSide
 
-from pyboinc.backends.boinc.batch import Workunit
-from pyboinc.backends.boinc.failures import JobLimits, make_attempt, make_failure
+from pyboinc.backends.boinc.failures import describe_error_mask, make_attempt
 from pyboinc.backends.boinc.results import ResultRow
-from pyboinc.backends.boinc.workunit_names import WorkunitName
-from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
 
 RAISED = """
@@ -115,10 +112,7 @@ def test_an_output_that_was_too_large_to_be_uploaded_has_advice() -> None:
 
 def test_each_bit_of_an_error_mask_is_said() -> None:
     """A job that uses up both its errors and its instances has both bits: 10 is seen most often."""
-    workunit = Workunit(1, WorkunitName(1, 1), succeeded=False, error_mask=10)
-    assert make_failure(workunit, (), JobLimits(Limits())).reason == (
-        "too many errors, too many total results"
-    )
+    assert describe_error_mask(10) == "too many errors, too many total results"
 
 
 def test_a_signal_that_a_slave_writes_of_is_not_its_own() -> None:

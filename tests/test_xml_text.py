@@ -8,8 +8,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyboinc.backends.boinc.setup.xml_text import insert_element, remove_element, undo_edit
-from pyboinc.backends.boinc.xml_elements import Element, parse
+from pyboinc.backends.boinc.xml_elements import (
+    Element,
+    insert_element,
+    parse,
+    remove_element,
+    undo_edits,
+)
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.project_xml import encode_text
 
@@ -90,7 +95,7 @@ def test_what_is_put_in_is_all_that_changes(data: bytes) -> None:
         assert after[:begin] + after[begin + len(edit.after.encode()) :] == data
     else:
         assert edit.before == data[daemons.start : daemons.end].decode()
-    assert undo_edit(after, edit) == data
+    assert undo_edits(after, [edit]) == (data, [edit])
 
 
 @given(data=documents(), others=st.booleans())
@@ -101,9 +106,7 @@ def test_several_are_taken_back_in_turn(data: bytes, others: bool) -> None:
     if others:
         second = second.replace(b"</boinc>", b"<!-- since -->\n</boinc>")
         data = data.replace(b"</boinc>", b"<!-- since -->\n</boinc>")
-    back = undo_edit(second, two)
-    assert back is not None
-    assert undo_edit(back, one) == data
+    assert undo_edits(second, [one, two]) == (data, [one, two])
 
 
 def test_what_others_have_changed_is_not_taken_back_as_text() -> None:
@@ -111,7 +114,7 @@ def test_what_others_have_changed_is_not_taken_back_as_text() -> None:
     data = b"<boinc>\n  <daemons>\n  </daemons>\n</boinc>\n"
     after, edit = insert_element(data, daemons_of(data), ITEM)
     edited = after.replace(b"-d 3", b"-d 4")
-    assert undo_edit(edited, edit) is None
+    assert undo_edits(edited, [edit]) == (edited, [])
     assert remove_element(edited, daemons_of(edited).children[0]) == data
 
 
@@ -147,7 +150,7 @@ def test_a_project_has_its_own_encoding(encoding: str) -> None:
     assert encode_text(shown) == name.encode(encoding.removesuffix("-sig"))
     after, edit = insert_element(data, daemons_of(data), ITEM)
     assert [each.value("cmd") for each in daemons_of(after).children] == ["feeder -d 3"]
-    assert undo_edit(after, edit) == data
+    assert undo_edits(after, [edit]) == (data, [edit])
 
 
 @pytest.mark.parametrize(

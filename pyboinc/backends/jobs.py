@@ -18,9 +18,7 @@ from pyboinc.backends.attempts import (
     find_best_explanation,
     outputs_differ,
 )
-from pyboinc.backends.causes import (
-    cause_of_end,
-)
+from pyboinc.backends.causes import cause_of_end
 from pyboinc.errors import RejectedResult
 
 _CANCELLED_BIT = 16

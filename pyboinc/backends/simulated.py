@@ -41,9 +41,8 @@ class SimulatedBackend(Backend):
         self._open_channel()
 
     def _open_channel(self) -> Channel:
-        """Connect to the simulator, and tell it where the job directory is."""
         self._channel = _connect()
-        self._exchange(self._channel, ["directory", str(self._directory.path)])
+        self._call("directory", str(self._directory.path))
         return self._channel
 
     def begin_batch(self, token: str) -> str:
@@ -92,12 +91,9 @@ class SimulatedBackend(Backend):
             self._channel = None
 
     def _call(self, request: str, *arguments: object) -> Any:
-        """Send a request, reconnecting after :meth:`close`, and return the answer."""
-        return self._exchange(self._channel or self._open_channel(), [request, *arguments])
-
-    def _exchange(self, channel: Channel, message: list[object]) -> Any:
-        """Return the answer to *message*, and store the counts and errors that come with it."""
-        channel.send(message)
+        """Return the answer to a request, and store the counts and errors that come with it."""
+        channel = self._channel or self._open_channel()  # reconnects after close()
+        channel.send([request, *arguments])
         reply = channel.wait_for_message()
         if reply is None:
             raise BackendError("pyboinc simulate has ended; nothing is lost: run it again")

@@ -117,7 +117,6 @@ OUTCOME_TEXTS = {
     Outcome.VALIDATE_ERROR: "validate error",
     Outcome.CLIENT_DETACHED: "client detached",
 }
-"""The user-facing description of each outcome."""
 
 
 def describe_outcome(outcome: int, validate_state: int) -> str:
@@ -140,7 +139,6 @@ REASONS_OF_ERRORS = {
     ErrorMask.CANCELLED: "cancelled",
     ErrorMask.NO_CANONICAL_RESULT: "no canonical result",
 }
-"""The user-facing description of each bit of a workunit's error mask."""
 
 #: Exit statuses that BOINC treats specially (``lib/error_numbers.h``).
 EXIT_ABORTED_BY_PROJECT = 202
@@ -242,7 +240,6 @@ class Result:
         return replace(self, server_state=ServerState.OVER, outcome=Outcome.DIDNT_NEED)
 
     def copy(self) -> Result:
-        """Return a shallow copy."""
         return Result(*result_columns(self))
 
 
@@ -255,10 +252,7 @@ Results: TypeAlias = tuple[Result, ...]
 
 
 def find_index(workunit: Workunit, results: Sequence[Result], instance: int) -> int:
-    """Return the index of *instance* among *results*.
-
-    Raises :class:`PyboincError` if there is no such row.
-    """
+    """Return the index of *instance* among *results*; raise if there is no such row."""
     for index, result in enumerate(results):
         if result.instance == instance:
             return index

@@ -18,7 +18,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 from pyboinc.project.states import (
     NEVER,
@@ -38,17 +37,6 @@ from pyboinc.project.states import (
 _MIN_SAFETY_NET_SECONDS = 10 * 86400.0
 
 
-class InstanceCounts(NamedTuple):
-    """A summary of a workunit's instances by state."""
-
-    unsent: int
-    in_progress: int
-    successes: int
-    errors: int
-    has_unsendable: bool
-    has_new_success: bool
-
-
 def transition(
     workunit: Workunit, results: Sequence[Result], now: float, *, delete_delay: float = 0.0
 ) -> tuple[Workunit, Results]:
@@ -59,20 +47,24 @@ def transition(
     """
     rows = list(results)  # the steps below replace items of `rows`, and modify `updated`
     _time_out_overdue(rows, now)
-    if _is_canonical_file_deleted(workunit, rows):
-        _mark_too_late(rows)
-    counts = _count_instances(rows)
+    if workunit.canonical_instance is not None:
+        canonical = rows[find_index(workunit, rows, workunit.canonical_instance)]
+        if canonical.file_delete_state == FileDeleteState.DONE:  # nothing is left to compare with
+            _mark_too_late(rows)
     updated = workunit.copy()
-    if counts.has_new_success and counts.successes >= workunit.min_quorum:
+    finished = [row for row in rows if row.server_state == ServerState.OVER]
+    verdicts = [row.validate_state for row in finished if row.outcome == Outcome.SUCCESS]
+    successes = len(verdicts) - verdicts.count(ValidateState.INVALID)
+    if ValidateState.INIT in verdicts and successes >= workunit.min_quorum:
         updated.need_validate = True
     # Every instance that failed, timed out, was INVALID or was not needed calls for a replacement,
     # even if there is a canonical result.  A workunit with a valid output can therefore fail too.
-    useful = counts.unsent + counts.in_progress + counts.successes
-    wanted = max(0, workunit.target_nresults - useful)
+    unfinished = len(rows) - len(finished)
+    wanted = max(0, workunit.target_nresults - unfinished - successes)
     allowed = workunit.max_total_results - len(rows)
-    if counts.has_unsendable:
+    if any(row.outcome == Outcome.COULDNT_SEND for row in finished):
         updated.error_mask |= ErrorMask.COULDNT_SEND_RESULT
-    if counts.errors > workunit.max_error_results:
+    if sum(row.is_error for row in finished) > workunit.max_error_results:
         updated.error_mask |= ErrorMask.TOO_MANY_ERROR_RESULTS
     if allowed < 0 or (allowed == 0 and wanted > 0):
         updated.error_mask |= ErrorMask.TOO_MANY_TOTAL_RESULTS
@@ -100,28 +92,6 @@ def _mark_too_late(rows: list[Result]) -> None:
     for index, row in enumerate(rows):
         if row.outcome == Outcome.SUCCESS and row.validate_state == ValidateState.INIT:
             rows[index] = replace(row, validate_state=ValidateState.TOO_LATE)
-
-
-def _is_canonical_file_deleted(workunit: Workunit, rows: Sequence[Result]) -> bool:
-    """Return whether the canonical output, needed to validate late results, has been deleted."""
-    if workunit.canonical_instance is None:
-        return False
-    canonical = rows[find_index(workunit, rows, workunit.canonical_instance)]
-    return canonical.file_delete_state == FileDeleteState.DONE
-
-
-def _count_instances(rows: Sequence[Result]) -> InstanceCounts:
-    finished = [row for row in rows if row.server_state == ServerState.OVER]
-    successes = [row for row in finished if row.outcome == Outcome.SUCCESS]
-    in_progress = sum(row.server_state == ServerState.IN_PROGRESS for row in rows)
-    return InstanceCounts(
-        unsent=len(rows) - len(finished) - in_progress,
-        in_progress=in_progress,
-        successes=sum(row.validate_state != ValidateState.INVALID for row in successes),
-        errors=sum(row.is_error for row in finished),
-        has_unsendable=any(row.outcome == Outcome.COULDNT_SEND for row in finished),
-        has_new_success=any(row.validate_state == ValidateState.INIT for row in successes),
-    )
 
 
 def _give_up(updated: Workunit, rows: list[Result]) -> None:

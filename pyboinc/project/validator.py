@@ -179,5 +179,4 @@ def _with_verdict(row: Result, agrees: bool) -> Result:
 
 
 def _as_validate_error(row: Result) -> Result:
-    """Return *row* marked as having an unusable output."""
     return replace(row, outcome=Outcome.VALIDATE_ERROR, validate_state=ValidateState.INVALID)

@@ -30,14 +30,12 @@ class VersionId(NamedTuple):
 
     @classmethod
     def of(cls, version: Version) -> VersionId:
-        """Return the ID of a *version* that was found on disk."""
         return cls(version.number, version.platform)
 
 
 class VersionRow(NamedTuple):
     """What the database knows about an app version."""
 
-    #: whether the version is no longer sent to hosts
     is_deprecated: bool
     #: BOINC's description of the version's files
     xml_document: str
@@ -64,7 +62,6 @@ def next_version_text(ids: Iterable[VersionId]) -> str:
 
 
 def read_contents(version: Version, directory: Path) -> VersionContents:
-    """Read ``version.xml`` in the *directory* of *version*."""
     try:
         xml = (directory / "version.xml").read_bytes()
     except OSError:
@@ -98,13 +95,6 @@ def query_versions(database: Database, app: str) -> dict[VersionId, VersionRow]:
     return versions
 
 
-def query_current_versions(database: Database, project: Project) -> list[VersionContents]:
-    """Return the version that hosts currently get, for each platform."""
-    rows = query_versions(database, project.app)
-    active = [version_id for version_id, row in rows.items() if not row.is_deprecated]
-    return read_newest_versions(active, project)
-
-
 def query_platforms(database: Database, app: str) -> tuple[list[str], bool]:
     """Return the platforms that *app* has versions for, and whether one job may go to several."""
     query = "select homogeneous_redundancy or homogeneous_app_version from app where id=%s"
@@ -120,35 +110,11 @@ def query_platforms(database: Database, app: str) -> tuple[list[str], bool]:
 def missing_from_all_versions(
     imports: Iterable[str], versions: Collection[VersionContents]
 ) -> list[str]:
-    """Return the *imports* that none of the *versions* provides.
-
-    The list is empty if the contents of any version are unknown.
-    """
+    """Return the *imports* that no version provides; [] if any version is unknown."""
     known_modules = [version.modules for version in versions if version.modules is not None]
     if not known_modules or len(known_modules) < len(versions):
         return []
     return sorted(set(imports).difference(*known_modules))
-
-
-def find_outdated_versions(
-    versions: Collection[VersionContents],
-) -> list[tuple[VersionContents, list[str]]]:
-    """Return (version, missing modules) for each version that lacks modules of a newer one.
-
-    The newer versions belong to other platforms.  A job can be sent to any platform, so it would
-    fail on hosts that run the outdated version.
-    """
-    outdated = []
-    for version in versions:
-        if version.modules is None:
-            continue
-        newer_modules: set[str] = set()
-        for other in versions:
-            if other.id.number > version.id.number and other.modules:
-                newer_modules |= other.modules
-        if missing := newer_modules - version.modules:
-            outdated.append((version, sorted(missing)))
-    return outdated
 
 
 def build_command(modules: Iterable[str], version: str) -> str:

@@ -1,8 +1,11 @@
-"""Offers archives of the user's code for download, and removes them when no batch needs them.
+"""Signs archives of the user's code, offers them for download, and removes them when unused.
 
-All jobs with the same code share one signed zip archive, even across batches, so BOINC's file
-deleter must not remove it.  Instead, the *usage file* ``<project>/pyboinc/archives/<batch>`` lists
-the archives that a batch uses, and the last batch to end removes the archive.
+Volunteers' computers run only archives that are signed with the project's key.  The signed copy is
+kept in the job directory, so `pyboinc sign` can also create it on another computer.
+
+All jobs with the same code share one archive, even across batches, so BOINC's file deleter must not
+remove it.  Instead, the *usage file* ``<project>/pyboinc/archives/<batch>`` lists the archives that
+a batch uses, and the last batch to end removes the archive.
 """
 
 from __future__ import annotations
@@ -12,63 +15,59 @@ import os
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager, suppress
+from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.boinc.archive_signing import read_or_sign
+from pyboinc.app import signing
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file
-from pyboinc.errors import RejectedResult
-from pyboinc.jobdir import JobDirectory
+from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
+from pyboinc.jobdir import JobDirectory, check_archive
+from pyboinc.jobdir.archives import read_signed
 from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.printed import shell_quote
+from pyboinc.slave.archive import open_archive
 
 ARCHIVE_NAME_PATTERN = re.compile(r"pyb_slave_[0-9a-f]{32}\.zip")
-
 _MAX_USAGE_FILE_BYTES = 1 << 20
 
 
+class NotSigned(BackendError):
+    """An archive has no valid signature, and there is no key to sign it with."""
+
+
+@dataclass
 class Archives:
-    """The archives that one batch uses.
+    """The archives that one batch uses."""
 
-    If the user has edited the code since a job was requested, *replacements* maps the digest of the
-    old archive to that of the new one.
-    """
+    directory: JobDirectory
+    project: Project
+    batch_id: int
+    key_file: Path | None
+    #: digest of a job's archive -> digest of the archive to use, since the user has edited the code
+    replacements: Mapping[str, str]
 
-    def __init__(
-        self,
-        directory: JobDirectory,
-        project: Project,
-        batch_id: int,
-        key_file: Path | None,
-        replacements: Mapping[str, str],
-    ) -> None:
-        self._directory = directory
-        self._project = project
-        self._key_file = key_file
-        self._replacements = replacements
-        self._usage_file = project.pyboinc_folder / "archives" / str(batch_id)
+    def __post_init__(self) -> None:
+        self._usage_file = self.project.pyboinc_folder / "archives" / str(self.batch_id)
         self._staged_names: dict[tuple[str, str], str] = {}  # (script, digest) -> file name
-        self._importers: dict[str, str] = {}
+        self.importers: dict[str, str] = {}  # third-party module -> a staged script that imports it
 
     def stage(self, call: SpooledCall) -> str:
         """Put the archive that *call* needs into the download directory; return its file name."""
-        script, digest = call.slave, self._replacements.get(call.bundle, call.bundle)
+        script, digest = call.slave, self.replacements.get(call.bundle, call.bundle)
         if (script, digest) not in self._staged_names:
-            signed = read_or_sign(self._directory, self._project, script, digest, self._key_file)
+            signed = self._read_or_sign(script, digest)
             name = f"pyb_slave_{sha256(signed).hexdigest()[:32]}.zip"
             with self._lock():
                 self._record_use(name)
-                if not is_staged(self._project, name, len(signed)):
-                    stage_file(self._project, name, signed)
+                if not is_staged(self.project, name, len(signed)):
+                    stage_file(self.project, name, signed)
             self._staged_names[script, digest] = name
-            for module in self._directory.archives.imports_of(digest):
-                self._importers.setdefault(module, script)
+            for module in self.directory.archives.imports_of(digest):
+                self.importers.setdefault(module, script)
         return self._staged_names[script, digest]
-
-    def find_importers(self) -> dict[str, str]:
-        """Map each third-party module that the staged archives need to a script that imports it."""
-        return dict(self._importers)
 
     def release(self) -> None:
         """Remove the archives of this batch, which has ended, unless another batch needs them."""
@@ -81,8 +80,47 @@ class Archives:
                     if batch.isdecimal() and batch != self._usage_file.name:
                         unused -= _read_usage(usage_directory / batch)
                 for name in sorted(unused):
-                    unstage_file(self._project, name)
+                    unstage_file(self.project, name)
             disk.remove(self._usage_file)
+
+    def _read_or_sign(self, script: str, digest: str) -> bytes:
+        """Return the archive with this *digest*, signed to run *script*; sign it if necessary."""
+        public_key_file = self.project.pyboinc_folder / "public_key"
+        try:
+            public_key = signing.read_public_key(public_key_file)
+        except (FileNotFoundError, RejectedArchive) as error:
+            raise ConfigurationError(
+                f"the project has no public key ({error}); its owner must run: "
+                f"{self.project.setup_command}"
+            ) from None
+        path = self.directory.bundle_path(digest)
+        try:
+            signed = read_signed(path)
+            fields, _ = open_archive(signed, public_key)
+            if fields["slave"] == script:
+                return signed
+            reason = f"{path.with_suffix('.signed').name} is signed for {fields['slave']}"
+        except FileNotFoundError:
+            reason = "it is not signed yet"
+        except (RejectedArchive, RejectedResult) as error:
+            reason = str(error)
+        if self.key_file is None:
+            command = shell_quote("pyboinc", "sign", "--key", "FILE", self.directory.path)
+            raise NotSigned(
+                f"volunteers would refuse the archive of {script} ({reason}); run {command} on "
+                "the computer that has the project's private key, or pass the key with "
+                "--signing-key; then run the same command again"
+            )
+        key = signing.load(self.key_file)
+        if signing.public_key(key) != public_key:
+            raise ConfigurationError(
+                f"the key {self.key_file} is not the project's: its volunteers trust the one in "
+                f"{public_key_file}"
+            )
+        check_archive(path, digest)
+        signed = signing.sign_archive(path.read_bytes(), script, key)
+        disk.publish(path.with_suffix(".signed"), signed)
+        return signed
 
     def _record_use(self, name: str) -> None:
         try:

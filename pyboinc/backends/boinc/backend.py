@@ -26,7 +26,7 @@ from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.delivery import Delivery
-from pyboinc.backends.boinc.failures import make_attempts, read_job_limits
+from pyboinc.backends.boinc.failures import make_attempts
 from pyboinc.backends.boinc.job_maker import JobMaker
 from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.quorum_check import check_quorum
@@ -39,7 +39,6 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.log import say
 
 _POLL_SECONDS = 0.05
-"""Seconds between checks for new outcomes while the master waits."""
 
 
 class _Session(NamedTuple):
@@ -168,11 +167,13 @@ class BoincBackend(Backend):
 
     def _report_imports(self) -> None:
         """Register the jobs' third-party imports, and warn about any that hosts don't have."""
-        project, importers = self._project, self._session.archives.find_importers()
+        project, importers = self._project, self._session.archives.importers
         if not importers:
             return
         self._register(sorted(importers))
-        versions = app_versions.query_current_versions(self._database, project)
+        rows = app_versions.query_versions(self._database, project.app)
+        active = [version_id for version_id, row in rows.items() if not row.is_deprecated]
+        versions = app_versions.read_newest_versions(active, project)
         missing = app_versions.missing_from_all_versions(importers, versions)
         if missing and missing != self._reported_modules:
             self._reported_modules = missing
@@ -281,9 +282,7 @@ class BoincBackend(Backend):
         latest = batch.latest_name(int(sequence))
         workunits = batch.find_by_name([*latest.predecessors(), latest])
         rows = results.read_sent_results(self._database, [workunit.id for workunit in workunits])
-        if not rows:
-            return ()
-        return make_attempts(rows, read_job_limits(self._directory, latest.sequence))
+        return make_attempts(rows, self._directory, latest.sequence) if rows else ()
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         # Query eagerly, so that a database error is raised here rather than during iteration.

@@ -74,7 +74,6 @@ class Workunit(NamedTuple):
 
     @property
     def finished(self) -> bool:
-        """Whether the workunit has succeeded or failed."""
         return self.succeeded or self.error_mask != 0
 
 
@@ -102,20 +101,15 @@ class Batch:
         self.id = batch_id
         self._reissue_counts = self._read_reissue_counts()
 
-    def state(self) -> int:
-        """Return the batch's :class:`BatchState`, or ``INIT`` if somebody has deleted its row."""
-        rows = self.database.execute("select state from batch where id=%s", self.id)
-        return int(rows[0][0]) if rows else BatchState.INIT
-
-    def state_if_available(self) -> int | None:
-        """Like :meth:`state`, but return None instead of waiting if the database is down."""
-        rows = self.database.try_execute("select state from batch where id=%s", self.id)
+    def state(self, wait: bool = True) -> int | None:
+        """Return the :class:`BatchState`; without *wait*, None while the database is down."""
+        execute = self.database.execute if wait else self.database.try_execute
+        rows = execute("select state from batch where id=%s", self.id)
         if rows is None:
             return None
-        return int(rows[0][0]) if rows else BatchState.INIT
+        return int(rows[0][0]) if rows else BatchState.INIT  # somebody has deleted the row
 
     def update(self, **columns: float) -> None:
-        """Change columns in the batch's row."""
         assignments = ", ".join(f"{name}=%s" for name in columns)
         query = f"update batch set {assignments} where id=%s"
         self.database.execute(query, *columns.values(), self.id)
@@ -137,11 +131,9 @@ class Batch:
         self._reissue_counts.update(sequences)
 
     def latest_name(self, sequence: int) -> WorkunitName:
-        """Return the name of a job's latest workunit."""
         return WorkunitName(self.id, sequence, self._reissue_counts[sequence])
 
     def is_latest(self, name: WorkunitName) -> bool:
-        """Return whether *name* is the name of its job's latest workunit."""
         return name.reissue_count == self._reissue_counts[name.sequence]
 
     def superseded_names(self) -> list[str]:
@@ -169,11 +161,9 @@ class Batch:
         return {workunit.sequence: workunit for workunit in workunits}
 
     def find_by_name(self, names: Iterable[WorkunitName]) -> list[Workunit]:
-        """Return the workunits that have one of these names."""
         return self._find_by("name", [str(name) for name in names])
 
     def find_by_id(self, workunit_ids: Sequence[int]) -> list[Workunit]:
-        """Return the workunits that have one of these IDs."""
         return self._find_by("id", workunit_ids)
 
     def _find_by(self, column: str, values: Sequence[object]) -> list[Workunit]:
@@ -193,7 +183,6 @@ class Batch:
                 )
 
     def unfinished_ids(self) -> list[int]:
-        """Return the IDs of all unfinished workunits, in ascending order."""
         query = f"select id from workunit where batch=%s and {UNFINISHED_SQL} order by id"
         return [workunit_id for (workunit_id,) in self.database.execute(query, self.id)]
 
@@ -203,10 +192,6 @@ class Batch:
         return bool(self.database.execute(query, self.id))
 
     # Counting.
-
-    def count_workunits(self) -> int:
-        """Return how many workunits the batch has, including superseded ones."""
-        return self.database.count("workunit where batch=%s", self.id)
 
     def count_outcomes(self, is_aborted: bool, only_delivered: bool) -> OutcomeCounts:
         """Count the jobs by outcome.

@@ -13,10 +13,9 @@ import fcntl
 import os
 import re
 import subprocess
-from collections.abc import Iterable
+from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.backends.boinc.project import Project
@@ -30,20 +29,13 @@ _MAX_STDERR_BYTES = 1 << 16
 _MAX_ERROR_CHARACTERS = 300
 
 
-class StagedJob(NamedTuple):
-    """A job whose files are ready for download: its code (*archive*) and ``<name>.in``."""
-
-    name: str
-    archive: str
-
-
 def run_create_work(
-    project: Project, batch: int, jobs: Iterable[StagedJob], limits: Limits, lock_directory: Path
+    project: Project, batch: int, jobs: Mapping[str, str], limits: Limits, lock_directory: Path
 ) -> str | None:
     """Try to create a workunit for each job; return an error message, or None if there was none.
 
-    All *jobs* share the same *limits*, because old servers allow only one template per run.
-    Raises :class:`BackendError` only if a retry is pointless, because the program can't be started.
+    *jobs* maps workunit names to archives of code.  These, and ``<name>.in``, must be staged.  All
+    jobs share the same *limits*, because old servers allow only one template per run.
     """
     template = ensure_template(project, limits)
     command = [
@@ -55,7 +47,7 @@ def run_create_work(
         *("--priority", str(limits.priority)),
         "--stdin",
     ]
-    lines = "".join(f"--wu_name {job.name} {job.archive} {job.name}.in\n" for job in jobs)
+    lines = "".join(f"--wu_name {name} {archive} {name}.in\n" for name, archive in jobs.items())
     disk.crash_point("create work", template)
     try:
         status, stderr = _run(command, lines, project.root, lock_directory / _LOCK_FILE_NAME)
@@ -67,7 +59,9 @@ def run_create_work(
         ) from error
     if status == 0 and not stderr.strip():
         return None
-    return f"status {status}: {_shorten_error(stderr)}"
+    without_sql = re.split(r"insert into|INSERT INTO|values ?\(", stderr, maxsplit=1)[0]
+    excerpt = " ".join(without_sql.split())[:_MAX_ERROR_CHARACTERS] or "no error message"
+    return f"status {status}: {excerpt}"
 
 
 def _run(command: list[str], lines: str, root: Path, lock_file: Path) -> tuple[int, str]:
@@ -97,9 +91,3 @@ def wait_for_create_work(lock_directory: Path) -> None:
     path = lock_directory / _LOCK_FILE_NAME
     with disk.wrap_os_errors("lock", path), open(path, "a") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-
-
-def _shorten_error(stderr: str) -> str:
-    """Return the beginning of *stderr*, without the SQL statement that may follow it."""
-    text = re.split(r"insert into|INSERT INTO|values ?\(", stderr, maxsplit=1)[0]
-    return " ".join(text.split())[:_MAX_ERROR_CHARACTERS] or "no error message"

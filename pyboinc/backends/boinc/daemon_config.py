@@ -81,7 +81,6 @@ class Daemon(NamedTuple):
 
     @property
     def words(self) -> list[str]:
-        """The command, split into words."""
         try:
             return shlex.split(self.command)
         except ValueError:
@@ -89,7 +88,6 @@ class Daemon(NamedTuple):
 
     @property
     def program(self) -> str:
-        """The name of the program, without its directory."""
         return os.path.basename(self.words[0]) if self.words else ""
 
     @property
@@ -111,12 +109,10 @@ def parse_daemons(xml_root: Element) -> list[Daemon]:
 
 
 def find_daemons(daemons: Iterable[Daemon], app: str, kind: DaemonKind) -> list[Daemon]:
-    """Return the *daemons* of the given *kind* that serve *app*."""
     return [daemon for daemon in daemons if daemon.app == app and kind in daemon.program]
 
 
 def assimilator_command(app: str) -> str:
-    """Return the command of PyBOINC's assimilator."""
     return f"script_assimilator -d 3 --app {app} --sleep_interval 1 --script {scripts.ASSIMILATE}"
 
 

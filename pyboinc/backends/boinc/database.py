@@ -23,11 +23,7 @@ READER_TIMEOUT_SECONDS = 3.0
 """How long short-lived commands such as ``pyboinc status`` wait for the database."""
 
 _WARN_AFTER_SECONDS = 2.0
-"""How long an outage lasts before the user is warned."""
-
 _RETRY_SECONDS = 0.25
-"""The delay between attempts to reach an unavailable server."""
-
 _CONNECT_TIMEOUT_SECONDS = 10
 _READ_TIMEOUT_SECONDS = 600
 _MAX_ERROR_CHARACTERS = 300

@@ -7,9 +7,8 @@ A row becomes an :class:`Attempt`: one run of the *slave* (the user's code) on o
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
-from typing import NamedTuple
 
 from pyboinc.backends import Attempt, Failure
 from pyboinc.backends.attempts import CLIENT_ERROR, mark_uncompared_as_success
@@ -31,26 +30,25 @@ from pyboinc.project.states import (
 _CLIENT_MESSAGE_PATTERN = re.compile(r"<message>\n?(.*?)</message>", re.DOTALL)
 
 
-class JobLimits(NamedTuple):
-    """A job's limits, and where they come from, which decides how users are told to raise them."""
-
-    values: Limits
-    #: the names of the limits that are set in the program's code, rather than by flags or defaults
-    set_by_program: Collection[str] = ()
-
-
-def read_job_limits(directory: JobDirectory, sequence: int) -> JobLimits:
-    """Return the limits of the job with this *sequence* (its number within the batch)."""
+def _read_limits(directory: JobDirectory, sequence: int) -> tuple[Limits, set[str]]:
+    """Return a job's limits, and the names of those that only an edit of the program can raise."""
     overrides, record = directory.spool.call(sequence).limits, directory.run_record
-    return JobLimits(
-        Limits(**record.limits).replace(**overrides), {*overrides, *record.limits_in_program}
-    )
+    return Limits(**record.limits).replace(**overrides), {*overrides, *record.limits_in_program}
 
 
-def make_attempts(rows: Sequence[ResultRow], limits: JobLimits) -> tuple[Attempt, ...]:
-    """Convert the *rows* of one job into attempts."""
-    attempts = [_add_limit_message(make_attempt(row), limits) for row in rows]
-    return mark_uncompared_as_success(attempts, limits.values.quorum)
+def make_attempts(
+    rows: Sequence[ResultRow], directory: JobDirectory, sequence: int
+) -> tuple[Attempt, ...]:
+    """Convert the *rows* of the job with this *sequence* (its number within the batch)."""
+    limits, set_in_program = _read_limits(directory, sequence)
+    attempts = []
+    for attempt in map(make_attempt, rows):
+        name = LIMITS_BY_EXIT_STATUS.get(attempt.exit_status)
+        if name and attempt.outcome == CLIENT_ERROR and not attempt.signal:
+            message = limit_message(name, getattr(limits, name), in_program=name in set_in_program)
+            attempt = replace(attempt, stderr=f"{attempt.stderr.rstrip()}\n{message}\n".lstrip())
+        attempts.append(attempt)
+    return mark_uncompared_as_success(attempts, limits.quorum)
 
 
 def make_attempt(row: ResultRow) -> Attempt:
@@ -89,33 +87,25 @@ def _stderr_to_show(report: TaskReport, raw_text: str) -> str:
     return "" if is_from_client else raw_text
 
 
-def _add_limit_message(attempt: Attempt, limits: JobLimits) -> Attempt:
-    """Return *attempt*, with a line appended to its stderr if it exceeded a limit."""
-    name = LIMITS_BY_EXIT_STATUS.get(attempt.exit_status)
-    if name is None or attempt.signal or attempt.outcome != CLIENT_ERROR:
-        return attempt
-    value = getattr(limits.values, name)
-    message = limit_message(name, value, in_program=name in limits.set_by_program)
-    return replace(attempt, stderr=f"{attempt.stderr.rstrip()}\n{message}\n".lstrip())
-
-
-def make_failure(workunit: Workunit, attempts: Sequence[Attempt], limits: JobLimits) -> Failure:
-    """Build the report for a *workunit* that has failed."""
-    reasons = _failure_reasons(workunit.error_mask, attempts, limits)
-    if workunit.is_purged:
-        reasons.append("the hosts' reports are no longer in the project's database")
-    reason = ", ".join(reasons) or "given up"
-    name = workunit.name.job_name
-    return Failure(workunit.sequence, name, reason, workunit.error_mask, tuple(attempts))
-
-
-def _failure_reasons(error_mask: int, attempts: Sequence[Attempt], limits: JobLimits) -> list[str]:
+def make_failure(workunit: Workunit, rows: Sequence[ResultRow], directory: JobDirectory) -> Failure:
+    """Build the report for a *workunit* that has failed, given the *rows* of its results."""
+    sequence, error_mask = workunit.sequence, workunit.error_mask
+    attempts = make_attempts(rows, directory, sequence)
     outcomes = {attempt.outcome for attempt in attempts}
     if outcomes == {OUTCOME_TEXTS[Outcome.NO_REPLY]} and not error_mask & ErrorMask.CANCELLED:
-        host_count = len({attempt.host for attempt in attempts})
-        is_set_by_program = "delay_bound" in limits.set_by_program
-        return [deadline_message(limits.values.delay_bound, host_count, is_set_by_program)]
+        limits, set_in_program = _read_limits(directory, sequence)
+        hosts = {attempt.host for attempt in attempts}
+        reason = deadline_message(limits.delay_bound, len(hosts), "delay_bound" in set_in_program)
+    else:
+        reason = describe_error_mask(error_mask)
+    if workunit.is_purged:
+        reason += ", the hosts' reports are no longer in the project's database"
+    return Failure(sequence, workunit.name.job_name, reason, error_mask, attempts)
+
+
+def describe_error_mask(error_mask: int) -> str:
     # PyBOINC cancels a workunit with one of these bits.  It also lowers the workunit's limits, so
     # BOINC may add misleading "too many ..." bits afterwards.
     cancel_bits = error_mask & (ErrorMask.COULDNT_SEND_RESULT | ErrorMask.CANCELLED)
-    return [text for bit, text in REASONS_OF_ERRORS.items() if bit & (cancel_bits or error_mask)]
+    reasons = [text for bit, text in REASONS_OF_ERRORS.items() if bit & (cancel_bits or error_mask)]
+    return ", ".join(reasons) or "given up"

@@ -11,14 +11,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import md5
-from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.backends.boinc.archive_signing import NotSigned
-from pyboinc.backends.boinc.archives import Archives
+from pyboinc.backends.boinc.archives import Archives, NotSigned
 from pyboinc.backends.boinc.batch import Batch, Workunit, split_into_pages
 from pyboinc.backends.boinc.batch_files import BatchFiles
-from pyboinc.backends.boinc.create_work import StagedJob, run_create_work
+from pyboinc.backends.boinc.create_work import run_create_work
 from pyboinc.backends.boinc.delivery import has_outcome
 from pyboinc.backends.boinc.limit_updates import update_limits
 from pyboinc.backends.boinc.project import Project
@@ -31,15 +29,6 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
 
 _MAX_ROUNDS = 5
-"""How many times to try creating the workunits that are still missing."""
-
-
-class Backlog(NamedTuple):
-    """The jobs that need a new workunit."""
-
-    #: the sequences of the jobs that have none
-    missing: Sequence[int]
-    outdated: list[Workunit]
 
 
 class JobMaker:
@@ -57,11 +46,13 @@ class JobMaker:
 
     # Workunits that exist already.
 
-    def reconcile(self, start: int, stop: int, submitted: int) -> Backlog:
+    def reconcile(
+        self, start: int, stop: int, submitted: int
+    ) -> tuple[Sequence[int], list[Workunit]]:
         """Bring the workunits of the jobs in ``range(start, stop)`` in line with the spool.
 
-        This restores their files, updates their limits, and returns what is left to do.  The first
-        *submitted* jobs are never missing: if they have no rows, the project has purged them.
+        Return what is left to do: the jobs that have no workunit, and the outdated workunits.  The
+        first *submitted* jobs are never missing: if they have no rows, the project has purged them.
         """
         discarded = self._files.read_discard_list()
         exists = bytearray(stop - start)  # a flag for each job; a set would be far larger
@@ -75,7 +66,10 @@ class JobMaker:
                 is_outdated = was_discarded and not has_outcome(self._directory, workunit.sequence)
             else:
                 self._restore_input(workunit, call)
-                is_outdated = self._stage_archive_if_signed(call) != workunit.archive
+                try:
+                    is_outdated = self._archives.stage(call) != workunit.archive
+                except NotSigned:
+                    is_outdated = True
             if is_outdated and self._batch.is_latest(workunit.name):
                 outdated.append(workunit)
         if outdated or discarded:
@@ -85,10 +79,9 @@ class JobMaker:
         missing: Sequence[int] = range(max(start, submitted), stop)
         if any(exists):
             missing = [sequence for sequence in missing if not exists[sequence - start]]
-        return Backlog(missing, outdated)
+        return missing, outdated
 
     def _read_workunits(self, start: int, stop: int) -> Iterator[Workunit]:
-        """Yield the workunits of the jobs in ``range(start, stop)``."""
         if start == 0:  # resuming: one scan is quicker than a lookup for each job
             for workunits in self._batch.read_pages():
                 yield from (workunit for workunit in workunits if workunit.sequence < stop)
@@ -98,7 +91,6 @@ class JobMaker:
                 yield from self._batch.find_by_name(names)
 
     def _check_input(self, workunit: Workunit, call: SpooledCall) -> None:
-        """Raise if the workunit's input differs from the input of *call*."""
         digest = md5(self._directory.spool.data(call), usedforsecurity=False).hexdigest()
         if digest != workunit.input_md5:
             raise CheckpointMismatch(
@@ -117,13 +109,6 @@ class JobMaker:
         # If the job finished meanwhile, BOINC's file deleter may have run already, so clean up.
         if any(row.finished for row in self._batch.find_by_id([workunit.id])):
             unstage_file(self._project, name)
-
-    def _stage_archive_if_signed(self, call: SpooledCall) -> str | None:
-        """Stage the archive that *call* now requires; return its file name, or None if unsigned."""
-        try:
-            return self._archives.stage(call)
-        except NotSigned:
-            return None
 
     def _discard_outputs(self, outdated: Sequence[Workunit], discarded: set[str]) -> None:
         """Have the assimilator discard the outputs of *outdated* workunits from now on.
@@ -145,15 +130,10 @@ class JobMaker:
 
     def create(self, sequences: Sequence[int]) -> None:
         """Create a workunit for each job, retrying those that create_work skips."""
-        if not sequences:
-            return
-        expected_count = self._batch.count_workunits() + len(sequences)
         errors: list[str] = []
         for _ in range(_MAX_ROUNDS):
             errors += self._try_to_create(sequences)
-            # Counting is a shortcut for the usual case: it is far cheaper than looking up each job.
-            is_complete = self._batch.count_workunits() >= expected_count
-            missing = [] if is_complete else self._find_missing(sequences)
+            missing = self._find_missing(sequences)
             if not missing:
                 return
             if len(missing) == len(sequences) and len(errors) > 1:
@@ -182,15 +162,15 @@ class JobMaker:
                 if error := run_create_work(project, self._batch.id, jobs, limits, state_directory):
                     yield error
 
-    def _stage_jobs(self, sequences: Sequence[int]) -> dict[Limits, list[StagedJob]]:
-        """Stage the files of these jobs, and return the jobs grouped by their limits."""
+    def _stage_jobs(self, sequences: Sequence[int]) -> dict[Limits, dict[str, str]]:
+        """Stage the jobs' files; return {workunit's name: its archive}, grouped by limits."""
         spool = self._directory.spool
         batch_limits = Limits(**self._directory.run_record.limits)
-        jobs = defaultdict(list)
+        jobs: dict[Limits, dict[str, str]] = defaultdict(dict)
         for sequence in sequences:
             call, name = spool.call(sequence), str(self._batch.latest_name(sequence))
             limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
             self._quorum_check.require(limits.quorum)
-            jobs[limits].append(StagedJob(name, self._archives.stage(call)))
+            jobs[limits][name] = self._archives.stage(call)
             stage_file(self._project, f"{name}.in", spool.data(call))
         return jobs

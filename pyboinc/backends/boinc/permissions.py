@@ -37,8 +37,6 @@ class Barrier(NamedTuple):
 
 
 class User(NamedTuple):
-    """A Unix user and the user's group IDs."""
-
     uid: int
     groups: frozenset[int]
 
@@ -80,7 +78,6 @@ def find_user(uid: int) -> User:
 
 
 def current_user() -> User:
-    """Return the user of this process."""
     return User(os.geteuid(), frozenset({os.getegid(), *os.getgroups()}))
 
 

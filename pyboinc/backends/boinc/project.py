@@ -38,9 +38,6 @@ ONE_RESULT_PER_HOST = "one_result_per_host_per_wu"
 ONE_RESULT_PER_USER = "one_result_per_user_per_wu"
 """Options in ``<config>``; either one prevents a host from getting two results of the same job."""
 
-_DEFAULT_FANOUT = "1024"
-"""BOINC's default number of subdirectories in the download and upload hierarchies."""
-
 
 @dataclass(frozen=True, slots=True)
 class DatabaseLogin:
@@ -72,8 +69,16 @@ class Project:
         self.download_folder = self.root / self._required_value(config, "download_dir")
         self.upload_folder = self.root / self._required_value(config, "upload_dir")
         self.key_folder = self.root / (config.value("key_dir") or "keys")
-        self.fanout = self._read_fanout(config)
         self.pyboinc_folder = self.root / PYBOINC_FOLDER
+        self.output_template = f"templates/{app}_out"  # relative to the project
+        self.setup_command = setup_command(self.root, app)
+        fanout = config.value("uldl_dir_fanout") or "1024"  # BOINC's default
+        if not fanout.isdecimal() or int(fanout) < 1:
+            raise ConfigurationError(
+                f"<uldl_dir_fanout> in {self.root / CONFIG_XML} is {fanout!r}, not a whole number "
+                "above 0"
+            )
+        self.fanout = int(fanout)  # the number of subdirectories for downloads and for uploads
 
     def read_xml(self, name: str) -> tuple[bytes, Element]:
         """Read one of the project's XML files; return its text and its root element."""
@@ -103,7 +108,6 @@ class Project:
         return elements[-1]
 
     def read_daemons(self) -> list[Daemon]:
-        """Read config.xml, and return its daemons."""
         _, xml_root = self.read_xml(CONFIG_XML)
         return parse_daemons(xml_root)
 
@@ -124,36 +128,13 @@ class Project:
             )
         return config.value(name)
 
-    def _read_fanout(self, config: Element) -> int:
-        """Return the number of subdirectories in the download and upload hierarchies."""
-        text = config.value("uldl_dir_fanout") or _DEFAULT_FANOUT
-        if not text.isdecimal() or int(text) < 1:
-            raise ConfigurationError(
-                f"<uldl_dir_fanout> in {self.root / CONFIG_XML} is {text!r}, not a whole number "
-                "above 0"
-            )
-        return int(text)
-
-    @property
-    def setup_command(self) -> str:
-        """The command that prepares this project for PyBOINC."""
-        return setup_command(self.root, self.app)
-
-    @property
-    def output_template(self) -> str:
-        """The path of the application's output template, relative to the project."""
-        return f"templates/{self.app}_out"
-
     def program_path(self, name: str) -> str:
-        """The path of one of the project's programs."""
         return str(self.root / "bin" / name)
 
     def download_path(self, name: str) -> Path:
-        """Return the path of the file *name* in the download hierarchy."""
         return self.download_folder / self._hashed_directory(name) / name
 
     def upload_path(self, name: str) -> Path:
-        """Return the path of the file *name* in the upload hierarchy."""
         return self.upload_folder / self._hashed_directory(name) / name
 
     def _hashed_directory(self, name: str) -> str:

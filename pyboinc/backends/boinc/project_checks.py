@@ -30,12 +30,22 @@ def check_ready(project: Project) -> None:
     """Raise unless *project* is set up for PyBOINC and the current user can submit jobs."""
     check_location(project)
     _check_directories(project)
-    _check_create_work(project)
-    _check_validator(project)
+    create_work = Path(project.program_path("create_work"))
+    if not os.access(create_work, os.X_OK):
+        reason = "BOINC's tools/upgrade installs it"
+        if create_work.exists():
+            reason = explain_access_denied(create_work, project.root, "rx")
+        raise ConfigurationError(f"{create_work} can not be run: {reason}")
+    template = (project.root / project.output_template).read_text("utf-8", "replace")
+    is_output_optional = "<optional/>" in template
+    if is_output_optional and not detects_missing_outputs(project.read_daemons(), project.app):
+        raise ConfigurationError(
+            f"the project {project.root} has another validator now, which would count failed jobs "
+            f"as successful; its owner must run: {project.setup_command}"
+        )
 
 
 def check_location(project: Project) -> None:
-    """Raise if :func:`find_misplacement` finds a problem."""
     if misplacement := find_misplacement(project):
         raise ConfigurationError(f"{misplacement.problem}; {misplacement.remedy}")
 
@@ -84,27 +94,6 @@ def _check_directories(project: Project) -> None:
         if not os.access(path, os.W_OK | os.X_OK):
             reason = explain_access_denied(path, project.root)
             raise ConfigurationError(f"{path} can not be written to: {reason}")
-
-
-def _check_create_work(project: Project) -> None:
-    program = Path(project.program_path("create_work"))
-    if not os.access(program, os.X_OK):
-        reason = "BOINC's tools/upgrade installs it"
-        if program.exists():
-            reason = explain_access_denied(program, project.root, "rx")
-        raise ConfigurationError(f"{program} can not be run: {reason}")
-
-
-def _check_validator(project: Project) -> None:
-    """Raise if outputs are optional, but the validator would not notice a missing one."""
-    template = (project.root / project.output_template).read_text("utf-8", "replace")
-    if "<optional/>" in template and not detects_missing_outputs(
-        project.read_daemons(), project.app
-    ):
-        raise ConfigurationError(
-            f"the project {project.root} has another validator now, which would count failed jobs "
-            f"as successful; its owner must run: {project.setup_command}"
-        )
 
 
 def grant_write_access(project: Project, directory: Path) -> None:

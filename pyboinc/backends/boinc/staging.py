@@ -52,7 +52,6 @@ def is_staged(project: Project, name: str, size: int) -> bool:
 
 
 def unstage_file(project: Project, name: str) -> None:
-    """Remove the file *name* and its checksum file, if they exist."""
     path = project.download_path(name)
     disk.remove(path)
     disk.remove(Path(f"{path}.md5"))

@@ -16,12 +16,10 @@ from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
 from pyboinc.project.states import Outcome, ServerState
 
-REPORT_AFTER_SECONDS = 60.0
-"""How long jobs may wait before the user is told why."""
-
 _OFFERED_AFTER_SECONDS = 15
 """How long it can take before a new result is offered to hosts."""
 
+REPORT_AFTER_SECONDS = 60.0
 _POLL_SECONDS = 10.0
 _MAX_HOST_SILENCE_SECONDS = 3600
 
@@ -52,17 +50,14 @@ class StandstillReporter:
         now = time.monotonic()
         if self._next_diagnosis_time is None:
             self._next_diagnosis_time = now + REPORT_AFTER_SECONDS
-        if now >= self._next_diagnosis_time:
-            self._next_diagnosis_time = now + _POLL_SECONDS
-            self._report(self._diagnose(batch))
-
-    def _diagnose(self, batch: int) -> Diagnosis | None:
-        create_time = oldest_unsent_time(self._database, batch)
-        if create_time is None:  # nothing is waiting to be sent, so the daemons must be behind
-            return _refer_to_doctor(self._project, "the project's daemons are not processing them")
-        return diagnose_unsent_jobs(self._database, self._project, create_time)
-
-    def _report(self, diagnosis: Diagnosis | None) -> None:
+        if now < self._next_diagnosis_time:
+            return
+        self._next_diagnosis_time = now + _POLL_SECONDS
+        if (create_time := oldest_unsent_time(self._database, batch)) is not None:
+            diagnosis = diagnose_unsent_jobs(self._database, self._project, create_time)
+        else:  # nothing is waiting to be sent, so the daemons must be behind
+            cause = "the project's daemons are not processing them"
+            diagnosis = _refer_to_doctor(self._project, cause)
         # Remedies are compared rather than causes, which contain numbers that keep changing.
         if diagnosis is not None and diagnosis.remedy != self._reported_remedy:
             self._reported_remedy = diagnosis.remedy

@@ -57,7 +57,6 @@ def workunit_columns(limits: Limits) -> dict[str, float]:
 
 
 def input_template(limits: Limits) -> str:
-    """Return the text of the input template for jobs with these *limits*."""
     columns = workunit_columns(limits)
     del columns["priority"]  # create_work takes it as an option, not from the template
     lines = [

@@ -45,7 +45,7 @@ class BatchWatcher:
             return False
         self._next_poll = now + POLL_SECONDS
         self._delivery.deliver_kept_outputs()
-        state = self._batch.state_if_available()
+        state = self._batch.state(wait=False)
         if state is None:
             return False
         self._cancel_if_ended(state)

@@ -1,17 +1,29 @@
-"""Parses a BOINC project's XML files, recording the byte offsets of each element for editing.
+"""Parses a BOINC project's XML files, and edits single elements, preserving every other byte.
 
 Like BOINC's own programs, and unlike an ordinary XML parser, it ignores the declared encoding, so
-that passwords and paths keep their exact bytes.
+that passwords and paths keep their exact bytes.  Administrators edit the files by hand, with
+comments and their own indentation, which re-serialising would destroy.  Each edit stores the old
+and the new text, so that it can be undone exactly.
 """
 
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from dataclasses import dataclass, field
+from typing import NamedTuple
 from xml.parsers import expat
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.project_xml import BYTE_ENCODING, BYTE_ORDER_MARK, check_bytes, decode_letters
+from pyboinc.typed.project_xml import (
+    BYTE_ENCODING,
+    BYTE_ORDER_MARK,
+    check_bytes,
+    decode_letters,
+    encode_text,
+)
+
+_INDENT = "    "
 
 _TAG_PATTERN = re.compile(rb"""[^"'>]*(?:(?:"[^"]*"|'[^']*')[^"'>]*)*>""")
 """Matches up to the first ``>`` that is not inside quotes."""
@@ -38,14 +50,10 @@ class Element:
         return decode_letters(self.raw_text.strip())
 
     def find_all(self, name: str) -> list[Element]:
-        """Return the children called *name*."""
         return [child for child in self.children if child.name == name]
 
     def find_text(self, name: str) -> str | None:
-        """Return the text of the last child called *name*, or None.
-
-        If there are several, BOINC's programs also use the last one.
-        """
+        """Return the text of the last child called *name* (the one that BOINC uses), or None."""
         children = self.find_all(name)
         return children[-1].text if children else None
 
@@ -58,7 +66,7 @@ def parse(data: bytes, name: str) -> Element:
     """Return the root element of *data*; *name* is the file's name for error messages."""
     check_bytes(data, name)
     try:
-        return _ElementReader(data).read()
+        return _ElementReader(data).root
     except expat.ExpatError as error:
         raise ConfigurationError(
             f"{name} can not be read: {error}; fix it first, since BOINC reads it too"
@@ -77,11 +85,7 @@ class _ElementReader:
         self._parser.EndElementHandler = self._end_element
         self._parser.CharacterDataHandler = self._add_characters
         self._open_elements: list[Element] = []
-        self._root: Element
-
-    def read(self) -> Element:
-        self._parser.Parse(self._data[self._bom_length :], True)
-        return self._root
+        self._parser.Parse(data[self._bom_length :], True)
 
     def _start_element(self, name: str, attributes: dict[str, str]) -> None:
         start = self._parser.CurrentByteIndex + self._bom_length
@@ -90,7 +94,7 @@ class _ElementReader:
         if self._open_elements:
             self._open_elements[-1].children.append(element)
         else:
-            self._root = element
+            self.root = element
         self._open_elements.append(element)
 
     def _end_element(self, name: str) -> None:
@@ -109,3 +113,71 @@ def _find_end_of_tag(data: bytes, start: int) -> int:
     """Return the offset just after the tag that begins at *start*, ignoring any quoted `>`."""
     tag = _TAG_PATTERN.match(data, start)
     return tag.end() if tag else len(data)
+
+
+# Editing.
+
+
+class Edit(NamedTuple):
+    """One change of a file: the text *before* was replaced by *after*."""
+
+    before: str
+    after: str
+
+
+def insert_element(data: bytes, parent: Element, xml: str) -> tuple[bytes, Edit]:
+    """Append *xml*, indented by four spaces per level, to *parent*; return new data and edit."""
+    newline = "\r\n" if b"\r\n" in data else "\n"
+    text = "".join(newline + line for line in _reindent(xml, data, parent))
+    line_for_end_tag = newline + _indentation(data, parent.start)
+    if parent.content_start == parent.end:  # an empty element: <name/>
+        start_tag = _decode(data[parent.start : parent.end]).removesuffix("/>").rstrip() + ">"
+        return replace_element(data, parent, f"{start_tag}{text}{line_for_end_tag}</{parent.name}>")
+    position = len(data[: parent.content_end].rstrip())
+    if b"\n" not in data[position : parent.content_end]:
+        text += line_for_end_tag
+    return data[:position] + encode_text(text) + data[position:], Edit("", text)
+
+
+def replace_element(data: bytes, element: Element, xml: str) -> tuple[bytes, Edit]:
+    """Replace *element* with *xml*; return the new data, and the edit."""
+    edit = Edit(_decode(data[element.start : element.end]), xml)
+    return data[: element.start] + encode_text(xml) + data[element.end :], edit
+
+
+def _reindent(xml: str, data: bytes, parent: Element) -> Iterator[str]:
+    """Yield the lines of *xml*, indented in the same way as the children of *parent*."""
+    parent_indent = _indentation(data, parent.start)
+    child_indent = _indentation(data, parent.children[0].start) if parent.children else ""
+    if len(child_indent) <= len(parent_indent):
+        child_indent = parent_indent + _INDENT
+    one_level = child_indent.removeprefix(parent_indent)
+    for line in xml.splitlines():
+        depth = (len(line) - len(line.lstrip())) // len(_INDENT)
+        yield child_indent + depth * one_level + line.lstrip()
+
+
+def _decode(data: bytes) -> str:
+    """The inverse of ``encode_text``, even for bytes that are not valid UTF-8."""
+    return data.decode("utf-8", "surrogateescape")
+
+
+def _indentation(data: bytes, position: int) -> str:
+    """Return the leading whitespace of the line that contains *position*."""
+    line = data[data.rfind(b"\n", 0, position) + 1 : position]
+    return line[: len(line) - len(line.lstrip(b" \t"))].decode("ascii")
+
+
+def remove_element(data: bytes, element: Element) -> bytes:
+    """Return *data* without *element* and the whitespace before it."""
+    return data[: len(data[: element.start].rstrip())] + data[element.end :]
+
+
+def undo_edits(data: bytes, edits: list[Edit]) -> tuple[bytes, list[Edit]]:
+    """Revert the *edits* whose text occurs exactly once; return the new data and these edits."""
+    undone: list[Edit] = []
+    for edit in reversed(edits):
+        if data.count(encode_text(edit.after)) == 1:
+            data = data.replace(encode_text(edit.after), encode_text(edit.before))
+            undone.insert(0, edit)
+    return data, undone

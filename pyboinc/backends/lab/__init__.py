@@ -13,9 +13,9 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import astuple, dataclass
+from dataclasses import astuple
 from pathlib import Path
-from typing import Any
+from typing import Any, TypedDict, cast
 
 from pyboinc.app.output_rules import load_user_rules
 from pyboinc.backends import Attempt, Backend, Counts
@@ -38,17 +38,17 @@ _MAX_REQUEST_BYTES = 32_000_000
 _LONG_POLL_SECONDS = 20
 
 
-@dataclass
-class _Session:
-    """What the lab reported when the batch was begun."""
+class _Session(TypedDict):
+    """The part of the lab's reply to "begin" that is needed later."""
 
-    batch_id: str
+    batch: int | str
     #: the digests of the archives that the lab has
-    archives: set[str]
+    archives: list[str]
     platforms: list[str]
     #: the third-party modules on the lab's computers; None if unknown
     modules: list[str] | None
-    add_package_command: str
+    #: the command with which the administrator adds one
+    add_package: str
 
 
 class LabBackend(Backend):
@@ -72,7 +72,7 @@ class LabBackend(Backend):
         self._client.request("/", {"protocol": PROTOCOL})
 
     def begin_batch(self, token: str) -> str:
-        return self._ensure_session(token).batch_id
+        return str(self._ensure_session(token)["batch"])
 
     def _ensure_session(self, token: str) -> _Session:
         if self._session is not None:
@@ -99,13 +99,7 @@ class LabBackend(Backend):
                 f"the lab's jobs for this batch differ from those in {spool.path}, which may come "
                 "from an older backup; start a new batch with --fresh"
             )
-        self._session = _Session(
-            batch_id=str(reply["batch"]),
-            archives=set(reply["archives"]),
-            platforms=reply["platforms"],
-            modules=reply["modules"],
-            add_package_command=reply["add_package"],
-        )
+        self._session = cast(_Session, reply)
         return self._session
 
     def submit(self, first: int, last: int) -> None:
@@ -133,18 +127,18 @@ class LabBackend(Backend):
     def _upload_archive(self, digest: str, description: str) -> None:
         """Upload an archive unless the lab has it; raise if its computers could not run it."""
         session, archives = self._ensure_session(self._token), self._directory.archives
-        if digest in session.archives:
+        if digest in session["archives"]:
             return
-        if session.modules is not None:
-            missing = sorted(set(archives.imports_of(digest)).difference(session.modules))
+        if session["modules"] is not None:
+            missing = sorted(set(archives.imports_of(digest)).difference(session["modules"]))
             if missing:
-                commands = [f"{session.add_package_command} {module}" for module in missing]
+                commands = [f"{session['add_package']} {module}" for module in missing]
                 raise ConfigurationError(
                     f"{description} imports {', '.join(missing)}, which the lab's computers don't "
                     f"have; its administrator must run: {' && '.join(commands)}"
                 )
         self._post("archive", {"digest": digest}, archives.read(digest))
-        session.archives.add(digest)
+        session["archives"].append(digest)
 
     # Commands for the lab's backend.
 
@@ -187,7 +181,7 @@ class LabBackend(Backend):
 
     def platforms(self) -> tuple[list[str], bool]:
         if self._session is not None:
-            return self._session.platforms, False
+            return self._session["platforms"], False
         return self._client.request("/", {"protocol": PROTOCOL}).fields["platforms"], False
 
     def close(self) -> None:

@@ -54,12 +54,10 @@ class LabUnreachable(BackendError):
 
 
 def pack(fields: Mapping[str, Any], data: bytes = b"") -> bytes:
-    """Serialise a message."""
     return json.dumps(fields).encode() + b"\n" + data
 
 
 def unpack(body: bytes) -> Message:
-    """Parse a message; the inverse of :func:`pack`."""
     line, _, data = body.partition(b"\n")
     return Message(json.loads(line), data)
 
@@ -108,7 +106,6 @@ class DoorClient:
         return None
 
     def cancel_poll(self) -> None:
-        """Abandon the pending long poll, if any."""
         if self._pending_poll is not None:
             self._pending_poll.close()
             self._pending_poll = None

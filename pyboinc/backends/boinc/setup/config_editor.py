@@ -20,8 +20,13 @@ from pyboinc.backends.boinc.project import (
 )
 from pyboinc.backends.boinc.setup.daemon_processes import host_name
 from pyboinc.backends.boinc.setup.texts import daemon_xml
-from pyboinc.backends.boinc.setup.xml_text import Edit, insert_element, replace_element
-from pyboinc.backends.boinc.xml_elements import Element, parse
+from pyboinc.backends.boinc.xml_elements import (
+    Edit,
+    Element,
+    insert_element,
+    parse,
+    replace_element,
+)
 from pyboinc.errors import ConfigurationError
 
 

@@ -25,7 +25,6 @@ _STOP_TIMEOUT_SECONDS = 300.0
 """How long a daemon may take to exit; it finishes its current work first."""
 
 _STOP_FILES = ("stop_daemons", "stop_sched")
-"""If one of these files exists, the project is stopped."""
 
 
 def find_pid(root: Path, daemon: Daemon) -> int | None:

@@ -6,7 +6,6 @@ from collections.abc import Collection, Iterable
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.app.versions import Version
@@ -20,51 +19,26 @@ from pyboinc.backends.boinc.setup.steps import RunProgram
 _TIMEOUT_SECONDS = 30.0
 
 
-class App(NamedTuple):
-    name: str
-
-    def __str__(self) -> str:
-        return self.name
-
-
-class Platform(NamedTuple):
-    name: str
-
-    def __str__(self) -> str:
-        return f"platform {self.name}"
-
-
-Entry = App | Platform | Version
-"""Something that setup adds to the database.  The setup record stores its ``str()``."""
-
-
-def is_registered(entry: Entry, registered: registration.AppRegistration) -> bool:
-    """Return whether the database has *entry*."""
-    if isinstance(entry, App):
-        return registered.has_app
-    if isinstance(entry, Platform):
-        return entry.name in registered.platforms
-    return VersionId.of(entry) in registered.versions
-
-
 @dataclass
 class Register(RunProgram):
-    """Runs a program of BOINC's that adds *entries* to the database, and verifies that it did.
+    """Runs a program of BOINC's that adds entries to the database, and verifies that it did.
 
-    These programs may exit with status 0 after an error.
+    These programs may exit with status 0 after an error.  *labels* names the entries, and
+    *versions* are all that the app has.
     """
 
     project: OwnedProject
-    entries: Collection[Entry]
+    labels: set[str]
+    versions: Collection[Version]
 
     def do(self, root: Path) -> None:
         output = self.run(root)
         project, record = self.project, self.project.record
         registered = registration.read_registration_if_possible(project.login, project.app)
-        if registered and not all(is_registered(entry, registered) for entry in self.entries):
+        if registered and not self.labels <= registered.labels(project.app, self.versions):
             raise self.make_error(output)
         # A later run falls back on the record if the database is unavailable.
-        record.registered = sorted({*record.registered, *map(str, self.entries)})
+        record.registered = sorted(self.labels.union(record.registered))
         project.save_record_step().do(root)
 
 

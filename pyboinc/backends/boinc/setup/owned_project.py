@@ -41,7 +41,6 @@ class OwnedProject(Project):
         self.record = earlier or SetupRecord(app)
 
     def _check_owner(self) -> None:
-        """Raise unless this user owns the project."""
         owner = self.root.stat().st_uid
         if os.geteuid() == owner:
             return
@@ -54,7 +53,6 @@ class OwnedProject(Project):
         )
 
     def path(self, name: str) -> Path:
-        """Return the path of a file or a directory in the project."""
         return self.root / name
 
     def relative_name(self, path: Path) -> str:
@@ -67,7 +65,6 @@ class OwnedProject(Project):
         return path.is_dir() and path.stat().st_mode & bits == bits
 
     def read_file(self, name: str) -> bytes | None:
-        """Return the content of the file *name*, or None if it does not exist."""
         try:
             return self.path(name).read_bytes()
         except FileNotFoundError:

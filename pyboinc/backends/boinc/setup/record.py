@@ -10,13 +10,12 @@ from dataclasses import asdict, dataclass, field
 from hashlib import sha256
 from pathlib import Path
 
-from pyboinc.backends.boinc.setup.xml_text import Edit
+from pyboinc.backends.boinc.xml_elements import Edit
 from pyboinc.errors import ConfigurationError
 
 RECORD_FILE = "setup.json"
 _FORMAT_VERSION = 1
 _JSON_KEYS = {"installed_digests": "files", "edited_digests": "texts"}
-"""The fields that have another name in the file."""
 
 
 @dataclass
@@ -47,7 +46,6 @@ class SetupRecord:
         return sha256(data).hexdigest() in self.installed_digests.get(name, [])
 
     def to_json(self) -> bytes:
-        """Serialise the record for ``setup.json``."""
         fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
         return (json.dumps({"format": _FORMAT_VERSION, **fields}, indent=1) + "\n").encode()
 

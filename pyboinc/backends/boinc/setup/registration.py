@@ -7,11 +7,12 @@ These functions do not wait for a database that is down, because `pyboinc setup`
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from contextlib import closing
 from pathlib import Path
 from typing import NamedTuple
 
+from pyboinc.app.versions import Version
 from pyboinc.backends.boinc.app_versions import VersionId, VersionRow, query_versions
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import DatabaseLogin
@@ -31,6 +32,12 @@ class AppRegistration(NamedTuple):
     def active(self) -> set[VersionId]:
         """The versions that are not deprecated, and so may be sent to hosts."""
         return {version for version, row in self.versions.items() if not row.is_deprecated}
+
+    def labels(self, app: str, versions: Iterable[Version]) -> set[str]:
+        """Name what is registered: "APP", "platform NAME", and "VERSION/PLATFORM" of *versions*."""
+        labels = {f"platform {name}" for name in self.platforms}
+        labels |= {str(version) for version in versions if VersionId.of(version) in self.versions}
+        return labels | {app} if self.has_app else labels
 
 
 def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:

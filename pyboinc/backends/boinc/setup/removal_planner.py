@@ -23,8 +23,7 @@ from pyboinc.backends.boinc.setup.database_steps import RetireVersions
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.record import RECORD_FILE
 from pyboinc.backends.boinc.setup.steps import Delete, Plan, SetMode, WriteFile
-from pyboinc.backends.boinc.setup.xml_text import remove_element, undo_edits
-from pyboinc.backends.boinc.xml_elements import Element, parse
+from pyboinc.backends.boinc.xml_elements import Element, parse, remove_element, undo_edits
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.printed import shell_quote, shorten_list
 
@@ -39,7 +38,6 @@ class RemovalPlanner:
         self._force = force
 
     def make_plan(self) -> Plan:
-        """Return the plan for the project."""
         project = self._project
         if not project.is_set_up:  # an interrupted run may have left an empty directory
             if project.pyboinc_folder.is_dir() and not any(project.pyboinc_folder.iterdir()):

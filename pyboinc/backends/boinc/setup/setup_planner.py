@@ -27,11 +27,10 @@ from pyboinc.backends.boinc.setup.file_planner import FilePlanner
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.steps import MakeDirectory, Plan, SetMode
 from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
-from pyboinc.backends.boinc.setup.xml_text import undo_edits
+from pyboinc.backends.boinc.xml_elements import undo_edits
 from pyboinc.errors import ConfigurationError
 
 DEFAULT_MAX_OUTPUT_BYTES = 64_000_000
-"""The size limit for a job's output, unless the administrator sets another."""
 
 _BOINC_PROGRAMS = ["script_assimilator", "script_validator", "xadd", "update_versions"]
 _SHARED_DIRECTORY_BITS = stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG
@@ -59,7 +58,6 @@ class SetupPlanner:
         self._files = FilePlanner(project, self._plan)
 
     def make_plan(self) -> Plan:
-        """Return the plan for the project."""
         self._project.check_programs(_BOINC_PROGRAMS)
         self._forget_unapplied_edits()
         self._plan_directories()

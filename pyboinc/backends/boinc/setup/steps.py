@@ -28,7 +28,6 @@ _SECRET_ELEMENT_PATTERN = re.compile(
 _PROGRAM_TIMEOUT_SECONDS = 1800
 
 _MAX_OUTPUT_LINES = 12
-"""How many lines of a program's output an error message shows."""
 
 
 class Step(Protocol):
@@ -67,8 +66,6 @@ class MakeDirectory:
 
 @dataclass
 class SetMode:
-    """Sets the mode of a file or directory, and assigns it to the project's group."""
-
     name: str
     mode: int
 
@@ -138,8 +135,6 @@ class Delete:
 
 @dataclass
 class RunProgram:
-    """Runs a program of the project."""
-
     command: list[str]
     purpose: str
 
@@ -170,7 +165,6 @@ class RunProgram:
         return process.stdout
 
     def make_error(self, output: str) -> BackendError:
-        """Return the error for a program that has failed with this *output*."""
         last_lines = output.strip().splitlines()[-_MAX_OUTPUT_LINES:]
         text = "\n".join(f"    {line}" for line in last_lines)
         return BackendError(

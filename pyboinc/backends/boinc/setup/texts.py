@@ -13,10 +13,7 @@ PLATFORM_TITLES = {
     "windows_intelx86": "Windows on an AMD or Intel processor, 32 bits",
     "windows_arm64": "Windows on ARM, 64 bits",
 }
-"""The names that the project's web pages show for platforms.
-
-``make_project`` writes most of them into project.xml.
-"""
+"""The names that the project's web pages show for platforms."""
 
 _OUTPUT_TEMPLATE = """\
 <output_template>
@@ -74,22 +71,11 @@ def daemon_xml(name: str, command: str) -> str:
     )
 
 
-def app_xml(app: str) -> str:
-    """Return the ``<app>`` element for project.xml."""
-    title = "Python jobs (PyBOINC)" if app == "pyboinc" else f"Python jobs ({app})"
+def project_entry_xml(tag: str, name: str, title: str) -> str:
+    """Return an ``<app>`` or a ``<platform>`` element for project.xml."""
     return (
-        "<app>\n"
-        f"    <name>{app}</name>\n"
-        f"    <user_friendly_name>{title}</user_friendly_name>\n"
-        "</app>"
-    )
-
-
-def platform_xml(name: str) -> str:
-    """Return a ``<platform>`` element for project.xml."""
-    return (
-        "<platform>\n"
+        f"<{tag}>\n"
         f"    <name>{name}</name>\n"
-        f"    <user_friendly_name>{PLATFORM_TITLES.get(name, name)}</user_friendly_name>\n"
-        "</platform>"
+        f"    <user_friendly_name>{title}</user_friendly_name>\n"
+        f"</{tag}>"
     )

@@ -13,23 +13,19 @@ from pathlib import Path
 from pyboinc.app.versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
-from pyboinc.backends.boinc.setup import registration, version_checks
+from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.database_steps import (
-    App,
-    Entry,
     ForgetRetiredVersions,
-    Platform,
     Register,
     RetireVersions,
-    is_registered,
 )
 from pyboinc.backends.boinc.setup.file_planner import FilePlanner
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.steps import Plan
-from pyboinc.backends.boinc.setup.texts import app_xml, platform_xml
-from pyboinc.backends.boinc.setup.xml_text import insert_element
-from pyboinc.backends.boinc.xml_elements import parse
+from pyboinc.backends.boinc.setup.texts import PLATFORM_TITLES, project_entry_xml
+from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
+from pyboinc.slave.archive import key_id
 
 
 class VersionPlanner:
@@ -52,7 +48,13 @@ class VersionPlanner:
         newest = dict(current)
         for version, source in built.items():
             contents = app_versions.read_contents(version, source)
-            self._check(version, source, contents, public_key, current.get(version.platform))
+            self._check_number(version)
+            if public_key and not self._force:
+                self._check_key(contents, source, public_key)
+            if version not in self._installed:
+                self._check_files(contents.id, source)
+                if version.platform in current and not self._force:
+                    _check_packages(contents, current[version.platform])
             self._files.plan_directory(self._app_directory)
             self._files.plan_directory(f"{self._app_directory}/{version.version}")
             self._plan_copy(source, f"{self._app_directory}/{version}")
@@ -68,23 +70,35 @@ class VersionPlanner:
         versions = app_versions.read_newest_versions(ids, self._project)
         return {version.id.platform: version for version in versions}
 
-    def _check(
-        self,
-        version: Version,
-        source: Path,
-        contents: VersionContents,
-        public_key: str | None,
-        current: VersionContents | None,
-    ) -> None:
-        version_checks.check_number(version, self._installed)
-        if public_key and not self._force:
-            version_checks.check_key(contents, source, self._project, public_key)
-        if version in self._installed:
+    def _check_number(self, new: Version) -> None:
+        """Refuse a version whose number is taken under another spelling, such as 1.05 and 1.5."""
+        for other in self._installed - {new}:
+            if VersionId.of(other) == VersionId.of(new):
+                raise ConfigurationError(
+                    f"BOINC reads {new.version} as {other.version}, which exists already; choose "
+                    "another --version"
+                )
+
+    def _check_key(self, new: VersionContents, source: Path, public_key: str) -> None:
+        if new.key_id not in (None, key_id(public_key)):
+            raise ConfigurationError(
+                f"{source} trusts only the key {new.key_id}, but this project's key is "
+                f"{key_id(public_key)}: rebuild it with --public-key "
+                f"{self._project.pyboinc_folder / 'public_key'}"
+            )
+
+    def _check_files(self, new: VersionId, source: Path) -> None:
+        """Refuse a version that was registered with other files; hosts cache files by name."""
+        rows = self._registered.versions if self._registered else {}
+        if new not in rows:
             return
-        if self._registered is not None:
-            version_checks.check_files(contents.id, source, self._project, self._registered)
-        if current is not None and not self._force:
-            version_checks.check_packages(contents, current)
+        if not registration.files_match(rows[new], source, self._project.read_code_sign_key()):
+            command = app_versions.build_command([], app_versions.next_version_text(rows))
+            raise ConfigurationError(
+                f"the project had {new} before, with other files, and volunteers who have those "
+                f"would never download these: build the next version, with {command} and your "
+                "other flags"
+            )
 
     def _plan_copy(self, source: Path, target: str) -> None:
         """Plan to copy a file or a directory tree; raise if an existing file would change."""
@@ -108,22 +122,21 @@ class VersionPlanner:
         project = self._project
         platforms = {version.platform.partition("__")[0] for version in versions}  # no plan class
         self._plan_project_xml(platforms)
-        entries: list[Entry] = [App(project.app), *map(Platform, platforms)]
-        if not all(map(self._is_registered, entries)):
-            self._steps.append(Register(["bin/xadd"], "adds the app", project, entries))
+        # While the database is down, the record tells what was registered.
+        registered = set(project.record.registered)
+        if self._registered is not None:
+            registered = self._registered.labels(project.app, versions)
+        labels = {project.app, *(f"platform {name}" for name in platforms)}
+        if not labels <= registered:
+            self._steps.append(Register(["bin/xadd"], "adds the app", project, labels, versions))
         revived = [version for version in versions if self._was_removed(version)]
         if revived:
             self._steps.append(ForgetRetiredVersions(project, list(map(VersionId.of, revived))))
-        missing = [v for v in versions if v in revived or not self._is_registered(v)]
+        missing = [str(v) for v in versions if v in revived or str(v) not in registered]
         if missing:
             command = ["bin/update_versions", "--noconfirm"]
-            purpose = f"adds {', '.join(map(str, missing))}"
-            self._steps.append(Register(command, purpose, project, missing))
-
-    def _is_registered(self, entry: Entry) -> bool:
-        if self._registered is None:
-            return str(entry) in self._project.record.registered
-        return is_registered(entry, self._registered)
+            purpose = f"adds {', '.join(missing)}"
+            self._steps.append(Register(command, purpose, project, set(missing), versions))
 
     def _was_removed(self, version: Version) -> bool:
         """Return whether `--remove` has deleted the files of *version* and retired its row."""
@@ -134,9 +147,14 @@ class VersionPlanner:
         """Plan to add the app and the *platforms* to project.xml, which ``bin/xadd`` reads."""
         before, xml_root = self._project.read_xml(PROJECT_XML)
         listed_platforms = {element.value("name") for element in xml_root.find_all("platform")}
-        additions = [platform_xml(name) for name in sorted(platforms - listed_platforms)]
-        if all(app.value("name") != self._project.app for app in xml_root.find_all("app")):
-            additions.append(app_xml(self._project.app))
+        additions = [
+            project_entry_xml("platform", name, PLATFORM_TITLES.get(name, name))
+            for name in sorted(platforms - listed_platforms)
+        ]
+        app = self._project.app
+        if all(element.value("name") != app for element in xml_root.find_all("app")):
+            title = "Python jobs (PyBOINC)" if app == "pyboinc" else f"Python jobs ({app})"
+            additions.append(project_entry_xml("app", app, title))
         data = before
         for xml in additions:
             data, edit = insert_element(data, parse(data, PROJECT_XML), xml)
@@ -145,10 +163,25 @@ class VersionPlanner:
 
     def _plan_retirements(self, versions: list[VersionContents]) -> None:
         """Plan to retire each version that lacks packages of newer ones for other platforms."""
-        for outdated, missing in app_versions.find_outdated_versions(versions):
-            modules = ", ".join(missing)
-            reason = f"newer versions have {modules}: jobs that import it would fail there"
-            self._steps.append(RetireVersions(self._project, [outdated.id], reason))
+        for version in versions:
+            newer = [other for other in versions if other.id.number > version.id.number]
+            newer_modules = {module for other in newer for module in other.modules or ()}
+            if version.modules is not None and (missing := newer_modules - version.modules):
+                modules = ", ".join(sorted(missing))
+                reason = f"newer versions have {modules}: jobs that import it would fail there"
+                self._steps.append(RetireVersions(self._project, [version.id], reason))
+
+
+def _check_packages(new: VersionContents, current: VersionContents) -> None:
+    """Refuse a version that would replace the *current* one, but lacks some of its packages."""
+    missing = sorted(set(current.modules or ()).difference(new.modules or ()))
+    if missing and new.id.number >= current.id.number:
+        command = app_versions.build_command(missing, app_versions.version_text(new.id.number))
+        raise ConfigurationError(
+            f"{new.id} lacks {', '.join(missing)}, which {current.id} has, so jobs that import "
+            f"that would fail on every computer; rebuild it with {command}, or add it anyway with "
+            "--force"
+        )
 
 
 def _find_built_versions(directory: Path, app: str) -> dict[Version, Path]:
