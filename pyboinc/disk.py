@@ -214,7 +214,6 @@ def _mode_for_new_file(path: Path) -> int:
 
 
 def _write_temporary(path: Path, temporary: Path, data: bytes, mode: int, sync: bool) -> None:
-    """Write *data* to the file *temporary*, which will be renamed to *path*."""
     flags = os.O_CREAT | os.O_TRUNC | os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW
     descriptor = os.open(temporary, flags, mode)
     try:

@@ -113,7 +113,7 @@ def _is_master() -> bool:
         return False
 
 
-def _start_recording_reads() -> None:
+if _is_master():
     try:
         _explain_shadowing_errors()
         import_module("pyboinc.reuse.program_reads").start_recording()
@@ -121,7 +121,3 @@ def _start_recording_reads() -> None:
         pass  # this part of the package is not sent to hosts
     except KeyboardInterrupt as interrupt:
         _exit_quietly(interrupt)
-
-
-if _is_master():
-    _start_recording_reads()

@@ -47,7 +47,6 @@ def is_shared_folder(directory: str) -> bool:
 
 
 def _is_installed(path: str) -> bool:
-    """Return whether *path* belongs to the system, to Python or to an installed package."""
     path = _with_slash(path)
     is_in_package = "/site-packages/" in path or "/dist-packages/" in path
     if is_in_package or path.startswith(_python_directories()):

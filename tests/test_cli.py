@@ -237,16 +237,11 @@ def test_without_a_batch_there_is_nothing_to_do_again(
 
 
 @pytest.mark.parametrize("words", [("status",), ("replay", "1"), ("rerun", "--failed")])
-def test_a_mistyped_directory(
-    words: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Verbs with a directory say which one may be meant, or else that there is none."""
-    (tmp_path / "apps" / "squares").mkdir(parents=True)
-    monkeypatch.chdir(tmp_path)
-    result = verb(*words, "apps/sqaures")
+def test_a_mistyped_directory(words: tuple[str, ...], tmp_path: Path) -> None:
+    """Verbs with a directory say that there is none."""
+    result = verb(*words, tmp_path / "sqaures")
     assert result.exit_code == 2
-    assert "there is no apps/sqaures; did you mean apps/squares?" in result.stderr
-    assert "does not exist" in verb(*words, "nowhere/else").stderr
+    assert "sqaures' does not exist" in result.stderr
 
 
 def test_a_batch_of_another_world_is_refused(tmp_path: Path) -> None:

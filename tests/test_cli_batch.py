@@ -218,12 +218,6 @@ def test_status_names_a_job_that_may_never_end(done: Path) -> None:
 
 def a_status(handled: int, **more: object) -> Status:
     facts: dict[str, object] = {
-        "directory": "/d",
-        "program": "app_master.py",
-        "backend": "local",
-        "batch": "1",
-        "seed": 1,
-        "starts": 1,
         "pid": 7,
         "running": True,
         "has_submitted": True,

@@ -25,7 +25,7 @@ from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME, SETTINGS
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind
-from pyboinc.faults.latency import Latency
+from pyboinc.faults.distributions import Latency
 
 NOWHERE = Path("/nowhere")
 

@@ -85,13 +85,7 @@ def test_a_project_that_answers(server: WebServer) -> None:
             "gives no work: the reply is not from BOINC",
             "scheduler.log",
         ),
-        (
-            "/test_cgi/cgi",
-            DOWN.format("Server can't open log file (/a b/scheduler.log)"),
-            "gives no work: Server can't open log file",
-            "rm -f '/a b/scheduler.log'",
-        ),
-        ("/test_cgi/cgi", DOWN.format("Server error: feeder not running"), "feeder", "bin/start"),
+        ("/test_cgi/cgi", DOWN.format("Server error: feeder not running"), "feeder", ".log"),
         ("/test_cgi/file_upload_handler", "", "cannot be uploaded", "file_upload_handler.log"),
     ],
 )

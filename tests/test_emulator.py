@@ -32,7 +32,7 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, DirectoryDamaged, JobDirectoryError
 from pyboinc.faults import FaultPlan
-from pyboinc.faults.latency import Latency
+from pyboinc.faults.distributions import Latency
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ClientState, Outcome, Report, ServerState, ValidateState
 from pyboinc.project.states import EXIT_ABORTED_VIA_GUI

@@ -7,8 +7,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.faults.distributions import MAX_LATENCY_SECONDS, Latency
 from pyboinc.faults.draws import uniform
-from pyboinc.faults.latency import MAX_LATENCY_SECONDS, Latency
 
 SECONDS = st.floats(0, MAX_LATENCY_SECONDS)
 POSITIVE = st.floats(1e-3, 1e6)

@@ -6,7 +6,7 @@ import json
 import sys
 from collections.abc import Iterator
 from pathlib import Path
-from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 from clients import Client
@@ -116,10 +116,8 @@ def test_status_says_what_was_said() -> None:
 
     trickle = ("1_7_0", 100.0, "step 3\n\x1b[31m of 9")
     counts = Counts(9, 9, 0, 0, 0, 0)
-    status = Status(
-        "/d", "app_master.py", "local", "1", 7, 1, counts, 0, 0, True, True, 99, trickle
-    )
-    lines = describe(status, SimpleNamespace(), now=112.0).splitlines()  # type: ignore[arg-type]  # not asked
+    status = Status(counts, 0, 0, True, True, 99, trickle)
+    lines = describe(status, MagicMock(), now=112.0).splitlines()
     assert lines[-1] == "  1_7_0 said 12 s ago: step 3 \\x1b[31m of 9"
 
 

@@ -93,17 +93,14 @@ class Verbs(click.Group):
             return super().invoke(ctx)
         except KeyboardInterrupt:
             ctx.exit(INTERRUPTED_EXIT_CODE)
-        except PyboincError as error:
-            _exit_with(ctx, error)
         except BrokenPipeError:
             raise  # click exits quietly on a closed pipe
+        except PyboincError as error:
+            failure = error
         except OSError as error:
-            _exit_with(ctx, disk.job_directory_error("use", error.filename or "a file", error))
-
-
-def _exit_with(ctx: click.Context, error: PyboincError) -> None:
-    echo(f"pyboinc: {error}", err=True)
-    ctx.exit(error.exit_code)
+            failure = disk.job_directory_error("use", error.filename or "a file", error)
+        echo(f"pyboinc: {failure}", err=True)
+        raise click.exceptions.Exit(failure.exit_code)
 
 
 @click.group(

@@ -54,9 +54,9 @@ def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> 
     """
     path = directory.absolute()
     if project is None:
-        findings = _check_computer(path)
-        if not no_trial:
-            findings = chain(findings, run_trial())
+        echo(f"{Status.OK:4}  Python {python_version()} ({sys.executable})")
+        checks = check_limits(), check_settings(path), check_storage(path), check_stored_batch(path)
+        findings: Iterator[Finding] = chain(*checks, () if no_trial else run_trial())
     else:
         findings = _check_project(project, app, path)
     fault_count = 0
@@ -67,15 +67,6 @@ def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> 
             echo(f"        {line}")
     echo(f"{fault_count} to mend." if fault_count else "All is well.")
     sys.exit(2 if fault_count else 0)
-
-
-def _check_computer(job_directory: Path) -> Iterator[Finding]:
-    """Run all checks of this computer and of *job_directory*, except the trial."""
-    yield Finding.ok(f"Python {python_version()} ({sys.executable})")
-    yield from check_limits()
-    yield from check_settings(job_directory)
-    yield from check_storage(job_directory)
-    yield from check_stored_batch(job_directory)
 
 
 def _check_project(root: Path, app: str, job_directory: Path) -> Iterator[Finding]:

@@ -7,7 +7,6 @@ and querying the database, so its reply shows whether all of those work.
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterator
 from html import unescape
@@ -16,7 +15,6 @@ from urllib.request import ProxyHandler, build_opener
 
 from pyboinc.cli.doctor_findings import Finding
 from pyboinc.cli.doctor_project import InspectedProject
-from pyboinc.printed import shell_quote
 
 _TIMEOUT_SECONDS = 30.0
 _MAX_ANSWER_BYTES = 1 << 20
@@ -49,7 +47,6 @@ class _RequestFailed(Exception):
 
 
 def check_scheduler(project: InspectedProject) -> Iterator[Finding]:
-    """Check whether clients find the scheduler, and the scheduler works."""
     address = project.options.value("master_url")
     try:
         page = _send_request(address)
@@ -70,20 +67,10 @@ def check_scheduler(project: InspectedProject) -> Iterator[Finding]:
     try:
         _send_request(url, _WORK_REQUEST, expect="<scheduler_reply>")
     except _RequestFailed as error:
-        remedy = _remedy_for_scheduler(project, str(error))
+        remedy = _ADVICE_TO_READ_LOGS.format(program="scheduler")
         yield Finding.fault(f"the scheduler {url} gives no work: {error}", remedy)
     else:
         yield Finding.ok(f"the scheduler {url} answers")
-
-
-def _remedy_for_scheduler(project: InspectedProject, problem: str) -> str:
-    if log := re.search(r"can't open log file \((.*)\)", problem):
-        # The path in the message is relative to a subdirectory of the project, such as cgi-bin.
-        path = shell_quote(os.path.normpath(project.root / "cgi-bin" / log[1]))
-        return f"the web server's user must be able to write it; type: rm -f {path}"
-    if "feeder" in problem or "shared memory" in problem or "shut down" in problem:
-        return f"type: {shell_quote('cd', project.root)} && bin/start"
-    return _ADVICE_TO_READ_LOGS.format(program="scheduler")
 
 
 def check_uploads(project: InspectedProject) -> Iterator[Finding]:

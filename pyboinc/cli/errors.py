@@ -136,7 +136,6 @@ def _as_data(batch: StoredBatch, errors: BatchErrors) -> dict[str, object]:
 
 
 def _paragraphs(batch: StoredBatch, errors: BatchErrors) -> Iterator[str]:
-    """Yield a headline for each category of *errors*, followed by one paragraph per cause."""
 
     def causes(failures: list[Failure]) -> list[str]:
         return [describe_cause(cause, batch.directory_suffix) for cause in group_by_cause(failures)]

@@ -7,12 +7,12 @@ import click
 from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.door_client import DoorClient
 from pyboinc.backends.lab.membership import JoinedLab, save_membership
-from pyboinc.cli.options import echo, parsed_by
+from pyboinc.cli.options import ParsedBy, echo
 from pyboinc.config.readers import lab_url
 
 
 @click.command(short_help="Join a lab, to run your jobs on its computers.")
-@click.argument("url", metavar="URL", callback=parsed_by(lab_url))
+@click.argument("url", metavar="URL", type=ParsedBy(lab_url))
 @click.argument("key")
 def command(url: str, key: str) -> None:
     """Join the lab at URL, with the KEY that its administrator has given you.

@@ -11,13 +11,10 @@ from typing import Any
 
 import click
 
-from pyboinc.config.readers import MAX_COUNT, whole_number
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import printable
 from pyboinc.typed.characters import plain_characters
-from pyboinc.typed.quantities import COUNT, Units
-from pyboinc.typed.spelling import nearest
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code after the user presses Ctrl-C or declines a confirmation."""
@@ -29,52 +26,30 @@ NEW_DIRECTORY = click.Path(file_okay=False, path_type=Path)  # it need not exist
 PROJECT_DIRECTORY = click.Path(readable=False, path_type=Path)  # our own error has better advice
 
 
-class JobDirectoryType(click.Path):
+class _JobDirectoryType(click.Path):
     """The click type of a job directory.  The path of a file inside it is accepted too."""
-
-    def __init__(self) -> None:
-        super().__init__(exists=True, file_okay=False, path_type=Path)
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         path = Path(value)
-        if not path.exists():
-            near = nearest(path.name, (entry.name for entry in path.parent.glob("*")))
-            if near:
-                self.fail(f"there is no {path}; did you mean {path.parent / near}?", param, ctx)
         return super().convert(path.parent if path.is_file() else path, param, ctx)
 
 
-class WholeNumber(click.IntRange):
-    """An integer from *low* to *high*, written as in settings: 1e6 and 10 MB are accepted."""
+class ParsedBy(click.types.StringParamType):
+    """The click type of values that are read by *parse*, which may raise ValueError."""
 
-    def __init__(self, low: int, high: int = MAX_COUNT, units: Units = COUNT) -> None:
-        super().__init__(low)  # for the help text
-        self._read = whole_number(low, high, units)
+    def __init__(self, parse: Callable[[str], object]) -> None:
+        self._parse = parse
 
-    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
+    def convert(self, value: Any, param: Any, ctx: click.Context | None) -> Any:
         try:
-            return self._read(value)
+            return self._parse(value)
         except ValueError as error:
-            flag = param.opts[0] if param else self.name
-            raise ConfigurationError(f"{flag}: {value!r} {error}") from None
+            name = param.metavar if isinstance(param, click.Argument) else param.opts[0]
+            raise ConfigurationError(f"{name}: {value!r} {error}") from None
 
 
-def parsed_by(parse: Callable[[str], object]) -> Callable[..., object]:
-    """Return a click callback that converts a value with *parse*, which may raise ValueError."""
-
-    def callback(_: click.Context, parameter: click.Parameter, text: str | None) -> object:
-        try:
-            return None if text is None else parse(text)
-        except ValueError as error:
-            name = parameter.metavar if isinstance(parameter, click.Argument) else parameter.opts[0]
-            raise ConfigurationError(f"{name}: {text!r} {error}") from None
-
-    return callback
-
-
-directory_argument = click.argument(
-    "directory", metavar="[DIR]", type=JobDirectoryType(), default="."
-)
+JOB_DIRECTORY = _JobDirectoryType(exists=True, file_okay=False, path_type=Path)
+directory_argument = click.argument("directory", metavar="[DIR]", type=JOB_DIRECTORY, default=".")
 json_flag = click.option("--json", "as_json", is_flag=True, help="Print JSON, for programs.")
 
 

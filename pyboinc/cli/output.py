@@ -100,7 +100,6 @@ def _print_attempts(attempts: Sequence[Attempt]) -> None:
 
 
 def _hosts_text(attempts: Sequence[Attempt]) -> str:
-    """Return the host of the first attempt, and how many others there are."""
     first = attempts[0]
     others = len(attempts) - 1
     if others:

@@ -13,7 +13,6 @@ from pyboinc.slave import runner as slave_runner
 
 
 def debug(kind: type[BaseException], error: BaseException, trace: TracebackType | None) -> None:
-    """Print the traceback and start the post-mortem debugger."""
     sys.__excepthook__(kind, error, trace)
     if trace is not None:
         pdb.post_mortem(trace)

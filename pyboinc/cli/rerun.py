@@ -12,7 +12,7 @@ from pathlib import Path
 
 import click
 
-from pyboinc.cli.options import JobDirectoryType, echo
+from pyboinc.cli.options import JOB_DIRECTORY, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
 from pyboinc.jobdir import OutcomeFile, previous
 from pyboinc.jobdir.compact import as_ranges, jobs_in
@@ -30,7 +30,7 @@ def command(directory: tuple[str, ...], failed: bool, job_flags: tuple[str, ...]
     """
     jobs = list(directory)
     path_text = jobs.pop() if jobs and not _is_job_name(Path(jobs[-1])) else "."
-    path = JobDirectoryType().convert(path_text, None, click.get_current_context())
+    path = JOB_DIRECTORY.convert(path_text, None, click.get_current_context())
     names = [*jobs, *job_flags]
     if not failed and not names:
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")

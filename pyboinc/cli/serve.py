@@ -46,7 +46,6 @@ def command(program: Path, arguments: tuple[str, ...], **flags: Any) -> None:
 
 
 def _serve_directory(directory: Path, argv: list[str]) -> None:
-    """Serve *directory* until Ctrl-C, with the settings given by the flags in *argv*."""
     check_installed()  # the optional packages that the next line imports
     from pyboinc.backends.served.shared_server import serve
 

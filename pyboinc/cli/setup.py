@@ -17,7 +17,8 @@ from pyboinc.backends.boinc.setup.setup_planner import (
     SetupRequest,
 )
 from pyboinc.backends.boinc.setup.steps import RunProgram
-from pyboinc.cli.options import DIRECTORY, FILE, PROJECT_DIRECTORY, WholeNumber, confirm, echo
+from pyboinc.cli.options import DIRECTORY, FILE, PROJECT_DIRECTORY, ParsedBy, confirm, echo
+from pyboinc.config.readers import whole_number
 from pyboinc.printed import shell_quote
 from pyboinc.typed.quantities import BYTES
 
@@ -49,7 +50,7 @@ To restart daemons that exit, for example after a database outage, add this line
 @click.option(
     "--output-limit",
     metavar="BYTES",
-    type=WholeNumber(1000, 2**31 - 1, BYTES),  # the largest file that a client uploads
+    type=ParsedBy(whole_number(1000, 2**31 - 1, BYTES)),  # the largest file that a client uploads
     help=f"The largest output of a job (if not given: {DEFAULT_MAX_OUTPUT_BYTES:,}).",
 )
 @click.option("--no-compiler", is_flag=True, expose_value=False, help="Obsolete; has no effect.")

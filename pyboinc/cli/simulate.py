@@ -16,12 +16,13 @@ from typing import Any
 import click
 
 import pyboinc
-from pyboinc.cli.options import ANY_PATH, WholeNumber, json_flag, settings_options
+from pyboinc.cli.options import ANY_PATH, ParsedBy, json_flag, settings_options
+from pyboinc.config.readers import MAX_COUNT, whole_number
 from pyboinc.config.table import BY_FLAG
 from pyboinc.errors import ConfigurationError
 
-_COUNT = WholeNumber(1)
-_SEED = WholeNumber(0, 2**63 - 1)
+_COUNT = ParsedBy(whole_number(1, MAX_COUNT))
+_SEED = ParsedBy(whole_number(0, 2**63 - 1))
 
 
 def _option(usage: str, text: str, kind: Any = None) -> click.Option:

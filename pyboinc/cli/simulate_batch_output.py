@@ -59,7 +59,6 @@ def _print_summary(summary: Summary, plan: Plan) -> None:
 
 
 def _local_time_text(*plans: Plan) -> str:
-    """Say how long this computer would take for the same jobs."""
     return describe_time_alone(*[(plan.jobs * plan.job_gflop, plan.job_gflop) for plan in plans])
 
 

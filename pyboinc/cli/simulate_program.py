@@ -142,7 +142,6 @@ def _print_verdicts(verdicts: Sequence[Verdict], differing: Sequence[Verdict]) -
 
 
 def _print_conclusion(verdicts: Sequence[Verdict], compared: list[str]) -> None:
-    """Print how many runs differed, and the names of what all of them have *compared*."""
     differing = sum(bool(verdict.differences) for verdict in verdicts)
     runs = pluralize(len(verdicts), "run")
     prefix = f"compared: {shorten_list(compared, _MAX_FILES_NAMED)}; " if compared else ""

@@ -38,12 +38,6 @@ MIN_PERIOD_SECONDS = 1.0
 class Status:
     """A batch's progress."""
 
-    directory: str
-    program: str
-    backend: str
-    batch: str | None
-    seed: int
-    starts: int  # how often the master has been started
     jobs: Counts
     handled: int
     quarantined: int  # files in new/ that the master refused
@@ -75,16 +69,16 @@ class Status:
             return 3
         return 1 if self.jobs.failed else 0
 
-    def as_data(self) -> dict[str, Any]:
+    def as_data(self, batch: StoredBatch) -> dict[str, Any]:
         states = ("total", "queued", "running", "done", "failed")
         jobs = {state: getattr(self.jobs, state) for state in states}
         return {
-            "directory": self.directory,
-            "program": self.program,
-            "backend": self.backend,
-            "batch": self.batch,
-            "seed": self.seed,
-            "starts": self.starts,
+            "directory": str(batch.path),
+            "program": batch.master.name,
+            "backend": batch.record.backend,
+            "batch": batch.record.batch,
+            "seed": batch.record.seed,
+            "starts": batch.record.restarts + 1,
             "process": self.pid,
             "rate": self.rate,
             "time_left": self.time_left,
@@ -111,12 +105,6 @@ def status_of(batch: StoredBatch, now: float) -> Status:
     pid = locks.lock_holder(state_directory / "lock")
     quarantined = disk.listing_if_any(state_directory / "quarantine")
     status = Status(
-        directory=str(batch.path),
-        program=batch.master.name,
-        backend=batch.record.backend,
-        batch=batch.record.batch,
-        seed=batch.record.seed,
-        starts=batch.record.restarts + 1,
         handled=len(journal.handled),
         jobs=batch.counts(),
         quarantined=sum(name.endswith(".reason") for name in quarantined),
@@ -165,11 +153,12 @@ def describe(status: Status, batch: StoredBatch, now: float) -> str:
     if status.pid is not None:
         activity = "running" if status.running else "idle"
         master = f"{activity}, process {status.pid or '?'}"
-    starts = "once" if status.starts == 1 else f"{status.starts} times"
-    begun_with = f"backend {status.backend}, seed {status.seed}"
+    record = batch.record
+    starts = f"{record.restarts + 1} times" if record.restarts else "once"
+    begun_with = f"backend {record.backend}, seed {record.seed}"
     lines = [
-        f"{status.program or 'a master'} in {status.directory} ({master})",
-        f"  batch {status.batch or '-'}, {begun_with}, started {starts}",
+        f"{batch.master.name or 'a master'} in {batch.path} ({master})",
+        f"  batch {record.batch or '-'}, {begun_with}, started {starts}",
         f"  {counts_text(status.jobs, status.handled)}",
     ]
     if status.running and not status.finished:
@@ -231,14 +220,13 @@ def command(directory: Path, as_json: bool, watch: bool) -> None:
     with open_to_read(directory) as batch:
         status = status or status_of(batch, time.time())
         if as_json:
-            echo_json(status.as_data(), indent=None if watch else 1)
+            echo_json(status.as_data(batch), indent=None if watch else 1)
         else:
             echo(describe(status, batch, time.time()))
     sys.exit(status.exit_code)
 
 
 def _watch_until_finished(directory: Path, as_json: bool) -> Status:
-    """Show the status repeatedly until all jobs are handled; return the final status."""
     with open_to_read(directory) as batch:
         display = Display(batch.settings, sys.stdout)
     try:
@@ -246,12 +234,12 @@ def _watch_until_finished(directory: Path, as_json: bool) -> Status:
             start_time = time.monotonic()
             with open_to_read(directory) as batch:
                 status = status_of(batch, time.time())
-            if status.finished:
-                return status
-            if as_json:
-                echo_json(status.as_data(), indent=None)
-            else:
-                display.show(status.jobs, status.handled)
+                if status.finished:
+                    return status
+                if as_json:
+                    echo_json(status.as_data(batch), indent=None)
+                else:
+                    display.show(status.jobs, status.handled)
             # Reading a large batch is slow, so sleep ten times as long, to leave the CPU to jobs.
             time.sleep(max(MIN_PERIOD_SECONDS, 10 * (time.monotonic() - start_time)))
     finally:

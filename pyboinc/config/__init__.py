@@ -36,7 +36,7 @@ from pyboinc.config.settings_file import FILE_NAME, find_settings_file, settings
 from pyboinc.config.table import BY_NAME, BY_VARIABLE, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, check_probabilities
-from pyboinc.faults.latency import Latency
+from pyboinc.faults.distributions import Latency
 from pyboinc.typed.characters import unquoted
 from pyboinc.typed.spelling import find_misspelt, suggest_name
 

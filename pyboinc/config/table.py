@@ -15,7 +15,7 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from pyboinc.config import limits, readers
-from pyboinc.faults.latency import Latency
+from pyboinc.faults.distributions import Latency
 from pyboinc.typed import quantities
 
 

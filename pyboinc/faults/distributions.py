@@ -28,9 +28,10 @@ from typing import NamedTuple
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import quantiles
 from pyboinc.printed import pluralize
-from pyboinc.typed.quantities import Units, parse_number
+from pyboinc.typed.quantities import SECONDS, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
 
+MAX_LATENCY_SECONDS = 1e9  # about 30 years
 _NO_UNITS: Units = {}
 
 
@@ -166,10 +167,10 @@ def exponential(mean: float) -> Distribution:
 
 def parse(text: str, units: Units = _NO_UNITS) -> Distribution:
     """Parse *text* as a distribution; its numbers may end in one of the *units*."""
-    return Distribution(*split_notation(text, units))
+    return Distribution(*_split_notation(text, units))
 
 
-def split_notation(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
+def _split_notation(text: str, units: Units) -> tuple[str, tuple[float, ...]]:
     """Split *text* into family and parameters; a bare number is a constant.
 
     Raises ``ConfigurationError`` if anything but numbers follows the name.
@@ -202,3 +203,28 @@ def _read_number(text: str, part: str, units: Units) -> float:
     except ValueError as error:
         raise ConfigurationError(f"{where}{part!r} {error}") from None
     return float(number)
+
+
+class Latency(Distribution):
+    """The distribution of a result's delay in seconds; :meth:`parse` reads its ``str()`` back."""
+
+    def __init__(self, family: str = "constant", parameters: tuple[float, ...] = (0.0,)) -> None:
+        super().__init__(family, parameters, 0.0, MAX_LATENCY_SECONDS)
+        low_quantile = Distribution(family, parameters).quantile(0.01)
+        if not 0 <= low_quantile <= MAX_LATENCY_SECONDS:
+            raise ConfigurationError(
+                f"a delay of {low_quantile:g} seconds is impossible; give 0 to"
+                f" {MAX_LATENCY_SECONDS:,.0f}"
+            )
+
+    @classmethod
+    def parse(cls, text: str) -> Latency:
+        """The delay that *text* describes, in seconds or with a unit of time."""
+        return cls(*_split_notation(text, SECONDS))
+
+    def sample(self, u: float) -> float:
+        """The delay in seconds at quantile *u* (in [0, 1)).
+
+        Rounded to a microsecond, so that platform differences in ``log`` don't change the result.
+        """
+        return round(self.quantile(u), 6)

@@ -3,7 +3,7 @@
 The server runs on a computer that stays on and keeps its state in a directory, DIR.  Office
 computers run BOINC clients.  *Masters* (users' main programs) submit batches of jobs over HTTP.
 
-    server.py             the main process: its web server and routes
+    server.py             the main process: its web server, and its proxy to the projects
     account_manager.py    the protocol that tells BOINC clients which projects to work for
     assignment.py         which projects to list for a computer, and in which role
     fair_share.py         divides the computers equally among the people who have work
@@ -15,7 +15,6 @@ computers run BOINC clients.  *Masters* (users' main programs) submit batches of
     project_server.py     what runs in those processes
     output_comparison.py  compares outputs without running the author's code
     real_project.py       a real BOINC project as an alternative to those projects
-    reverse_proxy.py      forwards the requests of BOINC clients to the projects
     standby.py            answers BOINC clients while a killed lab is down
     overview.py           the page with people, programs and computers
     access_keys.py        the office password, invitation keys, and the administrator's key

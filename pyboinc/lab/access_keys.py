@@ -56,7 +56,6 @@ class AccessKeys:
         return name.lower() == OFFICE and same_secret(password_hash, expected.hexdigest())
 
     def owner_of(self, key: str) -> KeyOwner | None:
-        """Return the owner of *key*, or None if the key is unknown."""
         if same_secret(key, self.administrator_key):
             return KeyOwner("administrator", is_administrator=True)
         digest = _digest(key)
@@ -78,7 +77,6 @@ class AccessKeys:
         return key
 
     def withdraw(self, name: str) -> None:
-        """Revoke all keys of the person *name*."""
         invited = _read(self._invited_file)
         if invited.pop(name, None) is None:
             known = ", ".join(sorted(invited)) or "nobody"

@@ -53,7 +53,6 @@ class Assigner:
         return accounts + [ProjectAccount(url, role=Role.DETACH) for url in retired]
 
     def _choose_urls(self, request: ComputerRequest) -> tuple[str | None, str | None]:
-        """Return the URLs of the project that is chosen for a computer, and of its fallback."""
         projects = self._batches.projects()
         urls = {batch.program: project.url for batch, project in projects.items()}
         running = [program for program, url in urls.items() if url in request.running]

@@ -120,7 +120,6 @@ class BatchManager:
                     await batch.in_thread(_close_or_warn, batch)
                     await self._attempt(batch, batch.open)
             await self._poll()
-            await self._retry_failed()
             await asyncio.sleep(_POLL_SECONDS)
 
     async def _poll(self) -> None:
@@ -128,8 +127,6 @@ class BatchManager:
             await self._attempt(batch, batch.poll)
             if batch.backend is not None and batch.idle_seconds > _IDLE_SECONDS:
                 await self._attempt(batch, batch.retire)
-
-    async def _retry_failed(self) -> None:
         for batch, retry_time in list(self._retry_times.items()):
             if time.monotonic() > retry_time:
                 del self._retry_times[batch]

@@ -82,7 +82,6 @@ class MasterApi:
         return web.Response(body=body, content_type="application/octet-stream")
 
     def _authenticate(self, request: web.Request) -> str:
-        """Return the name of the invited person who sent *request*."""
         key = request.headers.get("Authorization", "").removeprefix("Bearer ")
         owner = self._keys.owner_of(key)
         if owner is None or owner.is_administrator:

@@ -11,12 +11,14 @@ from __future__ import annotations
 import asyncio
 import signal
 import time
+from collections.abc import Mapping
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
+import aiohttp
 from aiohttp import web
 
 from pyboinc import disk
@@ -34,7 +36,6 @@ from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.door import MasterApi
 from pyboinc.lab.overview import StatusPage
 from pyboinc.lab.real_project import RealProject
-from pyboinc.lab.reverse_proxy import ReverseProxy
 from pyboinc.lab.standby import Standby
 from pyboinc.printed import shell_quote
 
@@ -42,6 +43,10 @@ _MAX_BODY_BYTES = 1 << 30
 
 _CLIENT_PATHS = ("", "cgi", "file_upload_handler", "get_project_config.php", "download")
 """The top-level paths that BOINC clients use.  They reveal nothing without further credentials."""
+
+_HOP_BY_HOP_HEADERS = {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"}
+_DROPPED_HEADERS = _HOP_BY_HOP_HEADERS | {"content-length", "host"}
+"""Headers that describe one connection, and that aiohttp sets anew for the next."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -176,3 +181,46 @@ def _is_from_boinc_client(request: web.Request) -> bool:
     # Clients and browsers both ask for a project's root, but only browsers ask for HTML.
     is_browser = "text/html" in request.headers.get("Accept", "")
     return not is_browser and request.match_info["rest"].partition("/")[0] in _CLIENT_PATHS
+
+
+class ReverseProxy:
+    """Forwards HTTP requests to the projects' processes, so that a lab needs only one address."""
+
+    def __init__(self) -> None:
+        connector = aiohttp.TCPConnector(limit=0, keepalive_timeout=30)
+        timeout = aiohttp.ClientTimeout(total=None, sock_connect=5, sock_read=60)
+        self._session = aiohttp.ClientSession(
+            connector=connector, timeout=timeout, auto_decompress=False
+        )
+
+    async def aclose(self) -> None:
+        await self._session.close()
+
+    async def forward(
+        self, request: web.Request, local_url: str, extra_headers: Mapping[str, str]
+    ) -> web.StreamResponse:
+        """Forward *request* to the project at *local_url* and stream its response back."""
+        url = f"http://{urlsplit(local_url).netloc}{request.raw_path}"
+        headers = {**dict(_end_to_end_headers(request.headers)), **extra_headers}
+        body = request.content if request.body_exists else None
+        try:
+            upstream = await self._session.request(
+                request.method, url, headers=headers, data=body, allow_redirects=False
+            )
+        except aiohttp.ClientError:  # the project is starting, or has just ended
+            raise service_unavailable() from None
+        async with upstream:
+            response = web.StreamResponse(
+                status=upstream.status, headers=_end_to_end_headers(upstream.headers)
+            )
+            response.content_length = upstream.content_length
+            await response.prepare(request)
+            async for chunk in upstream.content.iter_any():
+                await response.write(chunk)
+            await response.write_eof()
+            return response
+
+
+def _end_to_end_headers(headers: Mapping[str, str]) -> list[tuple[str, str]]:
+    """Return pairs rather than a dict, because a header such as Set-Cookie may repeat."""
+    return [(name, text) for name, text in headers.items() if name.lower() not in _DROPPED_HEADERS]

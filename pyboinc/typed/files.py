@@ -90,7 +90,6 @@ def parse_toml(data: bytes, path: Path) -> dict[str, Any]:
 
 
 def _line_and_advice(text: str, error: Exception) -> str:
-    """Return the line that caused the TOML *error*, with advice on how to fix it."""
     location = re.search(r"at line (\d+)", str(error))
     lines = text.splitlines()
     number = int(location[1]) if location else len(lines)  # else "at end of document"

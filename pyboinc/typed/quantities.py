@@ -133,7 +133,6 @@ def _parse_text(value: str, units: Units, whole: bool) -> float | None:
 
 
 def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
-    """Return the value of a match of ``_QUANTITY_PATTERN``, or None if it is not valid."""
     unit = part["unit"].lower()
     if unit and unit not in units:
         return None

@@ -12,8 +12,8 @@ from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan
+from pyboinc.faults.distributions import Latency
 from pyboinc.faults.draws import uniforms
-from pyboinc.faults.latency import Latency
 from pyboinc.project import Result, quorum_hosts
 from pyboinc.worker import slave_faults
 

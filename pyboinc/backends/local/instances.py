@@ -26,7 +26,7 @@ from pyboinc.backends.local.worker_pool import Lane, WorkerPool
 from pyboinc.disk import AppendLog
 from pyboinc.errors import BackendError
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
-from pyboinc.faults.latency import Latency
+from pyboinc.faults.distributions import Latency
 from pyboinc.jobdir import check_archive
 from pyboinc.log import log
 from pyboinc.project import Result, ServerState
