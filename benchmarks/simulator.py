@@ -46,7 +46,7 @@ def run_steady(hosts: int, hours: float) -> dict[str, float]:
     group = HostGroup(
         count=hosts,
         speed_gflops=exponential(1 / 0.1734).clipped(0.07, 117.71),
-        availability=presets.seti_all_iid(),
+        availability=presets.SETI_ALL_IID,
         error_rate=constant(0.05),
         wrong_rate=constant(0.05),
     )

@@ -195,7 +195,7 @@ class Scenario:
         record = HostTrace((0.0, 40_000.0), (30_000.0, 80_000.0), DAY, True)
         random = RandomUpTimes(exponential(5.0), exponential(2.0))
         often = RandomUpTimes(exponential(0.3), exponential(0.1))
-        seti = presets.seti_all_iid()
+        seti = presets.SETI_ALL_IID
         return self.random.choice(
             (AlwaysUp(), seti, seti, random, often, DailyWindow(8), DailyWindow(9, 5), record)
         )
@@ -227,7 +227,7 @@ def never_run_out(world: World, template: JobTemplate) -> None:
     deadlines = server.deadlines_for(template.delay_bound)
 
     def take_one() -> None:
-        job = Job(next(numbers), template, change.new_state, deadlines)
+        job = Job(next(numbers), template, change.new_state, deadlines, [])
         world.counters.jobs += 1
         server.feeder.add(job, change.new_instances)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable
 from itertools import pairwise
 from pathlib import Path
 from statistics import fmean, stdev
@@ -32,10 +31,10 @@ from pyboinc.faults.distributions import constant, exponential
 pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
 
 WEEK = 7 * DAY
-MODELS: dict[str, Callable[[], AvailabilityModel]] = {
+MODELS: dict[str, AvailabilityModel] = {
     **presets.AVAILABILITY,
-    "trace": lambda: HostTrace((10.0, 3600.0), (1800.0, 90000.0), 100_000.0),
-    "shifted": lambda: HostTrace((0.0, 3600.5), (1800.25, 90000.0), 90_000.0, shifted=True),
+    "trace": HostTrace((10.0, 3600.0), (1800.0, 90000.0), 100_000.0),
+    "shifted": HostTrace((0.0, 3600.5), (1800.25, 90000.0), 90_000.0, shifted=True),
 }
 
 
@@ -53,7 +52,7 @@ def intervals(model: AvailabilityModel, key: int, until: float) -> list[tuple[fl
 @pytest.mark.parametrize("step", [300.0, 7 * HOUR, 5 * DAY])
 def test_the_walk_agrees_with_the_intervals(name: str, step: float, seed: int) -> None:
     """Availability: uptime, is_up, next_up and when are those of the model's intervals."""
-    model = MODELS[name]()
+    model = MODELS[name]
     key = stream(seed, 1, UP)
     ups = intervals(model, key, 60 * DAY)
     host = Availability(model, key)
@@ -79,7 +78,7 @@ def test_the_walk_agrees_with_the_intervals(name: str, step: float, seed: int) -
 @pytest.mark.parametrize("name", MODELS)
 def test_how_often_one_looks_makes_no_difference(name: str, seed: int) -> None:
     """Laziness: a host that was looked at a thousand times is where one looked at once is."""
-    model = MODELS[name]()
+    model = MODELS[name]
     often, once = (Availability(model, stream(seed, 2, UP), joins_at=1234.5) for _ in range(2))
     for i in range(1000):
         often.advance_to(1234.5 + i * 1000)
@@ -119,7 +118,7 @@ def test_seti_hosts_are_up_as_long_as_they_were(
     Within 4.5 standard errors of the mean over some hosts (a false alarm in 150,000 runs),
     and 0.01 for the sampling of the known figures.
     """
-    model = presets.seti_all_iid()
+    model = presets.SETI_ALL_IID
     if cap < math.inf:
         model = presets.limit_down_times(model, cap)
     shares = []
@@ -155,7 +154,7 @@ def long_run_share(model: AvailabilityModel) -> float:
 )
 def test_the_long_run_share_of_presets(name: str, share: float) -> None:
     """Presets: the share of time up in the long run is the published one."""
-    assert long_run_share(presets.AVAILABILITY[name]()) == pytest.approx(share, abs=6e-4)
+    assert long_run_share(presets.AVAILABILITY[name]) == pytest.approx(share, abs=6e-4)
 
 
 @pytest.mark.parametrize("name", ["seti-cluster-x", "bce-onoff", "einstein-2010", "0.9", "office"])
@@ -257,7 +256,7 @@ def test_a_window_that_can_not_be_is_refused(hours: float, days: int) -> None:
 
 def test_one_host_costs_few_bytes() -> None:
     """Memory: the state of a host's availability is at most 300 bytes."""
-    host = Availability(presets.seti_all_iid(), stream(1, 5, UP))
+    host = Availability(presets.SETI_ALL_IID, stream(1, 5, UP))
     host.advance_to(123456.7)
     times = ["up_until", "down_until", "uptime_offset", "_now", "_leaves_at"]
     parts = [*times, "_cycle_number", "_stream"]

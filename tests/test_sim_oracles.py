@@ -17,8 +17,8 @@ from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import AlwaysUp, AvailabilityModel, RandomUpTimes
 from pyboinc_simulator.volunteers.population import HostGroup, Population
 from pyboinc_simulator.world.host_record import MIN_CONSECUTIVE_VALID, HostRecord
-from pyboinc_simulator.world.network import DataServer
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
+from pyboinc_simulator.world.server import DataServer
 from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import World
 from scenarios import never_run_out

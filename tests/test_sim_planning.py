@@ -28,9 +28,10 @@ from pyboinc_simulator.plan.plan import (
     Plan,
     check_hosts,
     describe_plan,
+    plans_of_sweeps,
+    read_sweep,
 )
 from pyboinc_simulator.plan.simulation import MAX_RECORDED_HOSTS, MAX_SAMPLES, Progress, simulate
-from pyboinc_simulator.plan.sweeps import plans_of_sweeps, read_sweep
 
 from pyboinc.errors import BackendError, ConfigurationError
 

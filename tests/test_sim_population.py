@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import pickle
+import re
 from dataclasses import replace
 from pathlib import Path
 
@@ -39,7 +40,7 @@ def rich_group(count: int) -> HostGroup:
         count=count,
         speed_gflops=exponential(5),
         cores=presets.weighted_values({4: 0.5, 8: 0.5}),
-        availability=presets.seti_all_iid(),
+        availability=presets.SETI_ALL_IID,
         joining_days=parse("uniform:0,30"),
         lifetime_days=parse("weibull:0.58,135"),
         error_rate=parse("uniform:0,0.1"),
@@ -79,7 +80,9 @@ def test_seeds_differ(seed: int) -> None:
 
 def test_columns_have_their_types_and_units() -> None:
     """Columns: FLOPS, whole cores, seconds, and infinity where nothing limits."""
-    population = Population([replace(rich_group(1000)), replace(presets.reference(), count=1)], 3)
+    population = Population(
+        [replace(rich_group(1000)), replace(presets.HOSTS["reference"], count=1)], 3
+    )
 
     assert population.size == 1001
     for column in COLUMNS:
@@ -135,18 +138,13 @@ def test_presets_are_as_quick_as_the_measured_hosts(
     assert (population.flops * population.cores).mean() / 1e9 == pytest.approx(gflops, within)
 
 
-@pytest.mark.parametrize("name", presets.HOSTS)
+@pytest.mark.parametrize("name", sorted({*presets.HOSTS, *presets.AVAILABILITY} - {"always"}))
 def test_presets_say_their_source_and_can_be_sent(name: str) -> None:
-    """Presets: each docstring has a trust mark; a group travels to another process."""
-    maker = presets.HOSTS[name]
-    assert any(mark in (maker.__doc__ or "") for mark in ("[V", "[A", "[M"))
-    assert pickle.loads(pickle.dumps(maker())) == maker()
-
-
-@pytest.mark.parametrize("name", set(presets.AVAILABILITY) - {"always"})
-def test_availability_presets_say_their_source(name: str) -> None:
-    """Presets: each docstring of an availability has a trust mark."""
-    assert any(mark in (presets.AVAILABILITY[name].__doc__ or "") for mark in ("[V", "[A", "[M"))
+    """Presets: the comment above each has a trust mark; each travels to another process."""
+    comment = re.search(rf'((?:    #.*\n)+)    "{name}":', Path(presets.__file__).read_text())
+    assert comment and re.search(r"\[[VAM]\]", comment[1])
+    preset = {**presets.HOSTS, **presets.AVAILABILITY}[name]
+    assert pickle.loads(pickle.dumps(preset)) == preset
 
 
 def test_combos_hosts_are_those_of_combos() -> None:
@@ -156,7 +154,7 @@ def test_combos_hosts_are_those_of_combos() -> None:
     assert population.flops.min() == 0.07e9
     assert population.flops.max() <= 117.71e9
     assert set(population.cores.tolist()) == {1}
-    assert groups[0].availability == presets.seti_all_iid()
+    assert groups[0].availability == presets.SETI_ALL_IID
 
 
 def test_cores_have_their_shares() -> None:
@@ -180,7 +178,7 @@ def test_speed_and_availability_combine() -> None:
     joined = read_hosts(["lhc-2024/always:10+seti-boss/0.5:5", "einstein-2016/daily:7"])
 
     assert [group.count for group in joined] == [10, 5, 7]
-    assert joined[0] == replace(presets.lhc_2024(), count=10, availability=AlwaysUp())
+    assert joined[0] == replace(presets.HOSTS["lhc-2024"], count=10, availability=AlwaysUp())
     assert joined[1].availability == RandomUpTimes(exponential(12), exponential(12))
     assert joined[2].availability == DailyWindow(8)
     assert read_hosts(["lhc-2024/always:10", "seti-boss/0.5:5"]) == joined[:2]
@@ -272,8 +270,8 @@ def test_a_file_describes_groups_of_hosts(tmp_path: Path) -> None:
 
     population = Population(groups, 5)
     assert population.size == 927
-    assert volunteers.availability == presets.limit_down_times(presets.seti_all_iid(), 24)
-    assert volunteers.speed_gflops == presets.seti_2016_all().speed_gflops
+    assert volunteers.availability == presets.limit_down_times(presets.SETI_ALL_IID, 24)
+    assert volunteers.speed_gflops == presets.HOSTS["seti-2016-all"].speed_gflops
     assert population.error_rate[:900].mean() == pytest.approx(0.1, abs=0.01)
     assert set(population.wrong_rate[:900].tolist()) == {0.001}
     assert population.joins_at[:900].max() > 28 * DAY

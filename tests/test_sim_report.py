@@ -18,10 +18,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyboinc_simulator.plan import charts
 from pyboinc_simulator.plan.metrics import METRICS, WASTE_CAUSES, Summary
-from pyboinc_simulator.plan.plan import Plan
+from pyboinc_simulator.plan.plan import Plan, plans_of_sweeps
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
-from pyboinc_simulator.plan.sweeps import plans_of_sweeps
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers import presets
 from source import ROOT

@@ -19,10 +19,9 @@ from typing import Any
 from pyboinc_simulator.fork_pool import run_in_forks
 from pyboinc_simulator.plan.conditions import Condition, find_failures
 from pyboinc_simulator.plan.metrics import Summary, SweepValues, sweep_name
-from pyboinc_simulator.plan.plan import Plan, check_hosts, describe_plan
+from pyboinc_simulator.plan.plan import Plan, check_hosts, describe_plan, plans_of_sweeps
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
-from pyboinc_simulator.plan.sweeps import plans_of_sweeps
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers.availability import DAY
 

@@ -11,24 +11,24 @@ from __future__ import annotations
 import os
 import shutil
 import signal
-from collections.abc import Callable, Iterator, Mapping, Sequence
+import sys
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set
 from contextlib import contextmanager
 from pathlib import Path
+from types import ModuleType
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
 from pyboinc.worker.worker import Isolation
-from pyboinc_simulator.campaign.changed_calls import describe_changed_call
 from pyboinc_simulator.campaign.files_written import WrittenFile, files_written, read_stamps
 from pyboinc_simulator.campaign.kill_points import KillPoint, StepCount, downtime
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
 from pyboinc_simulator.campaign.program_copy import Program, copy_tree
 from pyboinc_simulator.campaign.program_job import JobState
-from pyboinc_simulator.campaign.run import Call, MasterExit, Run
+from pyboinc_simulator.campaign.run import Call, MasterExit, Run, describe_changed_call
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.slaves import Slaves
-from pyboinc_simulator.campaign.temporary_modules import temporary_modules
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 from pyboinc_simulator.campaign.write_guard import link_if_large
 
@@ -109,7 +109,6 @@ class Campaign:
     def _summarise(
         self, project: Project, master_exits: Sequence[MasterExit], files: Mapping[str, WrittenFile]
     ) -> Run:
-        """Collect the results of a finished run."""
         calls = tuple(
             Call(job.call.slave, job.call.limits, job.distinct_job.input) for job in project.jobs
         )
@@ -140,7 +139,7 @@ class Campaign:
         try:
             copy_tree(self._pristine_copy, new_copy, link_if_large)
             program_directory = new_copy / self._program_in_copy
-            with temporary_modules(program_directory):
+            with _temporary_modules(program_directory):
                 yield program_directory
         finally:
             shutil.rmtree(new_copy, ignore_errors=True)
@@ -194,12 +193,45 @@ def _was_killed(master_exit: MasterExit, faults: FaultPlan) -> bool:
 
 def _master_flags(faults: FaultPlan) -> list[str]:
     """Return the master's flags.  ``master_killed`` is the only fault that it injects itself."""
-    master_faults: dict[FaultKind, float] = {}
-    if FaultKind.MASTER_KILLED in faults.probabilities:
-        master_faults[FaultKind.MASTER_KILLED] = faults.probabilities[FaultKind.MASTER_KILLED]
+    kinds = faults.probabilities.keys() & {FaultKind.MASTER_KILLED}
+    master_faults = {kind: faults.probabilities[kind] for kind in kinds}
     return [
         "--backend=simulated",
         f"--seed={faults.seed}",
         "--failure-rate=0",
         f"--fault={format_faults(master_faults)}",
     ]
+
+
+@contextmanager
+def _temporary_modules(directory: Path) -> Iterator[None]:
+    """Hide loaded modules that are named like those in *directory*, and restore them on exit.
+
+    The program's modules are needed to decode its outputs.  They must not stay loaded, because
+    another program or test in this process may use the same module names.
+    """
+    names = {path.stem for path in directory.iterdir() if path.suffix == ".py" or path.is_dir()}
+    names -= {"pyboinc", "pyboinc_simulator", *sys.stdlib_module_names}
+    original_path = list(sys.path)
+    original_modules = _remove_modules(names)
+    try:
+        yield
+    finally:
+        _remove_modules(names)
+        sys.modules.update(original_modules)
+        sys.path[:] = original_path
+
+
+def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
+    """Remove and return these modules from ``sys.modules``, except for installed packages."""
+    removed = {}
+    for name, module in list(sys.modules.items()):
+        if name.partition(".")[0] in names and not _is_installed(module):
+            removed[name] = sys.modules.pop(name)
+    return removed
+
+
+def _is_installed(module: ModuleType) -> bool:
+    spec = module.__spec__
+    location = spec and (spec.origin or spec.submodule_search_locations)  # of a namespace package
+    return any(name in str(location) for name in ("site-packages", "dist-packages"))

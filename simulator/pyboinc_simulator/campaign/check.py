@@ -52,18 +52,11 @@ _ORDER_ADVICE = (
     "or last?"
 )
 
-_ADVICE_FOR_ERRORS = {
-    "FileNotFoundError": (
-        "A simulation runs the program in a copy of its directory. Put the files that it reads "
-        "there, and open them by a relative path or with Path(__file__).with_name(...); other "
-        "files are copied only if its source or its arguments name them"
-    ),
-    "ModuleNotFoundError": (
-        "Modules are found beside the program, and through sys.path and PYTHONPATH; for others "
-        "run: PYTHONPATH=DIRECTORY pyboinc simulate ..."
-    ),
-}
-"""Advice for a program that crashed, keyed by the name of the exception."""
+_MISSING_FILE_ADVICE = (
+    "A simulation runs the program in a copy of its directory. Put the files that it reads "
+    "there, and open them by a relative path or with Path(__file__).with_name(...); other "
+    "files are copied only if its source or its arguments name them"
+)
 
 PYBOINC_EXIT_CODES = range(1, 5)
 """PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
@@ -87,7 +80,6 @@ class Case:
 
     @property
     def master_starts(self) -> int:
-        """How often the master is started."""
         return 1 + self.master_crashes + len(self.crash_at)
 
 
@@ -187,12 +179,8 @@ class Options:
 def make_campaign(options: Options) -> Campaign:
     """Return a new campaign for a program; the caller has to close it."""
     settings = options.settings
-    return Campaign(
-        options.master_program,
-        settings.workers,
-        choose_isolation(settings.isolation),
-        settings.max_output,
-    )
+    isolation = choose_isolation(settings.isolation)
+    return Campaign(options.master_program, settings.workers, isolation, settings.max_output)
 
 
 class Check:
@@ -213,21 +201,16 @@ class Check:
         return [call.limits.get("fpops", default) for call in self.fault_free.calls]
 
     def cases(self) -> list[Case]:
-        """Return every run that was asked for."""
         options = self._options
         seeds = range(options.seed, options.seed + options.seeds)
         cases = [Case(seed, options.master_crashes, options.crash_at) for seed in seeds]
         if not options.every_crash_point:
             return cases
-        return [
-            replace(case, crash_at=(number,))
-            for case in cases
-            for number in range(1, self._count_steps(case) + 1)
-        ]
-
-    def _count_steps(self, case: Case) -> int:
-        """Return how many steps the master takes with the faults of *case*."""
-        return sum(step.times for step in self._run(case).last_exit.steps)
+        killed_cases = []
+        for case in cases:
+            steps = sum(step.times for step in self._run(case).last_exit.steps)
+            killed_cases += [replace(case, crash_at=(number,)) for number in range(1, steps + 1)]
+        return killed_cases
 
     def verdicts(
         self,
@@ -284,8 +267,10 @@ class Check:
 
 def _require_success(program: Path, fault_free: Run) -> None:
     """Raise unless the *fault_free* run is something to compare other runs with."""
-    exit_code = fault_free.last_exit.exit_code
-    stderr_text = _describe_stderr(fault_free.last_exit.stderr)
+    exit_code, stderr = fault_free.last_exit.exit_code, fault_free.last_exit.stderr
+    stderr_text = f"it said:\n{excerpt(end_of_stderr(stderr)) or 'nothing'}"
+    if re.search("^FileNotFoundError:", stderr, re.MULTILINE):  # the program's error, not a slave's
+        stderr_text += f"\n{_MISSING_FILE_ADVICE}"
     if not fault_free.contacted_project:
         how = "before it called pyboinc_master"
         if exit_code not in PYBOINC_EXIT_CODES:
@@ -303,15 +288,6 @@ def _require_success(program: Path, fault_free: Run) -> None:
             f"{program} made no job, so there is nothing to simulate. If it skips work whose "
             f"results are in its directory, simulate it in a copy without them; {stderr_text}"
         )
-
-
-def _describe_stderr(stderr: str) -> str:
-    """Return the end of a failed program's stderr, with advice if there is any."""
-    stderr_text = f"it said:\n{excerpt(end_of_stderr(stderr)) or 'nothing'}"
-    for error, advice in _ADVICE_FOR_ERRORS.items():
-        if re.search(f"^{error}:", stderr, re.MULTILINE):  # the program's error, not a slave's
-            stderr_text = f"{stderr_text}\n{advice}"
-    return stderr_text
 
 
 def settings_for(program: Path, flags: Sequence[str]) -> Settings:

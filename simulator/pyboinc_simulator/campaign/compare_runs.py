@@ -129,9 +129,6 @@ def _compare_exits(expected: MasterExit, actual: MasterExit) -> Comparison:
     return Comparison([summary, *_indented(stderr_lines)], has_other_exit=True)
 
 
-# ---------------------------------------------------------------- standard output
-
-
 def _compare_printed(
     expected: str, actual: str, repeated: str, has_other_evidence: bool
 ) -> Comparison:
@@ -190,9 +187,6 @@ def _diff(expected: list[str], actual: list[str]) -> Iterator[str]:
             yield "..."
             return
         yield excerpt(line)
-
-
-# ---------------------------------------------------------------- written files
 
 
 def _compare_file(path: str, expected: Files, actual: Files, repeated: Files) -> Comparison:
@@ -293,9 +287,6 @@ def _files_outside(run: Run) -> Iterator[str]:
     for name in sorted({name for ended in run.master_exits for name in ended.files_outside}):
         if os.path.isfile(name) and "/." not in name:
             yield excerpt_line(name)
-
-
-# ---------------------------------------------------------------- formatting
 
 
 def _indented(lines: Iterable[str]) -> list[str]:

@@ -19,22 +19,13 @@ from hashlib import file_digest, sha256
 from io import BytesIO
 from pathlib import Path
 
-from pyboinc.jobdir.ownership import (
-    OUTCOME_DIRECTORIES,
-    RESERVED_NAMES,
-    known_batches,
-    names_of_outcomes,
-)
+from pyboinc.jobdir import ownership
 
 MAX_STORED_BYTES = 4 << 20
 """Contents up to this size are kept in memory, so that a difference can be shown."""
 
 MAX_UNPACKED_BYTES = 64 << 20
 """The size limit for unpacking, applied to both the file and its unpacked content."""
-
-_SQLITE_MAGIC = b"SQLite format 3\0"
-_ZIP_MAGIC = b"PK\3\4"
-_GZIP_MAGIC = b"\x1f\x8b"
 
 Stamps = Mapping[str, tuple[int, int]]
 """The size and modification time (ns) of each file, by name."""
@@ -81,19 +72,19 @@ def _find_files(directory: Path) -> Iterator[Path]:
     for folder, subfolders, names in os.walk(directory.parent):
         if ".pyboinc" in subfolders:  # the job directory of the program, or of an executor
             pyboinc_files.update(_outcome_files(Path(folder)))
-        subfolders[:] = [name for name in subfolders if name not in RESERVED_NAMES]
+        subfolders[:] = [name for name in subfolders if name not in ownership.RESERVED_NAMES]
         for name in names:
             path = Path(folder, name)
-            is_pyboincs = name in RESERVED_NAMES or path in pyboinc_files
+            is_pyboincs = name in ownership.RESERVED_NAMES or path in pyboinc_files
             if not is_pyboincs and not _is_sqlite_sidecar(path):
                 yield path
 
 
 def _outcome_files(job_directory: Path) -> Iterator[Path]:
-    batches = known_batches(job_directory)
-    for folder_name in OUTCOME_DIRECTORIES:
+    batches = ownership.known_batches(job_directory)
+    for folder_name in ownership.OUTCOME_DIRECTORIES:
         folder = job_directory / folder_name
-        for name in names_of_outcomes(folder, batches):
+        for name in ownership.names_of_outcomes(folder, batches):
             yield folder / name
 
 
@@ -122,12 +113,12 @@ def _with_content(content: bytes) -> WrittenFile:
 def _unpack(data: bytes, path: Path) -> bytes:
     """Return the content of a SQLite, ZIP or gzip file; return any other *data* unchanged."""
     try:
-        if data.startswith(_SQLITE_MAGIC):
+        if data.startswith(b"SQLite format 3\0"):
             with closing(sqlite3.connect(path)) as database:
                 return "\n".join(database.iterdump()).encode("utf-8", "surrogateescape")
-        if data.startswith(_ZIP_MAGIC):
+        if data.startswith(b"PK\3\4"):  # ZIP
             return _unpack_archive(data)
-        if data.startswith(_GZIP_MAGIC):
+        if data.startswith(b"\x1f\x8b"):  # gzip
             with gzip.open(BytesIO(data)) as file:
                 content = file.read(MAX_UNPACKED_BYTES + 1)
             return content if len(content) <= MAX_UNPACKED_BYTES else data

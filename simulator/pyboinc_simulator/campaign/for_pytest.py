@@ -17,7 +17,6 @@ from pyboinc_simulator.campaign.check import (
     SIMULATION_SETTINGS,
     Check,
     Options,
-    Verdict,
     make_campaign,
     settings_for,
 )
@@ -72,7 +71,7 @@ class Simulations:
         arguments: str | Sequence[object] = (),
         **settings: Any,
     ) -> Simulated:
-        """Run ``pyboinc simulate``, with keyflags in place of flags, and return the last run.
+        """Run ``pyboinc simulate``, with keywords in place of flags, and return the last run.
 
         Raises :class:`SimulationMismatch` if a run differs from the fault-free run.
         """
@@ -94,7 +93,18 @@ class Simulations:
         for verdict in check.verdicts(check.cases()):  # there is at least one
             if verdict.differences:
                 raise SimulationMismatch("\n".join([f"{verdict}:", *verdict.explain()]))
-        return _summarise_verdict(verdict)
+        run = verdict.run
+        return Simulated(
+            stdout=run.last_exit.stdout,
+            exit_code=run.last_exit.exit_code,
+            days=run.time / DAY,
+            jobs=len(run.calls),
+            failed=run.failed,
+            retries=run.retries,
+            killed_before=tuple(run.kill_steps),
+            repeat=verdict.repeat_command,
+            not_compared=verdict.comparison.not_compared,
+        )
 
     def _campaign_for(self, options: Options) -> Campaign:
         """Return the last campaign, or a new one if the program or its settings have changed."""
@@ -113,21 +123,6 @@ class Simulations:
         if self._campaign is not None:
             self._campaign.close()
             self._campaign = None
-
-
-def _summarise_verdict(verdict: Verdict) -> Simulated:
-    run = verdict.run
-    return Simulated(
-        stdout=run.last_exit.stdout,
-        exit_code=run.last_exit.exit_code,
-        days=run.time / DAY,
-        jobs=len(run.calls),
-        failed=run.failed,
-        retries=run.retries,
-        killed_before=tuple(run.kill_steps),
-        repeat=verdict.repeat_command,
-        not_compared=verdict.comparison.not_compared,
-    )
 
 
 def _read_settings(settings: dict[str, Any]) -> dict[str, Any]:

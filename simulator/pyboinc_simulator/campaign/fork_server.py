@@ -22,8 +22,7 @@ from pyboinc.errors import PyboincError
 from pyboinc.log import say
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, channel_to_parent
-from pyboinc_simulator.campaign.messages import StartRequest
-from pyboinc_simulator.campaign.simulated_master import run_master
+from pyboinc_simulator.campaign.simulated_master import StartRequest, run_master
 
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """Setting these to 1 stops numerical libraries from starting threads on import."""

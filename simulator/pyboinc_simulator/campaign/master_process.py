@@ -21,8 +21,8 @@ from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 from pyboinc_simulator.campaign.kill_points import KillPoint
-from pyboinc_simulator.campaign.messages import StartRequest
 from pyboinc_simulator.campaign.program_copy import Program
+from pyboinc_simulator.campaign.simulated_master import StartRequest
 
 HASH_SEEDS = 1606055788, 3734457297
 """Two arbitrary values of PYTHONHASHSEED; they are fixed, so that runs can be repeated."""
@@ -39,6 +39,8 @@ class ForkServer:
     def connect(self) -> Channel:
         """Return the channel to the server, which is launched in the background if necessary."""
         if self._running is None:
+            variables = processes.environment().items()
+            environment = {name: value for name, value in variables if name not in BY_VARIABLE}
             channel, child_channel = open_channel()
             try:
                 with child_channel:
@@ -47,7 +49,7 @@ class ForkServer:
                         "a master",
                         *("-m", "pyboinc_simulator.campaign.fork_server", *self._preload),
                         stdin=child_channel,
-                        env=_environment(self._hash_seed),
+                        env={**environment, "PYTHONHASHSEED": str(self._hash_seed)},
                     )
             except BackendError:
                 channel.close()
@@ -58,13 +60,10 @@ class ForkServer:
     def start_master(self, request: StartRequest, descriptors: Sequence[int]) -> int:
         """Start a master with *descriptors* as its stdout, stderr and channel; return its PID."""
         self.connect().send(tuple(request), descriptors=descriptors)
-        return self._receive_number()
+        return self.receive_number()
 
-    def wait_for_master(self) -> int:
-        """Wait for the master to end and return its exit code (-N for signal N)."""
-        return self._receive_number()
-
-    def _receive_number(self) -> int:
+    def receive_number(self) -> int:
+        """Wait for the server's next answer: a new master's PID, or else its exit code."""
         answer = self.connect().wait_for_message()
         if answer is None:
             raise BackendError(
@@ -86,13 +85,6 @@ class ForkServer:
             (process, channel), self._running = self._running, None
             channel.end()
             process.wait()
-
-
-def _environment(hash_seed: int) -> dict[str, str]:
-    """Return the user's environment without PyBOINC's settings, which are given as flags."""
-    variables = processes.environment()
-    environment = {name: value for name, value in variables.items() if name not in BY_VARIABLE}
-    return {**environment, "PYTHONHASHSEED": str(hash_seed)}
 
 
 class Master:
@@ -132,7 +124,7 @@ class Master:
 
         Paths into the temporary copy are rewritten to point to the user's directory.
         """
-        code = self._server.wait_for_master()
+        code = self._server.receive_number()
         self._has_ended = True
         self.channel.end()
         stdout, stderr = map(_read_text, self._files)
@@ -146,7 +138,7 @@ class Master:
                 os.kill(self._process_id, signal.SIGKILL)
             self.channel.end()
             with suppress(BackendError):
-                self._server.wait_for_master()
+                self._server.receive_number()
         for file in self._files:
             file.close()
 

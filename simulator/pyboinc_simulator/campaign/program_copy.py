@@ -2,20 +2,20 @@
 
 from __future__ import annotations
 
+import ast
 import os
 import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
+from pyboinc.app.data_files import DataFiles
 from pyboinc.app.module_search import package_name_at
 from pyboinc.app.program_modules import ProgramModules
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, known_batches, names_of_outcomes
-from pyboinc_simulator.campaign.program_data import (
-    data_in_current_directory,
-    data_in_parent_directory,
-)
+from pyboinc.users_files import is_shared_folder
 
 _NEVER_COPIED = frozenset(
     {".pyboinc", "pyboinc_checkpoint", ".git", ".tox", ".venv", "__pycache__", "node_modules"}
@@ -63,7 +63,7 @@ class Program:
         packages = package_name_at(directory).removesuffix(directory.name).split(".")[:-1]
         parent = target.joinpath(*packages)
         self.copy_directory(parent / directory.name)
-        _add_files(data_in_parent_directory(self.path), parent)
+        _add_files(_data_in_parent_directory(self.path), parent)
         for package, copy in zip(
             directory.parents[: len(packages)], (parent, *parent.parents), strict=False
         ):
@@ -77,7 +77,7 @@ class Program:
         """
         copy_tree(self.path.parent, target, shutil.copy2)
         _make_writable(target)
-        _add_files(data_in_current_directory(self.path, self.arguments), target)
+        _add_files(_data_in_current_directory(self.path, self.arguments), target)
         _redirect_links(self.path.parent, target)
 
 
@@ -102,9 +102,8 @@ def copy_tree(directory: Path, target: Path, copy_file: Callable[[str, str], obj
 
 
 def _make_writable(target: Path) -> None:
-    """Give the owner write access to *target*, recursively."""
     target.chmod(target.stat().st_mode | 0o700)
-    for path in _paths_below(target):
+    for path in target.rglob("*"):
         if not path.is_symlink():
             owner_access = 0o700 if path.is_dir() else 0o600
             path.chmod(path.stat().st_mode | owner_access)
@@ -113,20 +112,13 @@ def _make_writable(target: Path) -> None:
 def _redirect_links(original: Path, copy: Path) -> None:
     """Retarget the symlinks in *copy*: links into *original* now point into *copy*."""
     root = os.path.realpath(original)
-    for link in filter(Path.is_symlink, _paths_below(copy)):
+    for link in [path for path in copy.rglob("*") if path.is_symlink()]:
         target = os.path.realpath(original / link.relative_to(copy))
         if target.startswith(os.path.join(root, "")):
             target_in_copy = copy / os.path.relpath(target, root)
             target = os.path.relpath(target_in_copy, link.parent)
         link.unlink()
         link.symlink_to(target)
-
-
-def _paths_below(directory: Path) -> Iterator[Path]:
-    """Yield everything in *directory*, parents first, without following links."""
-    for parent, subdirectories, names in os.walk(directory):
-        for name in (*subdirectories, *names):
-            yield Path(parent, name)
 
 
 def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
@@ -153,3 +145,43 @@ def _has_only_outcomes(path: Path) -> bool:
         and path.is_dir()
         and _find_outcomes(path) == set(os.listdir(path))
     )
+
+
+def _find_data_files(program: Path, start: Path) -> DataFiles:
+    """Find the data files named in the program's source, resolving paths against *start*."""
+    data = DataFiles(start, [start])
+    with suppress(SyntaxError, ValueError):  # running the program reports the error
+        data.add_module(ast.parse(program.read_bytes()), program)
+    return data
+
+
+def _data_in_current_directory(program: Path, arguments: Sequence[str]) -> dict[str, Path]:
+    """Return the files that the program reads from the current directory, by relative name.
+
+    The names come from its source and its arguments.  This supports the common layout in which
+    users run ``python scripts/fit.py`` from the parent of ``scripts`` and ``data``.
+    """
+    current, original = Path.cwd(), program.parent.resolve()
+    if current == original:
+        return {}
+    files = {}
+    for argument in arguments:
+        name = os.path.normpath(argument.rpartition("=")[2])  # also finds --data=NAME
+        if not name.startswith((os.sep, os.pardir)) and (current / name).is_file():
+            files[name] = current / name
+    # A home or temporary directory holds unrelated files whose names could match by chance.
+    if not is_shared_folder(str(current)):
+        for name, path in _find_data_files(program, current).files_read().items():
+            if not path.is_relative_to(original):
+                files[name] = path
+    return {name: path for name, path in files.items() if not (original / name).exists()}
+
+
+def _data_in_parent_directory(program: Path) -> dict[str, Path]:
+    """Return the files in the parent directory that the program names, such as ``../data.csv``."""
+    files = {}
+    for name, path in _find_data_files(program, program.parent).files_read_outside().items():
+        first_part, _, rest = os.path.normpath(name).partition(os.sep)
+        if first_part == os.pardir and rest and not rest.startswith(os.pardir + os.sep):
+            files[rest] = path
+    return files

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
+from pyboinc.app.differences import describe_difference
+from pyboinc.app.user_classes import UserClasses
 from pyboinc_simulator.campaign.files_written import WrittenFile
 from pyboinc_simulator.campaign.kill_points import StepCount
 
@@ -58,10 +60,38 @@ class Run:
 
     @property
     def last_exit(self) -> MasterExit:
-        """The exit of the final master process."""
         return self.master_exits[-1]
 
     @property
     def kill_steps(self) -> list[str]:
         """The step at which each earlier master process was killed."""
         return [master_exit.killed_before or "" for master_exit in self.master_exits[:-1]]
+
+
+def describe_changed_call(
+    fault_free: Sequence[Call], calls: Sequence[Call], initial_calls: int, classes: UserClasses
+) -> str | None:
+    """Describe the first of *calls* that differs from *fault_free*: the likely cause of a mismatch.
+
+    The first *initial_calls* were made before any result arrived.  *classes* decodes inputs.
+    """
+    for number, (expected, actual) in enumerate(zip(fault_free, calls, strict=False)):
+        if change := _describe_change(expected, actual, classes):
+            advice = (
+                "make_calls must make the same calls in every run: does it read the clock, random "
+                "numbers or the order of a set?"
+                if number < initial_calls
+                else "calls that handle_result makes may depend on results, not on their order"
+            )
+            return f"call {number} has changed since the run without faults: {change}. {advice}"
+    return None
+
+
+def _describe_change(expected: Call, actual: Call, classes: UserClasses) -> str | None:
+    if (expected.slave, expected.limits) != (actual.slave, actual.limits):
+        limits = f" with {dict(expected.limits)}" if expected.limits else ""
+        return f"it called {expected.slave}{limits} then"
+    if expected.input == actual.input or classes.same(expected.input, actual.input):
+        return None
+    inputs = classes.decode(expected.input), classes.decode(actual.input)
+    return describe_difference(*inputs, "input") or "its input is different"

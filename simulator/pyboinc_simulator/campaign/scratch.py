@@ -7,6 +7,7 @@ therefore left by a killed command, and the next simulation removes it.
 from __future__ import annotations
 
 import os
+import shutil
 import stat
 import tempfile
 from contextlib import suppress
@@ -21,8 +22,6 @@ MEMORY_DIRECTORY = Path("/dev/shm")
 """An in-memory file system, preferred because scratch files need not survive a power cut."""
 
 MIN_FREE_MEMORY_BYTES = 1 << 30
-"""The free space required to use :data:`MEMORY_DIRECTORY`."""
-
 _COPIES_THAT_MUST_FIT_IN_MEMORY = 50
 
 _NAME_PREFIX = "pyboinc-simulate-"
@@ -58,10 +57,10 @@ class ScratchDirectory:
 def _choose_parent(size: int) -> Path:
     may_use_memory = "TMPDIR" not in os.environ and os.access(MEMORY_DIRECTORY, os.W_OK)
     needed_memory = max(MIN_FREE_MEMORY_BYTES, _COPIES_THAT_MUST_FIT_IN_MEMORY * size)
-    if may_use_memory and _free_bytes(MEMORY_DIRECTORY) > needed_memory:
+    if may_use_memory and shutil.disk_usage(MEMORY_DIRECTORY).free > needed_memory:
         return MEMORY_DIRECTORY
     directory = Path(tempfile.gettempdir())
-    free = _free_bytes(directory)
+    free = shutil.disk_usage(directory).free
     if size > free:
         raise ConfigurationError(
             f"a simulation copies the program's directory, which has {size / 1e9:,.1f} GB, and "
@@ -69,12 +68,6 @@ def _choose_parent(size: int) -> Path:
             "needs into a directory of their own, or set TMPDIR to a place with more room"
         )
     return directory
-
-
-def _free_bytes(directory: Path) -> int:
-    """Return how many bytes this user can write to *directory*."""
-    status = os.statvfs(directory)
-    return status.f_bavail * status.f_frsize
 
 
 def remove_abandoned(parent: Path) -> None:

@@ -2,7 +2,8 @@
 
 A *step* is an operation that ``disk.crash_point()`` announces, or a call of ``pyboinc_call``.  A
 master that never reaches its kill point is killed just before it exits.  Either way it first sends
-the simulator a last message, which lists the steps it took.
+the simulator a last message, which lists the steps it took.  A channel carries only built-in types,
+so messages and the records in them are sent as plain tuples.
 """
 
 from __future__ import annotations
@@ -12,10 +13,10 @@ import re
 import signal
 import sys
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc import disk
 from pyboinc.errors import ConfigurationError
@@ -23,7 +24,6 @@ from pyboinc.master.calls import Calls
 from pyboinc.master.program_runner import run
 from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign.kill_points import END_STEP, KillPoint
-from pyboinc_simulator.campaign.messages import LAST_MESSAGE, LastMessage, StartRequest
 from pyboinc_simulator.campaign.original_tree import OriginalTreeFinder
 from pyboinc_simulator.campaign.write_guard import WriteGuard
 
@@ -33,6 +33,32 @@ _JOB_SPECIFIC_PATTERN = re.compile(
     r"|^[0-9]+$"  # a call's number
 )
 """Matches the job-specific parts of names, which are masked so that similar steps count as one."""
+
+LAST_MESSAGE = "last message"
+"""The kind of request with which a master sends its :class:`LastMessage`."""
+
+
+class StartRequest(NamedTuple):
+    """Asks for a master that runs *program* in *directory*, a copy of the user's *original*."""
+
+    program: str
+    arguments: Sequence[str]
+    flags: Sequence[str]
+    directory: str
+    original: str
+    kill_point: Sequence[Any] | None
+    """The fields of a ``KillPoint``."""
+
+
+class LastMessage(NamedTuple):
+    """A master's final report.  The defaults apply if it died without sending one."""
+
+    killed_before: str | None = None
+    """The step before which the simulation kills the master."""
+    steps: Sequence[tuple[str, str, int]] = ()
+    """The fields of a ``StepCount`` for each kind of step that the master reached."""
+    files_outside: Sequence[str] = ()
+    """The files that the master opened for writing outside its directory."""
 
 
 def run_master(request: StartRequest, channel: Channel) -> None:

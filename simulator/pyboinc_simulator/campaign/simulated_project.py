@@ -36,8 +36,8 @@ from pyboinc.jobdir.spool import SpooledCall, read_calls, read_input
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.campaign.instance_ends import InstanceRunner
-from pyboinc_simulator.campaign.messages import LAST_MESSAGE, LastMessage
 from pyboinc_simulator.campaign.program_job import Batch, JobState, ProgramJob, SentInstance
+from pyboinc_simulator.campaign.simulated_master import LAST_MESSAGE, LastMessage
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.volunteers.population import Population
@@ -51,9 +51,6 @@ MAX_PAUSE_SECONDS = 3600.0
 
 OUTAGE_SECONDS = 4 * 3600.0
 """The duration of a server outage, during which no work is sent."""
-
-_GOOD_OUTCOMES = ("success", "in progress")
-"""The instance statuses that do not call for a retry."""
 
 
 class Project:
@@ -312,6 +309,6 @@ class Project:
             if job.state is JobState.FAILED:
                 continue
             attempts = self._describe_attempts(job)
-            if any(attempt["outcome"] not in _GOOD_OUTCOMES for attempt in attempts):
+            if any(attempt["outcome"] not in ("success", "in progress") for attempt in attempts):
                 retried.append((job.name, attempts))
         return retried

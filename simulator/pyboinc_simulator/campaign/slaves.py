@@ -69,8 +69,6 @@ class SlaveExit:
 
 
 class _Assignment(NamedTuple):
-    """A job that has been assigned to a worker."""
-
     job: DistinctJob
     request: RunRequest
     worker: Worker

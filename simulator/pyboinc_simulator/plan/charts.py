@@ -210,10 +210,7 @@ def draw_stacked_areas(series: Sequence[Series], labels: AxisLabels, title: str)
 
 
 def draw_cdf(
-    values: Sequence[float],
-    marks: Sequence[tuple[str, float]],
-    labels: AxisLabels,
-    title: str,
+    values: Sequence[float], marks: Sequence[tuple[str, float]], labels: AxisLabels, title: str
 ) -> str:
     """Draw the cumulative distribution of *values*, with a vertical line at each of *marks*."""
     ordered = sorted(value for value in values if math.isfinite(value))
@@ -277,20 +274,16 @@ def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -
 
 def draw_scatter(named_points: Sequence[tuple[str, Point]], labels: AxisLabels, title: str) -> str:
     """Draw a scatter plot with a numbered dot for each ``(name, (x, y))`` pair."""
-    finite_points = [point for _, point in named_points if _is_finite(point)]
+    finite_points = [point for _, point in named_points if all(map(math.isfinite, point))]
     x_range = _padded_range([x for x, _ in finite_points])
     axes = _Axes(x_range, _y_range(finite_points), labels, HEIGHT + 60)
     parts = []
     for index, (name, point) in enumerate(named_points):
-        if _is_finite(point):
+        if point in finite_points:
             x, y = point
             parts.append(_dot(axes, point, COLOURS[index % len(COLOURS)], name, radius=5))
             parts.append(_text(axes.x(x) + 8, axes.y(y) - 5, str(index + 1)))
     return axes.svg(*parts, title=title)
-
-
-def _is_finite(point: Point) -> bool:
-    return all(map(math.isfinite, point))
 
 
 def draw_timeline(

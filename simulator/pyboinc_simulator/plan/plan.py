@@ -1,14 +1,17 @@
 """A *plan*: a batch of identical jobs to simulate, and the hosts that run it.
 
-A :class:`Plan` and a seed fully determine a simulation.
+A :class:`Plan` and a seed fully determine a simulation.  A *sweep* (``--sweep NAME=V1,V2``) makes a
+plan for each value of a field (``quorum``, ...) or of a policy from ``world/policies.py``.
 """
 
 from __future__ import annotations
 
 import dataclasses
 import math
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, fields
+from itertools import product
 from typing import Any
 
 import numpy as np
@@ -18,6 +21,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import BYTES, COUNT, DAYS, OPERATIONS, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
+from pyboinc_simulator.plan.metrics import SweepValues
 from pyboinc_simulator.volunteers.availability import DAY
 from pyboinc_simulator.volunteers.hosts_flag import read_hosts, with_preset_name
 from pyboinc_simulator.volunteers.population import GIGA, Population
@@ -25,11 +29,10 @@ from pyboinc_simulator.world.policies import JobTemplate, Policies
 
 MAX_JOBS = 10_000_000
 MAX_DAYS = 3_650.0
+MAX_SWEEP_PLANS = 1_000
 
 _NEGLIGIBLE_SHARE = 0.05
 """A smaller share of hosts that are too slow is not worth a warning."""
-
-_POLICIES = tuple(policy.name for policy in fields(Policies))
 
 _GFLOP = {name: (factor, 10**9) for name, (factor, _) in OPERATIONS.items() if "flop" in name}
 """Units of work, such as TFLOP, as fractions (numerator, denominator) of a GFLOP."""
@@ -115,8 +118,8 @@ class Plan:
             change: dict[str, Any] = {name: value if name in _COUNT_FIELDS else float(value)}
             return dataclasses.replace(self, **change)
         value = _parse_value(name, text, COUNT, whole=False)
-        if name not in _POLICIES:
-            possible = [*_NUMERIC_FIELDS, "hosts", *_POLICIES]
+        possible = [*_NUMERIC_FIELDS, "hosts", *(policy.name for policy in fields(Policies))]
+        if name not in possible:
             raise ConfigurationError(
                 f"there is no plan field or policy {name!r}; {suggest_name(name, possible)}"
             )
@@ -199,3 +202,44 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
     if "delay_bound_days" not in swept_names:
         description += f", delay bound {plan.delay_bound_days:g} days"
     return description
+
+
+def read_sweep(text: str) -> tuple[str, tuple[str, ...]]:
+    """Parse ``NAME=V1,V2`` into the name and its values."""
+    name, equals, rest = text.partition("=")
+    separator = ";" if ";" in rest else ","
+    values = tuple(value.strip() for value in rest.split(separator))
+    if any(re.fullmatch(r"0\d\d", value) for value in values):  # the rest of 1,000
+        raise ConfigurationError(
+            f"--sweep {text}: commas separate the values; write thousands without them, as in"
+            " jobs=1000,2000"
+        )
+    has_duplicates = len(set(values)) < len(values)
+    if not equals or "" in values or has_duplicates:
+        raise ConfigurationError(
+            f"--sweep {text}: write NAME=V1,V2 with different values, as in quorum=1,2,3"
+        )
+    return name.strip().replace("-", "_"), values
+
+
+def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues, Plan]]:
+    """Return a variant of *plan* for each combination of the ``--sweep`` values in *texts*."""
+    sweeps = [read_sweep(text) for text in texts]
+    names = [name for name, _ in sweeps]
+    for name in names:
+        if names.count(name) > 1:
+            raise ConfigurationError(f"--sweep {name} is given twice; give all its values in one")
+    combinations = list(product(*(values for _, values in sweeps)))
+    if len(combinations) > MAX_SWEEP_PLANS:
+        raise ConfigurationError(
+            f"--sweep: {len(combinations)} combinations are too many; at most {MAX_SWEEP_PLANS} are"
+            " possible"
+        )
+    plans = []
+    for combination in combinations:
+        sweep_values = tuple(zip(names, combination, strict=True))
+        swept_plan = plan
+        for name, value in sweep_values:
+            swept_plan = swept_plan.with_value(name, value)
+        plans.append((sweep_values, swept_plan))
+    return plans

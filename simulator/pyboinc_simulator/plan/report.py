@@ -13,17 +13,7 @@ from html import escape
 import numpy as np
 
 from pyboinc_simulator.plan import charts
-from pyboinc_simulator.plan.charts import (
-    BLUE,
-    GREEN,
-    GREY,
-    LIGHT_GREY,
-    ORANGE,
-    PURPLE,
-    RED,
-    SKY,
-    Series,
-)
+from pyboinc_simulator.plan.charts import Series
 from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     METRICS,
@@ -36,10 +26,7 @@ from pyboinc_simulator.plan.plan import days_text
 from pyboinc_simulator.volunteers.availability import DAY
 
 THROUGHPUT_INTERVALS = 60
-"""The number of equal intervals over which a run's throughput is plotted."""
-
 MAX_THROUGHPUT_LINES = 20
-"""The most runs shown in the throughput chart."""
 
 _STYLE = """
 body{font:16px/1.5 system-ui,sans-serif;color:#1d2329;background:#fff;max-width:860px;
@@ -63,11 +50,11 @@ footer{color:#777;font-size:.85rem;margin-top:3rem}
 _OTHER_SEEDS_COLOUR = "#c9ced6"
 
 _TASK_COLOURS = {
-    "success": BLUE,
-    "wrong": PURPLE,
-    "error": RED,
-    "deadline missed": ORANGE,
-    "aborted": GREY,
+    "success": charts.BLUE,
+    "wrong": charts.PURPLE,
+    "error": charts.RED,
+    "deadline missed": charts.ORANGE,
+    "aborted": charts.GREY,
 }
 
 
@@ -80,7 +67,9 @@ def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str
     if len(summaries) == 1:
         body.append(_plan_section(summaries[0]))
     else:
-        body.append(_sweep_section(summaries))
+        body.append(f"<h2>Trade-off</h2>{_sweep_table(summaries)}")
+        body.append(_trade_off_chart(summaries, "results_per_job", "instances sent per job"))
+        body.append(_trade_off_chart(summaries, "wrong", "wrong outputs accepted"))
         for number, summary in enumerate(summaries, 1):
             start_tag = "<details open>" if number == 1 else "<details>"
             heading = f"<summary>{number}. {escape(summary.name)}</summary>"
@@ -96,9 +85,6 @@ def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str
 
 def format_percent(value: float) -> str:
     return f"{100 * value:.3g} %"
-
-
-# ---------------------------------------------------------------- one plan
 
 
 def _plan_section(summary: Summary) -> str:
@@ -119,18 +105,9 @@ def _plan_section(summary: Summary) -> str:
         ),
     ]
     if first.host_activities:
-        caption = "Light: the host is on. Coloured: an instance from being sent to being reported"
-        parts.append(f"<h2>Some hosts</h2><p>{caption} ({_colour_key()}). Seed {first.seed}.</p>")
-        parts.append(_host_activity_chart(first))
+        parts.append(_hosts_section(first))
     parts += ["<h2>Each seed</h2>", _seeds_table(summary)]
     return "".join(parts)
-
-
-def _colour_key() -> str:
-    return ", ".join(
-        f'<span style="color:{colour}">&#9632;</span> {escape(end)}'
-        for end, colour in _TASK_COLOURS.items()
-    )
 
 
 def _headline_metrics(summary: Summary) -> str:
@@ -158,11 +135,10 @@ def _headline_metrics(summary: Summary) -> str:
 
 
 def _throughput_chart(summary: Summary) -> str:
-    series = [
-        Series(f"seed {run.seed}", _jobs_per_day(run), BLUE if index == 0 else _OTHER_SEEDS_COLOUR)
-        for index, run in enumerate(summary.runs[:MAX_THROUGHPUT_LINES])
-    ]
-    series.reverse()  # so that the first seed is drawn on top
+    series = []
+    for run in reversed(summary.runs[:MAX_THROUGHPUT_LINES]):  # the first seed is drawn on top
+        colour = charts.BLUE if run is summary.runs[0] else _OTHER_SEEDS_COLOUR
+        series.append(Series(f"seed {run.seed}", _jobs_per_day(run), colour))
     return charts.draw_lines(series, ("days", "jobs done per day"), "throughput")
 
 
@@ -180,11 +156,12 @@ def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
 
 def _job_states_chart(run: Run) -> str:
     samples = [(sample.time / DAY, sample) for sample in run.samples]
+    waiting = [(day, jobs.waiting) for day, jobs in samples]
     series = [
-        Series("done", [(day, jobs.done) for day, jobs in samples], GREEN),
-        Series("failed", [(day, jobs.failed) for day, jobs in samples], RED),
-        Series("in progress", [(day, jobs.running) for day, jobs in samples], SKY),
-        Series("nothing sent yet", [(day, jobs.waiting) for day, jobs in samples], LIGHT_GREY),
+        Series("done", [(day, jobs.done) for day, jobs in samples], charts.GREEN),
+        Series("failed", [(day, jobs.failed) for day, jobs in samples], charts.RED),
+        Series("in progress", [(day, jobs.running) for day, jobs in samples], charts.SKY),
+        Series("nothing sent yet", waiting, charts.LIGHT_GREY),
     ]
     return charts.draw_stacked_areas(series, ("days", "jobs"), "jobs by state")
 
@@ -200,13 +177,19 @@ def _finish_chart(summary: Summary) -> str:
     )
 
 
-def _host_activity_chart(run: Run) -> str:
+def _hosts_section(run: Run) -> str:
+    colour_key = ", ".join(
+        f'<span style="color:{colour}">&#9632;</span> {escape(ending)}'
+        for ending, colour in _TASK_COLOURS.items()
+    )
     end = max((sample.time for sample in run.samples), default=DAY)
     rows = {f"host {number}": spans for number, spans in run.host_activities.items()}
-    return charts.draw_timeline(rows, {HOST_ON: LIGHT_GREY, **_TASK_COLOURS}, end, "some hosts")
+    colours = {HOST_ON: charts.LIGHT_GREY, **_TASK_COLOURS}
+    return (
+        "<h2>Some hosts</h2><p>Light: the host is on. Coloured: an instance from being sent to "
+        f"being reported ({colour_key}). Seed {run.seed}.</p>"
+    ) + charts.draw_timeline(rows, colours, end, "some hosts")
 
-
-# ---------------------------------------------------------------- tables
 
 # The heading of each metric's column.
 _SWEEP_HEADINGS = {
@@ -243,15 +226,6 @@ def _seeds_table(summary: Summary) -> str:
         values = [_format_metric(name, run.metrics[name]) for name in _SEED_HEADINGS]
         rows.append([str(run.seed), *values])
     return _table(["seed", *_SEED_HEADINGS.values()], rows)
-
-
-def _sweep_section(summaries: Sequence[Summary]) -> str:
-    """Compare the plans of a sweep, in a table and two charts."""
-    return (
-        f"<h2>Trade-off</h2>{_sweep_table(summaries)}"
-        + _trade_off_chart(summaries, "results_per_job", "instances sent per job")
-        + _trade_off_chart(summaries, "wrong", "wrong outputs accepted")
-    )
 
 
 def _sweep_table(summaries: Sequence[Summary]) -> str:

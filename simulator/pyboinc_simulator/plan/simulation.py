@@ -10,8 +10,9 @@ from __future__ import annotations
 import math
 import time
 from collections.abc import Callable, Iterator
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
+from pyboinc.project import Assimilation
 from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     SERVER_JOBS_PER_DAY,
@@ -21,21 +22,16 @@ from pyboinc_simulator.plan.metrics import (
 )
 from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
-from pyboinc_simulator.volunteers.population import GIGA
+from pyboinc_simulator.volunteers.population import GIGA, Population
 from pyboinc_simulator.world.clock import gc_paused
+from pyboinc_simulator.world.jobs import Job, Task
 from pyboinc_simulator.world.state_table import SEND, Event
 from pyboinc_simulator.world.world import World
-
-if TYPE_CHECKING:
-    from pyboinc.project import Assimilation
-    from pyboinc_simulator.volunteers.population import Population
-    from pyboinc_simulator.world.jobs import Job, Task
 
 MAX_SAMPLES = 400
 """The most job-count samples per run.  Beyond this, every other sample is dropped."""
 
 MAX_RECORDED_HOSTS = 12
-"""The most hosts whose activity is recorded for the report."""
 
 _MAX_UP_PERIODS = 2_000
 """The most up-times recorded per host; a chart can't resolve more."""
@@ -139,7 +135,6 @@ class _Simulation:
         )
 
     def _metrics(self, end: float) -> dict[str, float]:
-        """Return the metrics of a batch that ended at *end*."""
         counters, jobs, done = self._world.counters, self._plan.jobs, self._world.counters.jobs_done
         # Work stops at *end*, but hosts go on contacting the server until the last sample.  An
         # instant run counts as one second, because rates are divided by these times.
@@ -214,7 +209,6 @@ class _Timeline:
         }
 
     def _up_periods(self, host: int, end: float) -> Iterator[HostActivity]:
-        """Yield the periods up to *end* in which the host was on."""
         # Use a fresh Availability, because the simulated host's own can't go back in time.
         availability = self._population.availability(host)
         description = f"on ({self._population.flops[host] / GIGA:.3g} GFLOPS a core)"

@@ -44,12 +44,10 @@ def measure_gflops() -> float:
     the fastest of many short rounds, because other programs can only slow a round down.
     """
     numbers, sums = np.ones(_ADDITIONS_PER_ROUND), np.empty(_ADDITIONS_PER_ROUND)
-    quickest = min(_time_additions(numbers, sums) for _ in range(_ROUNDS))
-    flops = _OPERATIONS_PER_ADDITION * _ADDITIONS_PER_ROUND / quickest
+    durations = []
+    for _ in range(_ROUNDS):
+        began = thread_time()
+        np.add.accumulate(numbers, out=sums)
+        durations.append(thread_time() - began)
+    flops = _OPERATIONS_PER_ADDITION * _ADDITIONS_PER_ROUND / min(durations)
     return float(f"{flops / 1e9:.2g}")
-
-
-def _time_additions(numbers: np.ndarray, sums: np.ndarray) -> float:
-    began = thread_time()
-    np.add.accumulate(numbers, out=sums)
-    return thread_time() - began

@@ -6,7 +6,7 @@ times for the n-th cycle, from the host's *stream*: a key that selects its rando
 (``draws.py``).  Going up or down is not a simulation event, which saves a lot of run time.
 
 Unless the model says otherwise, a host starts a fresh up-time when it joins.  This matters with
-long-tailed down-times: see ``presets.seti_all_iid()``.
+long-tailed down-times: see ``presets.SETI_ALL_IID``.
 
 Cycle times are multiples of a *tick*, 2**-20 s (about a microsecond).  This keeps their sums exact
 and hides last-bit differences between platforms' logarithms.

@@ -8,18 +8,10 @@ from __future__ import annotations
 import math
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.quantities import (
-    COUNT,
-    HOURS,
-    Units,
-    parse_number,
-)
+from pyboinc.typed.quantities import COUNT, HOURS, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
 from pyboinc_simulator.volunteers import presets
-from pyboinc_simulator.volunteers.availability import (
-    AvailabilityModel,
-    RandomUpTimes,
-)
+from pyboinc_simulator.volunteers.availability import AvailabilityModel, RandomUpTimes
 from pyboinc_simulator.volunteers.population import MAX_HOSTS, HostGroup
 
 
@@ -29,7 +21,7 @@ def find_preset(name: str) -> HostGroup:
         raise ConfigurationError(
             f"there is no preset of hosts {name!r}; {suggest_name(name, presets.HOSTS)}"
         )
-    return presets.HOSTS[name]()
+    return presets.HOSTS[name]
 
 
 def parse_count(where: str, value: object) -> int:
@@ -67,7 +59,7 @@ def parse_availability(text: str) -> AvailabilityModel:
             )
         model: AvailabilityModel = presets.random_up_times(share)
     elif name in presets.AVAILABILITY:
-        model = presets.AVAILABILITY[name]()
+        model = presets.AVAILABILITY[name]
     else:
         raise ConfigurationError(
             f"there is no availability {name!r}; {suggest_name(name, presets.AVAILABILITY)}"

@@ -17,19 +17,12 @@ from __future__ import annotations
 import dataclasses
 import math
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.distributions import Distribution, constant, parse
 from pyboinc.typed.files import find_spelling_on_disk, parse_toml
-from pyboinc.typed.quantities import (
-    BYTES_PER_SECOND,
-    DAYS,
-    HOURS,
-    SECONDS,
-    SHARE,
-    Units,
-)
+from pyboinc.typed.quantities import BYTES_PER_SECOND, DAYS, HOURS, SECONDS, SHARE, Units
 from pyboinc.typed.spelling import suggest_name
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
@@ -49,29 +42,20 @@ from pyboinc_simulator.volunteers.host_values import (
 from pyboinc_simulator.volunteers.population import HostGroup
 from pyboinc_simulator.volunteers.traces import read_traces
 
-
-class _Property(NamedTuple):
-    """The valid range of a host property, its unit for messages, and the accepted suffixes."""
-
-    min_value: float
-    max_value: float
-    unit_name: str
-    units: Units
-
-
 _MAX_CORES = 4096
 
-_PROPERTIES = {
-    "speed_gflops": _Property(1e-6, 1e6, "GFLOPS of one core", {}),
-    "cores": _Property(1, _MAX_CORES, "cores", {}),
-    "joining_days": _Property(0, 36_500, "days", DAYS),
-    "lifetime_days": _Property(0, math.inf, "days", DAYS),
-    "error_rate": _Property(0, 1, "a probability", SHARE),
-    "wrong_rate": _Property(0, 1, "a probability", SHARE),
-    "downstream": _Property(1, math.inf, "bytes per second", BYTES_PER_SECOND),
-    "upstream": _Property(1, math.inf, "bytes per second", BYTES_PER_SECOND),
-    "latency": _Property(0, 3_600, "seconds", SECONDS),
+_PROPERTIES: dict[str, tuple[float, float, str, Units]] = {
+    "speed_gflops": (1e-6, 1e6, "GFLOPS of one core", {}),
+    "cores": (1, _MAX_CORES, "cores", {}),
+    "joining_days": (0, 36_500, "days", DAYS),
+    "lifetime_days": (0, math.inf, "days", DAYS),
+    "error_rate": (0, 1, "a probability", SHARE),
+    "wrong_rate": (0, 1, "a probability", SHARE),
+    "downstream": (1, math.inf, "bytes per second", BYTES_PER_SECOND),
+    "upstream": (1, math.inf, "bytes per second", BYTES_PER_SECOND),
+    "latency": (0, 3_600, "seconds", SECONDS),
 }
+"""Each host property's minimum, maximum, unit for messages, and accepted suffixes."""
 
 _AVAILABILITY_KEYS = {
     "availability": {"longest_down_hours"},
@@ -108,12 +92,12 @@ def read_file(path: Path) -> list[HostGroup]:
     return groups
 
 
+@dataclasses.dataclass
 class _HostTable:
     """The parser for one ``[[hosts]]`` table.  Trace files are found relative to *directory*."""
 
-    def __init__(self, directory: Path, table: dict[str, Any]) -> None:
-        self.directory = directory
-        self.table = table
+    directory: Path
+    table: dict[str, Any]
 
     def read_group(self) -> HostGroup:
         for key in self.table:

@@ -19,9 +19,7 @@ from pathlib import Path
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters
-from pyboinc.typed.quantities import (
-    parse_number,
-)
+from pyboinc.typed.quantities import parse_number
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.host_values import find_preset, parse_availability, parse_count
 from pyboinc_simulator.volunteers.hosts_file import read_file

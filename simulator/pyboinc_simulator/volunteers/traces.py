@@ -95,7 +95,12 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
             f"{path}: the period of {period:g} s ends before the last stop, {last_stop:g} s;"
             " give a longer one, or none"
         )
-    return HostTraces(tuple(_trace_of_host(up_times, period) for up_times in by_host.values()))
+    traces = []
+    for up_times in by_host.values():
+        starts = tuple(up_time.start for up_time in up_times)
+        stops = tuple(up_time.stop for up_time in up_times)
+        traces.append(HostTrace(starts, stops, period))
+    return HostTraces(tuple(traces))
 
 
 def _group_by_host(path: Path, up_times: list[_UpTime]) -> dict[str, list[_UpTime]]:
@@ -127,12 +132,6 @@ def _has_spreadsheet_days(up_time: _UpTime) -> bool:
     return first <= up_time.start < up_time.stop < last and up_time.stop - up_time.start < 31
 
 
-def _trace_of_host(up_times: list[_UpTime], period: float) -> HostTrace:
-    starts = tuple(up_time.start for up_time in up_times)
-    stops = tuple(up_time.stop for up_time in up_times)
-    return HostTrace(starts, stops, period)
-
-
 def _relative_to_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
     """Convert absolute times (dates or Unix timestamps) to seconds since the first start."""
     first = min(up_time.start for up_time in up_times)
@@ -148,7 +147,6 @@ def _relative_to_first_start(up_times: list[_UpTime]) -> list[_UpTime]:
 
 
 def _read_up_times(path: Path) -> Iterator[_UpTime]:
-    """Yield the up-time from each non-empty row."""
     path = find_spelling_on_disk(path)
     try:
         text = decode_text(path.read_bytes(), path, or_latin1=True)

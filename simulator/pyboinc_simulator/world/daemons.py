@@ -72,12 +72,10 @@ class Backend:
         intervals = policies.daemon_intervals
         phases = [interval * index / len(DAEMONS) for index, interval in enumerate(intervals)]
         self._daemons = [
-            *(
-                _Daemon(self, event, intervals[event], phases[event])
-                for event in range(len(DAEMONS))
-            ),
-            _Daemon(self, int(Event.FINISH), intervals[0], 0.0, duration=phases[Event.ASSIMILATE]),
+            _Daemon(self, event, intervals[event], phase) for event, phase in enumerate(phases)
         ]
+        finish = _Daemon(self, int(Event.FINISH), intervals[0], 0.0, phases[Event.ASSIMILATE])
+        self._daemons.append(finish)
 
     def apply(self, job: Job, change: StateChange) -> None:
         """Move *job* to its new state, carry out the side effects, and queue it for due daemons."""

@@ -1,11 +1,13 @@
-"""The records that the simulated server and hosts share: jobs, and the tasks that compute them."""
+"""The records that the simulated server and hosts share: jobs, their tasks, and deadlines."""
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Generator
+from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
-from pyboinc_simulator.world.deadlines import Deadlines
+import simpy
+
 from pyboinc_simulator.world.host_record import HostRecord
 from pyboinc_simulator.world.policies import JobTemplate
 from pyboinc_simulator.world.state_table import WorkunitState
@@ -14,6 +16,7 @@ NEVER_REPORTED: Final = -1
 """Used in place of an Event for a task that its host never reports."""
 
 
+@dataclass(slots=True, eq=False)
 class Job:
     """One unit of work.  *sequence* is its creator's number for it.
 
@@ -21,48 +24,31 @@ class Job:
     that an instance was sent to, or None.  *deadlines* watches the instances that have been sent.
     """
 
-    __slots__ = ("deadlines", "hosts", "sequence", "state", "template")
-
-    def __init__(
-        self, sequence: int, template: JobTemplate, state: WorkunitState, deadlines: Deadlines[Task]
-    ) -> None:
-        self.sequence = sequence
-        self.template = template
-        self.state = state
-        self.deadlines = deadlines
-        self.hosts: list[HostRecord | None] = []
+    sequence: int
+    template: JobTemplate
+    state: WorkunitState
+    deadlines: Deadlines
+    hosts: list[HostRecord | None]
 
 
+@dataclass(slots=True, eq=False)
 class Task:
     """An instance of a job on the host that it was sent to."""
 
-    __slots__ = (
-        "cpu_seconds",
-        "deadline",
-        "downloaded_at",
-        "finish_uptime",
-        "instance",
-        "is_reported_twice",
-        "job",
-        "report",
-        "reportable_at",
-    )
+    job: Job
+    instance: int
+    cpu_seconds: float
+    deadline: float
+    reportable_at: float = field(default=0.0, init=False)
+    """The earliest time to report: when the upload completes, or later if the host delays."""
+    is_reported_twice: bool = field(default=False, init=False)
 
     # The host sets these when it receives and starts the task.
-    report: int
+    report: int = field(init=False)
     """The Event that the host will report, or NEVER_REPORTED."""
-    downloaded_at: float
-    finish_uptime: float
+    downloaded_at: float = field(init=False)
+    finish_uptime: float = field(init=False)
     """The host's uptime at which the task will finish."""
-
-    def __init__(self, job: Job, instance: int, cpu_seconds: float, deadline: float) -> None:
-        self.job = job
-        self.instance = instance
-        self.cpu_seconds = cpu_seconds
-        self.deadline = deadline
-        self.reportable_at = 0.0
-        """The earliest time to report: when the upload completes, or later if the host delays."""
-        self.is_reported_twice = False
 
     @property
     def host(self) -> HostRecord:
@@ -90,3 +76,33 @@ class TaskFate(NamedTuple):
 
 ChooseFate = Callable[[Task], TaskFate]
 """Returns the fate of a task that has just been sent."""
+
+
+class Deadlines:
+    """Watches all tasks with one *delay_bound* (time allowed); passes overdue ones to *on_missed*.
+
+    Few deadlines are missed, so a task has no timer of its own.  These tasks expire in the order
+    in which they were sent, so one SimPy process waits for them all.
+    """
+
+    def __init__(self, delay_bound: float, on_missed: Callable[[Task], None]) -> None:
+        self.delay_bound = delay_bound
+        self.awaited: dict[Task, None] = {}
+        """The tasks that are neither reported nor overdue, as an ordered set."""
+        self.is_watching = False
+        """Whether the process runs.  It ends when it finds no task awaited."""
+        self._on_missed = on_missed
+
+    def start_watching(self, environment: simpy.Environment) -> None:
+        self.is_watching = True
+        environment.process(self._expire_overdue(environment))
+
+    def _expire_overdue(self, environment: simpy.Environment) -> Generator[simpy.Event, None, None]:
+        while self.awaited:
+            for task in list(self.awaited):
+                while task in self.awaited and task.deadline > environment.now:
+                    yield environment.timeout(task.deadline - environment.now)
+                if task in self.awaited:
+                    del self.awaited[task]
+                    self._on_missed(task)
+        self.is_watching = False

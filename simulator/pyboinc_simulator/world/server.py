@@ -10,16 +10,15 @@ Code that runs for every task looks in a state's cache itself, to save a call:
 from __future__ import annotations
 
 from collections.abc import Callable
+from math import inf
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.world.clock import Clock
 from pyboinc_simulator.world.counters import Counters
 from pyboinc_simulator.world.daemons import Backend
-from pyboinc_simulator.world.deadlines import Deadlines
 from pyboinc_simulator.world.feeder import Feeder, Unsent
 from pyboinc_simulator.world.host_record import HostRecord
-from pyboinc_simulator.world.jobs import Job, Task
-from pyboinc_simulator.world.network import DataServer
+from pyboinc_simulator.world.jobs import Deadlines, Job, Task
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, Event, StateTable
 
@@ -44,7 +43,7 @@ class Server:
         """The longest time allowed for any task sent so far."""
         self.replies_take_time = bool(policies.request_cost or policies.dispatch_cost)
         self._host_count = 0
-        self._deadlines: dict[float, Deadlines[Task]] = {}  # by delay bound
+        self._deadlines: dict[float, Deadlines] = {}  # by delay bound
         self._schedulers_free_at = [0.0] * policies.servers
         # These properties are too slow to evaluate for every task.
         self._tracks_hosts = policies.tracks_hosts
@@ -61,12 +60,13 @@ class Server:
     def create_job(self, sequence: int, template: JobTemplate) -> Job:
         """Create a job; the transitioner will create its first instances."""
         change = self.states.creation(template)
-        job = Job(sequence, template, change.new_state, self.deadlines_for(template.delay_bound))
+        deadlines = self.deadlines_for(template.delay_bound)
+        job = Job(sequence, template, change.new_state, deadlines, hosts=[])
         self.counters.jobs += 1
         self.backend.apply(job, change)
         return job
 
-    def deadlines_for(self, delay_bound: float) -> Deadlines[Task]:
+    def deadlines_for(self, delay_bound: float) -> Deadlines:
         if delay_bound not in self._deadlines:
             self._deadlines[delay_bound] = Deadlines(delay_bound, self._expire)
         return self._deadlines[delay_bound]
@@ -212,3 +212,30 @@ class Server:
         if self.on_task_event is not None:
             self.on_task_event(event, task)
         self.handle_event(task.job, event, task.instance)
+
+
+class DataServer:
+    """A file server with *bandwidth* bytes per second, shared by downloads and uploads.
+
+    Transfers are served one at a time.  Real hosts transfer concurrently, at the same throughput.
+    """
+
+    def __init__(self, bandwidth: float = inf) -> None:
+        self._bandwidth = bandwidth
+        self._free_at = 0.0
+        self.busy_seconds = 0.0
+        """The total duration of all transfers scheduled so far."""
+
+    def schedule_transfer(self, now: float, size: float, host_bandwidth: float = inf) -> float:
+        """Begin a transfer of *size* bytes as soon as possible; return when it will be finished."""
+        duration = size / self._bandwidth
+        self.busy_seconds += duration
+        self._free_at = end = (self._free_at if self._free_at > now else now) + duration
+        if host_bandwidth == inf:
+            return end
+        return max(end, now + size / host_bandwidth)
+
+    def busy_share(self, now: float) -> float:
+        """Return the fraction of the time up to *now* that the server was busy."""
+        waiting = max(0.0, self._free_at - now)
+        return (self.busy_seconds - waiting) / now if now else 0.0
