@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
 from boinc_project.place import FANOUT, StandIn
 from boinc_project.tools import hierarchy
 
-from pyboinc.backends.boinc.templates import input_template
+from pyboinc.backends.boinc.create_work import input_template
 from pyboinc.config.limits import Limits
 
 PROGRAM, BY_HAND = "program to rows", "by hand"

@@ -29,11 +29,11 @@ from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.batch import BatchState
 from pyboinc.backends.boinc.batch_table import create_batch
+from pyboinc.backends.boinc.create_work import input_template, template_path
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import explain_access_denied, user_name
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup import validate
-from pyboinc.backends.boinc.templates import input_template, template_path
 from pyboinc.backends.pace import counts_text
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError

@@ -9,8 +9,7 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from contract import BoincSide
 
-from pyboinc.backends.boinc.failures import describe_error_mask, make_attempt
-from pyboinc.backends.boinc.results import ResultRow
+from pyboinc.backends.boinc.results import ResultRow, describe_error_mask, make_attempt
 from pyboinc.errors import ConfigurationError
 
 RAISED = """

@@ -17,8 +17,8 @@ from reverse_proxy import self_made_certificate
 from pyboinc import config
 from pyboinc.backends import Counts
 from pyboinc.backends.lab import LabBackend, door_client
+from pyboinc.backends.lab.__init__ import Inbox
 from pyboinc.backends.lab.door_client import DoorClient, pack
-from pyboinc.backends.lab.inbox import Inbox
 from pyboinc.backends.lab.membership import JoinedLab, save_membership
 from pyboinc.errors import BackendError, CheckpointMismatch
 from pyboinc.jobdir import JobDirectory

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from pyboinc.backends.boinc.templates import ensure_template
+from pyboinc.backends.boinc.create_work import ensure_template
 from pyboinc.config.limits import Limits
 
 

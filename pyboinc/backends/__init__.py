@@ -73,12 +73,7 @@ class Counts:
         """Count the outcomes in a job directory, for when its project is unreachable."""
         outcomes = [outcome.kind for outcome in directory.outcomes()]
         total, failed = directory.jobs_made, outcomes.count(ERROR)
-        return cls(
-            total=total,
-            queued=total - len(outcomes),
-            done=len(outcomes) - failed,
-            failed=failed,
-        )
+        return cls(total, queued=total - len(outcomes), done=len(outcomes) - failed, failed=failed)
 
 
 GIVEN_UP = " (given up)"

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from functools import partial
+from pkgutil import resolve_name
 from types import MethodType
 
 from pyboinc.backends import Backend
@@ -17,42 +18,25 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.typed.spelling import nearest
 
-
-def _open_local(directory: JobDirectory, settings: Settings) -> Backend:
-    if settings.is_served:  # to real BOINC clients over HTTP, rather than to emulated hosts
-        from pyboinc.backends.served import ServedBackend
-
-        return ServedBackend(directory, settings)
-    from pyboinc.backends.local import LocalBackend
-
-    return LocalBackend(directory, settings)
-
-
-def _open_simulated(directory: JobDirectory, settings: Settings) -> Backend:
-    from pyboinc.backends.simulated import SimulatedBackend
-
-    return SimulatedBackend(directory, settings)
-
-
-def _open_boinc(directory: JobDirectory, settings: Settings) -> Backend:
-    from pyboinc.backends.boinc.backend import BoincBackend
-
-    return BoincBackend(directory, settings)
-
-
-def _open_lab(directory: JobDirectory, settings: Settings) -> Backend:
-    from pyboinc.backends.lab import LabBackend
-
-    return LabBackend(directory, settings)
-
-
 Opener = Callable[[JobDirectory, Settings], Backend]
 
+
+def _open_class(name: str, directory: JobDirectory, settings: Settings) -> Backend:
+    opener: Opener = resolve_name(f"pyboinc.backends.{name}")
+    return opener(directory, settings)
+
+
+def _open_local(directory: JobDirectory, settings: Settings) -> Backend:
+    # A served project gives its jobs to real BOINC clients, rather than to emulated hosts.
+    name = "served:ServedBackend" if settings.is_served else "local:LocalBackend"
+    return _open_class(name, directory, settings)
+
+
 _BUILT_IN: dict[str, Opener] = {
-    "boinc": _open_boinc,
-    "lab": _open_lab,
+    "boinc": partial(_open_class, "boinc.backend:BoincBackend"),
+    "lab": partial(_open_class, "lab:LabBackend"),
     "local": _open_local,
-    "simulated": _open_simulated,
+    "simulated": partial(_open_class, "simulated:SimulatedBackend"),
 }
 
 

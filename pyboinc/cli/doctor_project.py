@@ -24,8 +24,7 @@ from pyboinc.backends.boinc.project import CONFIG_XML, Project
 from pyboinc.backends.boinc.project_checks import find_misplacement
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.daemon_processes import find_pid, host_name
-from pyboinc.backends.boinc.setup.owned_project import OwnedProject
-from pyboinc.backends.boinc.setup.record import RECORD_FILE
+from pyboinc.backends.boinc.setup.owned_project import RECORD_FILE, OwnedProject
 from pyboinc.backends.boinc.setup.registration import AppRegistration
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest
 from pyboinc.backends.causes import last_line

@@ -13,9 +13,9 @@ would on a real BOINC server:
     assert assimilations[0].output == b"42"
 
 The modules mirror the programs of a BOINC server, and cite the source of their rules:
-``states`` (the rows), ``transitioner``, ``validator``, ``assimilator``, ``file_deleter``,
-``daemons`` (all four together), ``scheduler``, ``administrator``.  ``python -m
-pyboinc.project.replay`` checks them against histories recorded on a real server.
+``states`` (the rows), ``transitioner``, ``validator``, ``daemons`` (these with the assimilator and
+the file deleter), ``scheduler``, ``administrator``.  ``python -m pyboinc.project.replay`` checks
+them against histories recorded on a real server.
 
 PyBOINC's stand-ins for a BOINC server all use these rules, whether their hosts are local processes,
 real clients or simulated.  ``now`` is the time in seconds on any monotonic clock.
@@ -31,9 +31,16 @@ from pyboinc.project.administrator import (
     renew_attempts,
     withdraw,
 )
-from pyboinc.project.assimilator import Assimilation, assimilate
-from pyboinc.project.daemons import DEFAULT_ORDER, Daemon, Settled, has_work, settle
-from pyboinc.project.file_deleter import delete_files
+from pyboinc.project.daemons import (
+    DEFAULT_ORDER,
+    Assimilation,
+    Daemon,
+    Settled,
+    assimilate,
+    delete_files,
+    has_work,
+    settle,
+)
 from pyboinc.project.scheduler import (
     AbortRequest,
     Report,

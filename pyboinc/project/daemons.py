@@ -3,18 +3,29 @@
 On a real server, each daemon wakes every few seconds and processes whatever is ready.  A caller
 that can ignore this latency calls :func:`settle` after each event.  Real daemons may race; here
 *order* sets their priority, and a daemon runs only when all those before it are idle.
+
+The two simple daemons are defined here.  They follow ``do_pass()`` in BOINC's
+``sched/assimilator.cpp`` (without deferred assimilation) and in ``sched/file_deleter.cpp``.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import replace
 from enum import StrEnum
 from operator import eq
 from typing import NamedTuple
 
-from pyboinc.project.assimilator import Assimilation, assimilate
-from pyboinc.project.file_deleter import delete_files, has_released_files
-from pyboinc.project.states import AssimilateState, Result, Results, Workunit
+from pyboinc.project.states import (
+    AssimilateState,
+    ErrorMask,
+    FileDeleteState,
+    Output,
+    Result,
+    Results,
+    Workunit,
+    find_index,
+)
 from pyboinc.project.transitioner import transition
 from pyboinc.project.validator import Same, Valid, present, validate
 
@@ -34,6 +45,20 @@ TRANSITIONER, VALIDATOR, ASSIMILATOR, FILE_DELETER = Daemon
 DEFAULT_ORDER = (TRANSITIONER, VALIDATOR, ASSIMILATOR, FILE_DELETER)
 
 
+class Assimilation(NamedTuple):
+    """What the owner of a workunit receives: a valid output, or the reasons for failure.
+
+    ``instance`` and ``output`` belong to the canonical (accepted) result, and are None if the
+    workunit failed.  Check ``instance`` first, because ``error_mask`` may be set even when there is
+    a canonical result.  ``output`` alone may be None: a success that arrives after the failure is
+    released for deletion at once, and the file deleter may run before the assimilator.
+    """
+
+    instance: int | None
+    output: Output
+    error_mask: ErrorMask
+
+
 class Settled(NamedTuple):
     """The rows once all daemons are idle, and the assimilations that took place."""
 
@@ -50,7 +75,9 @@ def has_work(daemon: Daemon, workunit: Workunit, results: Sequence[Result], now:
         return workunit.need_validate
     if daemon is ASSIMILATOR:
         return workunit.assimilate_state == AssimilateState.READY
-    return has_released_files(workunit, results)
+    if workunit.file_delete_state == FileDeleteState.READY:
+        return True
+    return any(row.file_delete_state == FileDeleteState.READY for row in results)
 
 
 def settle(
@@ -85,3 +112,33 @@ def settle(
             assimilations += (assimilation,)
         else:
             workunit, rows = delete_files(workunit, rows)
+
+
+def assimilate(
+    workunit: Workunit, results: Sequence[Result], now: float
+) -> tuple[Workunit, Assimilation]:
+    """Return the workunit marked as assimilated, and what the caller is to deliver to its owner.
+
+    A workunit may be assimilated twice: as failed, and again if a late instance has a valid output.
+    """
+    updated = workunit.copy()
+    output = None
+    if workunit.canonical_instance is not None:
+        output = results[find_index(workunit, results, workunit.canonical_instance)].output
+    elif not workunit.error_mask:
+        # Only rows that were edited by hand can reach this state.
+        updated.error_mask = ErrorMask.NO_CANONICAL_RESULT
+    updated.assimilate_state = AssimilateState.DONE
+    updated.transition_time = now
+    return updated, Assimilation(workunit.canonical_instance, output, updated.error_mask)
+
+
+def delete_files(workunit: Workunit, results: Sequence[Result]) -> tuple[Workunit, Results]:
+    """Return the rows with the released files deleted; the caller removes any real ones."""
+    rows = list(results)
+    for index, row in enumerate(rows):
+        if row.file_delete_state == FileDeleteState.READY:
+            rows[index] = replace(row, file_delete_state=FileDeleteState.DONE, output=None)
+    if workunit.file_delete_state == FileDeleteState.READY:
+        workunit = replace(workunit, file_delete_state=FileDeleteState.DONE)
+    return workunit, tuple(rows)

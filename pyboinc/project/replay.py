@@ -27,14 +27,7 @@ from pyboinc.printed import exit_on_broken_pipe
 from pyboinc.project.administrator import cancel, create_workunit, expire
 from pyboinc.project.daemons import Daemon, settle
 from pyboinc.project.scheduler import Report, detach, report, send
-from pyboinc.project.states import (
-    NEVER,
-    ClientState,
-    Result,
-    Results,
-    ServerState,
-    Workunit,
-)
+from pyboinc.project.states import NEVER, ClientState, Result, Results, ServerState, Workunit
 from pyboinc.project.transitioner import max_seconds_between_passes
 
 #: A JSON object from a history: the history itself, an event or a row.  Checked only when used.
@@ -101,7 +94,6 @@ def _replay(history: Record) -> Difference | None:
 
 
 def _apply_event(event: Record, workunit: Workunit, results: Results, now: float) -> Rows:
-    """Apply a recorded *event* to the rows of the model."""
     kind = event["kind"]
     if kind == "send":
         host = f"host_{event['instance']}"
@@ -207,18 +199,15 @@ def read_histories(path: Path) -> Iterator[tuple[int, Record]]:
         opener = gzip.open if path.name.endswith(".gz") else open
         with opener(path, "rb") as file:
             for number, line in enumerate(file, 1):
-                if line.strip():
-                    yield number, _read_record(line)
+                if not line.strip():
+                    continue
+                record = json.loads(line)
+                if not isinstance(record, dict):
+                    raise ValueError(f"a history is a JSON object, this is {type(record).__name__}")
+                yield number, record
     except (OSError, EOFError, ValueError, zlib.error) as error:
         where = f"{path}, line {number}" if number else str(path)
         raise ConfigurationError(f"{where}: can not be read: {error}") from error
-
-
-def _read_record(line: bytes) -> Record:
-    record = json.loads(line)
-    if not isinstance(record, dict):
-        raise ValueError(f"a history is a JSON object, this is {type(record).__name__}")
-    return record
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -179,13 +179,17 @@ def report(
         reports = (reports,)
     rows = list(results)
     ignored: list[tuple[int, str]] = []
-    reported_twice = _reported_twice(reports)
+    times_reported = Counter(entry.instance for entry in reports)
     has_written = False
     for entry in reports:
         index = find_index(workunit, rows, entry.instance)
-        if entry.instance in reported_twice:
+        if times_reported[entry.instance] > 1:
+            # By a quirk, BOINC records none of them, so the instance misses its deadline.  It
+            # writes the old row back, but ``DB_SCHED_RESULT_ITEM_SET`` omits the exit status.
             ignored.append((entry.instance, "reported twice in one request"))
-            rows[index], has_written = _as_written_back(rows[index]), True
+            if rows[index].exit_status:
+                rows[index] = replace(rows[index], exit_status=0)
+            has_written = True
         elif reason := _reason_to_ignore(rows[index], entry, same_user):
             ignored.append((entry.instance, reason))
         else:
@@ -193,24 +197,6 @@ def report(
     if not has_written:
         return Reported(workunit, tuple(results), tuple(ignored))
     return Reported(replace(workunit, transition_time=now), tuple(rows), tuple(ignored))
-
-
-def _reported_twice(reports: Sequence[Report]) -> set[int]:
-    """Return the instances that one request reports more than once.
-
-    By a quirk, BOINC records none of these reports and writes the old row back, so the instance
-    misses its deadline.
-    """
-    counts = Counter(report.instance for report in reports)
-    return {instance for instance, count in counts.items() if count > 1}
-
-
-def _as_written_back(row: Result) -> Result:
-    """Return *row* as BOINC's scheduler writes it back when it has made no changes.
-
-    Its exit status becomes 0, because ``DB_SCHED_RESULT_ITEM_SET`` does not read that column.
-    """
-    return replace(row, exit_status=0) if row.exit_status else row
 
 
 def _reason_to_ignore(row: Result, report: Report, same_user: bool) -> str | None:

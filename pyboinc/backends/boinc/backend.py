@@ -26,7 +26,6 @@ from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.delivery import Delivery
-from pyboinc.backends.boinc.failures import make_attempts
 from pyboinc.backends.boinc.job_maker import JobMaker
 from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.quorum_check import check_quorum
@@ -282,7 +281,7 @@ class BoincBackend(Backend):
         latest = batch.latest_name(int(sequence))
         workunits = batch.find_by_name([*latest.predecessors(), latest])
         rows = results.read_sent_results(self._database, [workunit.id for workunit in workunits])
-        return make_attempts(rows, self._directory, latest.sequence) if rows else ()
+        return results.make_attempts(rows, self._directory, latest.sequence) if rows else ()
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         # Query eagerly, so that a database error is raised here rather than during iteration.

@@ -1,12 +1,14 @@
 """Reads and changes one batch, and its workunits, in a BOINC project's database.
 
-A job is identified by its *sequence*, its number within the batch.  It normally has one workunit.
-*Reissuing* the job creates another, which supersedes the first; only the latest one counts.
-A batch may have a million workunits, so they are read and changed in pages.
+A job is identified by its *sequence*, its number within the batch.  Job 42 of batch 7 is called
+``7_42``, and its workunit ``pyb_7_42``.  *Reissuing* the job creates ``pyb_7_42_1`` and so on,
+because BOINC never reuses a name; only the latest workunit counts.  A batch may have a million
+workunits, so they are read and changed in pages.
 """
 
 from __future__ import annotations
 
+import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
@@ -14,7 +16,6 @@ from enum import IntEnum
 from typing import NamedTuple, TypeVar
 
 from pyboinc.backends.boinc.database import Database, Row, as_text
-from pyboinc.backends.boinc.workunit_names import WorkunitName, parse_workunit_name
 from pyboinc.project.states import (
     EXIT_ABORTED_BY_PROJECT,
     AssimilateState,
@@ -42,6 +43,8 @@ _SELECT_WORKUNITS = """
 _MAX_TRANSITIONS_PER_SECOND = 100
 """A third of what BOINC's transitioner can handle, so that other batches are not delayed."""
 
+_NAME_PATTERN = re.compile(r"pyb_([0-9]{1,12})_(0|[1-9][0-9]{0,11})(?:_([1-9][0-9]{0,8}))?")
+
 _Value = TypeVar("_Value")
 
 
@@ -53,6 +56,35 @@ class BatchState(IntEnum):
     COMPLETE = 2
     ABORTED = 3
     RETIRED = 4
+
+
+class WorkunitName(NamedTuple):
+    """The parts of a workunit's name; ``str()`` joins them."""
+
+    batch: int
+    #: the job's number within the batch
+    sequence: int
+    #: how many earlier workunits the same job had
+    reissue_count: int = 0
+
+    def __str__(self) -> str:
+        suffix = f"_{self.reissue_count}" if self.reissue_count else ""
+        return f"pyb_{self.job_name}{suffix}"
+
+    @property
+    def job_name(self) -> str:
+        """The name that users see, which all workunits of the job share."""
+        return f"{self.batch}_{self.sequence}"
+
+    def predecessors(self) -> list[WorkunitName]:
+        """Return the names of the job's earlier workunits, oldest first."""
+        return [self._replace(reissue_count=count) for count in range(self.reissue_count)]
+
+
+def parse_workunit_name(name: str) -> WorkunitName | None:
+    """Return the parts of *name*, or None if it is not the name of one of PyBOINC's workunits."""
+    match = _NAME_PATTERN.fullmatch(name)
+    return WorkunitName(*map(int, match.groups(default="0"))) if match else None
 
 
 class Workunit(NamedTuple):

@@ -1,7 +1,7 @@
 """Creates workunits with the project's program ``bin/create_work --stdin``.
 
-The caller must count the workunits afterwards, because create_work exits with status 0 after some
-errors, for example when the output template is missing.
+An *input template* tells it about a job's files and limits.  Its defaults have changed over the
+years, so a template sets every limit.  Templates are immutable and named by a hash of their text.
 
 If the master (the user's program) is killed, create_work keeps running.  It holds a lock in the job
 directory until it exits, and the next master waits for that lock.
@@ -10,16 +10,18 @@ directory until it exits, and the next master waits for that lock.
 from __future__ import annotations
 
 import fcntl
+import math
 import os
 import re
 import subprocess
 from collections.abc import Mapping
+from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryFile
 
 from pyboinc import disk
 from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.templates import ensure_template
+from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError
 
@@ -29,13 +31,88 @@ _MAX_STDERR_BYTES = 1 << 16
 _MAX_ERROR_CHARACTERS = 300
 
 
+_ARCHIVE_LIFETIME_SECONDS = 2 * 86400
+"""How long a host caches the archive of the user's code after the last job that needed it."""
+
+# File 0 is the archive of the user's code, which hosts keep; file 1 is the job's input.
+_TEMPLATE = """\
+<input_template>
+    <file_info>
+        <number>0</number>
+        <no_delete/>
+        <sticky/>
+        <sticky_lifetime>{lifetime}</sticky_lifetime>
+    </file_info>
+    <file_info>
+        <number>1</number>
+    </file_info>
+    <workunit>
+        <file_ref>
+            <file_number>0</file_number>
+            <open_name>slave.zip</open_name>
+        </file_ref>
+        <file_ref>
+            <file_number>1</file_number>
+            <open_name>in</open_name>
+        </file_ref>
+{columns}
+    </workunit>
+</input_template>
+"""
+
+
+def workunit_columns(limits: Limits) -> dict[str, float]:
+    """Return the columns of a workunit's row for these *limits*, rounded as in a template."""
+    columns = limits.workunit()
+    # Round up, because with a delay bound of 0 seconds every result would be late.
+    columns["delay_bound"] = math.ceil(limits.delay_bound)
+    return {
+        name: float(_format_number(number)) if isinstance(number, float) else number
+        for name, number in columns.items()
+    }
+
+
+def input_template(limits: Limits) -> str:
+    columns = workunit_columns(limits)
+    del columns["priority"]  # create_work takes it as an option, not from the template
+    lines = [
+        f"        <{name}>{_format_number(number)}</{name}>" for name, number in columns.items()
+    ]
+    return _TEMPLATE.format(lifetime=_ARCHIVE_LIFETIME_SECONDS, columns="\n".join(lines))
+
+
+def _format_number(number: float) -> str:
+    return repr(number) if isinstance(number, int) else f"{number:.10g}"
+
+
+def template_path(app: str, text: str) -> str:
+    """Return the path, relative to the project, of the input template with this *text*."""
+    return f"templates/{app}_{sha256(text.encode()).hexdigest()[:16]}_in"
+
+
+def ensure_template(project: Project, limits: Limits) -> str:
+    """Write the template for jobs with these *limits*, if there is none yet; return its path."""
+    text = input_template(limits)
+    name = template_path(project.app, text)
+    path = project.root / name
+    if not path.exists():
+        disk.crash_point("template", name)
+        # Another process may be writing the same template, so the temporary name includes the PID.
+        temporary = path.with_name(f".{path.name}.{os.getpid()}")
+        with disk.wrap_os_errors("write", path):
+            write_shared_file(temporary, text.encode())
+            os.rename(temporary, path)
+    return name
+
+
 def run_create_work(
     project: Project, batch: int, jobs: Mapping[str, str], limits: Limits, lock_directory: Path
 ) -> str | None:
     """Try to create a workunit for each job; return an error message, or None if there was none.
 
     *jobs* maps workunit names to archives of code.  These, and ``<name>.in``, must be staged.  All
-    jobs share the same *limits*, because old servers allow only one template per run.
+    jobs share the same *limits*, because old servers allow only one template per run.  Check the
+    database afterwards: create_work exits with 0 after some errors, such as a missing template.
     """
     template = ensure_template(project, limits)
     command = [

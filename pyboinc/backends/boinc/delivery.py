@@ -16,11 +16,9 @@ from pyboinc import disk
 from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import results
-from pyboinc.backends.boinc.batch import Batch, Workunit
+from pyboinc.backends.boinc.batch import Batch, Workunit, WorkunitName, parse_workunit_name
 from pyboinc.backends.boinc.batch_files import BatchFiles
-from pyboinc.backends.boinc.failures import make_attempts, make_failure
 from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.workunit_names import WorkunitName, parse_workunit_name
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory
@@ -150,7 +148,7 @@ class Delivery:
             rows = results.read_sent_results(self._batch.database, ids)
             for workunit in page:
                 own_rows = [row for row in rows if row.workunit_id == workunit.id]
-                failure = make_failure(workunit, own_rows, self._directory)
+                failure = results.make_failure(workunit, own_rows, self._directory)
                 self._show_failure(failure)
                 reports[workunit.sequence] = failure_to_bytes(failure)
             if sum(map(len, reports.values())) > _BYTES_PER_WRITE:
@@ -183,7 +181,7 @@ class Delivery:
         for row in results.read_latest_errors(self._batch, _MAX_ERRORS_CHECKED):
             name = parse_workunit_name(row.name.rpartition("_")[0])
             if name is not None and self._is_pending(name):
-                (attempt,) = make_attempts([row], self._directory, name.sequence)
+                (attempt,) = results.make_attempts([row], self._directory, name.sequence)
                 self._show_error(row.name.removeprefix("pyb_"), attempt)
 
     def _show_failure(self, failure: Failure) -> None:

@@ -14,15 +14,14 @@ from hashlib import md5
 
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
-from pyboinc.backends.boinc.batch import Batch, Workunit, split_into_pages
+from pyboinc.backends.boinc.batch import Batch, Workunit, WorkunitName, split_into_pages
 from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.create_work import run_create_work
 from pyboinc.backends.boinc.delivery import has_outcome
 from pyboinc.backends.boinc.limit_updates import update_limits
 from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.quorum_check import QuorumCheck
+from pyboinc.backends.boinc.quorum_check import check_batch_quorum
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file
-from pyboinc.backends.boinc.workunit_names import WorkunitName
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch
 from pyboinc.jobdir import JobDirectory
@@ -42,7 +41,12 @@ class JobMaker:
         self._batch = batch
         self._archives = archives
         self._files = BatchFiles(project.pyboinc_folder, batch.id)
-        self._quorum_check = QuorumCheck(project, directory.path, batch)
+        self._has_checked_quorum = False
+
+    def _require_quorum(self, quorum: int) -> None:
+        if quorum > 1 and not self._has_checked_quorum:
+            check_batch_quorum(self._project, quorum, self._directory.path, self._batch)
+            self._has_checked_quorum = True
 
     # Workunits that exist already.
 
@@ -75,7 +79,7 @@ class JobMaker:
         if outdated or discarded:
             self._discard_outputs(outdated, discarded)
         if start == 0:  # the first submission of a run; limits don't change during a run
-            update_limits(self._directory, self._batch, self._quorum_check)
+            update_limits(self._directory, self._batch, self._require_quorum)
         missing: Sequence[int] = range(max(start, submitted), stop)
         if any(exists):
             missing = [sequence for sequence in missing if not exists[sequence - start]]
@@ -170,7 +174,7 @@ class JobMaker:
         for sequence in sequences:
             call, name = spool.call(sequence), str(self._batch.latest_name(sequence))
             limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
-            self._quorum_check.require(limits.quorum)
+            self._require_quorum(limits.quorum)
             jobs[limits][name] = self._archives.stage(call)
             stage_file(self._project, f"{name}.in", spool.data(call))
         return jobs

@@ -9,13 +9,11 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
-from pyboinc.backends.boinc.batch import PAGE_SIZE, UNFINISHED_SQL, Batch
-from pyboinc.backends.boinc.database import Database, Row
-from pyboinc.backends.boinc.quorum_check import QuorumCheck
-from pyboinc.backends.boinc.templates import workunit_columns
-from pyboinc.backends.boinc.workunit_names import parse_workunit_name
+from pyboinc.backends.boinc.batch import PAGE_SIZE, UNFINISHED_SQL, Batch, parse_workunit_name
+from pyboinc.backends.boinc.create_work import workunit_columns
+from pyboinc.backends.boinc.database import Database
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import JobDirectory
 from pyboinc.project.states import Outcome, ServerState, ValidateState
@@ -45,7 +43,9 @@ _VALIDATE_IF_QUORUM_IS_REACHED = f"""
         and validate_state in ({ValidateState.INIT:d}, {ValidateState.INCONCLUSIVE:d}))"""
 
 
-def update_limits(directory: JobDirectory, batch: Batch, quorum_check: QuorumCheck) -> None:
+def update_limits(
+    directory: JobDirectory, batch: Batch, check_quorum: Callable[[int], None]
+) -> None:
     """Update the unfinished workunits of *batch* to the limits now stored in *directory*.
 
     A job inherits the batch's limits unless it overrides them.  Overrides are part of the job and
@@ -60,26 +60,17 @@ def update_limits(directory: JobDirectory, batch: Batch, quorum_check: QuorumChe
     last_id, batch_values = 0, _column_values(batch_limits)
     while rows := batch.database.execute(query, batch.id, last_id, *batch_values):
         last_id = int(rows[-1][0])
-        outdated = _group_outdated(rows, directory, batch_limits)
+        outdated: dict[Limits, list[int]] = defaultdict(list)  # IDs, by the limits that they need
+        for workunit_id, name, *values in rows:
+            job = parse_workunit_name(str(name))
+            if job is not None and job.sequence < len(directory.spool):
+                job_limits = batch_limits.replace(**directory.spool.call(job.sequence).limits)
+                if tuple(map(float, values)) != _column_values(job_limits):
+                    outdated[job_limits].append(int(workunit_id))
         for job_limits in outdated:
-            quorum_check.require(job_limits.quorum)
+            check_quorum(job_limits.quorum)
         for job_limits, workunit_ids in outdated.items():
             _write_limits(batch.database, workunit_ids, job_limits)
-
-
-def _group_outdated(
-    rows: Sequence[Row], directory: JobDirectory, batch_limits: Limits
-) -> dict[Limits, list[int]]:
-    """Return the IDs of the *rows* with outdated limits, grouped by the limits that they need."""
-    outdated = defaultdict(list)
-    for workunit_id, name, *values in rows:
-        job = parse_workunit_name(str(name))
-        if job is None or job.sequence >= len(directory.spool):
-            continue
-        job_limits = batch_limits.replace(**directory.spool.call(job.sequence).limits)
-        if tuple(map(float, values)) != _column_values(job_limits):
-            outdated[job_limits].append(int(workunit_id))
-    return outdated
 
 
 def _column_values(limits: Limits) -> tuple[float, ...]:

@@ -37,28 +37,18 @@ class Problem(NamedTuple):
     is_fatal: bool
 
 
-class QuorumCheck:
-    """Checks, at most once, that the project would compare the outputs of one batch."""
+def check_batch_quorum(project: Project, quorum: int, job_directory: Path, batch: Batch) -> None:
+    """Raise if the project would not compare the outputs of *batch*; warn if it is under way."""
 
-    def __init__(self, project: Project, job_directory: Path, batch: Batch) -> None:
-        self._project = project
-        self._job_directory = job_directory
-        self._batch = batch
-        self._has_passed = False
-
-    def require(self, quorum: int) -> None:
-        """Raise if the project can't provide this *quorum*."""
-        if quorum > 1 and not self._has_passed:
-            self._report(_find_config_problem(self._project, quorum))
-            self._report(_find_rules_problem(self._project, self._job_directory))
-            self._has_passed = True
-
-    def _report(self, problem: Problem | None) -> None:
-        if problem is None:
-            return
-        if problem.is_fatal or not self._batch.has_quorum():
+    def report(problem: Problem) -> None:
+        if problem.is_fatal or not batch.has_quorum():
             raise ConfigurationError(problem.message)
         say(f"pyboinc: {problem.message}; this batch is already under way, so it continues")
+
+    if problem := _find_config_problem(project, quorum):
+        report(problem)
+    if problem := _find_rules_problem(project, job_directory):
+        report(problem)
 
 
 def check_quorum(project: Project, quorum: int) -> None:

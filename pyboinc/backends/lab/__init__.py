@@ -17,16 +17,19 @@ from dataclasses import astuple
 from pathlib import Path
 from typing import Any, TypedDict, cast
 
+from pyboinc import disk
 from pyboinc.app.output_rules import load_user_rules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable
-from pyboinc.backends.lab.inbox import Inbox
+from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
-from pyboinc.errors import CheckpointMismatch, ConfigurationError
+from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, copies
+from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.jobdir.spool import Spool, checksum
+from pyboinc.worker.isolated_validator import Validator
 
 PROTOCOL = 1
 """The version of the protocol between masters and labs.  A lab supports all earlier versions."""
@@ -211,6 +214,55 @@ class LabBackend(Backend):
         self._command_count += 1
         fields = {"command": method, "arguments": arguments, "number": self._command_count}
         return self._post("do", fields)["answer"]
+
+
+class Inbox:
+    """Receives the lab's files, which it resends until they are acknowledged.
+
+    An *outcome* (an output or a failure report) is stored in new/.  A *question* asks whether two
+    outputs agree by the program's own ``compare`` function, because the lab runs no user code.
+    """
+
+    def __init__(self, directory: JobDirectory) -> None:
+        self._directory = directory
+        self._validator: Validator | None = None
+        self._outcome_names: list[str] = []
+        self._answers: dict[str, bool] = {}
+
+    def acknowledgement(self) -> dict[str, Any]:
+        """Return the fields that acknowledge the files last received, for the next request."""
+        return {"received": self._outcome_names, "answers": self._answers}
+
+    def receive(self, names_and_sizes: list[tuple[str, int]], data: bytes) -> None:
+        """Process the files of one response; *data* holds their contents, one after another."""
+        self._outcome_names, self._answers = [], {}
+        start = 0
+        for name, size in names_and_sizes:
+            content = data[start : start + size]
+            start += size
+            if name.endswith(".question"):
+                self._answers[name] = self._outputs_agree(content)
+            else:
+                self._store_outcome(name, content)
+                self._outcome_names.append(name)
+
+    def _store_outcome(self, name: str, content: bytes) -> None:
+        if not OUTCOME_NAME.fullmatch(name):
+            raise BackendError(
+                f"the lab sent a file with the invalid name {name!r:.100}; tell its administrator"
+            )
+        new, old = self._directory.new, self._directory.old
+        if not (new / name).exists() and not (old / name).exists():
+            disk.publish(new / name, content)
+
+    def _outputs_agree(self, question: bytes) -> bool:
+        path, record = self._directory.path, self._directory.run_record
+        if self._validator is None:
+            self._validator = Validator(path, UserClasses(path), record.max_output)
+        self._validator.add(record.modules)
+        fields, outputs = unpack(question)
+        first_size = fields["sizes"][0]
+        return self._validator.same(outputs[:first_size], outputs[first_size:])
 
 
 def _encode_comparison(job_directory: Path) -> str:

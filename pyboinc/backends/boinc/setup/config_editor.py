@@ -9,7 +9,6 @@ from __future__ import annotations
 import textwrap
 from html import escape
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.backends.boinc import daemon_config
 from pyboinc.backends.boinc.daemon_config import Daemon, DaemonKind
@@ -30,25 +29,6 @@ from pyboinc.backends.boinc.xml_elements import (
 from pyboinc.errors import ConfigurationError
 
 
-class Option(NamedTuple):
-    """An option in the `<config>` element of config.xml."""
-
-    name: str
-    #: the value that `make_project` writes, or None if it writes no such element
-    initial: str | None
-    wanted: str
-
-
-_RECOMMENDED_OPTIONS = (
-    # Results per core per day: enough to keep a host busy even with short jobs.
-    Option("daily_result_quota", "500", "10000"),
-    # In seconds.  Without it, a host that got no work may wait a day before asking again.
-    Option("next_rpc_delay", None, "60"),
-    # Without it, 64-bit hosts that also support 32 bits get the 32-bit version half the time.
-    Option("prefer_primary_platform", None, "1"),
-)
-
-
 class ConfigEditor:
     """Edits the text of config.xml in memory.
 
@@ -62,7 +42,6 @@ class ConfigEditor:
 
     @property
     def daemons(self) -> list[Daemon]:
-        """The daemons in the edited text."""
         return daemon_config.parse_daemons(parse(self.data, CONFIG_XML))
 
     @property
@@ -73,21 +52,24 @@ class ConfigEditor:
     def set_recommended_options(self) -> None:
         """Set the options that quorums and short jobs need."""
         if not requires_distinct_hosts(self.options):
-            self.set_option(Option(ONE_RESULT_PER_HOST, None, "1"))
-        for option in _RECOMMENDED_OPTIONS:
-            self.set_option(option)
+            self.set_option(ONE_RESULT_PER_HOST, "1")
+        # Results per core per day: enough to keep a host busy even with short jobs.
+        self.set_option("daily_result_quota", "10000", initial="500")
+        # In seconds.  Without it, a host that got no work may wait a day before asking again.
+        self.set_option("next_rpc_delay", "60")
+        # Without it, 64-bit hosts that also support 32 bits get the 32-bit version half the time.
+        self.set_option("prefer_primary_platform", "1")
 
-    def set_option(self, option: Option) -> None:
-        """Set *option* to its wanted value, unless the administrator chose a different one."""
+    def set_option(self, name: str, wanted: str, initial: str | None = None) -> None:
+        """Set an option if it is absent, or has the *initial* value from `make_project`."""
         options = self.options
-        current = options.find_text(option.name)
+        current = options.find_text(name)
         if current is None:
-            self._insert(options, _element_xml(option.name, option.wanted))
-        elif current == option.initial and current != option.wanted:
-            self._set_text(options.find_all(option.name)[-1], option.wanted)
+            self._insert(options, _element_xml(name, wanted))
+        elif current == initial and current != wanted:
+            self._set_text(options.find_all(name)[-1], wanted)
 
     def add_feeder_flags(self) -> None:
-        """Add any missing required flags to the project's feeders."""
         for daemon in reversed(self.daemons):  # an edit shifts the offsets of later elements
             if flags := daemon_config.missing_feeder_flags(daemon):
                 self._set_command(daemon, " ".join([daemon.command, *flags]))
@@ -159,8 +141,6 @@ def with_host_name(data: bytes, root: Path) -> bytes:
     `bin/start` starts nothing.  Every app needs this fix, so it is not recorded for `--remove`.
     """
     editor = ConfigEditor(data, [])
-    editor.set_option(Option("host", "localhost", host_name()))
-    editor.set_option(
-        Option("log_dir", str(root / "log_localhost"), str(root / f"log_{host_name()}"))
-    )
+    editor.set_option("host", host_name(), initial="localhost")
+    editor.set_option("log_dir", str(root / f"log_{host_name()}"), str(root / "log_localhost"))
     return editor.data

@@ -19,10 +19,10 @@ from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.config_editor import with_host_name
 from pyboinc.backends.boinc.setup.daemon_processes import plan_restart
-from pyboinc.backends.boinc.setup.database_steps import RetireVersions
-from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
-from pyboinc.backends.boinc.setup.record import RECORD_FILE
-from pyboinc.backends.boinc.setup.steps import Delete, Plan, SetMode, WriteFile
+from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, RECORD_FILE, OwnedProject
+from pyboinc.backends.boinc.setup.plan import Plan
+from pyboinc.backends.boinc.setup.registration import RetireVersions
+from pyboinc.backends.boinc.setup.steps import Delete, SetMode, WriteFile
 from pyboinc.backends.boinc.xml_elements import Element, parse, remove_element, undo_edits
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.printed import shell_quote, shorten_list
@@ -34,7 +34,7 @@ class RemovalPlanner:
     def __init__(self, project: OwnedProject, force: bool = False) -> None:
         self._project = project
         self._record = project.record
-        self._plan = Plan()
+        self._plan = Plan(project)
         self._force = force
 
     def make_plan(self) -> Plan:

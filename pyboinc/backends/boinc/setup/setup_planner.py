@@ -1,7 +1,6 @@
 """Plans `pyboinc setup` by comparing what a BOINC project needs with what it already has.
 
-Planning changes nothing; it returns a list of steps that the caller can show or carry out.  The
-plan depends only on the project's current state, so running the command again completes an
+The plan depends only on the project's current state, so running the command again completes an
 interrupted run, and does nothing after a complete one.  The first step saves the *record* of all
 planned changes, which `pyboinc setup --remove` uses to undo them.
 """
@@ -23,9 +22,9 @@ from pyboinc.backends.boinc.project import (
 )
 from pyboinc.backends.boinc.setup import daemon_processes, texts
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
-from pyboinc.backends.boinc.setup.file_planner import FilePlanner
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
-from pyboinc.backends.boinc.setup.steps import MakeDirectory, Plan, SetMode
+from pyboinc.backends.boinc.setup.plan import Plan
+from pyboinc.backends.boinc.setup.steps import MakeDirectory, SetMode
 from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
 from pyboinc.backends.boinc.xml_elements import undo_edits
 from pyboinc.errors import ConfigurationError
@@ -54,40 +53,38 @@ class SetupPlanner:
     def __init__(self, project: OwnedProject, request: SetupRequest) -> None:
         self._project = project
         self._request = request
-        self._plan = Plan()
-        self._files = FilePlanner(project, self._plan)
+        self._plan = Plan(project)
 
     def make_plan(self) -> Plan:
         self._project.check_programs(_BOINC_PROGRAMS)
-        self._forget_unapplied_edits()
+        edits = self._project.record.edits
+        for name in edits:  # forget those that an interrupted run recorded but never applied
+            _, edits[name] = undo_edits(self._project.read_file(name) or b"", edits[name])
         self._plan_directories()
         self._plan_permission_fixes()
-        self._plan_scripts()
+        self._plan.ensure_file(f"{PYBOINC_FOLDER}/README", texts.README.encode())
+        for name in scripts.NAMES:
+            script = scripts.read_script(name).encode()
+            self._plan.ensure_file(f"bin/{name}", script, is_program=True)
         public_key = self._plan_public_key()
         version_planner = VersionPlanner(self._project, self._plan, self._request.force)
         version_planner.plan_versions(self._request.apps, public_key)
         new_config = self._plan_config_xml()
         # This comes after config.xml, because the old validator may accept a missing output.
-        self._plan_output_template(_can_output_be_optional(new_config, self._project.app))
+        self._plan_output_template(new_config)
         self._plan_record()
         return self._plan
 
-    def _forget_unapplied_edits(self) -> None:
-        """Drop the XML edits that an interrupted run recorded but never applied."""
-        edits = self._project.record.edits
-        for name in edits:
-            _, edits[name] = undo_edits(self._project.read_file(name) or b"", edits[name])
-
     def _plan_directories(self) -> None:
         project = self._project
-        self._files.plan_directory(PYBOINC_FOLDER, _SHARED_DIRECTORY_BITS)
+        self._plan.ensure_directory(PYBOINC_FOLDER, _SHARED_DIRECTORY_BITS)
         for name in PYBOINC_SUBFOLDERS:
-            self._files.plan_directory(f"{PYBOINC_FOLDER}/{name}", _SHARED_DIRECTORY_BITS)
+            self._plan.ensure_directory(f"{PYBOINC_FOLDER}/{name}", _SHARED_DIRECTORY_BITS)
         # The web server and users' programs write to these as members of the project's group, but
         # BOINC's make_project created them with the umask of whoever ran it.
         for path in (project.root / "templates", project.download_folder, project.upload_folder):
             if path.is_dir():
-                self._files.plan_directory(project.relative_name(path), stat.S_IRWXG)
+                self._plan.ensure_directory(project.relative_name(path), stat.S_IRWXG)
 
     def _plan_permission_fixes(self) -> None:
         """Plan two fixes that every app needs, and that `--remove` therefore does not undo."""
@@ -99,12 +96,6 @@ class SetupPlanner:
         key = self._project.key_folder / "code_sign_private"
         if key.is_file() and key.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
             self._plan.steps.append(SetMode(self._project.relative_name(key), 0o600))
-
-    def _plan_scripts(self) -> None:
-        self._files.plan_file(f"{PYBOINC_FOLDER}/README", texts.README.encode())
-        for name in scripts.NAMES:
-            script = scripts.read_script(name).encode()
-            self._files.plan_file(f"bin/{name}", script, is_program=True)
 
     def _plan_public_key(self) -> str | None:
         """Plan to install the requested key; return the key that the project will then have."""
@@ -123,7 +114,7 @@ class SetupPlanner:
                 "that volunteers have: build new ones with the new key, and pass both: --apps DIR "
                 "--public-key FILE --force"
             )
-        self._files.plan_file(name, key.encode())
+        self._plan.ensure_file(name, key.encode())
         return key
 
     def _plan_config_xml(self) -> ConfigEditor:
@@ -137,7 +128,7 @@ class SetupPlanner:
         config.add_feeder_flags()
         config.set_recommended_options()
         after = with_host_name(config.data, project.root)
-        self._files.plan_edit(CONFIG_XML, before, after)
+        self._plan.edit_file(CONFIG_XML, before, after)
 
         if any(daemon.disabled for daemon in old_daemons if daemon.app == app):
             self._plan.notes.append(f"a daemon of {app} is disabled in config.xml, and stays so")
@@ -146,7 +137,7 @@ class SetupPlanner:
         self._plan.steps += daemon_processes.plan_restart(project, old_daemons, config.daemons)
         return config
 
-    def _plan_output_template(self, is_output_optional: bool) -> None:
+    def _plan_output_template(self, config: ConfigEditor) -> None:
         name = self._project.output_template
         before = self._project.read_file(name)
         is_ours = self._project.record.has_written(name, before or b"")
@@ -155,13 +146,17 @@ class SetupPlanner:
             limit = self._request.output_limit
         elif is_ours and (match := _SIZE_LIMIT_PATTERN.search(before or b"")):
             limit = int(match[1])
-        data = texts.output_template(limit, is_output_optional).encode()
+        # A failed job may look like a success without an output only if the validator notices, and
+        # if the project keeps the job's stderr, which holds the error message.
+        keeps_stderr = not is_enabled(config.options, "dont_store_success_stderr")
+        notices = daemon_config.detects_missing_outputs(config.daemons, self._project.app)
+        data = texts.output_template(limit, is_optional=keeps_stderr and notices).encode()
         if before not in (None, data) and not is_ours and not self._request.force:
             raise ConfigurationError(
                 f"{self._project.path(name)} exists, and `pyboinc setup` did not write it: rename "
                 "it, choose another --app, or overwrite it with --force"
             )
-        self._files.plan_file(name, data)
+        self._plan.ensure_file(name, data)
 
     def _plan_record(self) -> None:
         """Plan to save the record as soon as its directory exists, ahead of all other steps."""
@@ -172,13 +167,3 @@ class SetupPlanner:
             steps.insert(position, save_record)
         elif not steps and not self._project.is_set_up:  # somebody has deleted only the record
             steps.append(save_record)
-
-
-def _can_output_be_optional(config: ConfigEditor, app: str) -> bool:
-    """Return whether a failed job may look like a success without an output to BOINC's client.
-
-    The validator must then notice the missing output, and the project must keep the job's stderr,
-    which holds the error message.
-    """
-    keeps_stderr = not is_enabled(config.options, "dont_store_success_stderr")
-    return keeps_stderr and daemon_config.detects_missing_outputs(config.daemons, app)

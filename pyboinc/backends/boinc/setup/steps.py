@@ -8,7 +8,7 @@ import re
 import stat
 import subprocess
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Protocol
 
@@ -16,7 +16,7 @@ from pyboinc import disk
 from pyboinc.errors import BackendError
 from pyboinc.printed import shell_quote
 
-DIRECTORY_MODE, _FILE_MODE, _PROGRAM_MODE = 0o2775, 0o664, 0o775
+_DIRECTORY_MODE, _FILE_MODE, _PROGRAM_MODE = 0o2775, 0o664, 0o775
 """Group-writable modes for PyBOINC's files; the project's group includes the web server's user."""
 
 _SECRET_ELEMENT_PATTERN = re.compile(
@@ -41,16 +41,6 @@ class Step(Protocol):
 
 
 @dataclass
-class Plan:
-    """Steps that change a project, in order, and notes for the administrator."""
-
-    steps: list[Step] = field(default_factory=list)
-    notes: list[str] = field(default_factory=list)
-    #: whether the administrator has to start the daemons, because the project is stopped
-    needs_start: bool = False
-
-
-@dataclass
 class MakeDirectory:
     """Creates a directory that the project's group can write to."""
 
@@ -61,13 +51,13 @@ class MakeDirectory:
 
     def do(self, root: Path) -> None:
         disk.make_directory(root / self.name)
-        SetMode(self.name, DIRECTORY_MODE).do(root)  # mkdir's mode depends on the umask
+        SetMode(self.name).do(root)  # mkdir's mode depends on the umask
 
 
 @dataclass
 class SetMode:
     name: str
-    mode: int
+    mode: int = _DIRECTORY_MODE
 
     def describe(self) -> str:
         return f"chmod  {self.mode:o} {self.name}"

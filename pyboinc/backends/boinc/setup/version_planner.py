@@ -14,14 +14,13 @@ from pyboinc.app.versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.database_steps import (
+from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
+from pyboinc.backends.boinc.setup.plan import Plan
+from pyboinc.backends.boinc.setup.registration import (
     ForgetRetiredVersions,
     Register,
     RetireVersions,
 )
-from pyboinc.backends.boinc.setup.file_planner import FilePlanner
-from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
-from pyboinc.backends.boinc.setup.steps import Plan
 from pyboinc.backends.boinc.setup.texts import PLATFORM_TITLES, project_entry_xml
 from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
@@ -33,8 +32,7 @@ class VersionPlanner:
 
     def __init__(self, project: OwnedProject, plan: Plan, force: bool) -> None:
         self._project = project
-        self._steps = plan.steps
-        self._files = FilePlanner(project, plan)
+        self._plan = plan
         self._force = force
         self._app_directory = f"apps/{project.app}"
         self._installed = set(versions_in(project.path(self._app_directory)))
@@ -55,8 +53,8 @@ class VersionPlanner:
                 self._check_files(contents.id, source)
                 if version.platform in current and not self._force:
                     _check_packages(contents, current[version.platform])
-            self._files.plan_directory(self._app_directory)
-            self._files.plan_directory(f"{self._app_directory}/{version.version}")
+            self._plan.ensure_directory(self._app_directory)
+            self._plan.ensure_directory(f"{self._app_directory}/{version.version}")
             self._plan_copy(source, f"{self._app_directory}/{version}")
             if version.number >= newest.get(version.platform, contents).id.number:
                 newest[version.platform] = contents
@@ -103,7 +101,7 @@ class VersionPlanner:
     def _plan_copy(self, source: Path, target: str) -> None:
         """Plan to copy a file or a directory tree; raise if an existing file would change."""
         if source.is_dir():
-            self._files.plan_directory(target)
+            self._plan.ensure_directory(target)
             for path in sorted(source.iterdir()):
                 if path.is_symlink() or not (path.is_file() or path.is_dir()):
                     raise ConfigurationError(f"{path} is not a regular file, so it can't be copied")
@@ -115,7 +113,7 @@ class VersionPlanner:
                 f"{self._project.path(target)} exists with other contents, and BOINC does not "
                 "allow a file to change: build a new version (pyboinc build --version ...)"
             )
-        self._files.plan_file(target, data, is_program=bool(source.stat().st_mode & stat.S_IXUSR))
+        self._plan.ensure_file(target, data, is_program=bool(source.stat().st_mode & stat.S_IXUSR))
 
     def _plan_registration(self, versions: list[Version]) -> None:
         """Plan to add the app, the platforms and the *versions* that the database lacks."""
@@ -128,15 +126,19 @@ class VersionPlanner:
             registered = self._registered.labels(project.app, versions)
         labels = {project.app, *(f"platform {name}" for name in platforms)}
         if not labels <= registered:
-            self._steps.append(Register(["bin/xadd"], "adds the app", project, labels, versions))
+            self._plan.steps.append(
+                Register(["bin/xadd"], "adds the app", project, labels, versions)
+            )
         revived = [version for version in versions if self._was_removed(version)]
         if revived:
-            self._steps.append(ForgetRetiredVersions(project, list(map(VersionId.of, revived))))
+            self._plan.steps.append(
+                ForgetRetiredVersions(project, list(map(VersionId.of, revived)))
+            )
         missing = [str(v) for v in versions if v in revived or str(v) not in registered]
         if missing:
             command = ["bin/update_versions", "--noconfirm"]
             purpose = f"adds {', '.join(missing)}"
-            self._steps.append(Register(command, purpose, project, set(missing), versions))
+            self._plan.steps.append(Register(command, purpose, project, set(missing), versions))
 
     def _was_removed(self, version: Version) -> bool:
         """Return whether `--remove` has deleted the files of *version* and retired its row."""
@@ -159,7 +161,7 @@ class VersionPlanner:
         for xml in additions:
             data, edit = insert_element(data, parse(data, PROJECT_XML), xml)
             self._project.record.edits.setdefault(PROJECT_XML, []).append(edit)
-        self._files.plan_edit(PROJECT_XML, before, data)
+        self._plan.edit_file(PROJECT_XML, before, data)
 
     def _plan_retirements(self, versions: list[VersionContents]) -> None:
         """Plan to retire each version that lacks packages of newer ones for other platforms."""
@@ -169,7 +171,7 @@ class VersionPlanner:
             if version.modules is not None and (missing := newer_modules - version.modules):
                 modules = ", ".join(sorted(missing))
                 reason = f"newer versions have {modules}: jobs that import it would fail there"
-                self._steps.append(RetireVersions(self._project, [version.id], reason))
+                self._plan.steps.append(RetireVersions(self._project, [version.id], reason))
 
 
 def _check_packages(new: VersionContents, current: VersionContents) -> None:

@@ -1,7 +1,7 @@
-"""Plans the changes that `pyboinc setup` makes to a project's files and directories.
+"""A list of changes to a project, which `pyboinc setup` can show and then carry out.
 
-Nothing is changed here.  Each method appends a step to the plan unless the project is already as
-it should be, and adds the step's effect to the *record*, by which `--remove` can undo it.
+Planning changes nothing.  A step is appended unless the project is already as it should be, and its
+effect is added to the *record*, by which `--remove` can undo it.
 """
 
 from __future__ import annotations
@@ -12,45 +12,42 @@ import time
 from hashlib import sha256
 
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
-from pyboinc.backends.boinc.setup.steps import (
-    DIRECTORY_MODE,
-    MakeDirectory,
-    Plan,
-    SetMode,
-    WriteFile,
-)
+from pyboinc.backends.boinc.setup.steps import MakeDirectory, SetMode, Step, WriteFile
 
 
-class FilePlanner:
-    """Adds steps to *plan*.  All names are relative to the project's directory."""
+class Plan:
+    """Steps in order, and notes for the administrator.  Names are relative to the project."""
 
-    def __init__(self, project: OwnedProject, plan: Plan) -> None:
+    def __init__(self, project: OwnedProject) -> None:
         self._project = project
         self._record = project.record
-        self._steps = plan.steps
+        self.steps: list[Step] = []
+        self.notes: list[str] = []
+        #: whether the administrator has to start the daemons, because the project is stopped
+        self.needs_start = False
 
-    def plan_directory(self, name: str, required_bits: int = 0) -> None:
+    def ensure_directory(self, name: str, required_bits: int = 0) -> None:
         """Plan to create a directory, or to reset its mode if that lacks any *required_bits*."""
         path = self._project.path(name)
         if path.is_dir():
             if not self._project.is_directory_with_mode(name, required_bits):
                 self._record.modes.setdefault(name, stat.S_IMODE(path.stat().st_mode))
-                self._steps.append(SetMode(name, DIRECTORY_MODE))
-        elif MakeDirectory(name) not in self._steps:
+                self.steps.append(SetMode(name))
+        elif MakeDirectory(name) not in self.steps:
             if name not in self._record.directories:
                 self._record.directories.append(name)
-            self._steps.append(MakeDirectory(name))
+            self.steps.append(MakeDirectory(name))
 
-    def plan_file(self, name: str, data: bytes, is_program: bool = False) -> None:
+    def ensure_file(self, name: str, data: bytes, is_program: bool = False) -> None:
         """Plan to install a file, or to make it executable if that is all it lacks."""
         before = self._project.read_file(name)
         if before != data:
             self._record.installed_digests.setdefault(name, []).append(sha256(data).hexdigest())
-            self._steps.append(WriteFile(name, data, before, is_program))
+            self.steps.append(WriteFile(name, data, before, is_program))
         elif is_program and not os.access(self._project.path(name), os.X_OK):
-            self._steps.append(WriteFile(name, data, is_program=True))
+            self.steps.append(WriteFile(name, data, is_program=True))
 
-    def plan_edit(self, name: str, before: bytes, after: bytes) -> None:
+    def edit_file(self, name: str, before: bytes, after: bytes) -> None:
         """Plan to edit one of BOINC's files, with a backup unless setup wrote the old text."""
         if after == before:
             return
@@ -62,4 +59,4 @@ class FilePlanner:
                 backup += "-again"
             self._record.backups[backup] = name
         own_digests.append(sha256(after).hexdigest())
-        self._steps.append(WriteFile(name, after, before, backup=backup))
+        self.steps.append(WriteFile(name, after, before, backup=backup))
