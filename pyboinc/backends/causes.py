@@ -15,7 +15,6 @@ INJECTED_ERROR_START = "injected error (the emulator told"
 LIMIT_REACHED = re.compile(
     r"^(?:memory|disk|time|output) limit .* reached|^deadline .* missed", re.M
 )
-"""Matches a stderr line reporting that an instance reached a limit."""
 
 TRACEBACK_START = "Traceback (most recent call last)"
 
@@ -25,7 +24,6 @@ PROGRAM_EXIT_STATUSES = range(1, 190)
 _VARYING_PARTS_PATTERN = re.compile(
     r"0x[0-9a-fA-F]+|'[^']*'|\"[^\"]*\"|[0-9]+(?:\.[0-9]+)?(?:e[+-]?[0-9]+)?"
 )
-"""Matches an address, a quoted text or a number."""
 
 _MAX_KINDS_PER_LOCATION = 50
 """Bounds memory and time, since each message is compared with all kinds of its location."""
@@ -108,7 +106,6 @@ class FirstErrors(list[str]):
 
     @property
     def is_full(self) -> bool:
-        """Whether the cap is reached, so that further errors are dropped."""
         return len(self._kinds) >= _MAX_SHOWN_ERRORS
 
     def note(self, result: str, cause: str) -> None:

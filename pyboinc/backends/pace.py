@@ -17,13 +17,6 @@ _AVERAGED_SECONDS, _AVERAGED_JOBS = 30.0, 20
 """The averaging window covers at least this many seconds and this many jobs."""
 
 
-class _Observation(NamedTuple):
-    """The number of jobs *handled* up to a *time* (s)."""
-
-    time: float
-    handled: int
-
-
 class RateEstimator:
     """An exponentially weighted moving average of jobs per second.
 
@@ -31,18 +24,18 @@ class RateEstimator:
     """
 
     def __init__(self) -> None:
-        self._first: _Observation | None = None
-        self._last = _Observation(0.0, 0)
+        self._last: tuple[float, int] | None = None  # the previous arguments of observe()
+        self._seconds, self._jobs = 0.0, 0  # since the first observation
         self._weighted_jobs = self._weighted_seconds = 0.0
 
     def observe(self, now: float, handled: int) -> None:
         """Record that a total of *handled* jobs are handled at time *now* (seconds)."""
-        last, self._last = self._last, _Observation(now, handled)
-        if self._first is None:
-            self._first = self._last
-            return
-        seconds, jobs = now - last.time, handled - last.handled
-        seconds_per_job = (now - self._first.time) / max(1, handled - self._first.handled)
+        last_time, last_handled = self._last or (now, handled)
+        self._last = now, handled
+        seconds, jobs = now - last_time, handled - last_handled
+        self._seconds += seconds
+        self._jobs += jobs
+        seconds_per_job = self._seconds / max(1, self._jobs)
         averaged_seconds = max(_AVERAGED_SECONDS, _AVERAGED_JOBS * seconds_per_job)
         weight_of_past = math.exp(-seconds / averaged_seconds)
         self._weighted_jobs = self._weighted_jobs * weight_of_past + jobs
@@ -51,11 +44,7 @@ class RateEstimator:
     @property
     def value(self) -> float | None:
         """Jobs per second; None until one second has passed and three jobs are handled."""
-        if self._first is None:
-            return None
-        seconds = self._last.time - self._first.time
-        jobs = self._last.handled - self._first.handled
-        if seconds < 1 or jobs < 3:
+        if self._seconds < 1 or self._jobs < 3:
             return None
         return self._weighted_jobs / self._weighted_seconds
 

@@ -61,7 +61,7 @@ class InspectedProject(Project):
 
 def check_location(project: InspectedProject) -> Iterator[Finding]:
     if misplacement := find_misplacement(project):
-        yield Finding.fault(misplacement.problem, misplacement.remedy)
+        yield Finding.fault(*misplacement)
 
 
 def check_database(project: InspectedProject) -> Iterator[Finding]:

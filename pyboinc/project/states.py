@@ -75,7 +75,6 @@ class ValidateState(IntEnum):
 
 
 NOT_YET_JUDGED = (ValidateState.INIT, ValidateState.INCONCLUSIVE)
-"""The states of an output that the validator has yet to judge."""
 
 
 class AssimilateState(IntEnum):

@@ -71,7 +71,9 @@ def transition(
     if updated.error_mask:
         _give_up(updated, rows)
     elif wanted and workunit.canonical_instance is None:
-        rows += _new_instances(workunit, rows, min(wanted, allowed))
+        first = max((row.instance for row in rows), default=-1) + 1
+        for instance in range(first, first + min(wanted, allowed)):
+            rows.append(Result(workunit.id, workunit.name, instance))
     release_time = NEVER
     if workunit.assimilate_state == AssimilateState.DONE:
         release_time = _release_files_or_wait(updated, rows, now, delete_delay)
@@ -106,12 +108,6 @@ def _give_up(updated: Workunit, rows: list[Result]) -> None:
             rows[index] = replace(row, validate_state=ValidateState.NO_CHECK)
     if updated.assimilate_state == AssimilateState.INIT:
         updated.assimilate_state = AssimilateState.READY
-
-
-def _new_instances(workunit: Workunit, rows: Sequence[Result], count: int) -> list[Result]:
-    """Return *count* new unsent instances, numbered after the existing ones."""
-    first = max((row.instance for row in rows), default=-1) + 1
-    return [Result(workunit.id, workunit.name, n) for n in range(first, first + count)]
 
 
 def _release_files_or_wait(

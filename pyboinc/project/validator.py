@@ -157,9 +157,7 @@ def _check_late_results(
     in ``check_pair()``.
     """
     for index, row in enumerate(rows):
-        if row.server_state != ServerState.OVER or row.outcome != Outcome.SUCCESS:
-            continue
-        if row.validate_state not in NOT_YET_JUDGED:
+        if not _is_unrefuted_success(row) or row.validate_state not in NOT_YET_JUDGED:
             continue
         updated.transition_time = now
         if valid(row.output) and valid(canonical):

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app.versions import Version, bundled_modules, trusted_key_id, versions_in
-from pyboinc.backends.boinc.batch_table import find_app_id
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import Project
 from pyboinc.printed import shell_quote
@@ -34,8 +33,6 @@ class VersionId(NamedTuple):
 
 
 class VersionRow(NamedTuple):
-    """What the database knows about an app version."""
-
     is_deprecated: bool
     #: BOINC's description of the version's files
     xml_document: str
@@ -83,7 +80,6 @@ def read_newest_versions(ids: Iterable[VersionId], project: Project) -> list[Ver
 
 
 def query_versions(database: Database, app: str) -> dict[VersionId, VersionRow]:
-    """Return all versions of *app* that are in the database."""
     query = """
         select v.version_num, p.name, v.plan_class, v.deprecated, v.xml_doc
         from app_version v join platform p on p.id=v.platformid
@@ -95,16 +91,9 @@ def query_versions(database: Database, app: str) -> dict[VersionId, VersionRow]:
     return versions
 
 
-def query_platforms(database: Database, app: str) -> tuple[list[str], bool]:
-    """Return the platforms that *app* has versions for, and whether one job may go to several."""
-    query = "select homogeneous_redundancy or homogeneous_app_version from app where id=%s"
-    is_homogeneous = database.execute(query, find_app_id(database, app))[0][0]
-    platforms = {
-        version_id.platform.partition("__")[0]
-        for version_id, row in query_versions(database, app).items()
-        if not row.is_deprecated
-    }
-    return sorted(platforms), not is_homogeneous
+def query_active_ids(database: Database, app: str) -> list[VersionId]:
+    rows = query_versions(database, app)
+    return [version_id for version_id, row in rows.items() if not row.is_deprecated]
 
 
 def missing_from_all_versions(

@@ -170,8 +170,7 @@ class BoincBackend(Backend):
         if not importers:
             return
         self._register(sorted(importers))
-        rows = app_versions.query_versions(self._database, project.app)
-        active = [version_id for version_id, row in rows.items() if not row.is_deprecated]
+        active = app_versions.query_active_ids(self._database, project.app)
         versions = app_versions.read_newest_versions(active, project)
         missing = app_versions.missing_from_all_versions(importers, versions)
         if missing and missing != self._reported_modules:
@@ -295,7 +294,12 @@ class BoincBackend(Backend):
         return None
 
     def platforms(self) -> tuple[list[str], bool]:
-        return app_versions.query_platforms(self._database, self._project.app)
+        database, app = self._database, self._project.app
+        query = "select homogeneous_redundancy or homogeneous_app_version from app where id=%s"
+        is_homogeneous = database.execute(query, batch_table.find_app_id(database, app))[0][0]
+        active = app_versions.query_active_ids(database, app)
+        platforms = {version.platform.partition("__")[0] for version in active}  # no plan class
+        return sorted(platforms), not is_homogeneous
 
     # Ending.
 

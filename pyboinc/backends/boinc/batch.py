@@ -120,7 +120,6 @@ class OutcomeCounts(NamedTuple):
 
 
 def split_into_pages(values: Sequence[_Value]) -> Iterator[Sequence[_Value]]:
-    """Split *values* into parts that are short enough for one query."""
     for start in range(0, len(values), PAGE_SIZE):
         yield values[start : start + PAGE_SIZE]
 
@@ -131,7 +130,13 @@ class Batch:
     def __init__(self, database: Database, batch_id: int) -> None:
         self.database = database
         self.id = batch_id
-        self._reissue_counts = self._read_reissue_counts()
+        rows = database.execute(
+            "select name from workunit where batch=%s and name regexp '^pyb_[0-9]+_[0-9]+_[0-9]+$' "
+            "order by id",
+            batch_id,
+        )
+        names = filter(None, (parse_workunit_name(str(name)) for (name,) in rows))
+        self._reissue_counts = Counter({name.sequence: name.reissue_count for name in names})
 
     def state(self, wait: bool = True) -> int | None:
         """Return the :class:`BatchState`; without *wait*, None while the database is down."""
@@ -148,16 +153,6 @@ class Batch:
 
     # Reissued jobs.
 
-    def _read_reissue_counts(self) -> Counter[int]:
-        """Return how often each job, given by its sequence, was reissued."""
-        rows = self.database.execute(
-            "select name from workunit where batch=%s and name regexp '^pyb_[0-9]+_[0-9]+_[0-9]+$' "
-            "order by id",
-            self.id,
-        )
-        names = [parse_workunit_name(str(name)) for (name,) in rows]
-        return Counter({name.sequence: name.reissue_count for name in names if name})
-
     def supersede(self, sequences: Iterable[int]) -> None:
         """Advance :meth:`latest_name` for these jobs; the caller then creates the new workunits."""
         self._reissue_counts.update(sequences)
@@ -169,7 +164,6 @@ class Batch:
         return name.reissue_count == self._reissue_counts[name.sequence]
 
     def superseded_names(self) -> list[str]:
-        """Return the names of all workunits that are not the latest of their jobs."""
         return [
             str(name)
             for sequence in self._reissue_counts
@@ -219,7 +213,6 @@ class Batch:
         return [workunit_id for (workunit_id,) in self.database.execute(query, self.id)]
 
     def has_quorum(self) -> bool:
-        """Return whether any workunit has a quorum above 1."""
         query = "select 1 from workunit where batch=%s and min_quorum>1 limit 1"
         return bool(self.database.execute(query, self.id))
 

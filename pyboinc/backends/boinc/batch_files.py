@@ -68,7 +68,6 @@ class BatchFiles:
             write_shared_file(self._discard_list, "".join(f"{name}\n" for name in names).encode())
 
     def remove(self) -> None:
-        """Remove all files of the batch, which has ended."""
         for path in (self._registration, self._failure_log, self._discard_list):
             disk.remove(path)
         disk.remove_tree(self.kept_directory)

@@ -14,8 +14,6 @@ from typing import NamedTuple
 
 
 class BatchRegistration(NamedTuple):
-    """The three lines of the file."""
-
     output_directory: Path
     job_directory: Path
     imports: Sequence[str] = ()

@@ -12,7 +12,6 @@ from pyboinc.errors import ConfigurationError
 
 
 def find_batch_id(database: Database, name: str) -> int | None:
-    """Return the ID of the batch called *name*, or None."""
     rows = database.execute("select id from batch where name=%s order by id limit 1", name)
     return int(rows[0][0]) if rows else None
 
@@ -40,7 +39,6 @@ def create_batch(
 
 
 def find_app_id(database: Database, name: str) -> int:
-    """Return the ID of the application called *name*; raise if there is none."""
     rows = database.execute("select id from app where name=%s", name)
     if not rows:
         raise ConfigurationError(

@@ -30,7 +30,6 @@ _LOCK_FILE_NAME = "create_work"
 _MAX_STDERR_BYTES = 1 << 16
 _MAX_ERROR_CHARACTERS = 300
 
-
 _ARCHIVE_LIFETIME_SECONDS = 2 * 86400
 """How long a host caches the archive of the user's code after the last job that needed it."""
 

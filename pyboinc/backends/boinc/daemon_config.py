@@ -72,7 +72,6 @@ class Daemon(NamedTuple):
 
     @property
     def output(self) -> str:
-        """The name of the log file."""
         return self.element.value("output") or f"{self.program}.log"
 
     @property

@@ -2,23 +2,32 @@
 
 The job directory's *spool* is a log with a *call* for each job: its input, its limits and the
 *archive* of its code.  A job's *sequence* is its index in the spool.  Submitting compares the spool
-with the project's database, creates the workunits that are missing, and replaces those that are
-*outdated* because the user has edited the code.  Jobs are processed in pages to bound memory use.
+with the project's database, creates the workunits that are missing, applies changed limits, and
+replaces the workunits that are *outdated* because the user has edited the code.
 """
 
 from __future__ import annotations
 
+import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from hashlib import md5
 
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
-from pyboinc.backends.boinc.batch import Batch, Workunit, WorkunitName, split_into_pages
+from pyboinc.backends.boinc.batch import (
+    PAGE_SIZE,
+    UNFINISHED_SQL,
+    Batch,
+    Workunit,
+    WorkunitName,
+    parse_workunit_name,
+    split_into_pages,
+)
 from pyboinc.backends.boinc.batch_files import BatchFiles
-from pyboinc.backends.boinc.create_work import run_create_work
+from pyboinc.backends.boinc.create_work import run_create_work, workunit_columns
+from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.delivery import has_outcome
-from pyboinc.backends.boinc.limit_updates import update_limits
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_batch_quorum
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file
@@ -26,8 +35,33 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.project.states import Outcome, ServerState, ValidateState
 
 _MAX_ROUNDS = 5
+
+_COMPARED_COLUMNS = (
+    "priority",
+    "delay_bound",
+    "min_quorum",
+    "max_error_results",
+    "rsc_memory_bound",
+    "rsc_disk_bound",
+    "rsc_fpops_est",
+    "rsc_fpops_bound",
+)
+"""The columns that reveal a changed limit.  The other ones are derived from these."""
+
+_UPDATE_RESULTS = f"""
+    update result set priority=%(priority)s,
+        report_deadline=if(server_state={ServerState.IN_PROGRESS:d},
+            greatest(report_deadline, sent_time + %(delay_bound)s), report_deadline)
+    where server_state<={ServerState.IN_PROGRESS:d} and workunitid in %(ids)s"""
+
+_VALIDATE_IF_QUORUM_IS_REACHED = f"""
+    update workunit set need_validate=1
+    where id in %(ids)s and {UNFINISHED_SQL} and min_quorum <= (
+        select count(*) from result where workunitid=workunit.id and outcome={Outcome.SUCCESS:d}
+        and validate_state in ({ValidateState.INIT:d}, {ValidateState.INCONCLUSIVE:d}))"""
 
 
 class JobMaker:
@@ -79,7 +113,7 @@ class JobMaker:
         if outdated or discarded:
             self._discard_outputs(outdated, discarded)
         if start == 0:  # the first submission of a run; limits don't change during a run
-            update_limits(self._directory, self._batch, self._require_quorum)
+            self._update_limits()
         missing: Sequence[int] = range(max(start, submitted), stop)
         if any(exists):
             missing = [sequence for sequence in missing if not exists[sequence - start]]
@@ -123,6 +157,35 @@ class JobMaker:
         """
         replaced = discarded.intersection(self._batch.superseded_names())
         self._files.write_discard_list([*(str(workunit.name) for workunit in outdated), *replaced])
+
+    def _update_limits(self) -> None:
+        """Update the unfinished workunits to the limits of this run.
+
+        Results that were already sent keep their limits, but their deadlines may be extended.  A
+        job's own limits never change, so the query can skip rows that have the batch's limits.
+        """
+        directory, batch = self._directory, self._batch
+        batch_limits = Limits(**directory.run_record.limits)
+        equals_batch_limits = " and ".join(f"{name}=%s" for name in _COMPARED_COLUMNS)
+        query = f"""
+            select id, name, {", ".join(_COMPARED_COLUMNS)} from workunit
+            where batch=%s and id>%s and {UNFINISHED_SQL} and not ({equals_batch_limits})
+            order by id limit {PAGE_SIZE}"""
+        last_id, batch_values = 0, _column_values(batch_limits)
+        while rows := batch.database.execute(query, batch.id, last_id, *batch_values):
+            last_id = int(rows[-1][0])
+            outdated: dict[Limits, list[int]] = defaultdict(list)  # IDs, by their new limits
+            for workunit_id, name, *values in rows:
+                job = parse_workunit_name(str(name))
+                if job is None or job.sequence >= len(directory.spool):
+                    continue
+                job_limits = batch_limits.replace(**directory.spool.call(job.sequence).limits)
+                if tuple(map(float, values)) != _column_values(job_limits):
+                    outdated[job_limits].append(int(workunit_id))
+            for job_limits in outdated:
+                self._require_quorum(job_limits.quorum)
+            for job_limits, workunit_ids in outdated.items():
+                _write_limits(batch.database, workunit_ids, job_limits)
 
     # New workunits.
 
@@ -178,3 +241,23 @@ class JobMaker:
             jobs[limits][name] = self._archives.stage(call)
             stage_file(self._project, f"{name}.in", spool.data(call))
         return jobs
+
+
+def _column_values(limits: Limits) -> tuple[float, ...]:
+    columns = workunit_columns(limits)
+    return tuple(float(columns[name]) for name in _COMPARED_COLUMNS)
+
+
+def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limits) -> None:
+    """Write *limits* to the workunits' rows, and have the project's daemons re-examine them."""
+    columns = workunit_columns(limits)
+    assignments = [f"{name}=%({name})s" for name in columns if name != "target_nresults"]
+    # Keep target_nresults, which a validator may have raised, unless the quorum changes.  MySQL
+    # assigns from left to right, so the first assignment still sees the old min_quorum.
+    update_workunits = f"""
+        update workunit
+        set target_nresults=if(min_quorum=%(min_quorum)s, target_nresults, %(min_quorum)s),
+            {", ".join(assignments)}, transition_time=%(now)s
+        where id in %(ids)s and {UNFINISHED_SQL}"""
+    for statement in (update_workunits, _UPDATE_RESULTS, _VALIDATE_IF_QUORUM_IS_REACHED):
+        database.execute(statement, **columns, ids=workunit_ids, now=int(time.time()))

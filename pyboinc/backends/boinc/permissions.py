@@ -22,7 +22,6 @@ def user_name(uid: int) -> str:
 
 
 def group_name(gid: int) -> str:
-    """Return the name of a group, or the number if the group has no name."""
     try:
         return grp.getgrgid(gid).gr_name
     except KeyError:

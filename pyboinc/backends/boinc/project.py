@@ -98,7 +98,6 @@ class Project:
         return data, parse(data, str(path))
 
     def read_config(self) -> Element:
-        """Read config.xml, and return its element ``<config>``."""
         _, xml_root = self.read_xml(CONFIG_XML)
         elements = xml_root.find_all("config")
         if not elements:

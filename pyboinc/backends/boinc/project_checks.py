@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 import stat
 from pathlib import Path
-from typing import NamedTuple
 
 from pyboinc.backends.boinc.daemon_config import detects_missing_outputs
 from pyboinc.backends.boinc.permissions import explain_access_denied, find_user, user_name
@@ -17,13 +16,6 @@ from pyboinc.errors import ConfigurationError
 
 _DIRECTORY_OPTIONS = ("download_dir", "upload_dir", "app_dir", "log_dir")
 """The options in config.xml for directories that BOINC creates directly inside a project."""
-
-
-class Misplacement(NamedTuple):
-    """How config.xml disagrees with the project's location, and what to do about it."""
-
-    problem: str
-    remedy: str
 
 
 def check_ready(project: Project) -> None:
@@ -47,11 +39,11 @@ def check_ready(project: Project) -> None:
 
 def check_location(project: Project) -> None:
     if misplacement := find_misplacement(project):
-        raise ConfigurationError(f"{misplacement.problem}; {misplacement.remedy}")
+        raise ConfigurationError("; ".join(misplacement))
 
 
-def find_misplacement(project: Project) -> Misplacement | None:
-    """Detect that *project* was copied or moved, and config.xml still points to the old location.
+def find_misplacement(project: Project) -> tuple[str, str] | None:
+    """Return (problem, remedy) if *project* was copied or moved, and config.xml was not updated.
 
     Daemons in the old location do not deliver the outputs of batches registered in the new one.
     """
@@ -63,14 +55,13 @@ def find_misplacement(project: Project) -> Misplacement | None:
             is_copy = not old_root.samefile(project.root) and (old_root / CONFIG_XML).is_file()
         except FileNotFoundError:
             problem = f"{config_path} names {old_root}, which is gone"
-            return Misplacement(problem, f"if it was moved here: {remedy}")
+            return problem, f"if it was moved here: {remedy}"
         except PermissionError:
             continue  # there is no way to tell
         if is_copy:
-            return Misplacement(
-                f"{config_path} belongs to the project {old_root}",
+            return f"{config_path} belongs to the project {old_root}", (
                 f"work there; or, to make this a separate project, {remedy} and give it a database "
-                "of its own",
+                "of its own"
             )
     return None
 

@@ -67,7 +67,6 @@ class ResultRow(NamedTuple):
 
 
 def read_sent_results(database: Database, workunit_ids: Sequence[int]) -> list[ResultRow]:
-    """Return the results of these workunits that were sent to hosts."""
     return _read_results(database, "r.workunitid", workunit_ids)
 
 

@@ -65,48 +65,39 @@ class Element:
 def parse(data: bytes, name: str) -> Element:
     """Return the root element of *data*; *name* is the file's name for error messages."""
     check_bytes(data, name)
+    bom_length = len(BYTE_ORDER_MARK) if data.startswith(BYTE_ORDER_MARK) else 0
+    parser = expat.ParserCreate(BYTE_ENCODING)  # expat reports the byte offset of each tag
+    document = Element("", 0)
+    open_elements = [document]
+
+    def start_element(tag: str, attributes: dict[str, str]) -> None:
+        start = parser.CurrentByteIndex + bom_length
+        element = Element(tag, start, content_start=_find_end_of_tag(data, start))
+        open_elements[-1].children.append(element)
+        open_elements.append(element)
+
+    def end_element(tag: str) -> None:
+        element = open_elements.pop()
+        if data[element.content_start - 2 : element.content_start] == b"/>":
+            element.content_end = element.end = element.content_start
+        else:
+            element.content_end = parser.CurrentByteIndex + bom_length
+            element.end = _find_end_of_tag(data, element.content_end)
+
+    def add_characters(text: str) -> None:
+        open_elements[-1].raw_text += text
+
+    parser.buffer_text = True
+    parser.StartElementHandler = start_element
+    parser.EndElementHandler = end_element
+    parser.CharacterDataHandler = add_characters
     try:
-        return _ElementReader(data).root
+        parser.Parse(data[bom_length:], True)
     except expat.ExpatError as error:
         raise ConfigurationError(
             f"{name} can not be read: {error}; fix it first, since BOINC reads it too"
         ) from None
-
-
-class _ElementReader:
-    """Builds the element tree with expat, which reports the byte offset of each tag."""
-
-    def __init__(self, data: bytes) -> None:
-        self._data = data
-        self._bom_length = len(BYTE_ORDER_MARK) if data.startswith(BYTE_ORDER_MARK) else 0
-        self._parser = expat.ParserCreate(BYTE_ENCODING)
-        self._parser.buffer_text = True
-        self._parser.StartElementHandler = self._start_element
-        self._parser.EndElementHandler = self._end_element
-        self._parser.CharacterDataHandler = self._add_characters
-        self._open_elements: list[Element] = []
-        self._parser.Parse(data[self._bom_length :], True)
-
-    def _start_element(self, name: str, attributes: dict[str, str]) -> None:
-        start = self._parser.CurrentByteIndex + self._bom_length
-        element = Element(name, start)
-        element.content_start = _find_end_of_tag(self._data, start)
-        if self._open_elements:
-            self._open_elements[-1].children.append(element)
-        else:
-            self.root = element
-        self._open_elements.append(element)
-
-    def _end_element(self, name: str) -> None:
-        element = self._open_elements.pop()
-        if self._data[element.content_start - 2 : element.content_start] == b"/>":
-            element.content_end = element.end = element.content_start
-        else:
-            element.content_end = self._parser.CurrentByteIndex + self._bom_length
-            element.end = _find_end_of_tag(self._data, element.content_end)
-
-    def _add_characters(self, text: str) -> None:
-        self._open_elements[-1].raw_text += text
+    return document.children[0]
 
 
 def _find_end_of_tag(data: bytes, start: int) -> int:

@@ -30,8 +30,7 @@ def save_membership(lab: JoinedLab) -> Path:
     """Save *lab* in the user's configuration directory and return the file's path."""
     path = _path()
     disk.make_private_directory(path.parent)
-    disk.publish(path, json.dumps(lab._asdict()).encode() + b"\n")
-    path.chmod(0o600)
+    disk.publish(path, json.dumps(lab._asdict()).encode() + b"\n", private=True)
     return path
 
 

@@ -18,7 +18,6 @@ from pyboinc.backends.boinc.project import (
     requires_distinct_hosts,
 )
 from pyboinc.backends.boinc.setup.daemon_processes import host_name
-from pyboinc.backends.boinc.setup.texts import daemon_xml
 from pyboinc.backends.boinc.xml_elements import (
     Edit,
     Element,
@@ -27,6 +26,13 @@ from pyboinc.backends.boinc.xml_elements import (
     replace_element,
 )
 from pyboinc.errors import ConfigurationError
+
+_DAEMON_XML = """\
+<daemon>
+    <cmd>{command}</cmd>
+    <output>{name}.log</output>
+    <pid_file>{name}.pid</pid_file>
+</daemon>"""
 
 
 class ConfigEditor:
@@ -46,7 +52,6 @@ class ConfigEditor:
 
     @property
     def options(self) -> Element:
-        """The element `<config>` in the edited text."""
         return parse(self.data, CONFIG_XML).find_all("config")[-1]
 
     def set_recommended_options(self) -> None:
@@ -112,7 +117,8 @@ class ConfigEditor:
                 f"config.xml has another {kind} for the app {app}: "
                 f"{theirs[0].command!r}; remove it, or choose another --app"
             )
-        xml, root = daemon_xml(f"{app}_{kind}", command), parse(self.data, CONFIG_XML)
+        xml = _DAEMON_XML.format(name=f"{app}_{kind}", command=command)
+        root = parse(self.data, CONFIG_XML)
         if parents := root.find_all("daemons"):
             self._insert(parents[0], xml)
         else:

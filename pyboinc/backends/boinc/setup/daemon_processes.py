@@ -24,8 +24,6 @@ from pyboinc.errors import BackendError
 _STOP_TIMEOUT_SECONDS = 300.0
 """How long a daemon may take to exit; it finishes its current work first."""
 
-_STOP_FILES = ("stop_daemons", "stop_sched")
-
 
 def find_pid(root: Path, daemon: Daemon) -> int | None:
     """Return the process ID of *daemon*, or None if it is not running on this computer."""
@@ -50,7 +48,7 @@ def _is_running(pid: int, daemon: Daemon) -> bool:
 
 def is_project_started(root: Path, daemons: Iterable[Daemon]) -> bool:
     """Return whether the project has no stop file, and any of its *daemons* is running here."""
-    if any((root / name).exists() for name in _STOP_FILES):
+    if (root / "stop_daemons").exists() or (root / "stop_sched").exists():
         return False
     return any(find_pid(root, daemon) for daemon in daemons)
 

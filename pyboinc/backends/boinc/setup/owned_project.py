@@ -121,7 +121,6 @@ class OwnedProject(Project):
         return str(path.relative_to(self.root) if path.is_relative_to(self.root) else path)
 
     def is_directory_with_mode(self, name: str, bits: int) -> bool:
-        """Return whether the directory *name* exists and its mode has all these *bits*."""
         path = self.path(name)
         return path.is_dir() and path.stat().st_mode & bits == bits
 
@@ -134,13 +133,3 @@ class OwnedProject(Project):
     def save_record_step(self) -> WriteFile:
         """Return the step that saves the record as it is now."""
         return WriteFile(f"{PYBOINC_FOLDER}/{RECORD_FILE}", self.record.to_json())
-
-    def check_programs(self, names: list[str]) -> None:
-        """Raise if any of these BOINC programs is missing from the project's bin/."""
-        for name in names:
-            path = self.path(f"bin/{name}")
-            if not os.access(path, os.X_OK):
-                raise ConfigurationError(
-                    f"{path} is missing or can not be run; BOINC installs it (since 2014): "
-                    "upgrade the project with BOINC's tools/upgrade"
-                )

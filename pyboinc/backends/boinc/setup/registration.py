@@ -28,8 +28,6 @@ _TIMEOUT_SECONDS = 30.0
 
 
 class AppRegistration(NamedTuple):
-    """An app's entries in the database."""
-
     has_app: bool
     platforms: frozenset[str]
     versions: Mapping[VersionId, VersionRow]
@@ -55,7 +53,6 @@ def read_registration(login: DatabaseLogin, app: str) -> AppRegistration:
 
 
 def read_registration_if_possible(login: DatabaseLogin, app: str) -> AppRegistration | None:
-    """Like :func:`read_registration`, but return None if the database can't be read."""
     try:
         return read_registration(login, app)
     except (BackendError, ConfigurationError):

@@ -7,6 +7,7 @@ planned changes, which `pyboinc setup --remove` uses to undo them.
 
 from __future__ import annotations
 
+import os
 import re
 import stat
 from dataclasses import dataclass
@@ -20,7 +21,7 @@ from pyboinc.backends.boinc.project import (
     PYBOINC_SUBFOLDERS,
     is_enabled,
 )
-from pyboinc.backends.boinc.setup import daemon_processes, texts
+from pyboinc.backends.boinc.setup import daemon_processes
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.plan import Plan
@@ -31,9 +32,43 @@ from pyboinc.errors import ConfigurationError
 
 DEFAULT_MAX_OUTPUT_BYTES = 64_000_000
 
-_BOINC_PROGRAMS = ["script_assimilator", "script_validator", "xadd", "update_versions"]
 _SHARED_DIRECTORY_BITS = stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG
 _SIZE_LIMIT_PATTERN = re.compile(rb"<max_nbytes>([0-9]+)</max_nbytes>")
+
+# Without <report_immediately/>, hosts would report only when they next ask for work.
+_OUTPUT_TEMPLATE = """\
+<output_template>
+    <file_info>
+        <name><OUTFILE_0/></name>
+        <generated_locally/>
+        <upload_when_present/>
+        <max_nbytes>{limit}</max_nbytes>
+        <url><UPLOAD_URL/></url>
+    </file_info>
+    <result>
+        <file_ref>
+            <file_name><OUTFILE_0/></file_name>
+            <open_name>out</open_name>{optional}
+        </file_ref>
+        <report_immediately/>
+    </result>
+</output_template>
+"""
+
+_README = """\
+PyBOINC's part of this project, made by `pyboinc setup`; `pyboinc setup --remove` undoes it.
+A user's Python program submits a batch of jobs, and receives their outputs in a directory.
+
+batches/     A file for each running batch.  Its lines are the directory for the outputs, the
+             program's directory and, optionally, the third-party modules that the jobs import.
+failed/      For each batch, a line for each failed job, written by bin/pyboinc_assimilate: the
+             workunit's name, ID and error mask (0: it succeeded, but its output is missing).
+             BATCH.replaced lists workunits with outdated code, whose outputs are discarded.
+kept/        Outputs that could not be delivered; the batch's program collects them from here.
+archives/    For each batch, the archives of job code that it needs in the download directory.
+public_key   The key with which volunteers' computers verify those archives.
+setup.json   The changes that `pyboinc setup` made to this project.
+"""
 
 
 @dataclass(frozen=True)
@@ -56,13 +91,18 @@ class SetupPlanner:
         self._plan = Plan(project)
 
     def make_plan(self) -> Plan:
-        self._project.check_programs(_BOINC_PROGRAMS)
+        for program in ("script_assimilator", "script_validator", "xadd", "update_versions"):
+            if not os.access(path := self._project.program_path(program), os.X_OK):
+                raise ConfigurationError(
+                    f"{path} is missing or can not be run; BOINC installs it (since 2014): "
+                    "upgrade the project with BOINC's tools/upgrade"
+                )
         edits = self._project.record.edits
         for name in edits:  # forget those that an interrupted run recorded but never applied
             _, edits[name] = undo_edits(self._project.read_file(name) or b"", edits[name])
         self._plan_directories()
         self._plan_permission_fixes()
-        self._plan.ensure_file(f"{PYBOINC_FOLDER}/README", texts.README.encode())
+        self._plan.ensure_file(f"{PYBOINC_FOLDER}/README", _README.encode())
         for name in scripts.NAMES:
             script = scripts.read_script(name).encode()
             self._plan.ensure_file(f"bin/{name}", script, is_program=True)
@@ -150,7 +190,8 @@ class SetupPlanner:
         # if the project keeps the job's stderr, which holds the error message.
         keeps_stderr = not is_enabled(config.options, "dont_store_success_stderr")
         notices = daemon_config.detects_missing_outputs(config.daemons, self._project.app)
-        data = texts.output_template(limit, is_optional=keeps_stderr and notices).encode()
+        optional = "\n            <optional/>" if keeps_stderr and notices else ""
+        data = _OUTPUT_TEMPLATE.format(limit=limit, optional=optional).encode()
         if before not in (None, data) and not is_ours and not self._request.force:
             raise ConfigurationError(
                 f"{self._project.path(name)} exists, and `pyboinc setup` did not write it: rename "

@@ -135,7 +135,6 @@ class RunProgram:
         self.run(root)
 
     def run(self, root: Path) -> str:
-        """Run the program in *root*, and return its output."""
         disk.crash_point("run", self.command[0])
         try:
             process = subprocess.run(

@@ -42,7 +42,6 @@ from pyboinc.printed import shell_quote
 from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
 ACCEPT, RETRY_LATER, PROJECT_BROKEN, REJECT = 0, 3, 4, 20
-"""The exit statuses."""
 
 TIMEOUT_SECONDS = 60.0
 """How long the user's functions may run before the output is rejected."""
@@ -50,11 +49,9 @@ TIMEOUT_SECONDS = 60.0
 MAX_OUTPUT_BYTES = 64_000_000
 """The size limit for decoding; it is raised for a larger output that the project has accepted."""
 
-_USAGE = f"usage: python -m {__package__}.validate [--compare] PATH... | --check JOB_DIRECTORY"
 
 _OUTPUT_NAME_PATTERN = re.compile(r"pyb_([0-9]{1,18})_[0-9_]+_r[0-9]+_[0-9]+")
 """Matches ``<workunit>_<instance>_r<random>_<file>``, and captures the batch number."""
-
 
 Check = Callable[[OutputValidator], str | None]
 """Applies the user's rules, and returns the reason for rejecting a result, or None to accept it."""
@@ -82,7 +79,7 @@ def main(arguments: Sequence[str]) -> int:
             return _exit_status(_compare, names, if_rules_unavailable=RETRY_LATER)
         case [first, *_] if first != "--compare":
             return _exit_status(_validate, arguments, if_rules_unavailable=ACCEPT)
-    say(_USAGE)
+    say(f"usage: python -m {__package__}.validate [--compare] PATH... | --check JOB_DIRECTORY")
     return PROJECT_BROKEN
 
 

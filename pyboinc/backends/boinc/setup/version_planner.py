@@ -21,10 +21,22 @@ from pyboinc.backends.boinc.setup.registration import (
     Register,
     RetireVersions,
 )
-from pyboinc.backends.boinc.setup.texts import PLATFORM_TITLES, project_entry_xml
 from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id
+
+_PLATFORM_TITLES = {
+    "x86_64-pc-linux-gnu": "Linux on an AMD or Intel processor, 64 bits",
+    "i686-pc-linux-gnu": "Linux on an AMD or Intel processor, 32 bits",
+    "aarch64-unknown-linux-gnu": "Linux on ARM, 64 bits",
+    "arm-unknown-linux-gnueabihf": "Linux on ARM, 32 bits, hardware floating point",
+    "x86_64-apple-darwin": "macOS on an Intel processor",
+    "arm64-apple-darwin": "macOS on Apple silicon",
+    "windows_x86_64": "Windows on an AMD or Intel processor, 64 bits",
+    "windows_intelx86": "Windows on an AMD or Intel processor, 32 bits",
+    "windows_arm64": "Windows on ARM, 64 bits",
+}
+"""The names that the project's web pages show for platforms."""
 
 
 class VersionPlanner:
@@ -150,13 +162,13 @@ class VersionPlanner:
         before, xml_root = self._project.read_xml(PROJECT_XML)
         listed_platforms = {element.value("name") for element in xml_root.find_all("platform")}
         additions = [
-            project_entry_xml("platform", name, PLATFORM_TITLES.get(name, name))
+            _project_entry_xml("platform", name, _PLATFORM_TITLES.get(name, name))
             for name in sorted(platforms - listed_platforms)
         ]
         app = self._project.app
         if all(element.value("name") != app for element in xml_root.find_all("app")):
             title = "Python jobs (PyBOINC)" if app == "pyboinc" else f"Python jobs ({app})"
-            additions.append(project_entry_xml("app", app, title))
+            additions.append(_project_entry_xml("app", app, title))
         data = before
         for xml in additions:
             data, edit = insert_element(data, parse(data, PROJECT_XML), xml)
@@ -201,3 +213,13 @@ def _find_built_versions(directory: Path, app: str) -> dict[Version, Path]:
             "`pyboinc build`"
         )
     return {version: app_directory / str(version) for version in versions}
+
+
+def _project_entry_xml(tag: str, name: str, title: str) -> str:
+    """Return an ``<app>`` or a ``<platform>`` element for project.xml."""
+    return (
+        f"<{tag}>\n"
+        f"    <name>{name}</name>\n"
+        f"    <user_friendly_name>{title}</user_friendly_name>\n"
+        f"</{tag}>"
+    )
