@@ -8,6 +8,7 @@ import copy
 import decimal
 import functools
 import pickle
+import random
 import sys
 import threading
 from collections.abc import Callable
@@ -18,6 +19,7 @@ import numpy
 import pandas
 import pytest
 
+from pyboinc.reuse import bytecode
 from pyboinc.reuse.object_keys import Reached, key_of
 
 Pair = collections.namedtuple("Pair", "a b")
@@ -47,6 +49,13 @@ def cyclic(value: Any) -> Any:
     return found
 
 
+def with_attribute(base: type, value: Any) -> Any:
+    """A random generator of a user's class, with an attribute and a cycle."""
+    generator = type("Die", (base,), {"__module__": __name__})()
+    generator.sides, generator.itself = value, generator
+    return generator
+
+
 MAKERS: dict[str, Callable[[Any], Any]] = {
     "itself": lambda value: value,
     "in a list": lambda value: [1, {"a": value}],
@@ -67,6 +76,11 @@ MAKERS: dict[str, Callable[[Any], Any]] = {
     "in a part of numbers": lambda value: numpy.array([[0, 1], [value, 2]])[:, 0],
     "in an array of Python's": lambda value: array.array("d", [value]),
     "in a table": lambda value: pandas.DataFrame({"a": [value], "b": ["text"]}),
+    "in a generator": lambda value: with_attribute(random.Random, value),
+    "in numpy's generator": lambda value: with_attribute(numpy.random.RandomState, value),
+    "in a generator's method": lambda value: type(
+        "Die", (random.Random,), {"__module__": __name__, "roll": lambda _: value}
+    )(),
     "in a context": lambda value: decimal.Context(prec=int(value)),
 }
 
@@ -179,6 +193,25 @@ def test_what_is_no_other_function(name: str, key: Callable[..., bytes]) -> None
 def test_what_is_another_function(name: str, key: Callable[..., bytes]) -> None:
     """An edit anywhere in what it leads to."""
     assert key() != key(*OTHER[name])
+
+
+def test_the_order_of_a_set_of_names_changes_no_key(
+    key: Callable[..., bytes], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Each process has its own order, and closures of one factory are numbered as they are met."""
+
+    class Ordered(frozenset[str]):
+        def __iter__(self) -> Any:
+            return iter(sorted(super().__iter__(), reverse=self.is_reversed))
+
+        is_reversed = False
+
+    names_used = bytecode.names_used
+    monkeypatch.setattr(bytecode, "names_used", lambda code: [*map(Ordered, names_used(code))])
+    closures = "rate = 2", "rate, lattice = [(lambda n: lambda: n)(n) for n in (1, 2)]"
+    first = key(*closures)
+    Ordered.is_reversed = True
+    assert key(*closures) == first
 
 
 def power(exponent: int) -> Callable[[int], int]:

@@ -32,6 +32,9 @@ WAYS = {
     "os.listdir(os.open('listed', os.O_RDONLY))": "listed",
     "[*os.fwalk('walked')]": "walked",
     "[*getattr(Path('deep'), 'walk', lambda: os.walk('deep'))()]": "deep",
+    "os.stat('x', dir_fd=os.open('asked', os.O_RDONLY))": "asked/x",
+    "os.readlink('y', dir_fd=os.open('asked', os.O_RDONLY))": "asked/y",
+    "ctypes.CDLL(None).open(b'in_c.txt', 0)\nwith LISTENER.paused(): pass": "in_c.txt",
     "glob.glob('*.csv', root_dir='found [1]')": "found [[]1]/*.csv",
     "[*Path('found [2]').glob('*.csv')]": "found [[]2]/*.csv",
     "exec(open('settings.py').read())": "settings.py",
@@ -41,10 +44,11 @@ WAYS = {
 }
 
 PROGRAM = """
-import glob, os, runpy
+import ctypes, glob, os, runpy
 from concurrent.futures import ThreadPoolExecutor
 from importlib.util import module_from_spec, spec_from_file_location
 from pathlib import Path
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS, start_recording
 
 def load(name):
@@ -52,7 +56,7 @@ def load(name):
     spec.loader.exec_module(module_from_spec(spec))
 
 def noted():
-    kinds = [PROGRAM_READS.names[kind] for kind in ("code", "files", "folders", "patterns")]
+    kinds = PROGRAM_READS.names.values()
     return {os.path.relpath(name).removesuffix("/**") for kind in kinds for name in kind}
 
 start_recording()
@@ -66,9 +70,12 @@ assert len(noted()) >= 300 + len(WAYS) - 1
 
 def test_each_way_of_reading_is_noticed(tmp_path: Path) -> None:
     """Files, folders and patterns, also by descriptor, from threads, and code that is no module."""
+    tmp_path /= ".work"  # the project itself may be in a hidden directory
+    (tmp_path / "asked").mkdir(parents=True)
+    (tmp_path / "asked" / "y").symlink_to("x")
     for folder in ("listed", "walked", "deep", "found [1]", "found [2]", "many"):
         (tmp_path / folder).mkdir()
-    for name in ("a.txt", "b.txt", "settings.py", "more.py", "plugin.py"):
+    for name in ("a.txt", "b.txt", "settings.py", "more.py", "plugin.py", "asked/x", "in_c.txt"):
         (tmp_path / name).touch()
     for number in range(300):
         (tmp_path / "many" / str(number)).touch()

@@ -104,7 +104,17 @@ def test_a_star_import_may_define_what_the_calls_use() -> None:
 
 @pytest.mark.parametrize(
     ("use", "is_known"),
-    [("step()", True), ("step(); step()", False), ("for _ in 'ab': step()", False)],
+    [
+        ("step()", True),
+        ("step(); step()", False),
+        ("for _ in 'ab': step()", False),
+        ("[step() for _ in 'ab']", False),
+        ("list(map(step, 'ab'))", False),
+        ("again = lambda: step()\nagain(); again()", False),
+        ("async def both(): step()\nrun(both()); run(both())", False),
+        ("class Study:\n def __init__(self): step()\nStudy(); Study()", False),
+        ("@twice\ndef main(): step()\nmain()", False),
+    ],
 )
 def test_a_master_in_a_function(use: str, is_known: bool) -> None:
     """If the function is called again, the second phase may depend on the handler's work."""

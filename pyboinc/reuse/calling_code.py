@@ -9,12 +9,13 @@ from __future__ import annotations
 import ast
 
 from pyboinc.app.file_digests import tree_digest
-from pyboinc.app.syntax import last_name, names_used_by
+from pyboinc.app.syntax import FUNCTION_NODES, last_name, names_used_by
 
 _MAX_CALL_DEPTH = 10  # deeper chains of calls are taken for recursion
 _NAME_LOOKUP_FUNCTIONS = frozenset({"globals", "locals", "vars", "getattr", "eval", "exec"})
 _NODES_WITH_EFFECTS = ast.Call | ast.Await | ast.NamedExpr
-_LOOPS = ast.For | ast.AsyncFor | ast.While | ast.comprehension
+_COMPREHENSIONS = ast.ListComp | ast.SetComp | ast.DictComp | ast.GeneratorExp
+_REPEATABLE = ast.For | ast.AsyncFor | ast.While | ast.Lambda | _COMPREHENSIONS
 _DEFINITIONS = ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
 
@@ -46,15 +47,16 @@ def _calls_in(tree: ast.AST) -> list[ast.Call]:
 
 
 def _may_repeat(call: ast.Call, program: ast.Module, depth: int = 0) -> bool:
-    """Whether *call* is in a loop, or in a function that is called twice or from a loop."""
+    """Whether *call* may run twice; a function around it must have one use, a direct call."""
     for scope in ast.walk(program):
-        if isinstance(scope, _LOOPS) and _is_inside(call, scope):
+        if isinstance(scope, _REPEATABLE) and _is_inside(call, scope):
             return True
-        if isinstance(scope, ast.FunctionDef) and _is_inside(call, scope):
-            callers = [other for other in _calls_in(program) if last_name(other.func) == scope.name]
-            if len(callers) > 1 or depth > _MAX_CALL_DEPTH:
+        if isinstance(scope, FUNCTION_NODES) and _is_inside(call, scope):
+            uses = [node for node in ast.walk(program) if last_name(node) == scope.name]
+            callers = [other for other in _calls_in(program) if other.func in uses]
+            if len(uses) != 1 or not callers or scope.decorator_list or depth > _MAX_CALL_DEPTH:
                 return True
-            if callers and _may_repeat(callers[0], program, depth + 1):
+            if _may_repeat(callers[0], program, depth + 1):
                 return True
     return False
 

@@ -23,7 +23,7 @@ from urllib.parse import unquote, urlsplit
 
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
-from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
+from pyboinc.reuse.recorder import ReadKind, Recorder, is_hidden, may_be_data
 from pyboinc.users_files import is_users_file
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 
@@ -137,11 +137,11 @@ class Listener:
         if may_be_data(path) and not current_request().is_search:
             recorder.on_read(ReadKind.LISTING, path)
 
-    def _on_stat(self, recorder: Recorder, file: Any) -> None:
+    def _on_stat(self, recorder: Recorder, file: Any, dir_fd: int | None) -> None:
         """Handle a query for a file's existence, size or modification time."""
         if isinstance(file, int):  # it is open already, and was reported then
             return
-        path = absolute(file)
+        path = absolute(file, dir_fd)
         if path in recorder.written or not may_be_data(path):
             return
         self.extend_watch(path)
@@ -183,7 +183,7 @@ def _on_open_for_reading(recorder: Recorder, path: str) -> None:
             recorder.on_read(ReadKind.CODE, source)
     elif path not in recorder.written and may_be_data(path):
         # A hidden file may just be a package's cache or settings.
-        is_for_program = "/." not in path or current_request().attributed_to != Requester.NOBODY
+        is_for_program = not is_hidden(path) or current_request().attributed_to != Requester.NOBODY
         if is_for_program:
             recorder.on_read(ReadKind.CONTENT, path)
 
@@ -219,8 +219,8 @@ def _on_database(recorder: Recorder, database: Any) -> None:
         recorder.on_database(os.path.realpath(address))
 
 
-def _on_readlink(recorder: Recorder, link: Any) -> None:
-    path = absolute(link)
+def _on_readlink(recorder: Recorder, link: Any, dir_fd: int | None) -> None:
+    path = absolute(link, dir_fd)
     leads_to_working_directory = f"{os.getcwd()}/".startswith(f"{path}/")
     if may_be_data(path) and not leads_to_working_directory:
         recorder.on_read(ReadKind.LINK_TARGET, path)
@@ -231,8 +231,8 @@ def _on_variable(recorder: Recorder, name: str) -> None:
         recorder.on_read(ReadKind.ENVIRONMENT, name)
 
 
-def absolute(path: Any, dir_fd: int = _NO_DIR_FD) -> str:
-    start = "" if dir_fd == _NO_DIR_FD else _path_of(dir_fd)
+def absolute(path: Any, dir_fd: int | None = None) -> str:
+    start = "" if dir_fd is None or dir_fd == _NO_DIR_FD else _path_of(dir_fd)
     return os.path.abspath(os.path.join(start, os.fsdecode(path)))
 
 

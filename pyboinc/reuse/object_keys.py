@@ -31,8 +31,9 @@ from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse import bytecode, stand_ins
 from pyboinc.reuse.hashing import DIGEST_BYTES, HashingFile, digest, text_of
 from pyboinc.reuse.package_versions import hash_of_package
+from pyboinc.reuse.reachable_variables import attributes_of
 from pyboinc.slave.calls import PLAIN_TYPES
-from pyboinc.slave.calls.random_generators import is_generator
+from pyboinc.slave.calls.random_generators import is_generator, library_class
 from pyboinc.users_files import users_file
 
 AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__module__", "_abc_impl"})
@@ -230,7 +231,7 @@ class Reached:
         if is_users(function.__module__):
             self._add_globals(global_names, all_names, function.__globals__)
         elif function.__globals__ is not getattr(module, "__dict__", None):  # created by `exec`
-            for variable in global_names & function.__globals__.keys():
+            for variable in sorted(global_names & function.__globals__.keys()):
                 self._add_value(f"{name}.{variable}", function.__globals__[variable])
 
     def _list_mutable_defaults(self, function: types.FunctionType) -> None:
@@ -249,7 +250,7 @@ class Reached:
         self.names_read |= attributes
         module_name = str(namespace.get("__name__"))
         is_notebook = not is_importable(module_name)
-        for name in names:
+        for name in sorted(names):  # closures with one name are numbered in this order
             # Fall back to sys.modules, because a function may import a module locally.
             value: Any = namespace.get(name, sys.modules.get(name))
             if name not in namespace and value is None:
@@ -276,7 +277,7 @@ class Reached:
         names = attributes & vars(module).keys()
         self.register(module)  # hashes the package of an installed module
         if not is_users(module.__name__):
-            self._add_module_settings(module, names)
+            self._add_module_settings(module, sorted(names))
         elif names and module.__name__ != importer:
             self._add_globals(frozenset(names), attributes, vars(module))
 
@@ -333,6 +334,9 @@ class _KeyPickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
         if value is _token:
             return NotImplemented
+        if is_generator(value):
+            self._reached.list_generator(value)
+            return _reduce_generator(value)
         stand_in = self._stand_in_for(value)
         return NotImplemented if stand_in is None else (_token, stand_in)
 
@@ -345,9 +349,6 @@ class _KeyPickler(pickle.Pickler):
         reached, cls = self._reached, type(value)
         if isinstance(value, _DEFINITION_TYPES):
             return (reached.register(value).encode(),)
-        if is_generator(value):
-            reached.list_generator(value)
-            return (_GENERATOR_STAND_IN,)
         if stand_ins.is_shared_memory(value):
             reached.has_shared_memory = True
             return (b"shared",)
@@ -370,6 +371,15 @@ class _KeyPickler(pickle.Pickler):
                 reached.hides_files = True
                 return class_name.encode(), getattr(value, "__dict__", None)
         return None
+
+
+def _reduce_generator(generator: Any) -> tuple[Any, ...]:
+    """Leave out a random generator's state, but keep the user's subclass and attributes."""
+    attributes = {name: variable.value for name, variable in attributes_of(generator).items()}
+    attributes.pop("gauss_next", None)  # part of the state of a random.Random
+    if type(generator) is library_class(generator) and not attributes:
+        return _token, (_GENERATOR_STAND_IN,)
+    return _token, (_GENERATOR_STAND_IN, type(generator)), attributes
 
 
 def _instance_attributes(value: Any) -> dict[str, Any]:

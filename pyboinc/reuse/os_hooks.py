@@ -113,12 +113,12 @@ def _patch_stat_and_readlink() -> None:
 
     @wraps(real_stat)
     def stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
-        _listener(STAT_CALLED, (path,))
+        _listener(STAT_CALLED, (path, dir_fd))
         return real_stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
 
     @wraps(real_readlink)
     def readlink(path: Any, *, dir_fd: int | None = None) -> Any:
-        _listener(LINK_READ, (path,))
+        _listener(LINK_READ, (path, dir_fd))
         return real_readlink(path, dir_fd=dir_fd)
 
     for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):

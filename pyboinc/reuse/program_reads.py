@@ -20,8 +20,7 @@ from pyboinc.reuse.databases import OpenedDatabases
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.os_hooks import STANDARD_INPUT, standard_input_progress
 from pyboinc.reuse.reachable_variables import users_modules
-from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
-from pyboinc.users_files import users_file
+from pyboinc.reuse.recorder import ReadKind, Recorder, is_hidden, may_be_data, program_directory
 
 
 class EarlierContents:
@@ -119,7 +118,7 @@ class ProgramReads(Recorder):
         read_files = self.names[ReadKind.CONTENT]
         self.written |= {path for path, was_changed in files if was_changed} - read_files
         for path, _ in files:
-            if path not in self.written and "/." not in path and may_be_data(path):
+            if path not in self.written and not is_hidden(path) and may_be_data(path):
                 read_files.add(path)
 
     def _on_connect(self, _socket: Any, address: Any) -> None:
@@ -164,8 +163,7 @@ def start_recording() -> None:
         prefix = "" if module_name == "__main__" else f"{module_name}."
         PROGRAM_READS.early_variables |= {prefix + name for name in vars(module)}
     if sys.platform == "linux":
-        program = users_file(sys.modules["__main__"])
-        LISTENER.watch_folder(os.path.dirname(program) if program else os.getcwd())
+        LISTENER.watch_folder(program_directory())
         for argument in filter(os.path.isfile, sys.argv[1:]):
             LISTENER.extend_watch(os.path.abspath(argument))
     LISTENER.recorder = PROGRAM_READS

@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import os
+import sys
 from collections.abc import Callable
 from enum import StrEnum
 
 from pyboinc.jobdir.ownership import is_byproduct_of_run
-from pyboinc.users_files import is_users_file
+from pyboinc.users_files import is_users_file, users_file
 
 
 class ReadKind(StrEnum):
@@ -71,6 +72,19 @@ def may_be_data(path: str) -> bool:
     """Whether *path* may hold the user's data: it is not code, a library's or PyBOINC's own."""
     is_code = path.endswith((".py", ".pyc"))
     return not is_code and not is_byproduct_of_run(path) and is_users_file(path)
+
+
+def program_directory() -> str:
+    """Return the directory of the running script; without a script, the working directory."""
+    return os.path.dirname(users_file(sys.modules["__main__"])) or os.getcwd()
+
+
+def is_hidden(path: str) -> bool:
+    """Whether a part of *path* starts with a dot, other than those that lead to the program."""
+    if "/." not in path:
+        return False
+    shared_ancestor = os.path.commonpath([path, program_directory()])
+    return "/." in path.removeprefix(shared_ancestor.rstrip("/"))
 
 
 def file_signature(path: str) -> tuple[int, int] | None:
