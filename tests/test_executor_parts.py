@@ -20,7 +20,7 @@ from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.executor.pickles import dumps, loads
 from pyboinc.executor.result_matcher import ResultMatcher
 from pyboinc.executor.variable_pickler import pickle_with_variables
-from pyboinc.reuse.object_keys import Reached
+from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.slave.calls.by_value import VariableReader
 
 
@@ -41,7 +41,7 @@ def test_generated_code_keeps_the_globals_of_its_inner_functions() -> None:
     namespace: dict[str, Any] = {"factor": 3}
     exec("def scale(x): return (lambda: factor * x)()", namespace)
     namespace["scale"].__module__ = "generated"
-    data, _ = pickle_with_variables(namespace["scale"], Reached())
+    data, _ = pickle_with_variables(namespace["scale"], Dependencies())
     assert VariableReader(os.sep).read(data)(2) == 6
 
 

@@ -20,7 +20,7 @@ import pandas
 import pytest
 
 from pyboinc.reuse import bytecode
-from pyboinc.reuse.object_keys import Reached, key_of
+from pyboinc.reuse.object_keys import Dependencies, key_of
 
 Pair = collections.namedtuple("Pair", "a b")
 
@@ -176,8 +176,8 @@ def key(monkeypatch: pytest.MonkeyPatch) -> Callable[..., bytes]:
             made[name].__file__ = f"/home/ada/{name}.py"
             monkeypatch.setitem(sys.modules, name, made[name])
             exec(text.replace(before, now) if before else text, vars(made[name]))
-        reached = Reached()
-        reached.add(vars(made["__main__"])["function"], "function")
+        reached = Dependencies()
+        reached.add("function", vars(made["__main__"])["function"])
         return reached.key()
 
     return found

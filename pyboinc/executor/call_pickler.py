@@ -19,7 +19,7 @@ from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
 from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.reuse.hashing import digest, text_of
-from pyboinc.reuse.object_keys import Reached
+from pyboinc.reuse.object_keys import Dependencies
 from pyboinc.slave.calls.call_runner import KEY_BYTES
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
@@ -45,7 +45,7 @@ class CallPickler:
     """
 
     def __init__(
-        self, function: Any, dependencies: Reached, directory: str, call_counts: Counter[bytes]
+        self, function: Any, dependencies: Dependencies, directory: str, call_counts: Counter[bytes]
     ) -> None:
         self.function_digest = _hash_dependencies(dependencies)
         self._original = _weak_reference(function)
@@ -118,7 +118,7 @@ class CallPickler:
         return digest(key, b"%d" % repeats) if repeats else key
 
 
-def _hash_dependencies(dependencies: Reached) -> bytes:
+def _hash_dependencies(dependencies: Dependencies) -> bytes:
     """Hash *dependencies*; randomly if they include shared memory, which calls may have to fill."""
     combined = dependencies.key()
     return digest(combined, os.urandom(KEY_BYTES)) if dependencies.has_shared_memory else combined

@@ -26,7 +26,7 @@ from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.program_calls import Arguments, Call, split_callable
 from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.executor.variable_pickler import VariableName, names_in_pickle, pickle_with_variables
-from pyboinc.reuse.object_keys import is_importable, is_users
+from pyboinc.reuse.object_keys import is_importable, is_users_module
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
@@ -70,7 +70,7 @@ class ProgramFiles:
 
     def installed_packages(self) -> list[str]:
         imported = {name.partition(".")[0] for name in sys.modules} - sys.stdlib_module_names
-        return sorted(name for name in imported - {"pyboinc"} if not is_users(name))
+        return sorted(name for name in imported - {"pyboinc"} if not is_users_module(name))
 
     def modules_to_preload(self) -> tuple[str, ...]:
         """Return the installed modules from which the user's code imported anything.
@@ -146,7 +146,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         names = names_in_pickle(self.pickled_variables + self.pickled_definitions)
         names |= self.live.dependencies.packages | self.encoder.packages
         names -= {"pyboinc", *sys.stdlib_module_names}
-        return sorted(name for name in names if not is_users(name) and name in sys.modules)
+        return sorted(name for name in names if not is_users_module(name) and name in sys.modules)
 
     def sent_variables(self) -> dict[VariableName, Any]:
         variables = self.live.dependencies.variables
@@ -212,7 +212,7 @@ class FunctionForVolunteers(FunctionSnapshot):
             installed_classes = [
                 cls
                 for cls in dict.fromkeys(self.classes())
-                if not (is_users(cls.__module__) or is_result_class(cls))
+                if not (is_users_module(cls.__module__) or is_result_class(cls))
             ]
             self.pickled_definitions, _ = pickle_with_variables(
                 (definitions, installed_classes), dependencies, self.program.job_directory

@@ -62,7 +62,7 @@ class LiveFunction:
         self.directory = directory
         self.files_read = read_by_program(str(directory))
         self.dependencies = reach(function, initializer)
-        if self.dependencies.hides_files:  # a cache may hold the content of any file read so far
+        if self.dependencies.may_hold_file_data:  # of any file that has been read so far
             for name, state in self.files_read.items():
                 self.dependencies.keys[name] = digest(state.encode())
         streams, state = Streams(self.dependencies.generators), str(directory / ".pyboinc")

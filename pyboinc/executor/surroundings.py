@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.reuse.hashing import digest, text_of
-from pyboinc.reuse.object_keys import Reached, is_users, key_of
+from pyboinc.reuse.object_keys import Dependencies, is_users_module, key_of
 from pyboinc.reuse.process_settings import settings_of
 
 _FILE_NAME = "surroundings"
@@ -27,9 +27,9 @@ PACKAGE_SEPARATOR = "::"
 """Separates module and variable in the name of an installed package's variable."""
 
 
-def find_dependencies(value: Any, name: str, names_read: Iterable[str] = ()) -> Reached:
-    dependencies = Reached(names_read)
-    dependencies.add(value, name)
+def find_dependencies(value: Any, name: str, names_read: Iterable[str] = ()) -> Dependencies:
+    dependencies = Dependencies(names_read)
+    dependencies.add(name, value)
     return dependencies
 
 
@@ -66,7 +66,7 @@ def _hash_package_variables(packages: set[str]) -> dict[str, bytes]:
     """Hash the public scalar variables of installed *packages*, which include their settings."""
     hashes = {}
     for module_name, module in list(sys.modules.items()):
-        if module_name.partition(".")[0] not in packages or is_users(module_name):
+        if module_name.partition(".")[0] not in packages or is_users_module(module_name):
             continue
         for name, value in list(vars(module).items()):
             if not name.startswith("_") and type(value) in (bool, int, float, str):

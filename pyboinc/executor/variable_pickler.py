@@ -26,7 +26,7 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Reached, closure_of, is_importable
+from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, closure_of, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.program import names_in
@@ -53,7 +53,7 @@ VariableName = tuple[str, str]
 
 
 def pickle_with_variables(
-    value: Any, dependencies: Reached, job_directory: str | None = None
+    value: Any, dependencies: Dependencies, job_directory: str | None = None
 ) -> tuple[bytes, set[VariableName]]:
     """Pickle *value* together with the variables among its *dependencies*.
 

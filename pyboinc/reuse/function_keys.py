@@ -12,22 +12,22 @@ from collections.abc import Callable
 from types import MethodType
 from typing import Any
 
-from pyboinc.reuse.object_keys import Reached, key_of
+from pyboinc.reuse.object_keys import Dependencies, key_of
 from pyboinc.reuse.process_settings import settings_of
 from pyboinc.slave.calls.random_streams import Streams
 
 
-def reach(function: Callable[..., Any], initializer: object = None) -> Reached:
+def reach(function: Callable[..., Any], initializer: object = None) -> Dependencies:
     """Hash everything that the results of *function* may depend on, except its arguments.
 
     *initializer* is what an executor calls in each worker before the first call.
     """
-    reached = Reached(ignores_clock=True)
+    reached = Dependencies(ignores_clock=True)
     called = function
     if isinstance(function, MethodType):
         reached.add_by_attribute("its object", function.__self__)  # messages show this name
         called = function.__func__
-    reached.add((called, initializer), function_name(function))
+    reached.add(function_name(function), (called, initializer))
     reached.add_dynamic_lookups()
     settings = settings_of(reached.modules)
     reached.keys |= {name: key_of(value) for name, value in settings.items()}
@@ -46,7 +46,7 @@ def function_name(function: Any) -> str:
 
 
 def display_name(part: str) -> str:
-    """Return the name that the user knows for a *part* in ``Reached.keys``.
+    """Return the name that the user knows for a *part* in ``Dependencies.keys``.
 
     For example, ``__main__:energy 3fa9c210.defaults`` becomes ``energy``, ``model.rate`` stays as
     it is, and the command-line option ``arguments 0.steps`` becomes ``steps``.
@@ -67,4 +67,4 @@ def hash_function(function: Callable[..., object]) -> tuple[dict[str, str], bool
         hashes[display_name(part)] += part_hash.hex()
     for name, seed in Streams(reached.generators).seeds.items():
         hashes[f"the seed of {name}"] = seed
-    return dict(hashes), not reached.hides_files
+    return dict(hashes), not reached.may_hold_file_data

@@ -49,17 +49,15 @@ _LOCK_TYPES = ("_thread.lock", "_thread.RLock")
 _DYNAMIC_LOOKUPS = {"vars", "getattr", "globals", "eval", "exec", "import_module", "__import__"}
 """Functions that let code look up objects by computed names."""
 
-_DEFINITION_TYPES = types.FunctionType | types.ModuleType | type
-
 
 def key_of(value: Any) -> bytes:
     """Return the key of *value* and everything reachable from it."""
-    reached = Reached()
-    reached.add(value, "value")
-    return reached.key()
+    dependencies = Dependencies()
+    dependencies.add("value", value)
+    return dependencies.key()
 
 
-class Reached:
+class Dependencies:
     """Walks everything that is reachable from a function or an argument, and hashes each part.
 
     When hashing a function's arguments, pass the function's *names_read*.  With *ignores_clock*,
@@ -67,46 +65,44 @@ class Reached:
     """
 
     def __init__(self, names_read: Iterable[str] = (), *, ignores_clock: bool = False) -> None:
+        # What the key is made of.
         self.keys: dict[str, bytes] = {}
         """The hash of each function, class, variable and package, by its name."""
-        self.variables: dict[tuple[str, str], Any] = {}
-        """The variables that another process needs besides its imports, by module and name."""
         self.names_read = set(names_read)
         """The names of the variables and attributes that the reached functions read."""
-        self.packages: set[str] = set()
-        """The third-party packages reached."""
-        self.modules: set[str] = set()
-        """The third-party packages and standard library modules reached."""
+
+        # What an executor needs in another process.
+        self.variables: dict[tuple[str, str], Any] = {}  # by module and name
+        self.packages: set[str] = set()  # third-party only
+        self.modules: set[str] = set()  # those packages, and modules of the standard library
 
         # Objects whose state is not hashed.  Each call gets random streams of its own.
-        self.generators: dict[str, Any] = {}
-        """The random generators, by the name of the variable that holds each."""
+        self.generators: dict[str, Any] = {}  # by the name of the variable that holds each
         self.locks: dict[int, Any] = {}
         self.clock_readings: list[float | datetime] = []
         self.argparse_objects: list[Any] = []
         self.has_shared_memory = False
         """Whether shared memory was reached, in which a call might leave its result."""
-        self.hides_files = False
+        self.may_hold_file_data = False
         """Whether a cache or an open file may hold something that the program has read."""
 
         # The state of the search.
         self._ignores_clock = ignores_clock
         self._queue: list[types.FunctionType | type] = []
-        #: holds each object next to its name, so that its ``id`` is not reused
-        self._names_by_id: dict[int, tuple[Any, str]] = {}
+        self._names_by_id: dict[int, tuple[Any, str]] = {}  # with the object, to reserve its id
         self._name_counts: Counter[str] = Counter()
-        self._current_name = ""
         self._generators_by_name: dict[str, dict[int, Any]] = defaultdict(dict)
 
     def key(self) -> bytes:
         return digest(*(f"{name} ".encode() + key for name, key in sorted(self.keys.items())))
 
-    def add(self, value: Any, name: str) -> None:
+    def add(self, name: str, value: Any) -> None:
+        """Hash *value* as the part called *name*, and then everything that it leads to."""
         self._add_value(name, value)
         self._add_queued()
-        name_count = -1
-        while name_count < len(self.names_read):  # an option may be a function that reads others
-            name_count = len(self.names_read)
+        names_checked = None
+        while names_checked != self.names_read:  # an option may be a function that reads others
+            names_checked = self.names_read.copy()
             self._add_command_line_options()
             self._add_queued()
 
@@ -119,10 +115,10 @@ class Reached:
                     self._add_value(f"arguments {number}.{option}", value)
 
     def add_dynamic_lookups(self) -> None:
-        """If the code looks up computed names, also add the definitions that it may find that way.
+        """Add the globals that code such as ``globals()[f"model_{kind}"]`` may find.
 
-        A name that some code spells out is taken to be used only there.  That can be known for the
-        script, and for the modules that are themselves named in code.
+        A global that the program uses by its plain name somewhere, such as ``plot``, is left out,
+        unless its module is never named either and so may be the result of a lookup itself.
         """
         script = bytecode.code_of_script()
         if script is None or self.names_read.isdisjoint(_DYNAMIC_LOOKUPS):
@@ -149,9 +145,7 @@ class Reached:
     def _add_value(self, name: str, value: Any) -> None:
         if name not in self.keys:
             self.keys[name] = b""  # a placeholder that ends cycles
-            outer_name, self._current_name = self._current_name, name
-            self.keys[name] = self.hash_value(value)
-            self._current_name = outer_name
+            self.keys[name] = self.hash_value(name, value)
 
     def add_by_attribute(self, name: str, value: Any) -> None:
         """Add *value* one attribute at a time, so that a change can be reported by name."""
@@ -160,8 +154,8 @@ class Reached:
             self._add_value(f"{name}.{attribute}", item)
         self._add_value(name, type(value) if attributes else value)
 
-    def hash_value(self, value: Any) -> bytes:
-        """Return the hash of *value*; functions and classes inside it contribute only a name."""
+    def hash_value(self, name: str, value: Any) -> bytes:
+        """Hash *value*, found in the part *name*; functions and classes in it are only queued."""
         if self._ignores_clock and stand_ins.is_clock_reading(value):
             self.clock_readings.append(value)
             return digest(b"a time")
@@ -171,7 +165,7 @@ class Reached:
         # distinct objects.  A cyclic value needs the memo, and an unpicklable one tolerant mode.
         for is_fast, is_tolerant in ((True, False), (False, False), (False, True)):
             file = HashingFile()
-            pickler = _KeyPickler(file, self, is_tolerant)
+            pickler = _KeyPickler(file, self, name, is_tolerant)
             pickler.fast = is_fast
             try:
                 pickler.dump(value)
@@ -186,13 +180,13 @@ class Reached:
         A function that a package generated, such as a decorator's wrapper, is queued too.
         """
         if id(item) not in self._names_by_id:
-            self._names_by_id[id(item)] = item, self._new_name(item)
+            self._names_by_id[id(item)] = item, self._register_new(item)
         return self._names_by_id[id(item)][1]
 
-    def _new_name(self, item: Any) -> str:
+    def _register_new(self, item: Any) -> str:
         module = item.__name__ if isinstance(item, types.ModuleType) else str(item.__module__)
         is_function = isinstance(item, types.FunctionType)
-        if not is_users(module):
+        if not is_users_module(module):
             self._add_package(module.partition(".")[0])
             if not is_function or imported_attribute(module, item.__qualname__) is item:
                 return f"{module}:{getattr(item, '__qualname__', '')}"
@@ -211,8 +205,7 @@ class Reached:
             self.packages.add(package)
             self.keys[f"package {package}"] = hash_of_package(package)
 
-    def list_generator(self, generator: Any) -> None:
-        name = self._current_name
+    def record_generator(self, name: str, generator: Any) -> None:
         generators = self._generators_by_name[name]
         if id(generator) not in generators:
             generators[id(generator)] = generator
@@ -223,19 +216,19 @@ class Reached:
         for variable in code.co_freevars:
             self._add_value(f"{name}.{variable}", closure.get(variable, "empty"))
         self._add_value(f"{name}.defaults", (function.__defaults__, function.__kwdefaults__))
-        self._list_mutable_defaults(function)
+        self._record_mutable_defaults(function)
         self._add_value(f"{name}.attributes", vars(function))
         self.keys[name] = bytecode.hash_of_code(code)
         global_names, all_names = bytecode.names_used(code)
         module = sys.modules.get(str(function.__module__))
-        if is_users(function.__module__):
+        if is_users_module(function.__module__):
             self._add_globals(global_names, all_names, function.__globals__)
         elif function.__globals__ is not getattr(module, "__dict__", None):  # created by `exec`
             for variable in sorted(global_names & function.__globals__.keys()):
                 self._add_value(f"{name}.{variable}", function.__globals__[variable])
 
-    def _list_mutable_defaults(self, function: types.FunctionType) -> None:
-        """List the function's defaults among the variables if the program may have mutated them."""
+    def _record_mutable_defaults(self, function: types.FunctionType) -> None:
+        """Count a default such as ``cache={}`` as a variable: the program may have filled it."""
         values = [value for value in function.__defaults__ or () if not callable(value)]
         is_mutable = any(type(value) not in PLAIN_TYPES for value in values)
         has_name = imported_attribute(function.__module__, function.__qualname__) is function
@@ -276,7 +269,7 @@ class Reached:
     ) -> None:
         names = attributes & vars(module).keys()
         self.register(module)  # hashes the package of an installed module
-        if not is_users(module.__name__):
+        if not is_users_module(module.__name__):
             self._add_module_settings(module, sorted(names))
         elif names and module.__name__ != importer:
             self._add_globals(frozenset(names), attributes, vars(module))
@@ -317,25 +310,24 @@ def _numbered(name: str, occurrence: int) -> str:
 
 
 class _KeyPickler(pickle.Pickler):
-    """A pickler whose output for a value is the same in every process."""
+    """Pickles the part *name* alike in every process, and tells *found* what it meets inside."""
 
-    fast: bool
-
-    def __init__(self, file: HashingFile, reached: Reached, is_tolerant: bool) -> None:
+    def __init__(self, file: HashingFile, found: Dependencies, name: str, tolerant: bool) -> None:
         super().__init__(file, 5)
-        self._reached = reached
-        self._is_tolerant = is_tolerant
+        self._found = found
+        self._name = name
+        self._is_tolerant = tolerant
 
     def persistent_id(self, value: Any) -> Any:
         if type(value) in (set, frozenset):
-            return b"set", *sorted(map(self._reached.hash_value, value))
+            return b"set", *sorted(self._found.hash_value(self._name, item) for item in value)
         return None
 
     def reducer_override(self, value: Any) -> Any:
         if value is _token:
             return NotImplemented
         if is_generator(value):
-            self._reached.list_generator(value)
+            self._found.record_generator(self._name, value)
             return _reduce_generator(value)
         stand_in = self._stand_in_for(value)
         return NotImplemented if stand_in is None else (_token, stand_in)
@@ -346,29 +338,29 @@ class _KeyPickler(pickle.Pickler):
         Stored keys depend on every byte here, and even on whether a tuple is a constant: pickle
         writes an object that it has seen before as a reference.
         """
-        reached, cls = self._reached, type(value)
-        if isinstance(value, _DEFINITION_TYPES):
-            return (reached.register(value).encode(),)
+        found, cls = self._found, type(value)
+        if isinstance(value, types.FunctionType | types.ModuleType | type):
+            return (found.register(value).encode(),)
         if stand_ins.is_shared_memory(value):
-            reached.has_shared_memory = True
+            found.has_shared_memory = True
             return (b"shared",)
         if isinstance(value, functools._lru_cache_wrapper):
-            reached.hides_files |= value.cache_info().currsize > 0
+            found.may_hold_file_data |= value.cache_info().currsize > 0
             return b"cached", value.__wrapped__
         if cls.__module__ == "argparse":
-            reached.argparse_objects.append(value)
+            found.argparse_objects.append(value)
             return (b"arguments",)
         if (content := stand_ins.content_of(value)) is not None:
             return content
         class_name = f"{cls.__module__}.{cls.__qualname__}"
         if class_name in _LOCK_TYPES:
-            reached.locks[id(value)] = value
+            found.locks[id(value)] = value
             return (b"lock",)
         if self._is_tolerant:
             try:
                 value.__reduce_ex__(4)
             except Exception:  # noqa: BLE001  # an open file, say: use its attributes instead
-                reached.hides_files = True
+                found.may_hold_file_data = True
                 return class_name.encode(), getattr(value, "__dict__", None)
         return None
 
@@ -384,7 +376,7 @@ def _reduce_generator(generator: Any) -> tuple[Any, ...]:
 
 def _instance_attributes(value: Any) -> dict[str, Any]:
     """Return the attributes of an instance of a user's class, if they are its whole state."""
-    if not is_users(type(value).__module__):
+    if not is_users_module(type(value).__module__):
         return {}
     try:
         constructor, arguments, state, *other_state = value.__reduce_ex__(2)
@@ -400,7 +392,7 @@ def _token(*_: Any) -> None:
 
 
 @functools.cache
-def is_users(module: str | None) -> bool:
+def is_users_module(module: str | None) -> bool:
     """Whether *module* names the script, a notebook, or one of the user's own modules."""
     return module in ("__main__", "__mp_main__") or bool(users_file(sys.modules.get(module or "")))
 
