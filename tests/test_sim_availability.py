@@ -22,7 +22,7 @@ from pyboinc_simulator.volunteers.availability import (
     RandomUpTimes,
 )
 from pyboinc_simulator.volunteers.draws import UP, stream
-from pyboinc_simulator.volunteers.host_values import parse_availability
+from pyboinc_simulator.volunteers.hosts_flag import parse_availability
 from pyboinc_simulator.volunteers.traces import read_traces
 
 from pyboinc.errors import ConfigurationError

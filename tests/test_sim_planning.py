@@ -15,14 +15,15 @@ from pathlib import Path
 
 import pytest
 from pyboinc_simulator.fork_pool import run_in_forks
-from pyboinc_simulator.plan.conditions import Condition, find_failures
 from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     METRICS,
     WASTE_CAUSES,
+    Condition,
     Run,
     Summary,
     SweepValues,
+    find_failures,
 )
 from pyboinc_simulator.plan.plan import (
     Plan,
@@ -66,13 +67,13 @@ def test_samples_hold_every_job_once(run: Run) -> None:
     """Jobs by state: at each sample every job is in one state, and none goes back."""
     samples = run.samples
     assert len(samples) <= MAX_SAMPLES + 1
-    assert samples[0].waiting == SMALL.jobs
+    assert samples[0].unsent == SMALL.jobs
     assert samples[-1].done + samples[-1].failed == SMALL.jobs
     for sample in samples:
-        assert sample.waiting + sample.running + sample.done + sample.failed == SMALL.jobs
+        assert sample.unsent + sample.running + sample.done + sample.failed == SMALL.jobs
     for before, after in pairwise(samples):
         assert before.time < after.time
-        assert before.waiting >= after.waiting and before.done <= after.done
+        assert before.unsent >= after.unsent and before.done <= after.done
 
 
 def test_lives_are_those_of_the_hosts(run: Run) -> None:

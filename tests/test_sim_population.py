@@ -12,8 +12,7 @@ import numpy as np
 import pytest
 from pyboinc_simulator.volunteers import draws, presets
 from pyboinc_simulator.volunteers.availability import DAY, AlwaysUp, DailyWindow, RandomUpTimes
-from pyboinc_simulator.volunteers.hosts_file import read_file
-from pyboinc_simulator.volunteers.hosts_flag import read_hosts
+from pyboinc_simulator.volunteers.hosts_flag import read_file, read_hosts
 from pyboinc_simulator.volunteers.population import HostGroup, Population
 
 from pyboinc.errors import ConfigurationError

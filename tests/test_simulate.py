@@ -527,7 +527,7 @@ def test_a_program_that_is_not_there(place: Place) -> None:
 def test_a_program_that_never_calls_pyboinc_master(place: Place) -> None:
     """Bad input: there is nothing to simulate, and what the program said is shown."""
     (place / "app_master.py").write_text("import nonsense_that_is_not_there\n")
-    said = ["before it called pyboinc_master", "No module named 'nonsense_that", "PYTHONPATH="]
+    said = ["before it called pyboinc_master", "No module named 'nonsense_that"]
     stops(simulate(place), 2, *said)
     (place / "app_master.py").write_text(MASTER.format(calls=1).partition("pyboinc_master(m")[0])
     stops(simulate(place), 2, "ended with exit code 0 and never called pyboinc_master")

@@ -230,7 +230,7 @@ def compared(path: Path, *contents: str | bytes, name: str = "table.csv") -> Com
         (("a 5\n", "a 5\na 6\na 7\n", "a 8\n"), ["    +a ...  (2 more)"]),
         ((b"\xff\0" * 4, b"\xff\0" * 1000, b"\xff\0" * 4), ["2,000 bytes, without faults 8"]),
         (("", "1\n", ""), ["    +1"]),
-        (("m 0.3\n", "m 0.30000000000000004\n", "m 0.3\n"), ["only the last digits differ"]),
+        (("m 0.3\n", "m 0.30000000000000004\n", "m 0.3\n"), ["    +m 0.30000000000000004"]),
     ],
     ids=["text", "beside a time", "more random numbers", "bytes", "empty", "rounding"],
 )
@@ -301,10 +301,7 @@ def test_what_is_printed(tmp_path: Path) -> None:
     assert found.is_unexplained
     assert found.differences[-1].startswith('"..." marks words')
     assert printing("sum 1", "sum 2", "sum 3").differences[-1] == VARIES_WITHOUT_FAULTS
-    hint = "only the last digits differ"
-    assert hint in printing("mean 0.1", "mean 0.10000000000000002", "mean 0.1").differences[-1]
-    assert hint not in printing("n 10000000001", "n 10000000002", "n 10000000001").differences[-1]
-    assert hint not in printing("-10000000001", "-10000000002", "-10000000001").differences[-1]
+    assert printing("mean 0.1", "mean 0.10000000000000002", "mean 0.1").is_unexplained
 
 
 # ---------------------------------------------------------------- what is in files

@@ -17,8 +17,13 @@ from itertools import islice
 from typing import Any
 
 from pyboinc_simulator.fork_pool import run_in_forks
-from pyboinc_simulator.plan.conditions import Condition, find_failures
-from pyboinc_simulator.plan.metrics import Summary, SweepValues, sweep_name
+from pyboinc_simulator.plan.metrics import (
+    Condition,
+    Summary,
+    SweepValues,
+    find_failures,
+    sweep_name,
+)
 from pyboinc_simulator.plan.plan import Plan, check_hosts, describe_plan, plans_of_sweeps
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate

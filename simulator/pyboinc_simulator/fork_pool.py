@@ -107,16 +107,12 @@ def _do_tasks(
 ) -> None:
     """Run tasks in a fork until none is left, sending progress, results and errors to *sender*."""
     signal.pthread_sigmask(signal.SIG_UNBLOCK, _END_SIGNALS)
-
-    def send_progress(index: int, progress: object) -> None:
-        sender.send(("progress", index, progress))
-
     for pipe in inherited_pipes:
         pipe.close()  # an open read end would hide the parent's death from the forks
     try:
         with make_context():
             while (index := _claim_task(next_task)) < len(tasks):
-                result = tasks[index](partial(send_progress, index))
+                result = tasks[index](lambda progress: sender.send(("progress", index, progress)))
                 sender.send(("result", index, result))
         sender.send("done")
     except PyboincError as error:
@@ -129,7 +125,6 @@ def _do_tasks(
 
 
 def _claim_task(next_task: Synchronized[int]) -> int:
-    """Atomically claim the next task and return its index."""
     with next_task:
         index = next_task.value
         next_task.value += 1

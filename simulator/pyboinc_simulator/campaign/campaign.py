@@ -122,7 +122,7 @@ class Campaign:
             master_exits=tuple(master_exits),
             time=project.world.now,
             calls=calls,
-            retries=project.retries,
+            retries=sum(batch.retries for batch in project.batches.values()),
             failed=project.count_jobs(JobState.FAILED),
             wrong=sum(job.is_wrong and job.state is JobState.DONE for job in project.jobs),
             contacted_project=project.was_contacted,
@@ -133,7 +133,6 @@ class Campaign:
 
     @contextmanager
     def _copied_program(self) -> Iterator[Path]:
-        """Yield a fresh, temporary copy of the program's directory."""
         self._run_count += 1
         new_copy = self._directory / f"run-{self._run_count}"
         try:
@@ -164,13 +163,11 @@ class Campaign:
         self._slaves.close()
 
     def close(self) -> None:
-        """End all processes, and remove all files."""
         self._end_processes()
         self._scratch_directory.close()
 
 
 def _run_master(master: Master, project: Project) -> MasterExit:
-    """Serve a master's requests to *project* until the master exits or is killed."""
     project.add_to_trace("master started")
     try:
         last_message = project.serve(master.channel)
@@ -226,12 +223,10 @@ def _remove_modules(names: Set[str]) -> dict[str, ModuleType]:
     """Remove and return these modules from ``sys.modules``, except for installed packages."""
     removed = {}
     for name, module in list(sys.modules.items()):
-        if name.partition(".")[0] in names and not _is_installed(module):
+        if name.partition(".")[0] not in names:
+            continue
+        spec = module.__spec__  # a namespace package has no origin
+        location = str(spec and (spec.origin or spec.submodule_search_locations))
+        if "site-packages" not in location and "dist-packages" not in location:
             removed[name] = sys.modules.pop(name)
     return removed
-
-
-def _is_installed(module: ModuleType) -> bool:
-    spec = module.__spec__
-    location = spec and (spec.origin or spec.submodule_search_locations)  # of a namespace package
-    return any(name in str(location) for name in ("site-packages", "dist-packages"))

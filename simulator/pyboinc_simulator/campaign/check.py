@@ -42,14 +42,9 @@ MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include")
 SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "isolation")
 """The settings that have an effect in a simulation."""
 
-_QUORUM_ADVICE = (
-    "with a quorum of 1, wrong outputs (--fault wrong) are accepted as right; use --quorum 2 or "
-    "more, and do not lower it for single calls"
-)
-
 _ORDER_ADVICE = (
     "results arrive in a different order in each run: does the answer depend on which come first, "
-    "or last?"
+    "or last? (A sum of fractions does, in its last digits.)"
 )
 
 _MISSING_FILE_ADVICE = (
@@ -93,7 +88,6 @@ class Verdict:
     repeat_command: str
 
     def __str__(self) -> str:
-        """Return the seed and the requested steps at which the master was killed."""
         kills = [
             "at its end" if step == "end" else f"at step {number}"  # the run may be shorter
             for number, step in zip(self.case.crash_at, self.run.kill_steps, strict=False)
@@ -161,7 +155,6 @@ class Options:
 
     @property
     def master_program(self) -> Program:
-        """The program, together with the flags for its :data:`MASTER_SETTINGS`."""
         values = {name: getattr(self.settings, name) for name in MASTER_SETTINGS}
         flags = tuple(config.as_argv(values))
         return Program(self.program.absolute(), self.arguments, flags)
@@ -239,7 +232,10 @@ class Check:
         settings = self._options.settings
         quorums = [call.limits.get("quorum", settings.quorum) for call in run.calls]
         if comparison.differences and FaultKind.WRONG in settings.fault and 1 in quorums:
-            return _QUORUM_ADVICE
+            return (
+                "with a quorum of 1, wrong outputs (--fault wrong) are accepted as right; use "
+                "--quorum 2 or more, and do not lower it for single calls"
+            )
         if not comparison.is_unexplained:
             return None
         kills_matter = run.kill_steps and self._is_same_without_kills(case)

@@ -11,7 +11,6 @@ and *repeated* from a second fault-free run.
 from __future__ import annotations
 
 import difflib
-import math
 import os
 import re
 from collections import Counter
@@ -43,17 +42,10 @@ REPLAY_ADVICE = (
     "results are handled"
 )
 
-_ROUNDING_ADVICE = (
-    "only the last digits differ: a sum of fractions depends on the order in which results arrive; "
-    "sort them before you add them up, or round what you print or write"
-)
-
 _VARIES_REASON = "differs from run to run even without faults (times, random numbers?)"
 _ORDER_REASON = "results arrive in a different order in each run; sort them if it matters"
 
 _PRINTED_OUTPUT = "what it printed"
-
-_NUMBER_PATTERN = re.compile(r"[-+]?(?:\d+\.?\d*|\.\d+)(?:e[-+]?\d+)?", re.IGNORECASE)
 
 _USELESS_ADVICE_PATTERN = re.compile(
     r"^  replay: .*\n"
@@ -77,7 +69,7 @@ class Comparison:
     has_grown_file: bool = False
     """Whether a file has extra content, a sign that results were handled twice."""
     has_changed_value: bool = False
-    """Whether something has kept its length but changed its content, other than by rounding."""
+    """Whether something has kept its length but changed its content."""
     has_other_exit: bool = False
 
     @property
@@ -146,29 +138,11 @@ def _compare_printed(
     comparison = Comparison([heading, *_indented(_diff(expected_masked, actual_masked))])
     if Counter(expected_masked) == Counter(actual_masked):
         comparison.differences.append(f"the same lines in another order: {_ORDER_REASON}")
-    elif _differ_in_last_digits(expected_masked, actual_masked):
-        comparison.differences.append(_ROUNDING_ADVICE)
     else:
         comparison.has_changed_value = expected.count("\n") == actual.count("\n")
     if expected != repeated:
         comparison.differences.append(f'"{MASK}" marks words that vary between fault-free runs too')
     return comparison
-
-
-def _differ_in_last_digits(expected_lines: list[str], actual_lines: list[str]) -> bool:
-    """Return whether two texts differ only by rounding errors in their numbers."""
-    expected, actual = "\n".join(expected_lines), "\n".join(actual_lines)
-    if _NUMBER_PATTERN.sub("#", expected) != _NUMBER_PATTERN.sub("#", actual):
-        return False
-    pairs = zip(_NUMBER_PATTERN.findall(expected), _NUMBER_PATTERN.findall(actual), strict=True)
-    return all(first == second or _is_close(first, second) for first, second in pairs)
-
-
-def _is_close(first: str, second: str) -> bool:
-    """Return whether two numbers are equal up to rounding.  Two integers never qualify."""
-    if first.lstrip("+-").isdigit() and second.lstrip("+-").isdigit():
-        return False
-    return math.isclose(float(first), float(second), rel_tol=1e-9, abs_tol=1e-12)
 
 
 def _masked_words(where: str, lines: Iterable[str]) -> dict[str, str]:
@@ -182,15 +156,12 @@ def _masked_words(where: str, lines: Iterable[str]) -> dict[str, str]:
 def _diff(expected: list[str], actual: list[str]) -> Iterator[str]:
     diff = difflib.unified_diff(expected, actual, n=1, lineterm="")
     lines = islice(diff, 2, None)  # without the two header lines
-    for index, line in enumerate(lines):
-        if index == MAX_LINES_SHOWN:
-            yield "..."
-            return
-        yield excerpt(line)
+    yield from map(excerpt, islice(lines, MAX_LINES_SHOWN))
+    if next(lines, None) is not None:
+        yield "..."
 
 
 def _compare_file(path: str, expected: Files, actual: Files, repeated: Files) -> Comparison:
-    """Compare the file *path* among the files that three runs have written."""
     name = excerpt_line(path)
     versions = [files.get(path, REMOVED) for files in (expected, actual, repeated)]
     expected_file, actual_file, _ = versions
@@ -215,7 +186,6 @@ def _kind_of_name(path: str) -> tuple[str, str]:
 
 
 def _why_it_may_differ(path: str) -> str | None:
-    """Return why this kind of file may differ between runs, or None if it should match."""
     if LOG_FILE_NAME.search(path):
         return "a log records what happened, which differs from run to run"
     if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
@@ -239,12 +209,10 @@ def _compare_lines(
         return Comparison(compared=[name], not_compared=not_compared)
     heading = f"the file {name} differs (- without faults, + with them):"
     sample = _indented([*_sample_lines("-", missing), *_sample_lines("+", added)])
-    comparison = Comparison([heading, *sample], [name], has_grown_file=not missing)
-    if _differ_in_last_digits(sorted(missing.elements()), sorted(added.elements())):
-        comparison.differences.append(_ROUNDING_ADVICE)
-    else:
-        comparison.has_changed_value = missing.total() == added.total()
-    return comparison
+    is_as_long = missing.total() == added.total()
+    return Comparison(
+        [heading, *sample], [name], has_grown_file=not missing, has_changed_value=is_as_long
+    )
 
 
 def _compare_bytes(

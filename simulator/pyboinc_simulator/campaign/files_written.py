@@ -41,7 +41,6 @@ class WrittenFile:
 
 
 REMOVED = WrittenFile("", 0)
-"""The placeholder for a file that the program removed."""
 
 
 def files_written(directory: Path, stamps_before: Stamps) -> dict[str, WrittenFile]:
@@ -89,7 +88,6 @@ def _outcome_files(job_directory: Path) -> Iterator[Path]:
 
 
 def _is_sqlite_sidecar(path: Path) -> bool:
-    """Return whether *path* is one of SQLite's auxiliary files for a database next to it."""
     name, _, ending = path.name.rpartition("-")
     return ending in ("wal", "shm", "journal") and (path.parent / name).is_file()
 

@@ -137,7 +137,6 @@ def _read_settings(settings: dict[str, Any]) -> dict[str, Any]:
 
 
 def _read(name: str, reader: Reader, value: object) -> Any:
-    """Parse *value* with *reader*; report an invalid value as an error in the keyword *name*."""
     try:
         return reader(value)
     except ValueError as error:
@@ -145,7 +144,6 @@ def _read(name: str, reader: Reader, value: object) -> Any:
 
 
 def _as_list(value: object) -> list[Any]:
-    """Return *value* as a list: wrap a single value, and turn None into an empty list."""
     if value is None:
         return []
     return list(value) if isinstance(value, Iterable) and not isinstance(value, str) else [value]

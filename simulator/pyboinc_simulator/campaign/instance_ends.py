@@ -28,7 +28,6 @@ LATENESS_FACTOR = 1.5
 """A late instance is reported after this multiple of the time that it was allowed."""
 
 _UNREPORTED_FAULTS = frozenset({FaultKind.HANG, FaultKind.VANISH})
-"""The faults after which a host never reports the instance."""
 
 _OUTPUT_FAULTS = frozenset({FaultKind.WRONG, FaultKind.GARBAGE, FaultKind.LOST_UPLOAD})
 """The faults that change or lose an output.  They have no effect if the slave produces none."""
@@ -128,7 +127,6 @@ class InstanceRunner:
         return label
 
     def output(self, job: DistinctJob, label: str) -> bytes:
-        """Return the output identified by *label*."""
         if label == RIGHT_OUTPUT:
             return self._slaves.read_output(self._slaves.exit_of(job))
         return self._wrong_outputs[job][label]

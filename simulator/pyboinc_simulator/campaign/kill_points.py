@@ -37,27 +37,12 @@ END_STEP = "end"
 """The final step, taken after the program finishes and before its process exits."""
 
 MAX_DOWNTIME_SECONDS = 86_400.0
-"""The longest time that a killed master stays down."""
 
 _STEPS_TO_START_UP = 20
 """The approximate number of steps that a master takes to start up."""
 
 _STEPS_NOT_REPEATED = ("remove", "make directory", "make calls")
 """The steps that only the first master of a run takes."""
-
-
-class _KillDraws(NamedTuple):
-    """The random numbers in [0, 1) that decide one kill."""
-
-    kind: float
-    occurrence: float
-    has_downtime: float
-    downtime: float
-    fallback: float
-
-
-def _draw(seed: int, kill_index: int) -> _KillDraws:
-    return _KillDraws(*uniforms(seed, "crash", kill_index)[: len(_KillDraws._fields)])
 
 
 def choose_kill_points(seed: int, kills: int, steps: Sequence[StepCount]) -> list[KillPoint]:
@@ -72,11 +57,11 @@ def choose_kill_points(seed: int, kills: int, steps: Sequence[StepCount]) -> lis
     steps = [count for count in steps if count.step != END_STEP]
     points = []
     for part in range(kills):
-        draws = _draw(seed, part)
+        kind_draw, occurrence_draw, _, _, fallback_draw, *_ = uniforms(seed, "crash", part)
         kinds = steps if part == 0 else _steps_after_restart(steps)
-        step, subject, times = kinds[int(draws.kind * len(kinds))]
-        occurrence = 1 + int(times * (part + draws.occurrence) / kills)
-        fallback = _STEPS_TO_START_UP + int(step_count * (part + 1 + draws.fallback) / kills)
+        step, subject, times = kinds[int(kind_draw * len(kinds))]
+        occurrence = 1 + int(times * (part + occurrence_draw) / kills)
+        fallback = _STEPS_TO_START_UP + int(step_count * (part + 1 + fallback_draw) / kills)
         points.append(KillPoint(occurrence, step, subject, fallback))
     return points
 
@@ -96,5 +81,5 @@ def _steps_after_restart(steps: Sequence[StepCount]) -> list[StepCount]:
 
 def downtime(seed: int, kill_index: int) -> float:
     """Return the seconds until a killed master restarts: 0 in a quarter of cases, mostly few."""
-    draws = _draw(seed, kill_index)
-    return 0.0 if draws.has_downtime < 0.25 else MAX_DOWNTIME_SECONDS * draws.downtime**3
+    _, _, pause_draw, length_draw, *_ = uniforms(seed, "crash", kill_index)  # the rest: see above
+    return 0.0 if pause_draw < 0.25 else MAX_DOWNTIME_SECONDS * length_draw**3

@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 
 from pyboinc.app.data_files import DataFiles
@@ -76,7 +77,10 @@ class Program:
         The copy is writable even if the original is read-only, as a CI checkout may be.
         """
         copy_tree(self.path.parent, target, shutil.copy2)
-        _make_writable(target)
+        for path in chain([target], target.rglob("*")):
+            if not path.is_symlink():
+                owner_access = 0o700 if path.is_dir() else 0o600
+                path.chmod(path.stat().st_mode | owner_access)
         _add_files(_data_in_current_directory(self.path, self.arguments), target)
         _redirect_links(self.path.parent, target)
 
@@ -99,14 +103,6 @@ def copy_tree(directory: Path, target: Path, copy_file: Callable[[str, str], obj
             f"{directory} cannot be copied to {target} to run the program there: "
             f"{error}; fix that, or set TMPDIR to a directory with more room"
         ) from None
-
-
-def _make_writable(target: Path) -> None:
-    target.chmod(target.stat().st_mode | 0o700)
-    for path in target.rglob("*"):
-        if not path.is_symlink():
-            owner_access = 0o700 if path.is_dir() else 0o600
-            path.chmod(path.stat().st_mode | owner_access)
 
 
 def _redirect_links(original: Path, copy: Path) -> None:
@@ -133,7 +129,6 @@ def _names_not_copied(directory: str, names: Sequence[str]) -> list[str]:
 
 
 def _find_outcomes(directory: Path) -> set[str]:
-    """Return the names of job result files in *directory*, if it is ``new/`` or ``old/``."""
     if directory.name not in OUTCOME_DIRECTORIES:
         return set()
     return set(names_of_outcomes(directory, known_batches(directory.parent)))

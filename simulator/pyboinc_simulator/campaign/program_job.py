@@ -46,12 +46,7 @@ class Batch:
     number: int
     jobs: dict[int, ProgramJob] = field(default_factory=dict)
     states: Counter[JobState] = field(default_factory=Counter)
-    """How many jobs are in each state."""
-    retries: int = 0
-
-    def add(self, job: ProgramJob) -> None:
-        self.jobs[job.call.sequence] = job
-        self.states[job.state] += 1
+    retries: int = 0  # instances sent beyond the quorums of their jobs
 
     def counts(self) -> Counts:
         return Counts(

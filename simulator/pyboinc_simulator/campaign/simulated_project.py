@@ -77,28 +77,20 @@ class Project:
         self._faults = faults
         self._host_count = volunteers.number
         self._max_output = max_output
-        self._batches: dict[str, Batch] = {}  # by the master's token
+        self.batches: dict[str, Batch] = {}  # by the master's token
         self._batch = Batch(0)  # the current one
         self._newer_archives: dict[str, str] = {}  # the replacement for each old code archive
         self._wait_numbers, self._report_numbers = count(1), count(1)  # they index random draws
 
     def add_to_trace(self, text: str) -> None:
-        """Append *text* to the trace, prefixed with the virtual time in seconds."""
         self.trace.append(f"{self.world.now:.3f} {text}")
 
     @property
     def uses_executor(self) -> bool:
         return bool(self.jobs) and self.jobs[0].call.slave.endswith(FUNCTION_SUFFIX)
 
-    @property
-    def retries(self) -> int:
-        """The number of instances sent beyond the quorums of their jobs."""
-        return sum(batch.retries for batch in self._batches.values())
-
     def count_jobs(self, state: JobState) -> int:
-        return sum(batch.states[state] for batch in self._batches.values())
-
-    # Serving a master.
+        return sum(batch.states[state] for batch in self.batches.values())
 
     def serve(self, master: Channel) -> LastMessage:
         """Answer one master until it has ended; return its last message."""
@@ -131,7 +123,6 @@ class Project:
         return last_message
 
     def _set_directory(self, path: str) -> None:
-        """Record the path of the master's job directory."""
         self._directory = Path(path)
         if not self.was_contacted:
             self.classes = UserClasses(self._directory)
@@ -140,15 +131,12 @@ class Project:
             self.was_contacted = True
 
     def _open_batch(self, token: str) -> int:
-        """Select the batch identified by *token*, creating it if needed, and return its number."""
-        if token not in self._batches:
-            taken = {batch.number for batch in self._batches.values()}
+        if token not in self.batches:
+            taken = {batch.number for batch in self.batches.values()}
             taken.update(ownership.batch_numbers_in_names(self._directory))
-            self._batches[token] = Batch(next(number for number in count(1) if number not in taken))
-        self._batch = self._batches[token]
+            self.batches[token] = Batch(next(number for number in count(1) if number not in taken))
+        self._batch = self.batches[token]
         return self._batch.number
-
-    # Making jobs.
 
     def _submit(
         self,
@@ -192,9 +180,8 @@ class Project:
         workunit = self.world.create_job(len(self.jobs), JobTemplate.from_limits(limits))
         job = ProgramJob(self._batch, call, distinct_job, limits, workunit)
         self.jobs.append(job)
-        self._batch.add(job)
-
-    # Instances and outcomes.
+        self._batch.jobs[call.sequence] = job
+        self._batch.states[job.state] += 1
 
     def _choose_fate(self, task: Task) -> TaskFate:
         """Decide how an instance will end, at the moment it is sent to a host."""
@@ -288,19 +275,14 @@ class Project:
             self.world.cancel(job.workunit)
         return len(unfinished)
 
-    # Descriptions.
-
     def _describe(self, name: str) -> list[dict[str, Any]]:
         """Describe the attempts of the job called *name*; empty if there is no such job."""
         batch_number, _, sequence = name.partition("_")
-        for batch in self._batches.values():
+        for batch in self.batches.values():
             if str(batch.number) == batch_number and sequence.isdecimal():
                 job = batch.jobs.get(int(sequence))
-                return [] if job is None else self._describe_attempts(job)
+                return [] if job is None else list(map(asdict, attempts_of(job.database_rows())))
         return []
-
-    def _describe_attempts(self, job: ProgramJob) -> list[dict[str, Any]]:
-        return [asdict(attempt) for attempt in attempts_of(job.database_rows())]
 
     def _describe_retried(self) -> list[tuple[str, list[dict[str, Any]]]]:
         """Describe the jobs that have not failed, but had an instance that went wrong."""
@@ -308,7 +290,7 @@ class Project:
         for job in self._batch.jobs.values():
             if job.state is JobState.FAILED:
                 continue
-            attempts = self._describe_attempts(job)
+            attempts = self._describe(job.name)
             if any(attempt["outcome"] not in ("success", "in progress") for attempt in attempts):
                 retried.append((job.name, attempts))
         return retried

@@ -137,7 +137,6 @@ class Slaves:
         return self._exits[job]
 
     def read_output(self, slave_exit: SlaveExit) -> bytes:
-        """Return the output of a slave that has one."""
         assert slave_exit.output_file is not None
         return disk.read_bounded(slave_exit.output_file, self._max_output)
 
@@ -148,14 +147,10 @@ class Slaves:
         return self._refusals[job]
 
     def _send_queued(self) -> None:
-        """Assign queued jobs to workers until all workers are at capacity."""
         self.prepare_workers(())
         if not self._running:
             self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
-        while self._queue:
-            worker = self._free_worker()
-            if worker is None:
-                return
+        while self._queue and (worker := self._free_worker()) is not None:
             self._send(worker, self._queue.popitem(last=False)[0])
 
     def _free_worker(self) -> Worker | None:
@@ -192,11 +187,18 @@ class Slaves:
         self._send_queued()
 
     def _handle_report(self, report: EndedInstance) -> None:
-        """Cache a slave's exit, or requeue the job if it must run again."""
         job, request, _ = self._running.pop(report.name)
+        must_run_again = report.reason == "taken back"  # it never started
         if report.reason == "worker died":
+            # A single death may be the system's doing.  Repeated deaths are blamed on the slave.
             self._worker_deaths[job.slave] += 1
-        if self._must_run_again(job, report):
+            must_run_again = self._worker_deaths[job.slave] <= _MAX_DEATHS_PER_SLAVE
+            if not must_run_again and not self._exits:
+                raise BackendError(
+                    "slaves cannot be started here, because the worker processes exit at once; run "
+                    "pyboinc doctor to find the cause, or try --isolation spawn"
+                )
+        if must_run_again:
             self._requeue(job)
         else:
             self._exits[job] = self._slave_exit(request, report)
@@ -204,22 +206,6 @@ class Slaves:
     def _requeue(self, job: DistinctJob) -> None:
         self._queue[job] = None
         self._queue.move_to_end(job, last=False)
-
-    def _must_run_again(self, job: DistinctJob, report: EndedInstance) -> bool:
-        """Return whether a job needs a rerun because it never started or its worker died.
-
-        A single death may be the system's doing.  Repeated deaths are blamed on the slave.
-        """
-        if report.reason != "worker died":
-            return report.reason == "taken back"
-        if self._worker_deaths[job.slave] <= _MAX_DEATHS_PER_SLAVE:
-            return True
-        if not self._exits:
-            raise BackendError(
-                "slaves cannot be started here, because the worker processes exit at once; run "
-                "pyboinc doctor to find the cause, or try --isolation spawn"
-            )
-        return False
 
     def _slave_exit(self, request: RunRequest, report: EndedInstance) -> SlaveExit:
         disk.check_space(self._directory)
@@ -237,7 +223,6 @@ class Slaves:
         return SlaveExit(self._keep_output(request), 0, stderr=stderr)
 
     def _keep_output(self, request: RunRequest) -> str | None:
-        """Copy a slave's output out of its slot directory; return the new path, or None."""
         try:
             data = disk.read_bounded(f"{request.slot}/out", self._max_output)
         except (FileNotFoundError, RejectedResult):

@@ -13,7 +13,6 @@ from collections.abc import Hashable, Sequence
 from itertools import count, zip_longest
 
 MASK = "..."
-"""The replacement for a masked word."""
 
 Lines = Sequence[str]
 
@@ -30,7 +29,8 @@ class VaryingWords:
         self._ordered = ordered
         self._positions: set[tuple[Hashable, int]] = set()
         for number, (line, other) in enumerate(zip_longest(fault_free, repeated, fillvalue="")):
-            varying = _differing_positions(line, other)
+            pairs = zip_longest(_WORD_PATTERN.findall(line), _WORD_PATTERN.findall(other))
+            varying = [index for index, (first, second) in enumerate(pairs) if first != second]
             if varying:
                 for line_key in (self._line_key(number, line), self._line_key(number, other)):
                     self._positions.update((line_key, position) for position in varying)
@@ -56,11 +56,6 @@ class VaryingWords:
         return _WORD_PATTERN.sub(mask_if_varying, line)
 
 
-def _differing_positions(line: str, other: str) -> list[int]:
-    pairs = zip_longest(_WORD_PATTERN.findall(line), _WORD_PATTERN.findall(other))
-    return [position for position, (first, second) in enumerate(pairs) if first != second]
-
-
 def _row_pattern(line: str) -> Hashable:
     """Return a key shared by the rows of a table: the line's words, with numbers replaced by 0."""
     words = _WORD_PATTERN.findall(line)
@@ -68,5 +63,4 @@ def _row_pattern(line: str) -> Hashable:
 
 
 def is_fully_masked(line: str) -> bool:
-    """Return whether every word of *line* is masked."""
     return all(word == MASK for word in _WORD_PATTERN.findall(line))

@@ -23,7 +23,6 @@ LARGE_FILE_BYTES = 1 << 20
 
 
 def link_if_large(source: str, target: str) -> None:
-    """Copy a file, or hard-link it if it is large."""
     if os.path.getsize(source) > LARGE_FILE_BYTES:
         os.link(source, target)
     else:

@@ -75,10 +75,6 @@ def _label_ticks(values: Sequence[float]) -> list[tuple[float, str]]:
     return [(value, f"{value:,.{digits}f}") for value in values]
 
 
-def _widen_if_empty(low: float, high: float) -> tuple[float, float]:
-    return (low, high) if high > low else (low, low + 1)
-
-
 class _Axes:
     """The axes of a chart.  ``x()`` and ``y()`` convert data values to SVG coordinates."""
 
@@ -89,8 +85,10 @@ class _Axes:
         labels: AxisLabels,
         height: int = HEIGHT,
     ) -> None:
-        self.x_min, self.x_max = _widen_if_empty(*x_range)
-        self.y_min, self.y_max = _widen_if_empty(*y_range)
+        self.x_min, self.x_max = x_range
+        self.y_min, self.y_max = y_range
+        if self.x_max <= self.x_min:  # a run that took no time
+            self.x_max = self.x_min + 1
         self.x_label, self.y_label = labels
         self.height = height
 
@@ -105,7 +103,8 @@ class _Axes:
     def svg_points(self, points: Iterable[Point]) -> str:
         return " ".join(f"{self.x(x)},{self.y(y)}" for x, y in points)
 
-    def draw(self) -> str:
+    def svg(self, *content: str, title: str) -> str:
+        """Return the chart: these axes, with *content* on top."""
         bottom, right = self.height - _BOTTOM, WIDTH - _RIGHT
         parts = []
         y_ticks = choose_ticks(self.y_min, self.y_max, 5) if self.y_label else []
@@ -122,10 +121,7 @@ class _Axes:
             f'<text class="label" text-anchor="middle" transform="translate(16 {middle}) '
             f'rotate(-90)">{escape(self.y_label)}</text>'
         )
-        return "".join(parts)
-
-    def svg(self, *parts: str, title: str) -> str:
-        return _svg(self.height, title, self.draw(), *parts)
+        return _svg(self.height, title, *parts, *content)
 
 
 def _svg(height: int, title: str, *parts: str) -> str:
@@ -144,9 +140,7 @@ def _horizontal_line(y: float, colour: str) -> str:
 
 
 def _legend(series: Sequence[Series]) -> str:
-    """Draw the names and colours of *series* at the top left, unless there is only one."""
-    if len(series) == 1:
-        return ""
+    """Draw the names and colours of *series* at the top left."""
     swatch_width, character_width, gap = 14, 7, 16
     parts = []
     x = float(_LEFT + 8)
@@ -159,11 +153,6 @@ def _legend(series: Sequence[Series]) -> str:
     return "".join(parts)
 
 
-def _x_range(all_points: Iterable[Point]) -> tuple[float, float]:
-    values = [x for x, _ in all_points]
-    return (min(values), max(values)) if values else (0.0, 1.0)
-
-
 def _padded_range(values: Sequence[float]) -> tuple[float, float]:
     """Return the range of *values* with a tenth more on either side, but not below 0."""
     low, high = min(values, default=0.0), max(values, default=1.0)
@@ -172,7 +161,6 @@ def _padded_range(values: Sequence[float]) -> tuple[float, float]:
 
 
 def _y_range(points: Iterable[Point]) -> tuple[float, float]:
-    """Return a range from 0 to a little above the highest point."""
     highest = max((y for _, y in points), default=0.0)
     return 0.0, (highest * _HEADROOM if highest > 0 else 1.0)
 
@@ -180,7 +168,8 @@ def _y_range(points: Iterable[Point]) -> tuple[float, float]:
 def draw_lines(series: Sequence[Series], labels: AxisLabels, title: str) -> str:
     """Draw each series as a line, with the y axis starting at 0.  Names appear as tooltips."""
     points = [point for line in series for point in line.points]
-    axes = _Axes(_x_range(points), _y_range(points), labels)
+    x_values = [x for x, _ in points] or [0.0]
+    axes = _Axes((min(x_values), max(x_values)), _y_range(points), labels)
     polylines = (
         f'<polyline points="{axes.svg_points(line.points)}" fill="none" stroke="{line.colour}" '
         f'stroke-width="1.8"><title>{escape(line.name)}</title></polyline>'
@@ -197,7 +186,7 @@ def draw_stacked_areas(series: Sequence[Series], labels: AxisLabels, title: str)
         pairs = zip(edges[-1], layer.points, strict=True)
         edges.append([(x, bottom + height) for (x, bottom), (_, height) in pairs])
     highest = max(y for _, y in edges[-1])
-    axes = _Axes(_x_range(baseline), (0.0, max(highest, 1.0)), labels)
+    axes = _Axes((baseline[0][0], baseline[-1][0]), (0.0, max(highest, 1.0)), labels)
     areas = []
     for layer, (lower_edge, upper_edge) in zip(series, pairwise(edges), strict=True):
         outline = [*upper_edge, *reversed(lower_edge)]
@@ -228,22 +217,16 @@ def draw_cdf(
     points.append((axes.x_max, len(ordered) / len(values)))
     staircase = axes.svg_points(points)
     line = f'<polyline points="{staircase}" fill="none" stroke="{BLUE}" stroke-width="2"/>'
-    mark_lines = [
-        _mark(axes, value, ", ".join(names), row)
-        for row, (value, names) in enumerate(names_at.items())
-    ]
-    return axes.svg(line, *dots, *mark_lines, title=title)
-
-
-def _mark(axes: _Axes, value: float, name: str, row: int) -> str:
-    """Draw a dashed vertical line at *value*; labels in different rows don't overlap."""
-    x, top, bottom = axes.x(value), axes.y(1.0), axes.y(0.0)
-    line = (
-        f'<line x1="{x}" y1="{top}" x2="{x}" y2="{bottom}" stroke="{RED}" stroke-dasharray="4 3"/>'
-    )
-    return line + _text(
-        x - 4, top + _LINE_HEIGHT * (row + 1.5), f"{name}: {format_number(value)}", "end"
-    )
+    parts = [line, *dots]
+    top, bottom = axes.y(1.0), axes.y(0.0)
+    for row, (value, names) in enumerate(names_at.items()):  # a row for each, or labels overlap
+        x, label = axes.x(value), f"{', '.join(names)}: {format_number(value)}"
+        parts.append(
+            f'<line x1="{x}" y1="{top}" x2="{x}" y2="{bottom}" stroke="{RED}" '
+            'stroke-dasharray="4 3"/>'
+        )
+        parts.append(_text(x - 4, top + _LINE_HEIGHT * (row + 1.5), label, "end"))
+    return axes.svg(*parts, title=title)
 
 
 def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) -> str:

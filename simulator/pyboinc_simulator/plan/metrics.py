@@ -1,4 +1,4 @@
-"""The results of simulating a batch: the metrics of each run, and their statistics across seeds.
+"""The results of simulating a batch: the metrics of each run, and statistics and limits on them.
 
 A *plan* is the batch and hosts being simulated, and a *sweep* is a set of plans that differ in some
 parameters.  A job is computed as one or more *instances*, each on one host.
@@ -7,8 +7,15 @@ parameters.  A job is computed as one or more *instances*, each on one host.
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+import operator
+import re
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import product
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.typed.quantities import DAYS, SHARE, Units, parse_number
+from pyboinc.typed.spelling import suggest_name
 
 #: The metrics of a run, with the explanations shown to users.
 METRICS: dict[str, str] = {
@@ -42,14 +49,33 @@ SERVER_JOBS_PER_DAY = 8.8e6
 """Jobs a day that BOINC's server handed out on one cheap computer: Anderson, Korpela and Walton,
 "High-performance task distribution for volunteer computing", e-Science 2005."""
 
+_UNITS: dict[str, Units] = {
+    "days": DAYS,
+    "tail_days": DAYS,
+    "wasted": SHARE,
+    "server_load": SHARE,
+    "data_load": SHARE,
+}
+
+_COMPARISONS: dict[str, Callable[[float, float], bool]] = {
+    ">=": operator.ge,
+    "<=": operator.le,
+    ">": operator.gt,
+    "<": operator.lt,
+}
+
+_CONDITION_PATTERN = re.compile(
+    r"(?:p(?P<percent>\d+(?:\.\d+)?)_)?"
+    r"(?P<metric>\w+)\s*(?P<comparison>>=|<=|>|<)\s*(?P<threshold>\S.*)"
+)
+
 
 @dataclass(frozen=True)
 class JobCounts:
     """The number of jobs in each state at ``time`` seconds into a run."""
 
     time: float
-    waiting: int
-    """Jobs that have not been sent to any host yet."""
+    unsent: int
     running: int
     done: int
     failed: int
@@ -84,7 +110,6 @@ class Run:
     samples: tuple[JobCounts, ...] = field(repr=False)
     """The progress of the batch, at regular intervals."""
     events: int = 0
-    """How many events the simulator processed."""
     host_activities: Mapping[int, Sequence[HostActivity]] = field(default_factory=dict, repr=False)
     """The activities of a sample of hosts, by host number."""
 
@@ -148,8 +173,69 @@ class Summary:
         return math.fsum(self.values(name)) / len(self.runs)
 
     def mean_waste(self) -> dict[str, float]:
-        """The mean share of wasted computing, by cause."""
         return {
             cause: math.fsum(run.waste[cause] for run in self.runs) / len(self.runs)
             for cause in WASTE_CAUSES
         }
+
+
+@dataclass(frozen=True)
+class Condition:
+    """A ``--fail-if`` condition: a metric's mean or percentile, compared with a threshold.
+
+    It turns a simulated batch into a pass-or-fail test: ``wasted>0.5``, or ``p95_days>7``.
+    """
+
+    text: str
+    metric: str
+    percent: float | None
+    comparison: str
+    threshold: float
+
+    @classmethod
+    def parse(cls, text: str) -> Condition:
+        """Parse a condition; raise ``ConfigurationError`` if *text* is invalid."""
+        match = _CONDITION_PATTERN.fullmatch(text.strip())
+        threshold = _parse_threshold(match["threshold"], match["metric"]) if match else None
+        if match is None or threshold is None:
+            raise ConfigurationError(
+                f'--fail-if {text!r} cannot be read; write for example "p95_days>7" or "wrong>0"'
+            )
+        name = match["metric"]
+        percent = float(match["percent"]) if match["percent"] else None
+        if name not in METRICS:
+            raise ConfigurationError(
+                f"--fail-if {text}: there is no metric {name!r}; {suggest_name(name, METRICS)}"
+            )
+        if percent is not None and not 0 < percent <= 100:
+            raise ConfigurationError(
+                f"--fail-if {text}: the percentile must be above p0 and at most p100"
+            )
+        return cls(text.strip(), name, percent, match["comparison"], threshold)
+
+    def value(self, summary: Summary) -> float:
+        if self.percent is None:
+            return summary.mean(self.metric)
+        return summary.percentile(self.metric, self.percent)
+
+    def holds(self, summary: Summary) -> bool:
+        """Whether the condition is true, so that the plan fails."""
+        return _COMPARISONS[self.comparison](self.value(summary), self.threshold)
+
+
+def _parse_threshold(text: str, metric: str) -> float | None:
+    try:
+        # whole=True refuses "1.000", which some users write for a thousand.
+        return parse_number(text, _UNITS.get(metric, {}), whole=True)
+    except ValueError:
+        return None
+
+
+def find_failures(conditions: Sequence[Condition], summaries: Sequence[Summary]) -> list[str]:
+    """Return a message, with the offending value, for each condition that a summary meets."""
+    messages = []
+    for condition, summary in product(conditions, summaries):
+        if condition.holds(summary):
+            which_plan = f" with {summary.name}" if summary.name else ""
+            messages.append(f"{condition.text}: it is {condition.value(summary):.6g}{which_plan}")
+    return messages

@@ -105,7 +105,6 @@ class Plan:
         )
 
     def server_policies(self) -> Policies:
-        """Return BOINC's default policies with this plan's overrides applied."""
         return Policies().with_values(**dict(self.policies))
 
     def with_value(self, name: str, text: str | float) -> Plan:

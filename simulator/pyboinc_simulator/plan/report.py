@@ -89,6 +89,7 @@ def format_percent(value: float) -> str:
 
 def _plan_section(summary: Summary) -> str:
     first = summary.runs[0]
+    waste = [(cause, 100 * share) for cause, share in summary.mean_waste().items()]
     parts = [
         _headline_metrics(summary),
         "<h2>Throughput</h2><p>Jobs done per day; the first seed in blue, others grey.</p>",
@@ -98,11 +99,7 @@ def _plan_section(summary: Summary) -> str:
         "<h2>Time to finish</h2>",
         _finish_chart(summary),
         "<h2>Wasted computing</h2><p>Share of all computing, mean over the seeds.</p>",
-        charts.draw_bars(
-            [(cause, 100 * share) for cause, share in summary.mean_waste().items()],
-            "wasted computing by cause",
-            " %",
-        ),
+        charts.draw_bars(waste, "wasted computing by cause", " %"),
     ]
     if first.host_activities:
         parts.append(_hosts_section(first))
@@ -111,17 +108,13 @@ def _plan_section(summary: Summary) -> str:
 
 
 def _headline_metrics(summary: Summary) -> str:
-    finish_times = [
-        (days_text(value), f"to finish: {name}")
-        for name, value in summary.percentiles("days").items()
-    ]
-    other_metrics = [
+    results_per_job = _format_metric("results_per_job", summary.mean("results_per_job"))
+    finish_days = summary.percentiles("days")
+    headlines = [
+        *((days_text(days), f"to finish: {name}") for name, days in finish_days.items()),
         (days_text(summary.percentile("tail_days", 50)), "for the last 10 % of the jobs (median)"),
         (charts.format_number(summary.mean("jobs_per_day")), "jobs done a day"),
-        (
-            _format_metric("results_per_job", summary.mean("results_per_job")),
-            "instances sent per job done",
-        ),
+        (results_per_job, "instances sent per job done"),
         (format_percent(summary.mean("wasted")), "of the computing wasted"),
         (f"{summary.mean('wrong'):.3g}", "wrong outputs accepted"),
         (f"{summary.mean('failed'):.3g}", "jobs failed"),
@@ -129,7 +122,7 @@ def _headline_metrics(summary: Summary) -> str:
     ]
     tiles = "".join(
         f'<div class="tile"><b>{escape(value)}</b><span>{escape(explanation)}</span></div>'
-        for value, explanation in [*finish_times, *other_metrics]
+        for value, explanation in headlines
     )
     return f'<div class="tiles">{tiles}</div>'
 
@@ -156,12 +149,12 @@ def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
 
 def _job_states_chart(run: Run) -> str:
     samples = [(sample.time / DAY, sample) for sample in run.samples]
-    waiting = [(day, jobs.waiting) for day, jobs in samples]
+    unsent = [(day, jobs.unsent) for day, jobs in samples]
     series = [
         Series("done", [(day, jobs.done) for day, jobs in samples], charts.GREEN),
         Series("failed", [(day, jobs.failed) for day, jobs in samples], charts.RED),
         Series("in progress", [(day, jobs.running) for day, jobs in samples], charts.SKY),
-        Series("nothing sent yet", waiting, charts.LIGHT_GREY),
+        Series("nothing sent yet", unsent, charts.LIGHT_GREY),
     ]
     return charts.draw_stacked_areas(series, ("days", "jobs"), "jobs by state")
 
@@ -239,7 +232,6 @@ def _sweep_table(summaries: Sequence[Summary]) -> str:
 
 
 def _trade_off_chart(summaries: Sequence[Summary], metric: str, label: str) -> str:
-    """Plot each plan's mean of *metric* against its time to finish."""
     points = [
         (summary.name, (summary.percentile("days", 90), summary.mean(metric)))
         for summary in summaries
@@ -249,10 +241,9 @@ def _trade_off_chart(summaries: Sequence[Summary], metric: str, label: str) -> s
 
 
 def _glossary() -> str:
-    words = {**METRICS, **WASTE_CAUSES}
     items = "".join(
         f"<li><b>{escape(name)}</b>: {escape(explanation)}</li>"
-        for name, explanation in words.items()
+        for name, explanation in {**METRICS, **WASTE_CAUSES}.items()
     )
     return (
         f"<details><summary>What the figures mean</summary><ul>{items}</ul></details>"

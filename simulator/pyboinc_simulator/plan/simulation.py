@@ -63,8 +63,6 @@ def simulate(
 
 
 class _Simulation:
-    """A run in progress."""
-
     def __init__(self, plan: Plan, seed: int, record_hosts: bool) -> None:
         population = plan.draw_population(seed)
         self._plan = plan
@@ -118,8 +116,8 @@ class _Simulation:
     def _take_sample(self) -> None:
         done, failed = self._world.counters.jobs_done, len(self._failed)
         running = max(self._jobs_begun - done - failed, 0)
-        waiting = self._plan.jobs - self._jobs_begun
-        self._samples.append(JobCounts(self._world.now, waiting, running, done, failed))
+        unsent = self._plan.jobs - self._jobs_begun
+        self._samples.append(JobCounts(self._world.now, unsent, running, done, failed))
 
     def result(self) -> Run:
         world = self._world
@@ -162,7 +160,6 @@ class _Simulation:
         }
 
     def _waste(self) -> dict[str, float]:
-        """Return the share of all computing that was wasted, by cause."""
         counters = self._world.counters
         reported = counters.successes + counters.errors + counters.aborted + counters.ignored
         unreported_work = max(counters.sent - reported, 0) * self._plan.template.flops
@@ -178,7 +175,6 @@ _END_LABELS: dict[int, str] = {
     Event.EXPIRE: "deadline missed",
     Event.UNNEEDED: "aborted",
 }
-"""The label for each event that can end a task in a planned batch."""
 
 
 class _Timeline:

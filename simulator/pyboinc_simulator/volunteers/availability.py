@@ -48,7 +48,6 @@ class AvailabilityModel(Protocol):
 
     def cycle(self, stream: int, n: int, start: float) -> tuple[float, float]:
         """Return ``(up_until, down_until)`` of the *n*-th cycle, which begins at *start*."""
-        ...
 
 
 class Availability:
@@ -155,9 +154,6 @@ class Availability:
         return max(uptime - offset, self._now)
 
 
-# ---------------------------------------------------------------- models
-
-
 @dataclass(frozen=True)
 class AlwaysUp:
     """Up from joining to leaving."""
@@ -216,7 +212,6 @@ class DailyWindow:
     def _windows(
         self, stream: int, week_start: float, first_day: int
     ) -> Iterator[tuple[float, float]]:
-        """Yield the start and end of each window, from *first_day* on."""
         for day in count(first_day):
             if day % 7 < self.days:
                 delay = min(1.0, 24 - self.hours) * HOUR * uniform(stream, day + _DRAW_OF_DAY_ZERO)

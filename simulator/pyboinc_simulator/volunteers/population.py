@@ -137,7 +137,6 @@ class Population:
         return Availability(model, self._up_streams.item(host), joins_at, leaves_at)
 
     def computers(self) -> Iterator[Computer]:
-        """Yield the hosts in order."""
         numbers = range(self.size)
         columns: list[NDArray[Any]] = [self.flops, self.cores, self.joins_at, self.leaves_at]
         columns += [self.downstream, self.upstream, self.latency]

@@ -35,7 +35,6 @@ from pyboinc_simulator.volunteers.availability import DAY, FOREVER, HOUR, HostTr
 _UNITS = {"": 1.0, "_seconds": 1.0, "_minutes": 60.0, "_hours": HOUR, "_days": DAY}
 _DELIMITERS = ",;\t|"
 _MAX_TITLE_LINES = 50
-"""How many lines are searched for the header."""
 
 _MAX_START_SECONDS = 3_650 * DAY
 """A first start later than this must be an absolute time, because no simulation runs so long."""
@@ -56,7 +55,7 @@ _DATE_PATTERN = re.compile(
 class _UpTime(NamedTuple):
     """One CSV row: a host's up-time in seconds, and its start and stop as they are in the file."""
 
-    line: int
+    where: str  # the file and the line
     host: str
     start: float
     stop: float
@@ -79,14 +78,12 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
     if not rows:
         raise ConfigurationError(f"{path}: there is no up-time in it; write lines host,start,stop")
     if all(map(_has_spreadsheet_days, rows)):
-        raise _error_at(
-            path,
-            rows[0].line,
-            f"{rows[0].as_text} may be the dates of a spreadsheet, which counts days; name the"
-            " columns host,start_days,stop_days",
+        raise ConfigurationError(
+            f"{rows[0].where}: {rows[0].as_text} may be the dates of a spreadsheet, which counts"
+            " days; name the columns host,start_days,stop_days"
         )
     up_times = _relative_to_first_start(rows)
-    by_host = _group_by_host(path, up_times)
+    by_host = _group_by_host(up_times)
     last_stop = max(up_time.stop for up_time in up_times)
     if period is None:
         period = last_stop
@@ -103,24 +100,21 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
     return HostTraces(tuple(traces))
 
 
-def _group_by_host(path: Path, up_times: list[_UpTime]) -> dict[str, list[_UpTime]]:
+def _group_by_host(up_times: list[_UpTime]) -> dict[str, list[_UpTime]]:
     """Return each host's up-times; raise if one is impossible or out of order."""
     by_host: dict[str, list[_UpTime]] = {}
     for up_time in up_times:
         if not 0 <= up_time.start < up_time.stop <= FOREVER:  # also rejects NaN
-            raise _error_at(
-                path,
-                up_time.line,
-                f"an up-time from {up_time.as_text} is impossible;"
-                " it must start at 0 or later, and end after its start",
+            raise ConfigurationError(
+                f"{up_time.where}: an up-time from {up_time.as_text} is impossible;"
+                " it must start at 0 or later, and end after its start"
             )
         earlier = by_host.setdefault(up_time.host, [])
         if earlier and up_time.start < earlier[-1].stop:
-            raise _error_at(
-                path,
-                up_time.line,
-                f"host {up_time.host} was up until {earlier[-1].stop:g} s and cannot start again at"
-                f" {up_time.start:g} s; put its lines in order of time, without overlaps",
+            raise ConfigurationError(
+                f"{up_time.where}: host {up_time.host} was up until {earlier[-1].stop:g} s and"
+                f" cannot start again at {up_time.start:g} s; put its lines in order of time,"
+                " without overlaps"
             )
         earlier.append(up_time)
     return by_host
@@ -164,7 +158,7 @@ def _read_up_times(path: Path) -> Iterator[_UpTime]:
     try:
         for row in reader:
             if any(cell.strip() for cell in row):
-                yield _parse_row(path, header.line + reader.line_num, row, header)
+                yield _parse_row(f"{path}, line {header.line + reader.line_num}", row, header)
     except csv.Error as error:
         raise ConfigurationError(f"{path}: this is not a CSV file: {error}") from None
 
@@ -180,7 +174,9 @@ def _find_header(path: Path, lines: list[str]) -> _Header:
                     host, start, stop = map(names.index, columns)
                     return _Header(number, names, (host, start, stop), unit, delimiter)
     first = lines[0].strip()[:80]
-    raise _error_at(path, 1, f"it should name the columns host,start,stop, not {first!r}")
+    raise ConfigurationError(
+        f"{path}, line 1: it should name the columns host,start,stop, not {first!r}"
+    )
 
 
 def _column_name(cell: str) -> str:
@@ -188,24 +184,22 @@ def _column_name(cell: str) -> str:
     return re.sub(r"[^a-z]+", "_", plain_characters(cell).lower()).strip("_")
 
 
-def _parse_row(path: Path, line: int, row: list[str], header: _Header) -> _UpTime:
+def _parse_row(where: str, row: list[str], header: _Header) -> _UpTime:
     if any(cell.strip() for cell in row[len(header.names) :]):
-        raise _error_at(
-            path,
-            line,
-            f"it has {len(row)} columns, more than the header; where decimals have a comma, put"
-            " semicolons between the columns",
+        raise ConfigurationError(
+            f"{where}: it has {len(row)} columns, more than the header; where decimals have a"
+            " comma, put semicolons between the columns"
         )
     if len(row) <= max(header.columns):
-        raise _error_at(path, line, f"it has {len(row)} columns, fewer than the header")
+        raise ConfigurationError(f"{where}: it has {len(row)} columns, fewer than the header")
     host, start, stop = (row[column].strip() for column in header.columns)
     if not host:
-        raise _error_at(path, line, "it names no host")
+        raise ConfigurationError(f"{where}: it names no host")
     try:
         start_time, stop_time = (_parse_time(cell, header) for cell in (start, stop))
     except ValueError as error:
-        raise _error_at(path, line, str(error)) from None
-    return _UpTime(line, host, start_time, stop_time, f"{start} to {stop}")
+        raise ConfigurationError(f"{where}: {error}") from None
+    return _UpTime(where, host, start_time, stop_time, f"{start} to {stop}")
 
 
 def _parse_time(text: str, header: _Header) -> float:
@@ -245,7 +239,3 @@ def _parse_date(
     if moment.tzinfo is None:
         moment = moment.replace(tzinfo=UTC)
     return (moment - datetime(1, 1, 1, tzinfo=UTC)).total_seconds()
-
-
-def _error_at(path: Path, line: int, reason: str) -> ConfigurationError:
-    return ConfigurationError(f"{path}, line {line}: {reason}")

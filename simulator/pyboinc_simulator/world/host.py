@@ -132,7 +132,6 @@ class Host:
         return availability.next_up_time()
 
     def _backlog(self, uptime: float) -> float:
-        """Return the queued tasks' processor time plus each running task's ``finish - uptime``."""
         return self._queued_seconds + self._sum_of_finish_uptimes - len(self._running) * uptime
 
     def _next_event_time(self, uptime: float, min_backlog: float) -> float:

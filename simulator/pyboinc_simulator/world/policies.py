@@ -14,7 +14,6 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
 
 DAY: Final = 86400.0
-
 MAX_SERVERS: Final = 1_000_000
 
 
@@ -119,9 +118,12 @@ class Policies:
 
     def with_values(self, **values: float) -> Policies:
         """Return a copy with the given attributes replaced, converted to their proper types."""
-        typed = {
-            name: _with_type_of(getattr(self, name), name, value) for name, value in values.items()
-        }
+        typed: dict[str, Any] = {}
+        for name, value in values.items():
+            kind = type(getattr(self, name))
+            if kind is int and value % 1 != 0:  # also true of NaN and infinity
+                raise ConfigurationError(f"{name}: {value!r} is not a whole number; give one")
+            typed[name] = kind(value) if kind in (bool, int) else value
         return replace(self, **typed)
 
 
@@ -159,14 +161,3 @@ class JobTemplate:
             "max_total_results": self.max_total_results,
             "max_success_results": self.max_success_results,
         }
-
-
-def _with_type_of(default: object, name: str, value: float) -> Any:
-    """Convert *value* to the type of *default* (bool, int or float)."""
-    if isinstance(default, bool):
-        return bool(value)
-    if isinstance(default, int):
-        if value % 1 != 0:  # also true of NaN and infinity
-            raise ConfigurationError(f"{name}: {value!r} is not a whole number; give one")
-        return int(value)
-    return value

@@ -14,8 +14,7 @@ from math import inf
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.world.clock import Clock
-from pyboinc_simulator.world.counters import Counters
-from pyboinc_simulator.world.daemons import Backend
+from pyboinc_simulator.world.daemons import Backend, Counters
 from pyboinc_simulator.world.feeder import Feeder, Unsent
 from pyboinc_simulator.world.host_record import HostRecord
 from pyboinc_simulator.world.jobs import Deadlines, Job, Task
@@ -73,8 +72,6 @@ class Server:
 
     def handle_event(self, job: Job, event: Event, instance: int = 0) -> None:
         self.backend.apply(job, job.state.after(event, instance))
-
-    # Work requests.
 
     def send_work(
         self, host: HostRecord, now: float, seconds: float, backlog: float, on_fraction: float
@@ -168,10 +165,7 @@ class Server:
         self._schedulers_free_at[self._schedulers_free_at.index(free_at)] = replied_at
         return replied_at
 
-    # The ends of tasks.
-
     def accept_report(self, host: HostRecord, task: Task) -> None:
-        """Process a host's report of a finished task."""
         job, event, counters = task.job, task.report, self.counters
         if self.on_task_event is not None:
             self.on_task_event(event, task)

@@ -153,7 +153,6 @@ class StateTable:
         return change
 
     def compute_change(self, state: WorkunitState, event: int, instance: int) -> StateChange:
-        """Apply the rules to see what an event does to a job in *state*."""
         rows = self._apply_event(state.workunit, state.results, event, instance)
         return self._change_to(rows, state.results)
 
@@ -246,7 +245,6 @@ def _is_transition_idle(workunit: Workunit, results: Results) -> bool:
 
 
 def client_report(event: int, instance: int) -> Report:
-    """Build the client report that corresponds to *event*."""
     match event:
         case Event.RIGHT:
             return Report.success(instance, RIGHT_OUTPUT)

@@ -74,7 +74,6 @@ class World:
         return self.clock.now
 
     def create_job(self, sequence: int, template: JobTemplate) -> Job:
-        """Create a job.  *sequence* is the caller's own number for it."""
         return self.server.create_job(sequence, template)
 
     def cancel(self, job: Job) -> None:
@@ -82,7 +81,6 @@ class World:
         self.server.handle_event(job, Event.CANCEL)
 
     def reissue(self, job: Job) -> None:
-        """Run a finished job again."""
         self.server.handle_event(job, Event.REISSUE)
 
     def run(self, until: float = inf) -> None:
