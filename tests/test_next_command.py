@@ -136,6 +136,12 @@ def test_the_highest_limit_and_all_files(tmp_path: Path) -> None:
     )
 
 
+@pytest.mark.parametrize("advice", ["--memory 4xyz", "--disk 0", "--quorum 1", "--serve 80"])
+def test_a_host_suggests_only_valid_resource_limits(tmp_path: Path, advice: str) -> None:
+    """Settings: advice with a malformed value, or about any other setting, is ignored."""
+    assert suggested_settings([failure(f"oops; give {advice}")], JobDirectory(tmp_path)) == {}
+
+
 def test_many_files_that_are_alike(tmp_path: Path) -> None:
     """Settings: jobs that name a file each need a pattern, as those not tried name others."""
     there = JobDirectory(tmp_path)

@@ -59,6 +59,14 @@ def test_frames_are_the_slaves_own_innermost_last() -> None:
     ]
 
 
+@pytest.mark.parametrize("root", ["C:\\Python", "d:/Python", "\\\\server\\Python"])
+def test_library_frames_from_windows_are_not_the_slaves_own(root: str) -> None:
+    """Own frames: an absolute path is a library's, whichever system the host runs."""
+    text = THROUGH_A_LIBRARY.replace("/usr/lib/python3.11", root)
+    assert [frame.file for frame in own_frames(text)] == ["app_slave.py"]
+    assert "  at app_slave.py, line 5" in describe_cause(group_by_cause([failure(0, text)])[0])
+
+
 def test_of_several_tracebacks_the_last_counts() -> None:
     """Own frames: an error raised while another was handled is the one that ended the slave."""
     text = OWN.format(number=1) + "\nDuring handling of the above...\n\n" + THROUGH_A_LIBRARY

@@ -2,7 +2,7 @@
 
 A host reports a failure only as text.  If a higher limit or a missing file would help, that text
 ends with advice in a fixed form, which is parsed here.  Hosts are not trusted, so a suggested flag
-must be a known setting, and a suggested file must be one that may be sent.
+must be a valid limit, and a suggested file must be one that may be sent.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
@@ -18,7 +19,7 @@ from pyboinc.config.table import BY_NAME
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.next_command import RUN_CELL_AGAIN, directory_suffix, with_settings
 
-_LIMIT_ADVICE_PATTERN = r"; give --([a-z-]+) ([0-9.]+[A-Za-z]*)$"
+_LIMIT_ADVICE_PATTERN = r"; give --(memory|disk|max-output|delay-bound) ([0-9.]+[A-Za-z]*)$"
 """Matches advice such as "; give --memory 4GB", with which a host may end its error message."""
 
 _MISSING_FILE_PATTERN = re.compile(
@@ -51,8 +52,8 @@ def suggested_settings(failures: Sequence[Failure], directory: JobDirectory) -> 
     settings: dict[str, object] = {}
     for cause in {failure.cause for failure in failures}:
         for flag, value in re.findall(_LIMIT_ADVICE_PATTERN, cause):
-            setting = BY_NAME.get(flag.replace("-", "_"))
-            if setting is not None:
+            setting = BY_NAME[flag.replace("-", "_")]
+            with suppress(ValueError):  # a malformed value
                 values = (value, settings.get(setting.name, value))
                 settings[setting.name] = max(values, key=setting.read)
     if include := _patterns_to_include(failures, directory):

@@ -34,7 +34,7 @@ _OUTCOMES_WITHOUT_ERROR = ("success", "in progress", "not needed", WITHDRAWN, IN
 
 # In the traceback of an exception group, lines start with "| ".
 _FRAME_PATTERN = re.compile(r' *(?:\| )?  File "([^"]*)", line ([0-9]{1,9})(?:, in (.*))?')
-_LIBRARY_FRAME_PATTERN = re.compile(r'^ *(?:\| )?  File "[/<]', re.MULTILINE)
+_LIBRARY_FRAME_PATTERN = re.compile(r'^ *(?:\| )?  File "(?:[/\\<]|[A-Za-z]:[/\\])', re.MULTILINE)
 
 _INCLUDE_ADVICE_PATTERN = re.compile(r" \(a slave has the files that are sent with it: .*\)$")
 """The advice that a slave appends to its error when a file was not sent; shown only once."""
@@ -79,14 +79,14 @@ def own_frames(stderr: str) -> list[Frame]:
     """Return the frames of the last traceback in *stderr* that are in the slave's own files.
 
     The slave's runner prints those file names relative to the job directory, whereas library paths
-    are absolute.  The innermost frame comes last.
+    are absolute, in POSIX or Windows form.  The innermost frame comes last.
     """
     lines = stderr.splitlines()
     starts = [n for n, line in enumerate(lines) if line.startswith("Traceback (most recent")]
     frames = []
     for number in range(starts[-1] if starts else 0, len(lines)):
         match = _FRAME_PATTERN.fullmatch(lines[number])
-        if match and not match[1].startswith(("/", "<")):
+        if match and not _LIBRARY_FRAME_PATTERN.match(lines[number]):
             file, line_number, function = match.groups(default="")
             code = lines[number + 1].strip() if number + 1 < len(lines) else ""
             file, function, code = map(excerpt_line, (file, function, code))
