@@ -1,8 +1,8 @@
 """Submits the jobs of a batch and handles their outcomes, for master programs and executors.
 
-An *outcome* is a job's output or failure report.  It arrives in new/ and moves to old/ once
-handled.  A *phase* is one call of ``pyboinc_master``.  The process may be killed at any moment,
-because :meth:`Batch.commit` always works in this order:
+An *outcome* is a job's output or failure report.  Its file, an *arrival*, appears in new/ and moves
+to old/ once handled.  A *phase* is one call of ``pyboinc_master``.  The process may be killed at
+any moment, because :meth:`Batch.commit` always works in this order:
 
 * sync the spool, the log of the calls that the program and its handlers made;
 * sync the journal, which commits those calls and lists the handled outcomes;
@@ -29,7 +29,7 @@ from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
 from pyboinc.master import master_faults
-from pyboinc.master.batch_opening import BatchOpener, save_replacements
+from pyboinc.master.batch_opening import BatchOpener, save_record_and_switch_archives
 from pyboinc.master.caller import Caller
 from pyboinc.master.calls import Calls
 from pyboinc.master.changed_slaves import update_slaves
@@ -129,6 +129,7 @@ class Batch:
         self.directory.master_lock.suspend()
 
     def open(self, for_executor: bool = False) -> None:
+        """Lock the directory, and start or resume its batch; see :class:`BatchOpener`."""
         directory, settings, run = self.directory, self.settings, self.caller.run_token
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
         opener = BatchOpener(
@@ -150,9 +151,9 @@ class Batch:
         directory.master_lock.resume()
         if self.phase in directory.journal.phases:
             self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
-            archives, program = self.calls.archives, self.caller.program
-            update_slaves(directory, archives, self.settings, program, self.phase)
-            save_replacements(directory, self.backend)
+            accept, program = self.settings.accept_changes, self.caller.program
+            update_slaves(directory, self.calls.archives, accept, program, self.phase)
+            save_record_and_switch_archives(directory, self.backend)
 
     def _interruption_error(self) -> Interrupted:
         record = self.directory.record  # None, for example, if another master holds the lock
@@ -167,15 +168,16 @@ class Batch:
 
     def make_jobs(self) -> None:
         """Submit every committed call, unless earlier runs have handled all their outcomes."""
-        record = self.directory.run_record
         self.calls.continue_at(self.phase, self.directory.journal.phases[self.phase])
-        if record.batch is not None and not record.reruns and self._is_all_handled():
+        if self._is_replay_only():
             self._submitter.defer()
         else:
             self._submitter.submit_all()
 
-    def _is_all_handled(self) -> bool:
-        journal = self.directory.journal
+    def _is_replay_only(self) -> bool:
+        record, journal = self.directory.run_record, self.directory.journal
+        if record.batch is None or record.reruns:  # never submitted, or `pyboinc rerun` was used
+            return False
         handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))
 
@@ -186,7 +188,7 @@ class Batch:
     def withdraw_uncalled(self) -> None:
         """Cancel the unfinished jobs that the program no longer needs, and archive the others."""
         if self.uncalled:
-            self.collect_due_outcomes()  # moves their outcomes to old/
+            self.triage_arrivals()  # moves their outcomes to old/
             self.uncalled.withdraw_unfinished(self.phase)
 
     # Handling outcomes.
@@ -195,7 +197,7 @@ class Batch:
         """Return the number of unhandled calls in this phase and the earlier ones."""
         return self.directory.program.count_up_to(self.phase) - len(self.handled)
 
-    def collect_due_outcomes(self) -> list[OutcomeFile]:
+    def triage_arrivals(self) -> list[OutcomeFile]:
         """Tidy up new/, and return the outcomes there that this phase must handle, in order.
 
         Duplicates are quarantined, outcomes that the program no longer needs move to old/, and
@@ -203,24 +205,24 @@ class Batch:
         """
         self.uncalled.unarchive_called()
         arrivals = self.directory.collect_arrivals()
-        duplicates = [outcome.file for outcome in arrivals if outcome.sequence in self.handled]
+        duplicates = [arrival.file for arrival in arrivals if arrival.sequence in self.handled]
         if duplicates:
             self.directory.quarantine("a second outcome of a job already handled", *duplicates)
         phase_of = self.directory.program.phase_of
         self.uncalled.archive_uncalled(arrivals)
         due = [
-            outcome
-            for outcome in arrivals
-            if outcome.sequence not in self.handled and phase_of(outcome.sequence) == self.phase
+            arrival
+            for arrival in arrivals
+            if arrival.sequence not in self.handled and phase_of(arrival.sequence) == self.phase
         ]
-        # Keep the order of the previous run: floating-point sums depend on it.
+        # Keep the order in which the previous run handled them: floating-point sums depend on it.
         earlier_order = self.directory.journal.earlier_order
-        due.sort(key=lambda outcome: earlier_order.get(outcome.sequence, len(earlier_order)))
+        due.sort(key=lambda arrival: earlier_order.get(arrival.sequence, len(earlier_order)))
         return self.uncalled.reissue_withdrawn(due)
 
     def handle_due_outcomes(self, handle: OutcomeHandler) -> bool:
         """Call *handle* with each outcome that is due; return whether there were any."""
-        arrivals = self.collect_due_outcomes()
+        arrivals = self.triage_arrivals()
         for start in range(0, len(arrivals), OUTCOMES_PER_COMMIT):
             self._handle_group(arrivals[start : start + OUTCOMES_PER_COMMIT], handle)
             self._owner.show()
@@ -229,15 +231,15 @@ class Batch:
 
     def _handle_group(self, arrivals: Sequence[OutcomeFile], handle: OutcomeHandler) -> None:
         """Handle *arrivals* and commit them together, even if a handler raises partway through."""
-        handled: list[OutcomeFile] = []
+        to_commit: list[OutcomeFile] = []
         try:
             for arrival in arrivals:
                 if self._handle_new(arrival, handle):
-                    handled.append(arrival)
+                    to_commit.append(arrival)
                 if self.interrupts.is_stop_requested:
                     break
         finally:
-            self.commit(handled)
+            self.commit(to_commit)
 
     def _handle_new(self, arrival: OutcomeFile, handle: OutcomeHandler) -> bool:
         """Handle and record an outcome; return False if it was skipped."""
@@ -258,21 +260,21 @@ class Batch:
         self.directory.journal.add_handled(arrival.sequence, arrival.kind, self.calls.position)
         return True
 
-    def call_handler(self, arrival: OutcomeFile, outcome: Any, handle: OutcomeHandler) -> None:
+    def call_handler(self, arrival: OutcomeFile, content: Any, handle: OutcomeHandler) -> None:
         crash_point("handle", arrival.file)
-        handle(arrival, outcome)
+        handle(arrival, content)
         self.handled.add(arrival.sequence)
         crash_point("handled", arrival.file)
 
-    def commit(self, handled: Sequence[OutcomeFile] = ()) -> None:
-        """Persist new calls, submit them as jobs, and move the *handled* outcomes to old/."""
+    def commit(self, arrivals: Sequence[OutcomeFile] = ()) -> None:
+        """Persist new calls, submit them as jobs, and move the handled *arrivals* to old/."""
         directory = self.directory
         if not self.calls.archives.are_saved():
             self.calls.archives.save_to_run_record()
         directory.spool.sync()
         directory.journal.sync()
         self._submitter.submit_new()
-        directory.move_to_old(handled)
+        directory.move_to_old(arrivals)
 
     # Waiting and reporting.
 
@@ -292,7 +294,7 @@ class Batch:
         counts = self.backend.counts()
         if not counts.total or counts.done + counts.failed != counts.total:
             return
-        late_arrivals = self.collect_due_outcomes()
+        late_arrivals = self.triage_arrivals()
         if not late_arrivals:
             called = self.directory.program.jobs_up_to(self.phase)
             missing = [job for job in called if job not in self.handled]
@@ -315,8 +317,8 @@ class Batch:
         if self.interrupts.is_stop_requested or self.must_stop:
             raise KeyboardInterrupt
 
-    def tell(self, note: str | None) -> None:
-        if note:
+    def tell(self, *notes: str | None) -> None:
+        for note in filter(None, notes):
             self.display.note(note)
 
     def tell_once(self, note: str) -> None:

@@ -40,7 +40,7 @@ from pyboinc.printed import pluralize
 class BatchOpener:
     """Opens *directory* for *program*, which is None in a notebook.
 
-    An executor checks each of its calls itself, so *for_executor* skips the check of the slaves.
+    An executor (*for_executor*) packs and checks its functions itself, and counts calls, not jobs.
     """
 
     directory: JobDirectory
@@ -61,44 +61,44 @@ class BatchOpener:
             self.display.note(note)
         open_backend = find_backend(settings.backend)
         directory.lock()
-        must_discard = self._load_batch(fresh)
+        must_discard = fresh and self._load_for_fresh_start()
+        if not fresh:
+            directory.load()
         if directory.record is not None and directory.record.abandoned:
-            self._abandon_batch()  # finish what a killed run began
+            self._abandon_batch()  # a run with --fresh was killed while doing this
         elif must_discard:
             self._check_settings()
             self._abandon_batch()
         with ExitStack() as on_error:
             backend = on_error.enter_context(closing(open_backend(directory, settings)))
-            if directory.record is None or not directory.spool:  # it has no jobs yet
-                self._start_batch()
+            has_jobs = directory.record is not None and len(directory.spool) > 0
+            if has_jobs:
+                self._refuse_other_backend_or_copy()
+                self._update_record_and_slaves()
             else:
-                self._check_backend_and_directory()
-                self._resume_batch()
+                self._start_batch()
             if not settings.quiet:
                 say(self._banner())
-            if directory.spool:
-                save_replacements(directory, backend)
+            if has_jobs:
+                save_record_and_switch_archives(directory, backend)
             on_error.pop_all()
         return backend
 
-    def _load_batch(self, fresh: bool) -> bool:
-        """Load the existing batch, and return whether it must be discarded because of *fresh*."""
+    def _load_for_fresh_start(self) -> bool:
+        """Load what is readable of the existing batch; return whether there is one to discard."""
         try:
             self.directory.load()
-            # If the previous run failed before making any call, there is nothing to discard.
-            return fresh and bool(self.directory.journal.phases)
+            return bool(self.directory.journal.phases)  # none if its run died before any call
         except (DirectoryDamaged, CheckpointMismatch) as damage:
-            if not fresh:
-                raise
-            reason = str(damage).partition("; ")[0]  # without the advice
-        if self.directory.record is None:
-            say(f"pyboinc: the unfinished jobs of the earlier batch are not cancelled: {reason}")
-        return True
+            if self.directory.record is None:
+                cause = str(damage).partition("; ")[0]  # errors read "cause; advice"
+                say(f"pyboinc: the unfinished jobs of the earlier batch are not cancelled: {cause}")
+            return True
 
     def _check_settings(self) -> None:
         """Raise if a new batch could not start, so that the old one is not set aside in vain."""
         path, settings = self.directory.path, self.settings
-        IncludedFiles(path.resolve(), settings.include)
+        IncludedFiles(path.resolve(), settings.include)  # raises if a pattern can't be used
         open_backend = find_backend(settings.backend)
         with closing(open_backend(JobDirectory(path, read_only=True), settings)) as backend:
             backend.check_settings()
@@ -150,7 +150,7 @@ class BatchOpener:
         self._merge_settings_into(record)
         directory.begin(record)
 
-    def _check_backend_and_directory(self) -> None:
+    def _refuse_other_backend_or_copy(self) -> None:
         directory, settings, record = self.directory, self.settings, self.directory.run_record
         command = master_command(directory, self.program)
         if record.backend != settings.backend:
@@ -163,8 +163,7 @@ class BatchOpener:
             accepting = with_settings(command, {"accept_copy": True})
             copies.refuse_copy(directory, accepting, command_for_new_batch(command, record))
 
-    def _resume_batch(self) -> None:
-        """Bring the run record and the slaves up to date; :func:`save_replacements` saves that."""
+    def _update_record_and_slaves(self) -> None:
         directory, settings, archives = self.directory, self.settings, self.calls.archives
         record = directory.run_record
         self._merge_settings_into(record)
@@ -172,8 +171,8 @@ class BatchOpener:
             archives.include = tuple(record.include)
         self.calls.classes.add(record.modules)
         if not self.for_executor:
-            note = update_slaves(directory, archives, settings, self.program, phase=1)
-            if note:
+            accept = settings.accept_changes
+            if note := update_slaves(directory, archives, accept, self.program, phase=1):
                 self.display.note(note)
         if record.directory != str(directory.path):
             self.display.note(f"this job directory was {record.directory} before; continuing here")
@@ -235,8 +234,8 @@ class BatchOpener:
         return f"pyboinc {__version__}  backend={backend}  seed={record.seed}  {state}"
 
 
-def save_replacements(directory: JobDirectory, backend: Backend) -> None:
-    """Save the run record, and tell the backend which versions of the slaves its jobs must run.
+def save_record_and_switch_archives(directory: JobDirectory, backend: Backend) -> None:
+    """Save the run record, and tell the backend which edited slaves replace those of its jobs.
 
     Every run tells the backend, because the run that chose them may have been killed first.
     """

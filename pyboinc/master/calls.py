@@ -31,13 +31,13 @@ def current_calls() -> Calls | None:
 
 
 class Calls:
-    """The calls that the program makes in this run; *include* names extra files for its slaves."""
+    """Encodes and records this run's calls; *include* names extra files for their slaves."""
 
     def __init__(self, directory: JobDirectory, include: tuple[str, ...]) -> None:
         self._directory = directory
         self.classes = UserClasses(directory.path)
         self.archives = SlaveArchives(directory, self.classes, include)
-        self.replay = CallReplay(directory, self.classes)
+        self._replay = CallReplay(directory, self.classes, unordered_end=0)
         self.position = 0
         """The index of the next call.  If such a call is already recorded, it must be repeated."""
         self._phase = 1
@@ -57,10 +57,10 @@ class Calls:
 
     def continue_at(self, phase: int, position: int, repeated: int = 0) -> None:
         """Move to *position* in *phase*; the next *repeated* calls may come in any order."""
-        if phase != self._phase:
+        if phase != self._phase:  # the program may have written files for its slaves in between
             self.archives.forget_slaves()
         self._phase, self.position = phase, position
-        self.replay.allow_any_order(until=position + repeated)
+        self._replay = CallReplay(self._directory, self.classes, unordered_end=position + repeated)
 
     def record_call(self, slave: str, value: Any, limits: Mapping[str, Any]) -> int:
         """Record a call, or check it if it repeats a recorded one; return its index."""
@@ -72,7 +72,7 @@ class Calls:
         self.archives.preload_for_input(data)
         spool, call_jobs = self._directory.spool, self._directory.program
         if self.position < len(call_jobs):
-            self.replay.check(self.position, _Call(archive.slave, limits, data))
+            self._replay.match(self.position, _Call(archive.slave, limits, data))
             return self._advance()
         job = None
         if len(call_jobs) < len(spool):  # some earlier jobs belong to no call
@@ -118,8 +118,8 @@ class Calls:
         journal = self._directory.journal
         self.position = position
         self._known_jobs = None  # release the jobs that these calls took
-        self._directory.program.truncate(max(position, journal.call_count))
-        self._directory.spool.truncate(journal.job_count)
+        journal.program.truncate(max(position, journal.call_count))  # journalled calls must stay
+        self._directory.spool.truncate(journal.job_count)  # as must the jobs of all earlier runs
 
     def input_of(self, index: int) -> Any:
         spool = self._directory.spool
@@ -138,27 +138,25 @@ class _Call(NamedTuple):
 
 
 def _may_be_renamed(slave: str, directory: JobDirectory) -> bool:
+    """Whether the file of *slave* is gone, so that its calls match those of any other slave."""
     return not (slave.endswith(FUNCTION_SUFFIX) or (directory.path / slave).exists())
 
 
 class CallReplay:
     """Checks that a restarted program's handlers repeat the calls recorded in *directory*.
 
-    Each must match in slave, limits and input.  The calls for one result may come in a different
-    order, as when the handler iterates over a set.
+    Each must match in slave, limits and input.  The calls for one result, which end at the index
+    *unordered_end*, may come in a different order, as when the handler iterates over a set.
     """
 
-    def __init__(self, directory: JobDirectory, classes: UserClasses) -> None:
+    def __init__(self, directory: JobDirectory, classes: UserClasses, unordered_end: int) -> None:
         self._directory = directory
         self._classes = classes
-        self.allow_any_order(until=0)
-
-    def allow_any_order(self, until: int) -> None:
-        self._unordered_end = until
+        self._unordered_end = unordered_end
         self._jobs_by_digest: dict[bytes, list[int]] = defaultdict(list)  # filled when needed
 
-    def check(self, index: int, call: _Call) -> None:
-        """Raise :class:`ReplayMismatch` unless *call* may be the program's call at *index*."""
+    def match(self, index: int, call: _Call) -> None:
+        """Move the recorded call that equals *call* to *index*, or raise ``ReplayMismatch``."""
         call_jobs = self._directory.program
         difference = self._difference(self._call_of_job(call_jobs.job_of(index)), call)
         if difference is None:

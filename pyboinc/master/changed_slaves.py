@@ -3,18 +3,18 @@
 A job names its *archive*, a packed version of its slave.  The slave is packed again and compared
 with those archives.  That is done per *phase* (call of ``pyboinc_master``), because the program may
 write a file in between that the next phase's slaves need.  ``SLAVE_CASES`` in
-:mod:`pyboinc.reuse.decisions` then says whether the unfinished jobs switch to the current version.
+:mod:`pyboinc.reuse.decisions` then says whether the unfinished jobs switch to the current version:
+they do if no output is at stake or the user accepts the change; otherwise the user is asked.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container
+from collections.abc import Container, Set
 from pathlib import Path
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
 from pyboinc.app.program_files import describe_changes_since
-from pyboinc.config import Settings
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import as_ranges, jobs_in
@@ -44,16 +44,12 @@ ArchivesByPhase = dict[int, set[str]]
 
 
 def update_slaves(
-    directory: JobDirectory,
-    archives: SlaveArchives,
-    settings: Settings,
-    program: Path | None,
-    phase: int,
+    directory: JobDirectory, packer: SlaveArchives, accept: bool, program: Path | None, phase: int
 ) -> str:
     """Switch the unfinished jobs of *phase* to the current slaves; return a note, maybe empty.
 
-    Raises :class:`CheckpointMismatch` if the user must choose what happens to earlier results.
-    The caller must save the run record.
+    Raises :class:`CheckpointMismatch` if the user must choose what happens to earlier results and
+    has not chosen to *accept* the changes.  The caller must save the run record.
     """
     # Files that the program writes for its slaves are no edits.  If their content differs, the
     # program makes its calls again, and those are compared with the earlier jobs.
@@ -63,28 +59,24 @@ def update_slaves(
     output_count = sum(outcome.kind != ERROR for outcome in outcomes)
     facts = SlaveFacts(
         is_notebook=program is None and not pseudo_file_name(),
-        accepts_changes=settings.accept_changes,
+        accepts_changes=accept,
         changed_since_outcomes=bool(changes),
         has_outputs=output_count > 0,
-        has_only_failures=bool(changes) and _has_only_failures(directory),
+        has_only_failures=bool(changes) and _can_retry_every_job(directory),
     )
     case = decide(SLAVE_CASES, facts)
-    command, changes_text = master_command(directory, program), list_changes(changes)
+    command, changes_text = master_command(directory, program), join_changes(changes)
     if case.decision is Decision.ASK:
         directory.save(directory.run_record)  # so that the next command need not repeat the limits
-        program_changes = _find_program_changes(directory, program) if phase == 1 else []
-        if program_changes:
-            changes_text += f". Inputs may differ too: {list_changes(program_changes)}"
-        choices = _describe_choices(directory, command, inputs_may_differ=bool(program_changes))
+        input_changes = _find_input_changes(directory, program) if phase == 1 else []
+        if input_changes:
+            changes_text += f". Inputs may differ too: {join_changes(input_changes)}"
+        choices = _describe_choices(directory, command, inputs_may_differ=bool(input_changes))
         raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
     if case.decision is Decision.RETRY_FAILED:
-        # Mark the failed jobs as withdrawn; a master reissues every withdrawn job that it needs.
-        record, failed = directory.run_record, {file.sequence for file in directory.outcomes()}
-        directory.journal.forget(failed)  # first, so that the next run repeats this after a crash
-        record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
-        directory.save(record)
+        _withdraw_failed_jobs(directory)
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
-        _use_current_slaves(directory, archives, phase, settings.accept_changes, generated)
+        _use_current_slaves(directory, packer, phase, accept, generated)
     return case.message.format(
         changes=changes_text,
         results=pluralize(output_count, "result"),
@@ -92,7 +84,7 @@ def update_slaves(
     )
 
 
-def _find_program_changes(directory: JobDirectory, program: Path | None) -> list[str]:
+def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[str]:
     """Return the changes, other than to slaves, that affect the recorded calls of *program*."""
     recorded, edition = recorded_fingerprint(directory), directory.journal.edition
     if recorded is None or program is None:
@@ -125,11 +117,7 @@ def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: 
 
 
 def _use_current_slaves(
-    directory: JobDirectory,
-    archives: SlaveArchives,
-    phase: int,
-    accept: bool,
-    generated_files: Container[str],
+    directory: JobDirectory, packer: SlaveArchives, phase: int, accept: bool, generated: Set[str]
 ) -> None:
     """Make the unfinished jobs of *phase* run the current version of their slaves.
 
@@ -142,21 +130,30 @@ def _use_current_slaves(
     if accept:
         phases.update(filter(None, map(directory.program.phase_of, record.jobs_to_redo())))
     for slave, archives_by_phase in archives_in_use(directory).items():
-        old_versions = {old for number in phases for old in archives_by_phase.get(number, ())}
-        if not old_versions or not (directory.path / slave).exists():
+        old_archives = {old for number in phases for old in archives_by_phase.get(number, ())}
+        if not old_archives or not (directory.path / slave).exists():
             continue  # the jobs of a deleted slave keep running its archive
-        current = archives.pack(slave).digest
-        for old in sorted(old_versions):
+        current = packer.pack(slave).digest
+        for old in sorted(old_archives):
             changes = versions.changes(old, current, renames={})
             if changes and accept:
                 versions.accept(old, current)
-            elif changes and all(change.is_write_to(generated_files) for change in changes):
+            elif changes and all(change.is_write_to(generated) for change in changes):
                 continue  # these jobs need the files that were generated for them
             versions.replace(old, current)
-    record.packages |= archives.local_packages()
+    record.packages |= packer.local_packages()
 
 
-def _has_only_failures(directory: JobDirectory) -> bool:
+def _withdraw_failed_jobs(directory: JobDirectory) -> None:
+    """Have the jobs so far, all failed, done again: a master reissues withdrawn jobs it needs."""
+    record, failed = directory.run_record, {outcome.sequence for outcome in directory.outcomes()}
+    directory.journal.forget(failed)  # first, so that the next run repeats this after a crash
+    record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
+    directory.save(record)
+
+
+def _can_retry_every_job(directory: JobDirectory) -> bool:
+    """Whether every outcome is a failure, and no handler's call or later phase builds on one."""
     journal = directory.journal
     return (
         len(journal.phases) <= 1
@@ -165,7 +162,7 @@ def _has_only_failures(directory: JobDirectory) -> bool:
     )
 
 
-def list_changes(changes: list[str]) -> str:
+def join_changes(changes: list[str]) -> str:
     """Join the first few *changes* for a message."""
     return shorten_list(changes, 3, "; ")
 
@@ -186,27 +183,25 @@ def find_slave_changes(
     If *phase* is None, a slave counts as unchanged if it matches any phase.  Writes to
     *ignored_files*, and those by the program's result handlers, do not count.
     """
-    record = directory.run_record
+    record, versions = directory.run_record, SlaveVersions(directory)
     changes, phrases = find_changed_reads(directory), set()
-    # Storage format 1 packed slaves differently, so trust its own list of hashes first.
-    if not record.files or find_changes_since_format_1(directory):
-        versions = SlaveVersions(directory)
-        for slave, archives in archives_in_use(directory).items():
-            if phase is not None and phase not in archives:
-                continue
-            name = versions.current_name(slave, archives[max(archives)])
-            if name is None:
-                changes.append(Change(slave, "is gone"))
-                continue
-            packed = pack(directory.path, name, record.include)
-            if record.packages:
-                installed = installed_versions(packed.external)
-                phrases.update(describe_version_changes(record.packages, installed))
-            versions.add(packed.digest, packed.data)
-            compared = archives if phase is None else {phase: archives[phase]}
-            changes += _changes_unless_a_phase_matches(
-                versions, compared, packed.digest, renames={slave: name}
-            )
+    # Storage format 1 packed slaves differently, so its archives would always seem changed.
+    is_unchanged_format_1 = record.files and not compare_format_1_hashes(directory)
+    slaves = {} if is_unchanged_format_1 else archives_in_use(directory)
+    for slave, by_phase in slaves.items():
+        if phase is not None and phase not in by_phase:
+            continue
+        name = versions.current_name(slave, by_phase[max(by_phase)])  # it may have been renamed
+        if name is None:
+            changes.append(Change(slave, "is gone"))
+            continue
+        packed = pack(directory.path, name, record.include)
+        if record.packages:
+            installed = installed_versions(packed.external)
+            phrases.update(describe_version_changes(record.packages, installed))
+        versions.add(packed.digest, packed.data)
+        compared = by_phase if phase is None else {phase: by_phase[phase]}
+        changes += _compare_with_phases(versions, compared, packed.digest, renames={slave: name})
     if changes:
         by_handlers = HandlerLog(directory.path, directory.journal.edition).changed_files
         for change in changes:
@@ -215,14 +210,13 @@ def find_slave_changes(
     return sorted(phrases)
 
 
-def _changes_unless_a_phase_matches(
-    versions: SlaveVersions, archives: ArchivesByPhase, current: str, renames: dict[str, str]
+def _compare_with_phases(
+    versions: SlaveVersions, by_phase: ArchivesByPhase, current: str, renames: dict[str, str]
 ) -> list[Change]:
+    """Return nothing if the *current* archive matches any phase; else how the last one differs."""
     changes: list[Change] = []
-    for phase in sorted(archives):
-        changes = []
-        for archive in archives[phase]:
-            changes += versions.changes(archive, current, renames)
+    for _, archives in sorted(by_phase.items()):
+        changes = [change for old in archives for change in versions.changes(old, current, renames)]
         if not changes:
             break
     return changes
@@ -260,7 +254,7 @@ def archives_in_use(directory: JobDirectory) -> dict[str, ArchivesByPhase]:
     return in_use
 
 
-def find_changes_since_format_1(directory: JobDirectory) -> list[str]:
+def compare_format_1_hashes(directory: JobDirectory) -> list[str]:
     """Return the changed files of a batch in storage format 1, which lists each file's hash."""
     path, record = directory.path, directory.run_record
     recorded = [name for name in (record.program, *record.slaves) if name]

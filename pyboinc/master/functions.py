@@ -112,11 +112,10 @@ def _master_for(path: Path, settings: Mapping[str, Any], caller: Caller) -> Mast
     session = sys.modules.get("pyboinc.executor.session")
     had_executors = session is not None and session.finish_at(path)
     master = _masters.get(path)
-    if master is None:
-        return Master(path, settings, caller)
-    if master.caller.run_token is not caller.run_token:
-        _masters.pop(path).directory.close()
-        return Master(path, settings, caller)
+    if master is None or master.caller.run_token is not caller.run_token:
+        if master is not None:
+            _masters.pop(path).directory.close()
+        return Master(path, settings, caller, follows_executors=False)
     if settings:
         raise ConfigurationError(
             "only the first pyboinc_master of a program takes settings; "

@@ -1,7 +1,7 @@
 """Saves the variables that ``make_calls`` sets, and restores them in runs that skip calling it.
 
-The *parameters* that it only reads are saved too.  The next run may compute different ones, for
-example at random, and handlers must see those that the calls were made with.
+Its *parameters*, the variables that it only reads, are saved too.  After ``angle = random()`` at
+the top of the program, the next run's handlers must see the angle that the calls were made with.
 
 There is one record per *phase* (call of ``pyboinc_master``) and *edition* (version of the program's
 calls).  It can be megabytes long, so it is a file of its own, and ``run.json`` has only its digest.
@@ -44,7 +44,7 @@ class _Record(TypedDict):
     refused: dict[str, str]  # the reason for each value that cannot be encoded
     rebound: list[str]  # the variables that got a new object, rather than a modified one
     random: dict[str, Any]  # the states of the random generators afterwards
-    read: _Parameters
+    read: _Parameters  # the variables that were only read
 
 
 class ProgramVariables:
@@ -54,9 +54,13 @@ class ProgramVariables:
         self._directory = directory
         self._store = directory.state / "variables"
 
-    def _load(self, phase: int) -> _Record | None:
+    def _recorded_digest(self, phase: int) -> str | None:
+        """Return the file name of *phase*'s record; in the index, "0.2" is edition 0, phase 2."""
         key = f"{self._directory.journal.edition}.{phase}"
-        digest = self._directory.run_record.variables.get(key)
+        return self._directory.run_record.variables.get(key)
+
+    def _load(self, phase: int) -> _Record | None:
+        digest = self._recorded_digest(phase)
         if digest is None:
             return None
         data = read_verified(self._store / digest, digest, "what make_calls has set")
@@ -71,22 +75,19 @@ class ProgramVariables:
         The current edition's records are kept until the journal has switched to the new *edition*.
         """
         run_record, current = self._directory.run_record, self._directory.journal.edition
-        digests = {
-            key: digest
-            for key, digest in run_record.variables.items()
-            if key.startswith(f"{current}.")
+        index = {
+            key: name for key, name in run_record.variables.items() if key.startswith(f"{current}.")
         }
         if edition != current:
-            for unused in set(disk.listing_if_any(self._store)).difference(digests.values()):
+            for unused in set(disk.listing_if_any(self._store)).difference(index.values()):
                 disk.remove(self._store / unused)
-        digest = digests.get(f"{current}.{phase}")
         if tracker is not None:
             data = json.dumps(_record_of(tracker)).encode()
-            digest = sha256(data).hexdigest()
+            index[f"{edition}.{phase}"] = digest = sha256(data).hexdigest()
             write_if_changed(self._store / digest, data)
-        if digest is not None:
-            digests[f"{edition}.{phase}"] = digest
-        run_record.variables = digests
+        elif carried_over := self._recorded_digest(phase):
+            index[f"{edition}.{phase}"] = carried_over
+        run_record.variables = index
 
     def is_incomplete(self, phase: int) -> bool:
         """Whether *phase* set variables that could not be recorded, such as an open file."""
@@ -113,28 +114,28 @@ class ProgramVariables:
         return warnings + self.restore(tracker.function, phase=1)
 
     def restore(
-        self, make_calls: Callable[[], object], phase: int, has_set_the_rest: bool = False
+        self, make_calls: Callable[[], object], phase: int, repeated_its_calls: bool = False
     ) -> list[str]:
         """Restore the variables that *make_calls* set for *phase* in an earlier run.
 
-        *has_set_the_rest* means that this run has already set those that could not be recorded.
+        If it has just *repeated_its_calls*, it has itself set those that could not be recorded.
         """
         record = self._load(phase)
         if record is None:
             return []
         restore_random_states(record["random"])
-        failures = {} if has_set_the_rest else dict(record["refused"])
+        problems = {} if repeated_its_calls else dict(record["refused"])
         warnings = []
         try:
             values = decode_values(b64decode(record["values"]))
-            failures |= restore_values(changeable_variables(make_calls), values, record["rebound"])
+            problems |= restore_values(changeable_variables(make_calls), values, record["rebound"])
             warnings = _restore_parameters(make_calls, record["read"])
         except (EncodeError, RejectedResult) as error:
-            failures["variables"] = str(error)
+            problems["variables"] = str(error)
         return warnings + [
             f"make_calls had set {name}, which this run cannot restore ({reason}); set it outside "
             "of make_calls"
-            for name, reason in failures.items()
+            for name, reason in problems.items()
         ]
 
 
@@ -142,10 +143,10 @@ def _record_of(tracker: VariableTracker) -> _Record:
     variables = changeable_variables(tracker.function)
     changed = tracker.changed_names(variables)
     rebound = [name for name in changed if id(variables[name].value) != tracker.ids.get(name)]
-    data, omitted = encode_values(values_with_aliases(changed, variables))
+    data, unencodable = encode_values(values_with_aliases(changed, variables))
     return {
         "values": b64encode(data).decode(),
-        "refused": {name: reason for name, reason in omitted.items() if name in changed},
+        "refused": {name: reason for name, reason in unencodable.items() if name in changed},
         "rebound": sorted(rebound),
         "random": random_states(),
         "read": _find_parameters(tracker),
@@ -161,8 +162,8 @@ def _find_parameters(tracker: VariableTracker) -> _Parameters:
     sizes = {name: len(encode_values({name: value})[0]) for name, value in parameters.items()}
     while sum(sizes.values()) > _MAX_PARAMETER_BYTES:
         del sizes[max(sizes, key=lambda name: sizes[name])]
-    data, omitted = encode_values({name: parameters[name] for name in sizes})
-    unsaved = [name for name in parameters if name not in sizes or name in omitted]
+    data, unencodable = encode_values({name: parameters[name] for name in sizes})
+    unsaved = [name for name in parameters if name not in sizes or name in unencodable]
     # The digest of a set is useless, because it differs from process to process.
     comparable = [name for name in unsaved if type(values[name]) not in (set, frozenset)]
     return {

@@ -3,8 +3,8 @@
 This module gathers the facts, and the tables in :mod:`pyboinc.reuse.decisions` draw the
 conclusions: whether to call ``make_calls`` again, and if so, whether its new calls replace the
 recorded ones.  A *fingerprint* covers the program's code, arguments and reads, and is stored per
-*edition*, a numbered version of the calls.  A *phase* is one call of ``pyboinc_master``; a program
-may skip a phase whose answer it has saved in a file.
+*edition*, a numbered version of the calls.  A *phase* is one call of ``pyboinc_master``.  A program
+that saves a phase's answer in a file may skip that phase next time, and so begin with another one.
 """
 
 from __future__ import annotations
@@ -17,13 +17,8 @@ from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.config import Settings
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.master import changed_slaves
 from pyboinc.master.caller import program_arguments
-from pyboinc.master.changed_slaves import (
-    find_changes_since_format_1,
-    find_relevant_slave_changes,
-    find_slave_changes,
-    list_changes,
-)
 from pyboinc.master.next_command import command_for_new_batch, master_command, with_settings
 from pyboinc.reuse.decisions import CallFacts, ProgramFacts
 from pyboinc.reuse.fingerprint import Fingerprint, recorded_fingerprint, take_fingerprint
@@ -35,11 +30,11 @@ from pyboinc.reuse.random_states import random_states
 from pyboinc.reuse.reachable_variables import reachable_variables
 from pyboinc.reuse.recorder import ReadKind
 
-HANDLERS_CHANGED = "the code that handles results changed, so its calls are made again"
+HANDLERS_CHANGED = "the code that handles results may act differently, so its calls are made again"
 _JOBS_REDONE = "jobs are being redone, so the calls that followed from their results are made again"
 
 _LATER_PHASE = "which phase of the program it is"
-"""The incomparable source of calls that were not made by the program's first ``pyboinc_master``."""
+"""Stored among a fingerprint's ``incomparable_sources`` if executors ran before its calls."""
 
 
 @dataclass
@@ -56,7 +51,8 @@ class Fingerprinter:
     follows_executors: bool
 
     def __post_init__(self) -> None:
-        # Hash these now, because make_calls may modify the variables that it reads.
+        # Hash these now, because make_calls may modify the variables that it reads.  "Early" ones
+        # were set before PyBOINC was imported, so the reads that produced them went unrecorded.
         self._notebook_code = hash_function(self.make_calls) if self.program is None else None
         early = PROGRAM_READS.early_variables
         variables = reachable_variables(self.make_calls) if early and self.program else {}
@@ -106,17 +102,17 @@ class RunComparison:
     ) -> None:
         self._directory = directory
         self._program = fingerprinter.program
-        self._is_notebook = self._program is None
-        # A notebook user was not asked about changed slaves, so there every change counts.
-        find_changes = find_slave_changes if self._is_notebook else find_relevant_slave_changes
-        self._slave_changes = find_changes(directory, phase=1)
+        if self._program is None:  # a notebook user was not asked about slaves: any change counts
+            self._slave_changes = changed_slaves.find_slave_changes(directory, phase=1)
+        else:
+            self._slave_changes = changed_slaves.find_relevant_slave_changes(directory, phase=1)
         edition, recorded = directory.journal.edition, recorded_fingerprint(directory)
         self._handler_log = HandlerLog(directory.path, edition)
         self._has_fingerprint = recorded is not None
         self._recorded = recorded or Fingerprint()
         self._current = fingerprinter.take(recorded, edition) if recorded else Fingerprint()
-        self._was_later_phase = _LATER_PHASE in self._recorded.incomparable_sources
-        self._follows_executors = fingerprinter.follows_executors
+        self._followed_executors_then = _LATER_PHASE in self._recorded.incomparable_sources
+        self._follows_executors_now = fingerprinter.follows_executors
         self._program_changes = self._find_program_changes()
         self._initial_random_states = random_states()
         self.program_facts = ProgramFacts(
@@ -129,36 +125,37 @@ class RunComparison:
             reads_incomparable_data=bool(
                 self._current.incomparable_sources or self._recorded.incomparable_sources
             ),
-            phases_may_have_shifted=self._has_other_function() or self._may_skip_phases(),
+            phases_may_have_shifted=self._has_other_make_calls() or self._may_skip_phases(),
         )
+        self.why_later_calls_are_outdated = self._check_later_calls()
 
     def _find_program_changes(self) -> list[str]:
         if self._has_fingerprint:
             return self._recorded.changes(self._current)
         if self._directory.run_record.files:
-            return find_changes_since_format_1(self._directory)
-        return [self._general_reason()]  # an executor made the recorded calls
+            return changed_slaves.compare_format_1_hashes(self._directory)
+        return [self._unspecific_change()]  # an executor made the recorded calls
 
-    def _general_reason(self) -> str:
-        if self._follows_executors or self._was_later_phase:
+    def _unspecific_change(self) -> str:
+        if self._follows_executors_now or self._followed_executors_then:
             return "the recorded calls belong to another phase of this program"
         return "the program makes different calls now"
 
-    def _other_program(self) -> str | None:
+    def _other_program_name(self) -> str | None:
         name = self._recorded.program
         return name if name and name != self._current.program else None
 
     def _other_program_exists(self) -> bool:
         """Whether a different program made the recorded calls, as opposed to this one renamed."""
-        name = self._other_program()
+        name = self._other_program_name()
         return name is not None and (self._directory.path / name).is_file()
 
-    def _has_other_function(self) -> bool:
+    def _has_other_make_calls(self) -> bool:
         is_same_program = self._recorded.program == self._current.program
         return is_same_program and self._recorded.function not in ("", self._current.function)
 
     def _may_skip_phases(self) -> bool:
-        """Whether the program saved a file after a phase and is now looking for that file."""
+        """Whether the program looks for a file it saved after a phase: ``if exists("best")``."""
         directory, log = self._directory, self._handler_log
         has_ended_phase = directory.is_handled_up_to(1) or bool(directory.run_record.reruns)
         may_have_more_phases = len(directory.journal.phases) > 1 or not log.has_program_ended()
@@ -169,7 +166,7 @@ class RunComparison:
             and log.was_changed_between_phases(PROGRAM_READS.patterns_looked_for())
         )
 
-    def reason_later_calls_are_outdated(self) -> str | None:
+    def _check_later_calls(self) -> str | None:
         """Return why handlers or later phases may make different calls now; None if they won't."""
         # The last phase began only after all earlier phases were fully handled.
         directory, last_phase = self._directory, max(self._directory.journal.phases)
@@ -178,21 +175,15 @@ class RunComparison:
         old_code, code = self._recorded.paths[ReadKind.CODE], self._current.paths[ReadKind.CODE]
         if self._program_changes or not code.items() <= old_code.items():
             return HANDLERS_CHANGED
-        if self._has_fingerprint and self._handler_log.have_inputs_changed():
-            return HANDLERS_CHANGED
-        return None
+        reads_changed = self._has_fingerprint and self._handler_log.have_inputs_changed()
+        return HANDLERS_CHANGED if reads_changed else None
 
     def call_facts(self, recorded: CallJobMap) -> CallFacts:
         """Compare the new calls, which are in ``directory.program``, with the *recorded* ones."""
         directory, calls = self._directory, self._directory.program
         jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
-        done = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
+        succeeded = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
         reuses_every_job = self._count_reused_jobs() == len(jobs)
-        # Different calls are either another phase's or a new draw.  Rule out the draw.
-        is_no_new_draw = reuses_every_job or random_states() == self._initial_random_states
-        first_slaves = [directory.spool.call(job).slave for job in recorded.jobs(0, 1)]
-        was_executor = any(slave.endswith(FUNCTION_SUFFIX) for slave in first_slaves)
-        alternates = self._is_notebook or self._was_later_phase or was_executor
         return CallFacts(
             **asdict(self.program_facts),
             makes_same_calls=jobs == recorded_jobs,
@@ -200,26 +191,40 @@ class RunComparison:
             makes_all_recorded_calls=all(calls.call_of(job) is not None for job in recorded_jobs),
             makes_only_earlier_calls=bool(jobs) and reuses_every_job,
             makes_fewer_calls=len(jobs) < len(recorded_jobs),
-            is_other_phase=self._has_other_function() or (is_no_new_draw and not self._is_notebook),
+            is_other_phase=self._begins_with_other_phase(reuses_every_job),
             looked_for_saved_answers=self._handler_log.was_changed_between_phases(
                 PROGRAM_READS.names[ReadKind.MATCHES]
             ),
-            reuses_some_result=any(calls.call_of(job) is not None for job in done),
-            may_switch_silently=not done or not jobs or alternates,
+            reuses_some_result=any(calls.call_of(job) is not None for job in succeeded),
+            may_switch_silently=not succeeded or not jobs or self._is_directory_shared(recorded),
         )
+
+    def _begins_with_other_phase(self, reuses_every_job: bool) -> bool:
+        """Whether different calls mean a skipped phase, rather than new random inputs.
+
+        Chance is not the cause if no random number was drawn, or if every input is an earlier one.
+        """
+        may_be_chance = not reuses_every_job and random_states() != self._initial_random_states
+        return self._has_other_make_calls() or (self._program is not None and not may_be_chance)
+
+    def _is_directory_shared(self, recorded: CallJobMap) -> bool:
+        """Whether notebook cells or executors take turns here, so different calls are normal."""
+        first_slaves = [self._directory.spool.call(job).slave for job in recorded.jobs(0, 1)]
+        was_executor = any(slave.endswith(FUNCTION_SUFFIX) for slave in first_slaves)
+        return self._program is None or self._followed_executors_then or was_executor
 
     def _count_reused_jobs(self) -> int:
         earlier_job_count = self._directory.journal.job_count
         return sum(job < earlier_job_count for job in self._directory.program.jobs())
 
-    def fill_in(self, template: str, choices: str = "") -> str:
+    def format_message(self, template: str, choices: str = "") -> str:
         """Fill in the message of a case with the numbers, changes and commands of this run."""
         directory = self._directory
         total, earlier = len(directory.program), self._count_reused_jobs()
         new = total - earlier
         changes = list(dict.fromkeys(self._program_changes + self._slave_changes))
         return template.format(
-            changes=list_changes(changes) or self._general_reason(),
+            changes=changed_slaves.join_changes(changes) or self._unspecific_change(),
             total=total,
             earlier=earlier,
             new_jobs="1 is a new job" if new == 1 else f"{new:,} are new jobs",
@@ -227,10 +232,10 @@ class RunComparison:
             choices=choices,
         )
 
-    def choices(self) -> str:
+    def describe_choices(self) -> str:
         """Return the user's options when no earlier result matches the new calls."""
         assert self._program is not None, "no case asks the user of a notebook"
-        command, other = master_command(self._directory, self._program), self._other_program()
+        command, other = master_command(self._directory, self._program), self._other_program_name()
         choices = (
             f"  {with_settings(command, {'keep_results': True})}\n"
             "      run the new calls, and keep the earlier results for a run that needs them\n"

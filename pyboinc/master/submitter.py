@@ -29,47 +29,48 @@ class Submitter:
     show_progress: Callable[[int, int], None]
     is_deferred: bool = False
     """Whether submitting was skipped, so that the backend may not know the jobs."""
-    _count: int = 0  # the jobs that were submitted or deferred
+    _job_count: int = 0  # submitted or deferred so far
 
     def defer(self) -> None:
         """Submit nothing for now, because every outcome is already here."""
-        self.is_deferred, self._count = True, len(self.directory.spool)
-        # Keep hosts from starting on a later phase too: its slave may have changed.
-        self.backend.all_is_handled()
+        self.is_deferred, self._job_count = True, len(self.directory.spool)
+        # Do not start the hosts: they would take a later phase's jobs, whose slave may be outdated.
+        self.backend.all_is_handled()  # a notification, so that it can clean up
 
     def submit_all(self) -> None:
         """Submit all calls made so far, and let hosts start."""
         directory, record = self.directory, self.directory.run_record
-        self.is_deferred, self._count = False, len(directory.spool)
+        self.is_deferred, self._job_count = False, len(directory.spool)
         crash_point("begin batch")
-        batch = self.backend.begin_batch(record.token)
+        batch = self.backend.begin_batch(record.token)  # or find it, if it exists
         if batch != record.batch:
             directory.name_batch(batch)
-        must_update_old_jobs = record.reruns or record.withdrawn or record.replacements
-        if not must_update_old_jobs:
+        # Hosts may start during submission, unless jobs must first be redone or get a new slave.
+        if not (record.reruns or record.withdrawn or record.replacements):
             self.backend.start_early()
         crash_point("make jobs")
-        for first in range(0, max(self._count, 1), JOBS_PER_SUBMIT):
-            end = min(first + JOBS_PER_SUBMIT, self._count)
+        # Submit at least once, even no job: that also updates the batch's state and limits.
+        for first in range(0, max(self._job_count, 1), JOBS_PER_SUBMIT):
+            end = min(first + JOBS_PER_SUBMIT, self._job_count)
             self.backend.submit(first, end)
-            if self._count > JOBS_PER_SUBMIT:
-                self.show_progress(end, self._count)
+            if self._job_count > JOBS_PER_SUBMIT:
+                self.show_progress(end, self._job_count)
         reissue_reruns(directory, self.backend)
-        if record.withdrawn:  # do this first, or hosts would get jobs with the old limits
+        if record.withdrawn:  # before start(), or hosts would get these jobs with the old limits
             self.uncalled.reissue_withdrawn(directory.collect_arrivals())
         directory.write_checkpoint()
         self.backend.start()
 
     def submit_new(self) -> None:
         total = len(self.directory.spool)
-        if total <= self._count:
+        if total <= self._job_count:
             return
         if self.is_deferred:
             self.submit_all()
         else:
             crash_point("make jobs")
-            self.backend.submit(self._count, total)
-            self._count = total
+            self.backend.submit(self._job_count, total)
+            self._job_count = total
 
     def reissue(self, jobs: Sequence[int]) -> None:
         """Have finished *jobs* done again, unless their outcomes have arrived meanwhile."""
