@@ -71,7 +71,7 @@ def forget_combinations() -> None:
     for value in set(made) - _WRITTEN:
         del made[value]
     CLASSES.by_class.pop(codec_types.IntFlags, None)
-    CLASSES._rebuilders.pop(("codec_types", "IntFlags"), None)
+    CLASSES._by_name.pop(("codec_types", "IntFlags"), None)
 
 
 def is_inert(value: Any) -> bool:

@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from pyboinc.codec import Registry, RejectedResult, decode, encode, same_value
+from pyboinc.codec import EncodeError, Registry, RejectedResult, decode, encode, same_value
 from pyboinc.codec.generators import generator_arguments, of_numpy
 
 NOTHING = Registry({})
@@ -124,3 +124,19 @@ def test_a_state_that_is_none_is_refused(name: str) -> None:
     data = pickle.dumps(Written(*HOSTILE[name]), 4)
     with pytest.raises(RejectedResult):
         decode(data, NOTHING)
+
+
+def test_a_seed_sequence_has_one_pool_size() -> None:
+    """Only a generator has its pool size among its seeds."""
+    data = pickle.dumps(Written(of_numpy, ("SeedSequence", 4, (1, (), 0, 4))), 4)
+    with pytest.raises(RejectedResult, match="are not what numpy writes"):
+        decode(data, NOTHING)
+
+
+def test_a_pool_that_is_too_large_is_named() -> None:
+    """The message has the argument to change, and its limit."""
+    encode(np.random.default_rng(np.random.SeedSequence(3, pool_size=64)))
+    sequence = np.random.SeedSequence(3, pool_size=65)
+    for value in (sequence, np.random.default_rng(sequence)):
+        with pytest.raises(EncodeError, match=r"^input\[0\]: .*pool_size from 4 to 64"):
+            encode([value])

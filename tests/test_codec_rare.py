@@ -14,7 +14,7 @@ from codec_types import Plain
 
 from pyboinc.codec import Budget, EncodeError, Registry, RejectedResult, decode, encode
 from pyboinc.codec.load_context import LoadContext
-from pyboinc.codec.registry import OwnClasses
+from pyboinc.codec.registry import ImportableClassRegistry
 
 CLASSES = Registry.from_modules([codec_types])
 EDGE = 2**61 - 1  # the modulus of hashes: the first number whose hash is not itself
@@ -69,12 +69,12 @@ def test_numbers_that_share_a_hash_are_counted_from_the_edge_on(far: int, others
 
 def test_a_class_is_looked_at_once() -> None:
     """Quick: what is known of a class is kept, and so is what is counted of it."""
-    for classes in (Registry.from_modules([codec_types]), OwnClasses()):
+    for classes in (Registry.from_modules([codec_types]), ImportableClassRegistry({})):
         shape = classes.rebuilder("codec_types", "Plain")
         assert shape is not None and shape is classes.rebuilder("codec_types", "Plain")
         assert classes.by_class[Plain] is shape
     for unknown in (("codec_types", "Missing"), ("missing", "Plain"), ("os", "path")):
-        assert OwnClasses().rebuilder(*unknown) is None
+        assert ImportableClassRegistry({}).rebuilder(*unknown) is None
 
 
 def test_without_dataclasses_a_list_is_no_state(monkeypatch: pytest.MonkeyPatch) -> None:

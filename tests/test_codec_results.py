@@ -19,7 +19,7 @@ from pyboinc import close_to, codec
 from pyboinc.codec import registry
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.codec.rebuilders import RefusingRebuilder
-from pyboinc.codec.registry import rebuilder_for
+from pyboinc.codec.registry import new_rebuilder
 from pyboinc.slave import ModuleRegistry
 
 X = np.arange(1.0, 12.0)
@@ -217,7 +217,7 @@ def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyP
         assert type(value).__name__ == "KruskalResult"
         if count == 0:
             asked.clear()
-    assert (len(asked), len(classes._rebuilders)) == (99, 1)
+    assert (len(asked), len(classes._by_name)) == (99, 1)
 
 
 def test_without_scipy_its_results_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -242,4 +242,4 @@ def test_what_a_result_holds_may_keep_it_at_home() -> None:
 
 def test_their_operators_are_rebuilt_by_value() -> None:
     """scipy's LinearOperator has a `__new__`, which only checks."""
-    assert type(rebuilder_for(optimize.LbfgsInvHessProduct)) is not RefusingRebuilder
+    assert type(new_rebuilder(optimize.LbfgsInvHessProduct)) is not RefusingRebuilder

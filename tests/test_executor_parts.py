@@ -42,7 +42,7 @@ def test_generated_code_keeps_the_globals_of_its_inner_functions() -> None:
     exec("def scale(x): return (lambda: factor * x)()", namespace)
     namespace["scale"].__module__ = "generated"
     data, _ = pickle_with_variables(namespace["scale"], Dependencies())
-    assert VariableReader(os.sep).read(data)(2) == 6
+    assert VariableReader(os.sep).load_and_assign(data)(2) == 6
 
 
 def test_a_freed_argument_is_not_mistaken_for_the_next(tmp_path: Path) -> None:

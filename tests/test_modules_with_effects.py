@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 from masters import MASTER, Place, Run
 from variants import swept
+
+from pyboinc.slave.program import Program
 
 SLAVE = """
 from helper import work
@@ -127,6 +130,18 @@ def test_a_slave_may_import_from_the_masters_file(
     assert ran.stderr == ""
     assert ran.stdout.splitlines()[0] == "The answer is 5"
     assert len(list(tmp_path.rglob("run.json"))) == 1
+
+
+def test_a_statement_that_failed_is_not_run_again(tmp_path: Path) -> None:
+    """A definition begins at its decorator, which is above the line that Python gives for it."""
+    master = "runs = []\n@print(len(runs.append(1)))\ndef f(): pyboinc_master()\nafter = 1\n"
+    (tmp_path / "app_master.py").write_text(master)
+    loader = Program(str(tmp_path), "app_slave.py").specs["app_master"].loader
+    assert loader is not None
+
+    loader.exec_module(module := ModuleType("app_master"))
+
+    assert (module.runs, module.after) == ([1], 1)
 
 
 def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None:

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import numpy as np
 import pytest
 from masters import Place
+
+from pyboinc.slave.seeds import seeds_record
 
 SLAVE = """
 import random
@@ -35,3 +39,17 @@ def test_jobs_that_draw_the_same_numbers(tmp_path: Path, draw: str) -> None:
     ran = place.run()
     assert ran.code == 0, ran
     assert ("jobs draw the same random numbers" in ran.stderr) == (draw not in OTHERS), ran.stderr
+
+
+def test_an_unknown_seed_is_not_recorded() -> None:
+    """Whatever stood for it, such as the generator's address, could be the same in two forks."""
+
+    def count_seeds(_generator: object) -> int:
+        return len(seeds_record(b"").splitlines())
+
+    without_seed = np.random.Generator(np.random.RandomState(1)._bit_generator)
+    with ThreadPoolExecutor(1) as thread:  # whose call stack has none of pytest's variables
+        none, unknown, known = thread.map(
+            count_seeds, [None, without_seed, np.random.default_rng(1)]
+        )
+    assert (unknown, known) == (none, none + 1)

@@ -35,6 +35,11 @@ def test_data_is_found_by_its_relative_name(tmp_path: Path) -> None:
     assert placed(program, tmp_path / "slot") == {"power.txt": "2", "data/a.csv": "1,2"}
 
 
+def test_a_name_may_begin_with_two_dots(tmp_path: Path) -> None:
+    """Such a file is not in the parent directory."""
+    assert placed(program_of(tmp_path, {"..a": "1"}), tmp_path / "slot") == {"..a": "1"}
+
+
 def test_a_slave_in_a_folder_finds_what_is_beside_it_and_above(tmp_path: Path) -> None:
     """By its path from the job directory, and from the slave's own; the former goes first."""
     files = {"slaves/a.csv": "a", "slaves/both.csv": "inner", "both.csv": "outer", "x/b.csv": "b"}

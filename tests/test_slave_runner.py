@@ -7,6 +7,7 @@ interpreter; the tests run with both.
 from __future__ import annotations
 
 import errno
+import ntpath
 import os
 from collections.abc import Iterator
 from pathlib import Path
@@ -343,9 +344,12 @@ def test_an_archive_that_can_not_be_unpacked(
     assert [path.name for path in tmp_path.iterdir() if path.is_file()] == ["a.zip"]
 
 
-@pytest.mark.parametrize("name", ["../x.py", "/x.py", "a//x.py", "./x.py", "a\\x.py"])
-def test_an_archive_stays_in_its_directory(tmp_path: Path, name: str) -> None:
+@pytest.mark.parametrize("name", ["../x.py", "/x.py", "a//x.py", "./x.py", "a\\x.py", "a/C:x.py"])
+def test_an_archive_stays_in_its_directory(
+    tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Archives: a member that would be written elsewhere is refused, and named."""
+    monkeypatch.setattr(os.path, "splitdrive", ntpath.splitdrive)  # as on Windows
     archive = pack(tmp_path / "a.zip", {name: "pass\n"})
     with pytest.raises(ConfigurationError, match="cannot be used: a member named"):
         unpack(str(archive), str(tmp_path / "a"))

@@ -88,10 +88,8 @@ class CloseTo:
         return True
 
     def _numbers_agree(self, a: Any, b: Any) -> bool:
-        if type(a) is int and type(b) is int:
+        if a == b or (type(a) is int and type(b) is int):
             return bool(a == b)
-        if a == b:
-            return True
         if complex in (type(a), type(b)) and not (_is_finite(a) and _is_finite(b)):
             return self._numbers_agree(a.real, b.real) and self._numbers_agree(a.imag, b.imag)
         if _is_nan(a) or _is_nan(b):

@@ -35,7 +35,7 @@ from pyboinc.codec.rebuilders import (
     Rebuilder,
     RefusingRebuilder,
 )
-from pyboinc.codec.registry import OWN_CLASSES, Registry, rebuilder_for
+from pyboinc.codec.registry import OWN_CLASSES, Registry, new_rebuilder
 from pyboinc.errors import RejectedResult
 
 
@@ -116,7 +116,7 @@ def node_without_registry(item: Any) -> Node:
     rebuilder = OWN_CLASSES.by_class.get(cls)
     rebuilder = rebuilder or OWN_CLASSES.rebuilder(cls.__module__, cls.__qualname__)
     if type(rebuilder) is RefusingRebuilder and cls not in VALUE_TYPES:
-        rebuilder = rebuilder_for(cls)  # a class of an installed package
+        rebuilder = new_rebuilder(cls)  # a class of an installed package
     if rebuilder is None or type(rebuilder) is RefusingRebuilder:
         return Node((cls, _leaf_key(item)))
     return node_of(item, rebuilder)

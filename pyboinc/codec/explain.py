@@ -3,7 +3,9 @@
     input.model.lock: cannot pickle '_thread.lock' object; each job has a process of its own: ...
 
 This runs only after `encode` has failed, so it decides nothing.  It searches the value breadth
-first, and reports the shortest path to an object that is itself unsupported.
+first, and reports the shortest path to an object that is itself unsupported.  The loader is the
+authority: an object without contents is tested by a *round trip*, that is, dumped and loaded.  A
+container would fail that test for any part of it, so it is checked by the rules for its type.
 """
 
 from __future__ import annotations
@@ -17,6 +19,7 @@ from typing import Any
 
 from pyboinc.codec.class_checks import full_name, is_scipy_bunch
 from pyboinc.codec.contents import NEW_OBJECT, contents_of, is_ordinary_instance, reduce_instance
+from pyboinc.codec.generators import is_generator_class
 from pyboinc.codec.inspection import MAPPINGS
 from pyboinc.codec.load_context import Budget, LoadContext, Refusal
 from pyboinc.codec.loader import load
@@ -46,10 +49,10 @@ class _Unsendable(Exception):
         super().__init__(reason if hint is None else f"{reason}; {hint}")
 
 
-def explain(
-    value: Any, what: str, registry: Registry, budget: Budget, error: Exception
+def find_unsendable_part(
+    value: Any, label: str, registry: Registry, budget: Budget, error: Exception
 ) -> tuple[str, str]:
-    """Return (path, reason) for the part of *value* that caused *error*; *what* names the root."""
+    """Return (path, reason) for the part of *value* that caused *error*; *label* names the root."""
     checker = _Checker(registry, budget)
     seen: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
     unvisited = deque([("", value, 1)])
@@ -59,7 +62,7 @@ def explain(
             continue
         seen[id(item)] = item
         if depth > budget.depth:
-            return _format_path(what, steps), f"nested more than {budget.depth} deep"
+            return _format_path(label, steps), f"nested more than {budget.depth} deep"
         if checker.is_always_accepted(item):
             continue
         try:
@@ -68,14 +71,14 @@ def explain(
             if not contents:
                 checker.check_round_trip(item)
         except Exception as item_error:  # noqa: BLE001 - user classes may raise anything
-            return _format_path(what, steps), _describe_error(item_error)
+            return _format_path(label, steps), _describe_error(item_error)
         unvisited.extend((steps + step, inner, depth + 1) for step, inner in contents)
-    return what, _describe_error(error)
+    return label, _describe_error(error)
 
 
-def _format_path(what: str, steps: str) -> str:
-    """Return a path such as "input.model" or "the input of call 3, its model"."""
-    path = f"{what}, its {steps.lstrip('.')}" if steps and " " in what else what + steps
+def _format_path(label: str, steps: str) -> str:
+    """Return "input.model" for a one-word *label*, or "the input of call 3, its model"."""
+    path = f"{label}, its {steps.lstrip('.')}" if steps and " " in label else label + steps
     if not steps or len(path) <= _MAX_PATH_LENGTH:
         return path
     return path[: _MAX_PATH_LENGTH - 20] + "..." + path[-20:]
@@ -98,7 +101,7 @@ class _Checker:
     def __init__(self, registry: Registry, budget: Budget) -> None:
         self._registry = registry
         self._budget = budget
-        # An Executor's registry sends the definitions in the user's program, so the advice differs.
+        # For the advice only: an Executor, whose registry has functions, needs no app_types.py.
         self._sends_definitions = bool(registry.functions)
 
     def is_always_accepted(self, item: Any) -> bool:
@@ -110,8 +113,8 @@ class _Checker:
         cls = type(item)
         if cls is MethodType and self._is_registered_function(item.__func__):
             return
-        self._check_is_not_code(item)
-        _check_is_not_array_subclass(item)
+        self._check_is_data(item)
+        _check_is_not_numpy_or_pandas_subclass(item)
         if cls is defaultdict:
             name = getattr(item.default_factory, "__qualname__", "")
             if "<" in name:  # a lambda, or a function inside another one
@@ -129,8 +132,11 @@ class _Checker:
         if error is None:
             return
         cls = type(item)
-        has_hint = suggest_replacement(cls) is not None and not _has_constructor(cls)
-        if isinstance(error, RejectedResult) and has_hint:  # the loader's reason would only confuse
+        if is_generator_class(cls):  # a supported class, so the loader names the exact cause
+            raise _Unsendable(_describe_error(error))
+        # Of an unknown class, the loader names only some internal function; a hint helps more.
+        is_unknown = isinstance(error, RejectedResult) and not _has_constructor(cls)
+        if is_unknown and suggest_replacement(cls) is not None:
             raise _Unsendable(f"{full_name(cls)} cannot be sent", cls)
         raise _Unsendable(_describe_error(error), cls)
 
@@ -145,7 +151,7 @@ class _Checker:
         rebuilder = self._registry.by_class.get(type(item))
         return type(rebuilder) is FunctionRebuilder and id(item) in rebuilder.names
 
-    def _check_is_not_code(self, item: Any) -> None:
+    def _check_is_data(self, item: Any) -> None:
         if isinstance(item, type):
             raise _Unsendable(f"a class cannot be sent ({full_name(item)}); send its name")
         if _is_function(item):
@@ -190,7 +196,7 @@ class _Checker:
             raise _Unsendable(_describe_error(error), cls) from None
         self._check_class(cls)
         if type(self._registry.by_class.get(cls)) is PartialRebuilder:
-            return
+            return  # its __reduce__ calls the class, which the loader allows for a partial
         if isinstance(reduction, str):
             raise _Unsendable(f"an object that is pickled by its name cannot be sent ({reduction})")
         _check_rebuild_function(cls, reduction.function)
@@ -204,7 +210,7 @@ class _Checker:
         except Refusal as error:
             raise _Unsendable(str(error)) from None
         if cls.__module__ == "__main__" or why_not_users_class(cls) is None:
-            return
+            return  # the user's own class: the search goes on into its attributes
         # The user cannot change the internals of a library's object, so it is blamed as a whole.
         for name, value in attributes.items():
             is_internal = name.startswith("_") or is_scipy_bunch(cls)
@@ -213,17 +219,18 @@ class _Checker:
 
 
 def _is_function(item: Any) -> bool:
-    if isinstance(item, (FunctionType, BuiltinFunctionType, MethodType)):
-        return True
-    is_wrapper = type(item).__module__ in ("builtins", "functools", "numpy")  # such as a ufunc
-    return is_wrapper and hasattr(item, "__name__") and callable(item)
+    """Return whether *item* is a function, a method, or a wrapper such as `numpy.sin`."""
+    is_wrapper = type(item).__module__ in ("builtins", "functools", "numpy")
+    is_plain = isinstance(item, (FunctionType, BuiltinFunctionType, MethodType))
+    return is_plain or (is_wrapper and hasattr(item, "__name__") and callable(item))
 
 
 def _has_constructor(cls: type) -> bool:
     return (cls.__module__, cls.__qualname__) in CONSTRUCTORS
 
 
-def _check_is_not_array_subclass(item: Any) -> None:
+def _check_is_not_numpy_or_pandas_subclass(item: Any) -> None:
+    """Reject, say, a `numpy.matrix`.  A subclass of a timestamp is left to the other checks."""
     supported = set(pandas_reducers())
     np: Any = sys.modules.get("numpy")
     if np is not None:
@@ -231,11 +238,9 @@ def _check_is_not_array_subclass(item: Any) -> None:
     supported_base = next((base for base in type(item).__mro__ if base in supported), None)
     if supported_base is None or supported_base is type(item) or isinstance(item, datetime):
         return
-    base_name = full_name(supported_base)
+    name, base_name = full_name(type(item)), full_name(supported_base)
     converter = base_name.replace("numpy.ndarray", "numpy.asarray")
-    raise _Unsendable(
-        f"{full_name(type(item))} is a subclass of {base_name}: send {converter}(value)"
-    )
+    raise _Unsendable(f"{name} is a subclass of {base_name}: send {converter}(value)")
 
 
 def _check_rebuild_function(cls: type, function: Any) -> None:

@@ -27,7 +27,7 @@ _GENERATOR_CLASSES = (
 _MAX_POSITIONS = {"pos": 624, "buffer_pos": 4}  # in a generator's buffer, by key in the state
 _MAX_SEEDS = 100  # integers in the entropy or the spawn key
 _DEFAULT_POOL_SIZE = 4
-_POOL_SIZES = range(4, 65)  # mixing the pool takes quadratic time
+_MAX_POOL_SIZE = 64  # mixing the pool takes quadratic time
 _GENERATOR_COST = 8_000  # the bytes that one generator counts as in the loader's budget
 
 
@@ -98,12 +98,12 @@ def _validate_and_build(context: LoadContext, args: tuple[Any, ...]) -> Any:
     class_name, state, seeds = args
     if class_name == "SeedSequence":
         _check_pool_size(state)
-        _check_seeds(seeds)
+        _check_seeds(seeds, lengths=(3,))
     else:
         if not _is_like(state, _fresh_state(class_name, state)):
             raise Refusal("the state of a numpy generator is not what numpy writes")
         if seeds is not None:
-            _check_seeds(seeds)
+            _check_seeds(seeds, lengths=(3, 4))  # the fourth is the pool size
     context.charge(_GENERATOR_COST)
     generator = of_numpy(class_name, state, seeds)
     VALUE_TYPES.add(type(generator))
@@ -138,12 +138,12 @@ def _is_like(state: Any, example: Any, key: str = "") -> bool:
 
 
 def _check_pool_size(size: Any) -> None:
-    if type(size) is not int or size not in _POOL_SIZES:
-        raise Refusal("a numpy SeedSequence with an unsupported pool size")
+    if type(size) is not int or not 4 <= size <= _MAX_POOL_SIZE:
+        raise Refusal(f"a numpy SeedSequence must have a pool_size from 4 to {_MAX_POOL_SIZE}")
 
 
-def _check_seeds(seeds: Any) -> None:
-    if type(seeds) is not tuple or len(seeds) not in (3, 4) or type(seeds[1]) is not tuple:
+def _check_seeds(seeds: Any, lengths: tuple[int, ...]) -> None:
+    if type(seeds) is not tuple or len(seeds) not in lengths or type(seeds[1]) is not tuple:
         raise Refusal("the seeds of a numpy generator are not what numpy writes")
     entropy, spawn_key, child_count, *pool_size = seeds
     if pool_size:

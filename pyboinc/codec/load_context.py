@@ -72,7 +72,7 @@ class Budget:
 
     * ``bytes``: the size of the pickle and, separately, the total that its opcodes copy;
     * ``opcodes``: the number of opcodes and, separately, of the parts of all keys;
-    * ``depth``: the nesting depth; at 200, ``repr``, ``==`` and ``copy.deepcopy`` are still safe;
+    * ``depth``: the nesting depth, at which a shared object counts only where it first occurs;
     * ``integer``: the size of one integer in bytes; 1,700 stays below Python's limit of 4,300
       digits for conversion to text;
     * ``key``: the number of parts (nested items) in one dictionary key or set item;

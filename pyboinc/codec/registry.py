@@ -6,6 +6,9 @@ instances without running the class's code.  A name that the registry does not k
     registry = Registry.from_modules([app_types])
     registry.rebuilder("app_types", "Point")    # an InstanceRebuilder
     registry.rebuilder("os", "system")          # None
+
+`Registry.rebuilder` is the cached lookup.  On a miss it calls `find_rebuilder`, which a subclass
+overrides to allow more classes, typically with `new_rebuilder` or `result_rebuilder`.
 """
 
 from __future__ import annotations
@@ -14,6 +17,7 @@ import os
 import sys
 from types import FunctionType, MethodType, ModuleType
 
+from pyboinc.codec import rebuilders
 from pyboinc.codec.class_checks import (
     RESULT_SUFFIXES,
     SCALARS,
@@ -27,19 +31,7 @@ from pyboinc.codec.class_checks import (
     why_not_rebuildable,
 )
 from pyboinc.codec.load_context import NotInstalled, Refusal, safe_text
-from pyboinc.codec.rebuilders import (
-    DictRebuilder,
-    EnumRebuilder,
-    FunctionRebuilder,
-    GetterRebuilder,
-    InstanceRebuilder,
-    ListRebuilder,
-    PartialRebuilder,
-    Rebuilder,
-    RefusingRebuilder,
-    ScalarRebuilder,
-    TupleRebuilder,
-)
+from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder, RefusingRebuilder
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -60,10 +52,7 @@ class Registry:
     """
 
     persistent_id: Callable[[Any], str | None] | None = None
-    """As in `pickle`: returns a name for an item that is stored outside the pickle, or None.
-
-    A subclass that sets this also overrides `persistent_load`.
-    """
+    """As in `pickle`: names an item stored outside the pickle, which `persistent_load` finds."""
 
     def __init__(
         self,
@@ -75,9 +64,8 @@ class Registry:
         self._trusted = tuple(trusted)
         self._aliases: dict[tuple[str, str], tuple[str, str]] = {}  # old name -> current name
         self.functions: dict[tuple[str, str], Callable[..., Any]] = {}
-        # The rebuilders that were made so far, by the class's name and by the class itself.
-        self._rebuilders: dict[tuple[str, str], Rebuilder] = {}
-        self.by_class: dict[type, Rebuilder] = {}
+        self._by_name: dict[tuple[str, str], Rebuilder] = {}  # the cache of `rebuilder`
+        self.by_class: dict[type, Rebuilder] = {}  # the same, plus the types of `functions`
         for (module, name), function in (functions or {}).items():
             self.add_function(module, name, function)
 
@@ -105,9 +93,8 @@ class Registry:
         """Record the other names under which *module* holds registered classes."""
         for name, value in list(vars(module).items()):
             defined_name = _name_of_class(value)
-            if defined_name is None or defined_name == (module.__name__, name):
-                continue
-            if self._classes.get(defined_name) is value:
+            is_renamed = defined_name != (module.__name__, name)
+            if defined_name and is_renamed and self._classes.get(defined_name) is value:
                 self._aliases[module.__name__, name] = defined_name
 
     def add_function(self, module: str, name: str, function: Callable[..., Any]) -> None:
@@ -118,34 +105,33 @@ class Registry:
 
     def rebuilder(self, module: str, name: str) -> Rebuilder | None:
         """Return the rebuilder for the class *name* of *module*; None if it is unknown."""
-        rebuilder = self._rebuilders.get((module, name))
+        rebuilder = self._by_name.get((module, name))
         if rebuilder is not None:
             return rebuilder
         rebuilder = self.find_rebuilder(module, name)
-        if type(rebuilder) is RefusingRebuilder:  # even hashing its class could run user code
-            self._rebuilders[module, name] = rebuilder
+        if type(rebuilder) is RefusingRebuilder:  # by name only: hashing its class could run code
+            self._by_name[module, name] = rebuilder
         elif rebuilder is not None and rebuilder is not self.by_class.get(rebuilder.cls):
-            # A known rebuilder under a new name is not cached: an attacker can invent many aliases.
-            self._rebuilders[module, name] = self.by_class[rebuilder.cls] = rebuilder
+            # Only a rebuilder's first name is cached, because a pickle can invent many aliases.
+            self._by_name[module, name] = self.by_class[rebuilder.cls] = rebuilder
         return rebuilder
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        """Look up a name that `rebuilder` has not cached.  Subclasses override this."""
+        """Return the rebuilder for a name that is not cached: a registered class, or its alias."""
         cls = self._classes.get((module, name))
         if cls is not None:
-            return rebuilder_for(cls, _is_among(cls, self._trusted))
-        outer, dot, inner = name.partition(".")
-        defined_name = self._aliases.get((module, outer))
-        if defined_name is None:
+            return new_rebuilder(cls, _is_among(cls, self._trusted))
+        outer, dot, inner = name.partition(".")  # "Old.Inner" is an alias if "Old" is one
+        if (module, outer) not in self._aliases:
             return None
-        real_module, real_outer = defined_name
+        real_module, real_outer = self._aliases[module, outer]
         return self.rebuilder(real_module, real_outer + dot + inner)
 
     def bound_method(self, instance: Any, name: str) -> Any:
         """Return the method *name* of *instance*; `Refusal` unless its function is known."""
         function = class_attribute(type(instance), name)
         if type(function) in (FunctionType, imported_attribute("functools", "_lru_cache_wrapper")):
-            # Use get(), not `in`: a subclass may supply a mapping that finds functions on demand.
+            # get(), not `in`: an Executor replaces `functions` by a dict that fills on demand.
             registered: Any = self.functions.get((function.__module__, function.__qualname__))
             if registered is function:
                 return MethodType(function, instance)
@@ -156,19 +142,16 @@ class Registry:
         raise Refusal("a persistent id is not allowed here")
 
 
-class OwnClasses(Registry):
+class ImportableClassRegistry(Registry):
     """A registry of every class in the running program that another program could import by name.
 
     Only `encode` may use it, because the values to encode come from this program and are trusted.
     """
 
-    def __init__(self) -> None:
-        super().__init__({})
-
     def rebuilder(self, module: str, name: str) -> Rebuilder | None:
-        rebuilder = self._rebuilders.get((module, name))
+        rebuilder = self._by_name.get((module, name))
         if rebuilder is not None and rebuilder.cls is not imported_attribute(module, name):
-            del self._rebuilders[module, name]  # the module was reloaded
+            del self._by_name[module, name]  # the module was reloaded
         return super().rebuilder(module, name)
 
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
@@ -176,18 +159,18 @@ class OwnClasses(Registry):
         if not isinstance(cls, type) or (cls.__module__, cls.__qualname__) != (module, name):
             return None
         reason = None if is_result_class(cls) else why_not_users_class(cls)
-        return RefusingRebuilder(cls, reason) if reason else rebuilder_for(cls, is_trusted(cls))
+        return RefusingRebuilder(cls, reason) if reason else new_rebuilder(cls, is_trusted(cls))
 
 
-OWN_CLASSES = OwnClasses()
+OWN_CLASSES = ImportableClassRegistry({})
 
 
-def rebuilder_for(cls: type, trusted: bool = False) -> Rebuilder:
+def new_rebuilder(cls: type, trusted: bool = False) -> Rebuilder:
     """Return a new rebuilder for *cls*; a `RefusingRebuilder` if its code would have to run."""
     if cls is imported_attribute("functools", "partial"):
-        return PartialRebuilder(cls)
+        return rebuilders.PartialRebuilder(cls)
     if _is_among(cls, (imported_attribute("operator", name) for name in _GETTERS)):
-        return GetterRebuilder(cls)
+        return rebuilders.GetterRebuilder(cls)
     reason = why_not_rebuildable(cls, trusted)
     if reason is not None:
         return RefusingRebuilder(cls, reason)
@@ -196,22 +179,23 @@ def rebuilder_for(cls: type, trusted: bool = False) -> Rebuilder:
 
         return SparseMatrixRebuilder(cls)
     if is_enum(cls):
-        return EnumRebuilder(cls)
+        return rebuilders.EnumRebuilder(cls)
     if issubclass(cls, tuple):
-        return TupleRebuilder(cls, trusted)
+        return rebuilders.TupleRebuilder(cls, trusted)
     if issubclass(cls, list):
-        return ListRebuilder(cls, trusted)
+        return rebuilders.ListRebuilder(cls, trusted)
     if issubclass(cls, dict):
-        return DictRebuilder(cls, trusted)
+        return rebuilders.DictRebuilder(cls, trusted)
     if issubclass(cls, SCALARS):
-        return ScalarRebuilder(cls, trusted)
-    return InstanceRebuilder(cls, trusted)
+        return rebuilders.ScalarRebuilder(cls, trusted)
+    return rebuilders.InstanceRebuilder(cls, trusted)
 
 
 def result_rebuilder(module: str, name: str) -> Rebuilder | None:
     """Return the rebuilder for *module*.*name*; None if that is not a result class.
 
-    A job may return a result class, such as scipy's ``OptimizeResult``, without registering it.
+    A *result class* is a library's record type, such as scipy's ``OptimizeResult``.  The registries
+    of masters and slaves fall back on this function, so that users need not register these.
     """
     package = result_package(module)
     if package is None:
@@ -244,7 +228,7 @@ def _search_package(package: str, module: str, name: str) -> Rebuilder | None:
     for candidate in (module, *others):
         cls = _names_in_module(candidate).get(name)
         if isinstance(cls, type) and is_result_class(cls):
-            rebuilder = rebuilder_for(cls)
+            rebuilder = new_rebuilder(cls)
             if type(rebuilder) is not RefusingRebuilder:
                 return rebuilder
     return None
@@ -260,14 +244,14 @@ def is_trusted(cls: type) -> bool:
 
 
 def why_not_users_class(cls: type) -> str | None:
-    """Return why *cls* is not one of the user's importable classes, or None."""
+    """Return why *cls* is not in a module of the user's, which a slave could import; or None."""
     if cls.__module__ == "__main__":
         return (
             f"class {cls.__qualname__} is defined in the program itself (__main__); "
             "move it to app_types.py"
         )
     package = sys.modules.get(cls.__module__.partition(".")[0])
-    path = getattr(package, "__file__", None) or _STANDARD_LIBRARY
+    path = getattr(package, "__file__", None) or _STANDARD_LIBRARY  # built-in modules have no file
     if "site-packages" in path or "dist-packages" in path or path.startswith(_STANDARD_LIBRARY):
         return f"{full_name(cls)} is not one of your own classes"
     return None

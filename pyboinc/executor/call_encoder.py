@@ -28,7 +28,7 @@ from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
 from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
-from pyboinc.codec.registry import Registry, rebuilder_for
+from pyboinc.codec.registry import Registry, new_rebuilder
 from pyboinc.errors import EncodeError
 from pyboinc.executor.pickles import is_local_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
@@ -67,7 +67,7 @@ class LoadedClassRegistry(Registry):
     def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
         cls = imported_attribute(module, name)
         # Trusted: calls come with a signed archive, so `__setstate__` may run.
-        return rebuilder_for(cls, trusted=True) if isinstance(cls, type) else None
+        return new_rebuilder(cls, trusted=True) if isinstance(cls, type) else None
 
 
 class _PathRegistry(Registry):

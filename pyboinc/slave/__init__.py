@@ -25,7 +25,7 @@ import time
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.rebuilders import Rebuilder, RefusingRebuilder
-from pyboinc.codec.registry import is_trusted, rebuilder_for, result_rebuilder
+from pyboinc.codec.registry import is_trusted, new_rebuilder, result_rebuilder
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
@@ -107,7 +107,7 @@ class ModuleRegistry(codec.Registry):
             # To decode such an output, the master would have to import its own program again.
             reason = f"class {name} is defined in the master's program ({module})"
             return RefusingRebuilder(cls, f"{reason}; move it to app_types.py")
-        return rebuilder_for(cls, self._trust_all or is_trusted(cls))
+        return new_rebuilder(cls, self._trust_all or is_trusted(cls))
 
 
 class Instance:

@@ -97,7 +97,8 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
 def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
     """Write the member *name* atomically into *directory*, unless it already has this content."""
     parts = name.split("/")
-    if any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
+    has_drive = any(os.path.splitdrive(part)[0] for part in parts)  # "C:x", on Windows
+    if has_drive or any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
         raise ValueError(f"a member named {name!r}")
     path = os.path.join(directory, *parts)
     try:

@@ -2,9 +2,9 @@
 
 The master's file is written to run as a program: it reads its arguments and data files, and calls
 ``pyboinc_master``.  In a slave that call fails, and the reading may fail too.  Such an error skips
-only the failing top-level statement, and execution continues with the next.  The statements after
-``pyboinc_master`` mostly process results, so from there on only imports and definitions of
-functions, classes and constants are executed.
+the rest of the failing top-level statement (and, the first time, of its line), and execution
+continues.  The statements after ``pyboinc_master`` mostly process results, so from there on only
+imports, definitions and assignments without calls are executed.
 """
 
 from __future__ import annotations
@@ -37,7 +37,8 @@ def resume_after_error(module: ModuleType, code: CodeType, error: BaseException)
     failed_line = _line_of(code, error)
     _handle_error(module, failed_line, error)
     for statement, compiled in compiled_statements(code):
-        if statement.lineno <= failed_line:
+        first_node = (getattr(statement, "decorator_list", None) or [statement])[0]
+        if first_node.lineno <= failed_line:
             continue
         is_past_master_call = MASTER_MARK in vars(module)
         if is_past_master_call and not _is_definition(statement):

@@ -75,9 +75,9 @@ class _MainSpec(ModuleSpec):
 class Program:
     """A slave and its local modules, unpacked in *directory*.
 
-    *slave* is the program's path relative to *directory*.  While installed, this object is an
-    import finder that serves the modules from ``specs``.  Raises ``OSError`` if *directory* cannot
-    be listed.
+    *slave* is the program's path relative to *directory*.  Call `prepare` (optional, before forks),
+    `install` and `execute`, in this order.  While installed, this object is an import finder that
+    serves the modules from ``specs``.  Raises ``OSError`` if *directory* cannot be listed.
     """
 
     def __init__(self, directory: str, slave: str) -> None:
@@ -86,26 +86,26 @@ class Program:
         self.path = os.path.join(directory, *slave.split("/"))
         self.main = ModuleType("__main__")
         self.code: CodeType | None = None  # until the slave is compiled
-        self._omits_imports = False
-        search_path = _search_path(directory)
-        import_path = [os.path.dirname(self.path), directory, *search_path]
+        self._omits_imports = False  # set together with `code`
+        libraries = _library_directories(directory)
+        import_path = [os.path.dirname(self.path), directory, *libraries]
         self._import_path = list(dict.fromkeys(import_path))  # without duplicates
         self.specs = dict(_find_modules(directory))
         self.specs.update(_find_modules_of_package(directory))
-        for searched in search_path:
-            self.specs.update(_find_modules(searched))
+        for library in libraries:
+            self.specs.update(_find_modules(library))
         self.classes = ModuleRegistry(
             name for name, spec in self.specs.items() if spec.origin != self.path
         )
         self._main_spec = self._make_main_spec()
-        self.data_files = _data_files(self)
+        self.data_files = _data_files(directory, self.path, self.specs)
 
     def _make_main_spec(self) -> _MainSpec:
-        # Children of `multiprocessing` import the program by this name; see the module `child`.
+        # A spawned child of `multiprocessing` is told only this name, so it spells out the path.
         name = "pyboinc.slave.child." + os.fsencode(f"{self.directory}//{self.slave}").hex()
         main = _MainSpec(name, _Loader(name, self.path), origin=self.path)
         main.has_location = True
-        # The slave's file may be importable under several names; the longest has its package.
+        # The slave may be importable as both "slave" and "package.slave"; the latter is wanted.
         aliases = [alias for alias, spec in self.specs.items() if spec.origin == self.path]
         package, _, _ = max(aliases, key=len, default="").rpartition(".")
         main.parent = package or None
@@ -126,7 +126,7 @@ class Program:
         self.main.__spec__ = self._main_spec
         self.main.__package__ = self._main_spec.parent  # for the slave's relative imports
         try:
-            self._compile_once()
+            self._compile_slave()
         except _COMPILE_ERRORS:
             pass  # execute() raises it again
         sys.modules["__main__"] = self.main
@@ -143,20 +143,20 @@ class Program:
     def execute(self) -> None:
         """Run the slave as ``__main__``; its exceptions propagate."""
         self.add_implicit_imports(self.main.__dict__)
-        exec(self._compile_once(), self.main.__dict__)
+        exec(self._compile_slave(), self.main.__dict__)
 
     def add_implicit_imports(self, namespace: dict[str, Any]) -> None:
         """Put PyBOINC's functions and ``app_types`` into *namespace*, if the slave omits imports.
 
         BOINC's documentation shows a slave that uses these names without any import statement.
         """
-        self._compile_once()
+        self._compile_slave()
         if self._omits_imports:
             namespace.update((name, getattr(pyboinc, name)) for name in _SLAVE_API)
             if "app_types" in self.specs:
                 exec("from app_types import *", namespace)
 
-    def _compile_once(self) -> CodeType:
+    def _compile_slave(self) -> CodeType:
         if self.code is None:
             self.code = compile_file(self.path)
             self._omits_imports = "pyboinc" not in names_in(self.code)
@@ -191,7 +191,10 @@ def _find_modules(directory: str, package: Sequence[str] = ()) -> Iterator[tuple
 
 
 def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]:
-    """Yield (qualified name, spec) for each module, if *directory* was originally a package."""
+    """Yield (qualified name, spec) for each module, if *directory* was originally a package.
+
+    If it was ``lab.sim``, then ``import lab.sim.model`` needs a ``lab``: installed, or else empty.
+    """
     try:
         package = read_bytes(os.path.join(directory, PACKAGE_FILE)).decode().split(".")
     except FileNotFoundError:
@@ -206,8 +209,8 @@ def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]
     yield from _find_modules(directory, package)
 
 
-def _search_path(directory: str) -> list[str]:
-    """Return the paths of the further directories with modules inside *directory*."""
+def _library_directories(directory: str) -> list[str]:
+    """Return the subdirectories of *directory* from which the slave also imports modules."""
     try:
         names = read_bytes(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
     except FileNotFoundError:
@@ -224,43 +227,42 @@ def _is_installed(name: str) -> bool:
         return False
 
 
-def _data_files(program: Program) -> list[str]:
-    """Return the paths of the data files of *program*, relative to its directory, sorted.
+def _data_files(directory: str, slave_path: str, specs: dict[str, ModuleSpec]) -> list[str]:
+    """Return the paths of the data files in *directory*, relative to it, sorted.
 
     These are all files other than modules, plus any module whose file name appears in the source
     code, because the program may run that file as a subprocess.
     """
-    module_paths = {spec.origin for spec in program.specs.values()} | {program.path}
+    module_paths = {spec.origin for spec in specs.values()} | {slave_path}
     paths = []
-    for parent, subdirectories, files in os.walk(program.directory, onerror=_raise):
+    for parent, subdirectories, files in os.walk(directory, onerror=_raise):
         subdirectories[:] = set(subdirectories) - {"__pycache__", EXECUTOR_DIRECTORY}
-        for name in set(files) - {PACKAGE_FILE, SEARCH_PATH_FILE}:
-            paths.append(os.path.join(parent, name))
+        names = set(files) - {PACKAGE_FILE, SEARCH_PATH_FILE}
+        paths += [os.path.join(parent, name) for name in names]
     sources = [read_bytes(path) for path in paths if path in module_paths]
 
     def is_data(path: str) -> bool:
         if path not in module_paths:
             return True
         file_name = os.path.basename(path).encode()
-        return path != program.path and any(file_name in source for source in sources)
+        return path != slave_path and any(file_name in source for source in sources)
 
-    return sorted(os.path.relpath(path, program.directory) for path in paths if is_data(path))
+    return sorted(os.path.relpath(path, directory) for path in paths if is_data(path))
 
 
 def place_data(program: Program, directory: str) -> None:
     """Put the data files of *program* into *directory*, the working directory of a slave.
 
-    A slave may refer to a file relative to the archive's root or to the slave's directory, so the
-    file is placed under both names.  Existing files are kept.  Small files are copied, and the
-    slave may modify them; larger ones are links to read-only files that jobs share.  Raises
-    ``OSError`` if the disk is full.
+    For the slave ``a/b/s.py``, the file ``a/b/x`` is also placed as ``b/x`` and ``x``.  Existing
+    files are kept.  Small files are copied, and the slave may modify them; larger ones are links to
+    read-only files that jobs share.  Raises ``OSError`` if the disk is full.
     """
     slave_directories = program.slave.split("/")[:-1]
     for depth in range(len(slave_directories) + 1):
         base = os.path.join(os.curdir, *slave_directories[:depth])
         for name in program.data_files:
             relative = os.path.relpath(name, base) if depth else name
-            if not relative.startswith(os.pardir):
+            if not relative.startswith(os.pardir + os.sep):
                 source = os.path.join(program.directory, name)
                 copy_or_link(source, os.path.join(directory, relative))
 

@@ -26,7 +26,7 @@ def seeds_record(job_input: bytes) -> bytes:
 
     The checksum is that of *job_input*, because the same job may run twice.
     """
-    digests = {_seed_digest(generator) for generator in _generators()}
+    digests = {_seed_digest(item) for item in _generators() if _seed_of(item) is not None}
     checksum = crc32(job_input)
     return b"".join(b"%08x %s\n" % (checksum, digest) for digest in sorted(digests))
 
@@ -46,7 +46,7 @@ def _seed_digest(generator: Any) -> bytes:
 
 
 def _seed_of(generator: Any) -> Any:
-    """Return a value that is the same for generators with the same seed.
+    """Return a value that is the same for generators with the same seed; None if it is unknown.
 
     A Mersenne Twister does not keep its seed, so the words of its state stand in for it.  They
     change only once every few hundred numbers.
@@ -60,6 +60,4 @@ def _seed_of(generator: Any) -> Any:
     if hasattr(generator, "get_state") and type(bit_generator).__name__ == "MT19937":
         return bit_generator.state["state"]["key"].tolist()  # a RandomState has no seed sequence
     sequence = numpy_seed_sequence(bit_generator)
-    if not hasattr(sequence, "entropy"):
-        return id(generator)  # the seed is unknown
-    return sequence.entropy, sequence.spawn_key
+    return (sequence.entropy, sequence.spawn_key) if hasattr(sequence, "entropy") else None

@@ -24,9 +24,9 @@ def _main() -> None:
     volunteers_modules = {name: sys.modules.pop(name) for name in _modules_of_pyboinc()}
     sys.path.insert(0, os.path.join(_ARCHIVE, ".parts", "library"))
     try:
-        from pyboinc.slave.calls.call_runner import do_calls
+        from pyboinc.slave.calls.call_runner import run_calls
 
-        output = do_calls(job, job_input, _ARCHIVE)
+        output = run_calls(job, job_input, _ARCHIVE)
     finally:
         for name in _modules_of_pyboinc():
             del sys.modules[name]

@@ -1,8 +1,10 @@
 """Rebuilds the functions, classes and other values that an ``Executor`` pickled by value.
 
-These pickles are trusted: they are part of a signed archive, or never leave the user's computer.
-Code is identified by its position in the source, so each Python version compiles it for itself.
-Stored pickles refer to the functions in this module by name.
+`executor.variable_pickler` writes these pickles, and `VariableReader` loads them.  They call the
+functions below by name, so the names are fixed.  A lambda, for example, is stored as
+``make_function(code_from_source("script.py", "<lambda>", line, 0), ...)``, then ``fill_function``.
+Code is thus identified by its position in the source, and each Python version compiles it itself.
+The pickles are trusted: they are part of a signed archive, or never leave the user's computer.
 """
 
 from __future__ import annotations
@@ -27,13 +29,11 @@ from .portable_paths import decode_path
 from .random_generators import new_generator
 from .random_streams import Streams
 
-_ALLOW_TOP_LEVEL_AWAIT = 0x2000
-"""``ast.PyCF_ALLOW_TOP_LEVEL_AWAIT``, for notebooks; the module ``ast`` takes long to import."""
-
+_ALLOW_TOP_LEVEL_AWAIT = 0x2000  # for notebooks; the flag's module, `ast`, takes long to import
 _MISSING = object()
 
 
-def codes_in_line(source: str | bytes, name: str, line: int) -> list[CodeType]:
+def codes_starting_at(source: str | bytes, name: str, line: int) -> list[CodeType]:
     """Return the code of each function called *name* that starts on this *line* of *source*.
 
     There can be several, if they are lambdas.  *source* is a file's path (str) or the text of a
@@ -59,7 +59,7 @@ def _codes_within(code: CodeType) -> Iterator[CodeType]:
 
 
 def code_from_source(source: str | bytes, name: str, line: int, index: int) -> CodeType:
-    return codes_in_line(source, name, line)[index]
+    return codes_starting_at(source, name, line)[index]
 
 
 def code_from_bytes(data: bytes, version: list[int]) -> CodeType:
@@ -118,7 +118,7 @@ def make_class(
     for key, item in attributes.items():  # one by one, because an Enum's namespace checks each
         namespace[key] = item
     cls = metaclass(name, bases, namespace)
-    if attributes["__qualname__"] == name:  # results refer to the class through its module
+    if attributes["__qualname__"] == name:  # top-level: pickling an instance looks the class up
         vars(sys.modules[attributes["__module__"]]).setdefault(name, cls)
     return cls
 
@@ -130,7 +130,7 @@ def fill_class(cls: type, attributes: dict[str, Any]) -> None:
 
 
 def decode_array(data: bytes) -> Any:
-    """Decode a numpy array or pandas object."""
+    """Decode a numpy array or pandas object; it is trusted, so the limits are generous."""
     return codec.decode(data, codec.Registry({}), SIGNED_BUDGET)
 
 
@@ -148,8 +148,8 @@ class VariableReader:
         self._is_same = is_same
         self._generators: dict[tuple[str, str, str], Any] = {}
 
-    def read(self, data: bytes) -> Any:
-        """Return the value in *data*, and set the variables that come with it."""
+    def load_and_assign(self, data: bytes) -> Any:
+        """Load the pair (value, {(module, variable): new value}), assign, and return the value."""
         unpickler: Any = _Unpickler(io.BytesIO(data))
         unpickler.persistent_load = self._resolve
         value, variables = unpickler.load()
@@ -161,7 +161,10 @@ class VariableReader:
         return value
 
     def streams(self, digests: Mapping[str, str]) -> Streams:
-        """Return the `Streams` of the loaded generators, with the submitter's *digests*."""
+        """Return the `Streams` that reseed the random generators loaded so far for each call.
+
+        The seeds derive from *digests*: by name, the generators' states in the submitting program.
+        """
         streams = Streams({name: item for (name, *_), item in self._generators.items()})
         streams.digests.update(digests)
         return streams
@@ -180,7 +183,7 @@ class VariableReader:
             __import__(reference[0])
             return sys.modules[reference[0]]
         name, class_name, bit_generator_name = key = reference[:3]
-        subclass, attributes = reference[3:] or (None, {})
+        subclass, attributes = reference[3:] if len(reference) == 5 else (None, {})
         if key not in self._generators:
             self._generators[key] = new_generator(name, class_name, bit_generator_name, subclass)
         if attributes:
@@ -192,6 +195,6 @@ class _Unpickler(pickle.Unpickler):
     def find_class(self, module: str, name: str) -> Any:
         try:
             return super().find_class(module, name)
-        except AttributeError as error:
+        except AttributeError as error:  # typically a name under the script's `__main__` guard
             advice = 'define it above `if __name__ == "__main__"`, as volunteers import the script'
             raise AttributeError(f"{error}: {advice}") from None

@@ -4,7 +4,7 @@ The job's input is a pair (keys, calls).  A call's *key* is a hash that identifi
 random numbers.  The calls come in one of two forms:
 
     [[1, 2, 3], ["a", "b", "c"]]    one list per argument, if all calls have plain arguments
-    (calls, attachments)            otherwise; a call is a tuple of plain arguments, or encoded
+    (calls, attachments)            otherwise; a call is a tuple of plain arguments, or bytes
 
 *Attachments* are files and large values that the calls refer to by name.  The user's code, and
 large values that many calls share, are in the signed *archive* instead.  `call_results` describes
@@ -50,7 +50,7 @@ _HOST_ERRORS = (ImportError, MemoryError)
 """Errors that are the host's fault: they fail the job, so that another host retries it."""
 
 
-def do_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -> Any:
+def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -> Any:
     """Run the calls in *job_input*, and return the job's output.
 
     *job* comes from the volunteer's own PyBOINC, which may be years older than this code.
@@ -58,10 +58,10 @@ def do_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) ->
     """
     os.environ.setdefault(IN_SLOT, job.slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
-    program.import_modules()
+    program.import_modules()  # first, because the pickles refer to these modules
     reader = VariableReader(program.directory)
-    function, initializer = reader.read(read_bytes(os.path.join(archive, VARIABLES_FILE)))
-    definitions, installed = reader.read(read_bytes(os.path.join(archive, DEFINITIONS_FILE)))
+    function, initializer = reader.load_and_assign(read_bytes(f"{archive}/{VARIABLES_FILE}"))
+    definitions, installed = reader.load_and_assign(read_bytes(f"{archive}/{DEFINITIONS_FILE}"))
     streams = reader.streams(program.manifest["generator_states"])
 
     keys, packed_calls = job_input
@@ -74,13 +74,14 @@ def do_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) ->
     files_before = files_in(working_directory)
     if initializer is not None:
         initializer()
-    # A trial run on the user's computer listens for this, and compares them with the originals.
+    # In a trial run, an audit hook records what these two see, to compare it with the submitter.
     sys.audit("pyboinc.function", function, initializer)
     for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
         slave.set_current(CallInstance(job, index, len(calls), decoder))
         streams.begin(key)
         try:
             own_function, args, kwargs = decoder.decode_call(call, key)
+            # The function comes with the call, or with the archive, or as the first argument.
             results.add_result((own_function or function or _call_first_argument)(*args, **kwargs))
         except _HOST_ERRORS:
             raise
@@ -149,28 +150,29 @@ def replace_items(value: Any, replace: Callable[[Any], Any]) -> Any:
 
 
 class _CallDecoder(ModuleRegistry):
-    """Decodes calls, which may refer to the archive's *definitions*: functions and classes."""
+    """Decodes calls, which may refer to *definitions*: the archive's functions and classes."""
 
     def __init__(
         self,
         program: ImportedProgram,
-        installed: Sequence[type],
+        installed_classes: Sequence[type],
         definitions: Mapping[str, Any],
         attachments: Mapping[str, bytes],
     ) -> None:
-        super().__init__(program.module_names, installed, trust_all=True)
+        super().__init__(program.module_names, installed_classes, trust_all=True)
         self._program = program
         self._definitions = definitions
         self._attachments = attachments
         for name, definition in definitions.items():
-            module, colon, qualified_name = name.partition(":")
+            module, colon, qualified_name = name.partition(":")  # only importable ones have a colon
             if colon and not isinstance(definition, type):
                 self.add_function(module, qualified_name, definition)
 
     def decode_call(self, call: Call, key: bytes) -> tuple[Any, Sequence[Any], dict[str, Any]]:
         """Return (the call's own function or None, args, kwargs).
 
-        Random generators among the arguments are seeded for the call with this *key*.
+        An encoded call also says whether its arguments hold placeholders, and lists the state
+        digests of the random generators among them, which are reseeded for this *key*.
         """
         if not isinstance(call, bytes):
             return None, call, {}
@@ -234,10 +236,11 @@ class CallInstance(slave.Instance):
 
     def save_checkpoint(self, state: Any) -> None:
         if self._total == 1:
-            self._job_with_own_classes().save_checkpoint(state)
+            self._checkpointer().save_checkpoint(state)
 
     def load_checkpoint(self) -> Any:
-        return self._job_with_own_classes().load_checkpoint() if self._total == 1 else None
+        return self._checkpointer().load_checkpoint() if self._total == 1 else None
 
-    def _job_with_own_classes(self) -> slave.Instance:
+    def _checkpointer(self) -> slave.Instance:
+        """Return an instance like the job's, which also knows the classes of the user's script."""
         return slave.create_instance(self.slot, self.classes, self._job.task)

@@ -46,49 +46,54 @@ class Adapter:
         return self.state()
 
 
-class _NumpyGenerator(Adapter):
-    """Adapts a numpy ``Generator``, ``RandomState`` or bit generator."""
+class _NumpyAdapter(Adapter):
+    """Adapts a numpy ``Generator``, or the *bit generator* that holds the state of one."""
 
     def __init__(self, generator: Any) -> None:
         super().__init__(generator)
-        self._is_random_state = hasattr(generator, "get_state")
         self._bit_generator = getattr(generator, "_bit_generator", generator)
 
     def state(self) -> Any:
-        if self._is_random_state:
-            return self.generator.get_state(legacy=False)
         return self._bit_generator.state
 
     def restore(self, state: Any) -> None:
-        if self._is_random_state:
-            self.generator.set_state(state)
-        else:
-            self._bit_generator.state = state
+        self._bit_generator.state = state
 
     def is_seed_chosen(self) -> bool:
         return random_seeds.is_numpy_seed_chosen(self._bit_generator)
 
     def seed(self, key: bytes) -> None:
-        numpy = sys.modules["numpy"]
-        words = numpy.frombuffer(key, "<u4")
-        if self._is_random_state and hasattr(self._bit_generator, "_legacy_seeding"):
-            self.generator.seed(words)  # ten times faster than reinitialising
-            return
-        self._bit_generator.__init__(numpy.random.SeedSequence(words))
-        if self._is_random_state:
-            # This discards the cached Gaussian value.
-            self.generator.__init__(self._bit_generator)
+        numpy = sys.modules["numpy"]  # which has no method to reseed a bit generator in place
+        self._bit_generator.__init__(numpy.random.SeedSequence(numpy.frombuffer(key, "<u4")))
 
     def fingerprint(self) -> Any:
         sequence = random_seeds.numpy_seed_sequence(self._bit_generator)
         children = getattr(sequence, "n_children_spawned", 0)
-        # Reading the object's memory is ten times faster than `state`; its `id` is its address.
+        # numpy keeps the state inside the object, whose `id` is its address.  Reading it there is
+        # ten times faster than `state`.
         header = object.__basicsize__  # the reference count and the type
         size = type(self._bit_generator).__basicsize__ - header
         return string_at(id(self._bit_generator) + header, size), children
 
 
-class _TorchGenerator(Adapter):
+class _RandomStateAdapter(_NumpyAdapter):
+    """Adapts numpy's older ``RandomState``, whose state also has a cached Gaussian value."""
+
+    def state(self) -> Any:
+        return self.generator.get_state(legacy=False)
+
+    def restore(self, state: Any) -> None:
+        self.generator.set_state(state)
+
+    def seed(self, key: bytes) -> None:
+        if hasattr(self._bit_generator, "_legacy_seeding"):  # MT19937; this is ten times faster
+            self.generator.seed(sys.modules["numpy"].frombuffer(key, "<u4"))
+        else:
+            super().seed(key)
+            self.generator.__init__(self._bit_generator)  # discards the cached value
+
+
+class _TorchAdapter(Adapter):
     def state(self) -> Any:
         return self.generator.get_state()
 
@@ -106,7 +111,7 @@ class _TorchGenerator(Adapter):
         return string_at(state.data_ptr(), state.numel())
 
 
-class _NumbaGenerator(Adapter):
+class _NumbaAdapter(Adapter):
     """Adapts one of the two generators of numba's compiled functions, which work like Python's.
 
     They are not objects, so ``generator`` is a function that returns the address of the state.
@@ -123,10 +128,10 @@ class _NumbaGenerator(Adapter):
 _ADAPTERS: dict[str, type[Adapter] | None] = {
     "random.SystemRandom": None,
     "random.Random": Adapter,
-    "numpy.Generator": _NumpyGenerator,
-    "numpy.RandomState": _NumpyGenerator,
-    "numpy.BitGenerator": _NumpyGenerator,
-    "torch.Generator": _TorchGenerator,
+    "numpy.Generator": _NumpyAdapter,
+    "numpy.RandomState": _RandomStateAdapter,
+    "numpy.BitGenerator": _NumpyAdapter,
+    "torch.Generator": _TorchAdapter,
 }
 """Adapters by "package.Class".  The first match along an object's MRO applies."""
 
@@ -163,7 +168,7 @@ def _adapter_class(value: object) -> type[Adapter] | None:
 
 
 def generators_in(value: object) -> list[Any]:
-    """Return the random generators reachable from *value*, including *value* itself."""
+    """Return the random generators among the first 10,000 objects reachable from *value*."""
     generators: list[Any] = []
     seen: dict[int, object] = {}
     unvisited = [value]
@@ -190,7 +195,7 @@ def global_generators() -> dict[str, Adapter]:
     generators = {module: generator_of_module(module) for module in _MODULE_GENERATORS}
     adapters = {module: adapt(item) for module, item in generators.items() if is_generator(item)}
     for name, get_address in random_seeds.numba_address_getters().items():
-        adapters[name] = _NumbaGenerator(get_address)
+        adapters[name] = _NumbaAdapter(get_address)
     return adapters
 
 
@@ -204,10 +209,8 @@ def generator_of_module(name: str) -> Any:
 
 def module_of_generator(generator: object) -> str | None:
     """Return the name of the module whose global generator is *generator*, or None."""
-    for name in _MODULE_GENERATORS:
-        if generator_of_module(name) is generator:
-            return name
-    return None
+    names = (name for name in _MODULE_GENERATORS if generator_of_module(name) is generator)
+    return next(names, None)
 
 
 def library_class(generator: object) -> type:
@@ -225,7 +228,8 @@ def generator_class_names(generator: Any) -> tuple[str, str]:
 def new_generator(name: str, class_name: str, bit_generator_name: str, subclass: Any = None) -> Any:
     """Return the global generator of the module *name*, or else a new one of the given classes.
 
-    The ``__init__`` of a user's *subclass* is bypassed, because its arguments are unknown.
+    The class names are those from `generator_class_names`, such as ("Generator", "PCG64").  The
+    ``__init__`` of a user's *subclass* is bypassed, because its arguments are unknown.
     """
     if name in _MODULE_GENERATORS:
         __import__(name)
@@ -234,7 +238,7 @@ def new_generator(name: str, class_name: str, bit_generator_name: str, subclass:
         generator = random.Random.__new__(subclass or random.Random)
         random.Random.seed(generator)
         return generator
-    if class_name == "Generator" and not bit_generator_name:  # numpy's always has one
+    if class_name == "Generator" and not bit_generator_name:  # torch's: numpy's has a bit generator
         cls = __import__("torch").Generator
         return cls.__new__(subclass or cls)
     numpy_random: Any = __import__("numpy.random").random

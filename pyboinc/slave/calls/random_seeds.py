@@ -29,11 +29,11 @@ if TYPE_CHECKING:
 
 _MAX_NUMBERS_DRAWN = 100_000
 _STATE_WORDS = 624  # of a Mersenne Twister; the position follows them
-_MAX_CHOSEN_SEED_WORDS = 600  # the system seeds with 624 words
+_MAX_CHOSEN_SEED_WORDS = 600  # the system seeds with 624 words, of which a few may be equal
 _WORD_MASK = 0xFFFFFFFF
 _STATE_VERSION = 3  # the first item of Random.getstate()
 _MIN_NUMPY_SYSTEM_SEED = 1 << 64  # numpy draws 128 random bits
-_MIN_TORCH_SYSTEM_SEED = 1 << 48
+_MIN_TORCH_SYSTEM_SEED = 1 << 48  # torch draws 64 bits, so a system seed is hardly ever smaller
 
 
 def numba_state(address: int) -> Any:
@@ -45,12 +45,8 @@ def numba_state(address: int) -> Any:
 def numba_address_getters() -> dict[str, Any]:
     """Return functions that return the addresses of numba's generators, by name."""
     library = sys.modules.get("numba._helperlib")
-    getters = {"numba": "rnd_get_py_state_ptr", "numba.numpy": "rnd_get_np_state_ptr"}
-    return {
-        name: getattr(library, getter)
-        for name, getter in getters.items()
-        if hasattr(library, getter)
-    }
+    names = {"numba": "rnd_get_py_state_ptr", "numba.numpy": "rnd_get_np_state_ptr"}
+    return {key: getattr(library, name) for key, name in names.items() if hasattr(library, name)}
 
 
 _STATES_AT_IMPORT = [
@@ -63,8 +59,8 @@ _STATES_AT_IMPORT = [
 def is_python_seed_chosen(state: Any) -> bool:
     """Return whether the program chose the seed of a ``random.Random`` with this *state*.
 
-    A system seed is recognisable only until the first number is drawn.  The seed is therefore the
-    system's if the next numbers occur in the output of a recognisable state, now or at import.
+    A system seed is recognisable only until the first number is drawn.  If the program has drawn
+    some since, its next numbers still occur in the output of the state that was saved at import.
     """
     copy = random.Random()
     copy.setstate(state)
@@ -111,18 +107,20 @@ def _scramble(word: int, multiplier: int) -> int:
 
 
 def is_numpy_seed_chosen(bit_generator: Any) -> bool:
+    """Return whether the program chose the seed of *bit_generator*, or has set its state."""
     sequence = numpy_seed_sequence(bit_generator)
     is_one_integer = type(getattr(sequence, "entropy", None)) is int
     if not is_one_integer or sequence.entropy < _MIN_NUMPY_SYSTEM_SEED:
-        return True
-    # If the program supplied the long seed, it has a reference that a fresh system seed lacks.
+        return True  # default_rng(1) or default_rng([1, 2])
+    # default_rng(a 128-bit literal): the program's code holds one more reference to the integer.
     system_sequence = sys.modules["numpy"].random.SeedSequence()
     if sys.getrefcount(sequence.entropy) > sys.getrefcount(system_sequence.entropy):
         return True
+    # `bit_generator.state = saved`: the next numbers are then not in the output of the seed.
     copy = type(bit_generator)(sequence)
     numbers = copy.random_raw(_MAX_NUMBERS_DRAWN).tobytes()
     copy.state = bit_generator.state
-    return copy.random_raw(4).tobytes() not in numbers  # True if the state was set directly
+    return copy.random_raw(4).tobytes() not in numbers
 
 
 def is_torch_seed_chosen(seed: int) -> bool:
