@@ -248,12 +248,24 @@ def test_nothing_is_run_while_reading(job: Job) -> None:
     assert "boom" not in sys.modules
 
 
+def test_a_module_may_add_its_own_directory_to_the_path(job: Job) -> None:
+    """Its neighbours are then imported by their bare names."""
+    first = "import os, sys\nsys.path.insert(0, os.path.dirname(__file__))\nimport second"
+    directory = job(
+        {"app_slave.py": "import lib.first", "lib/first.py": first, "lib/second.py": ""}
+    )
+
+    assert modules_of(directory) == ["lib.first", "second"]
+
+
 @pytest.mark.parametrize(
     ("init", "taken"),
     [
         ("__all__ = ['a']", ["a"]),
         ("__all__: list[str] = ['a']", ["a"]),
         ("__all__ = ['a']\n__all__ += ('b',)", ["a", "b"]),
+        ("__all__ = ['a']\n__all__.append('b')", ["a", "b"]),
+        ("__all__ = ['a']\nif new:\n    __all__ += ['b']", ["a", "b"]),
         ("", []),
         ("__all__: list[str]", ["a", "b"]),
         ("__all__ = [name for name in 'ab']", ["a", "b"]),

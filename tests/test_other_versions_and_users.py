@@ -13,7 +13,7 @@ import pytest
 
 from pyboinc.app import signing
 from pyboinc.app.versions.bytecode import add_pycache
-from pyboinc.app.versions.wheels import _unpacked
+from pyboinc.app.versions.wheels import _installed_versions, _unpacked
 from pyboinc.backends.served.app_versions import make_script
 from pyboinc.backends.served.attaching import other_users_can_start
 from pyboinc.codec import tables
@@ -71,3 +71,16 @@ def test_scikit_learn_begins_as_many_threads_as_there_are_cores() -> None:
     """Pools: it asks joblib's backend how many calls work at once here."""
     assert PyboincBackend().effective_n_jobs(-1) == os.cpu_count()
     assert PyboincBackend().effective_n_jobs(1) == 1
+
+
+def test_a_shadowed_distribution_sets_no_version(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The user's code was tested with the first one on sys.path."""
+    for version in "1.0", "2.0":
+        info = tmp_path / version / f"twice-{version}.dist-info"
+        info.mkdir(parents=True)
+        (info / "METADATA").write_text(f"Name: twice\nVersion: {version}\n")
+    monkeypatch.setattr(sys, "path", [str(tmp_path / "2.0"), str(tmp_path / "1.0")])
+
+    assert _installed_versions() == {"twice": "2.0"}

@@ -212,3 +212,11 @@ def test_an_archive_of_data_outside(shared: Path, monkeypatch: pytest.MonkeyPatc
     bundle = packed(shared, "def f(n): open(f'SHARED/day_{n}.csv')")
     assert digests(bundle, shared) == {}
     assert "app_slave.py uses many more outside the job directory" in bundle.notes
+
+
+def test_a_path_joined_to_the_home_directory(shared: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """`expanduser` is a function as well as a method."""
+    monkeypatch.setenv("HOME", str(shared))
+    bundle = packed(shared, "open(os.path.join(os.path.expanduser('~'), 'data.csv'))")
+
+    assert list(digests(bundle, shared)) == ["~/data.csv"]

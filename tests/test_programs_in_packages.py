@@ -11,7 +11,7 @@ from cli_apps import python
 from variants import swept, swept_except
 
 from pyboinc import users_files
-from pyboinc.app.module_search import users_path_entries_below
+from pyboinc.app.module_search import user_directories_on_sys_path
 from pyboinc.app.program_modules import ProgramModules, package_name_of
 from pyboinc.errors import ConfigurationError
 
@@ -177,7 +177,7 @@ def test_what_is_installed_in_the_job_directory_is_not_the_users(
     )
     monkeypatch.setattr(sys, "path", ["", str(tmp_path), *(str(tmp_path / name) for name in ours)])
 
-    assert users_path_entries_below(tmp_path) == [tmp_path / "src"]
+    assert user_directories_on_sys_path(tmp_path) == [tmp_path / "src"]
 
 
 def test_a_module_of_the_package_that_stays_at_home_is_named(tmp_path: Path) -> None:

@@ -29,7 +29,7 @@ from pyboinc.app.path_patterns import (
 from pyboinc.app.send_policy import is_pyboinc_file
 from pyboinc.users_files import is_users_file
 
-#: If a program refers to more files outside the job directory, none is checked for changes.
+#: How many files outside the job directory are worth listing, to be checked for changes.
 MAX_FILES_COMPARED = 1_000
 
 
@@ -44,7 +44,7 @@ class DataFiles:
         self._read_inside: dict[str, Path] = {}
         self._read_outside: dict[str, Path] = {}
         self._written: set[str] = set()
-        #: the files inside the job directory that are read by a path without wildcards
+        #: the files inside that are read as "a.csv", not just as "*.csv": certainly wanted
         self.read_by_exact_name: set[str] = set()
         #: the files outside the job directory that are both read and modified
         self.updated_outside: set[str] = set()
@@ -61,13 +61,13 @@ class DataFiles:
     def add_writes(
         self, expressions: Iterable[PathExpression], module: Path, excluding: Set[str] = frozenset()
     ) -> None:
-        """Record only the files that *expressions* of *module* change, *excluding* some names."""
+        """Record only what *module*, which need not be sent, writes; *excluding* stay inputs."""
         for expression in expressions:
             if expression.use is PathUse.WRITTEN:
-                names = {*self._inside(expression, module), *self._outside(expression, module)}
-                self._written |= names - excluding
+                self._written |= self._matches_inside(expression, module).keys() - excluding
+                self._written |= self._matches_outside(expression, module).keys() - excluding
             elif expression.use is PathUse.UPDATED:
-                self.updated_outside.update(self._outside(expression, module))
+                self.updated_outside.update(self._matches_outside(expression, module))
 
     def files_read(self) -> dict[str, Path]:
         """Return the files inside the job directory that are read but never written."""
@@ -86,18 +86,18 @@ class DataFiles:
         return {name: files[name] for name in sorted(files.keys() - self._written)}
 
     def _add(self, expression: PathExpression, module: Path) -> bool:
-        """Record the files that *expression* uses; return whether it reads any inside."""
+        """Record what *expression* uses; return True, to skip its parts, if it reads inside."""
         if expression.use not in (PathUse.READ, PathUse.LISTED):
             self.add_writes([expression], module)
             return False
-        inside = self._inside(expression, module)
+        inside = self._matches_inside(expression, module)
         self._read_inside |= inside
-        self._read_outside |= self._outside(expression, module)
+        self._read_outside |= self._matches_outside(expression, module)
         if not any(map(has_wildcard, expression.patterns)):
             self.read_by_exact_name.update(inside)
         return bool(inside)
 
-    def _inside(self, expression: PathExpression, module: Path) -> dict[str, Path]:
+    def _matches_inside(self, expression: PathExpression, module: Path) -> dict[str, Path]:
         wants_all_matches = expression.use is PathUse.LISTED
         files: dict[str, Path] = {}
         for pattern in expression.patterns:
@@ -105,13 +105,13 @@ class DataFiles:
             while not wants_all_matches and pattern.startswith(f"{UNKNOWN}/"):
                 pattern = pattern.removeprefix(f"{UNKNOWN}/")
             if is_specific(pattern, wants_all_matches):
-                files.update(self._finder.inside(pattern, module))
+                files.update(self._finder.glob_inside(pattern, module))
         return files
 
-    def _outside(self, expression: PathExpression, module: Path) -> dict[str, Path]:
+    def _matches_outside(self, expression: PathExpression, module: Path) -> dict[str, Path]:
         files: dict[str, Path] = {}
         for pattern in filter(is_specific, expression.patterns):
-            matches = self._finder.outside(pattern, module)
+            matches = self._finder.glob_outside(pattern, module)
             files.update(islice(matches, MAX_FILES_COMPARED + 1))  # enough to tell "too many"
         return files
 
@@ -125,11 +125,11 @@ def _is_stdout_or_stderr(path: Path) -> bool:
     return False
 
 
-class _FoundFile(NamedTuple):
-    #: the path as the source spells it; macOS stores accents in another Unicode normal form
-    name: str
-    #: the path as it is on disk
-    path: Path
+class _Entry(NamedTuple):
+    """A file or directory.  macOS stores accents in another Unicode form than editors write."""
+
+    name: str  # as the source spells it
+    path: Path  # as it is on disk
 
 
 class _FileFinder:
@@ -144,24 +144,24 @@ class _FileFinder:
         self._working_directories = working_directories
         self._listing = cache(_listing)
 
-    def inside(self, pattern: str, module: Path) -> Iterator[_FoundFile]:
+    def glob_inside(self, pattern: str, module: Path) -> Iterator[_Entry]:
         """Yield the matches in the job directory, named relative to it."""
         if pattern.startswith("/"):
             return  # volunteers' computers do not have this path
         for path in self._resolve(pattern, module):
             if path != self._root and path.is_relative_to(self._root):
                 parts = path.relative_to(self._root).parts
-                yield from self._below(_FoundFile("", self._root), parts)
+                yield from self._descend(_Entry("", self._root), parts)
 
-    def outside(self, pattern: str, module: Path) -> Iterator[_FoundFile]:
+    def glob_outside(self, pattern: str, module: Path) -> Iterator[_Entry]:
         """Yield the user's files that *pattern* reaches by an absolute path or through ``..``."""
         if pattern.startswith(("/", "~/")):
-            yield from self._match_absolute(pattern)
+            yield from self._glob_absolute(pattern)
         elif not has_wildcard(pattern):
             for path in self._resolve(pattern, module):
                 is_outside = not path.is_relative_to(self._root)
                 if is_outside and path.is_file() and is_users_file(str(path)):
-                    yield _FoundFile(os.path.relpath(path, self._root), path)
+                    yield _Entry(os.path.relpath(path, self._root), path)
 
     def _resolve(self, pattern: str, module: Path) -> list[Path]:
         if MODULE_DIRECTORY in pattern:
@@ -169,38 +169,39 @@ class _FileFinder:
             return [Path(os.path.normpath(module.parent / relative))]
         return [Path(os.path.normpath(start / pattern)) for start in self._working_directories]
 
-    def _match_absolute(self, pattern: str) -> Iterator[_FoundFile]:
+    def _glob_absolute(self, pattern: str) -> Iterator[_Entry]:
+        if ANY_DEPTH in pattern:
+            return  # too broad: most matches would not be this program's data
         parts = PurePosixPath(os.path.normpath(os.path.expanduser(pattern))).parts
         known_parts = [*takewhile(lambda part: not has_wildcard(part), parts[:-1])]
         directory, rest = Path(*known_parts), parts[len(known_parts) :]
-        if ANY_DEPTH in pattern:
-            return  # too broad: most matches would not be this program's data
-        if any(map(has_wildcard, rest)) and (len(known_parts) < 2 or _is_shared(directory)):
+        if any(map(has_wildcard, rest)) and _is_shared(directory):
             return  # likewise for a wildcard directly in / or /tmp
-        for name, path in self._below(_FoundFile(str(directory), directory), rest):
+        for name, path in self._descend(_Entry(str(directory), directory), rest):
             is_inside = path.is_relative_to(self._root)
             is_ours = is_inside and is_pyboinc_file(path.relative_to(self._root).as_posix())
             if is_users_file(str(path)) and not is_ours:
                 if pattern.startswith("~"):
                     name = "~" + name.removeprefix(os.path.expanduser("~"))
-                yield _FoundFile(name, path)
+                yield _Entry(name, path)
 
-    def _below(self, directory: _FoundFile, parts: Sequence[str]) -> Iterator[_FoundFile]:
+    def _descend(self, directory: _Entry, parts: Sequence[str]) -> Iterator[_Entry]:
+        """Yield the files below *directory* whose paths match the pattern *parts*."""
         part, rest = parts[0], parts[1:]
         if part == ANY_DEPTH:  # it may stand for no directory at all
-            yield from self._below(directory, rest or [UNKNOWN])
+            yield from self._descend(directory, rest or [UNKNOWN])
         for name, name_on_disk in self._matching_names(directory.path, part):
-            entry = _FoundFile(os.path.join(directory.name, name), directory.path / name_on_disk)
+            entry = _Entry(os.path.join(directory.name, name), directory.path / name_on_disk)
             if part == ANY_DEPTH:
                 if entry.path.is_dir() and not entry.path.is_symlink():
-                    yield from self._below(entry, parts)
-            elif rest:
-                if entry.path.is_dir():
-                    yield from self._below(entry, rest)
-            elif entry.path.is_file():
+                    yield from self._descend(entry, parts)
+            elif rest and entry.path.is_dir():
+                yield from self._descend(entry, rest)
+            elif not rest and entry.path.is_file():
                 yield entry
 
     def _matching_names(self, directory: Path, part: str) -> Iterator[tuple[str, str]]:
+        """Yield the entries that match *part*, as spelt in the source and as spelt on disk."""
         listing = self._listing(directory)
         if part in listing:
             yield part, part
@@ -223,5 +224,6 @@ def _listing(directory: Path) -> frozenset[str]:
 
 
 def _is_shared(directory: Path) -> bool:
-    """Return whether *directory* is shared by all users, like ``/tmp`` (it has the sticky bit)."""
-    return os.path.isdir(directory) and bool(directory.stat().st_mode & stat.S_ISVTX)
+    """Return whether *directory* belongs to no user: ``/``, or a sticky one like ``/tmp``."""
+    is_sticky = os.path.isdir(directory) and bool(directory.stat().st_mode & stat.S_ISVTX)
+    return is_sticky or directory == directory.parent

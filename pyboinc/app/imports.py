@@ -87,19 +87,15 @@ def _absolute_name(module: str, anchors: list[str]) -> str | None:
     return None
 
 
-def names_in_all(package: ast.Module) -> list[str] | None:
-    """Return the names assigned to ``__all__`` in an __init__.py; None if they are computed."""
+def names_in_all(package: ast.Module) -> tuple[list[str], bool]:
+    """Return the strings assigned to ``__all__`` in *package*, and whether it may have more."""
     items: list[ast.expr] = []
+    other_mentions = {node for node in ast.walk(package) if last_name(node) == "__all__"}
     for statement in package.body:
-        if isinstance(statement, ast.Assign):
-            targets = statement.targets
-        elif isinstance(statement, ast.AugAssign | ast.AnnAssign):
-            targets = [statement.target]
-        else:
-            continue
-        if any(last_name(target) == "__all__" for target in targets):
-            if not isinstance(statement.value, ast.List | ast.Tuple):
-                return None
-            items += statement.value.elts
-    are_literals = all(isinstance(item, ast.Constant) for item in items)
-    return [literal_text(item) for item in items] if are_literals else None
+        if isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign):
+            targets = statement.targets if isinstance(statement, ast.Assign) else [statement.target]
+            if other_mentions & {*targets} and isinstance(statement.value, ast.List | ast.Tuple):
+                other_mentions -= {*targets}
+                items += statement.value.elts
+    names = [name for item in items if (name := literal_text(item))]
+    return names, bool(other_mentions) or len(names) < len(items)

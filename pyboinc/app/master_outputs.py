@@ -11,13 +11,12 @@ import ast
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from enum import Enum, auto
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app.data_files import DataFiles
 from pyboinc.app.path_evaluator import PathEvaluator
-from pyboinc.app.path_expressions import PathExpression, PathUse, path_written, paths_in
+from pyboinc.app.path_expressions import PathExpression, PathUse, paths_in, written_operand
 from pyboinc.app.program_modules import MASTER_FUNCTIONS, Module, ProgramModules, masters_in
 from pyboinc.app.syntax import FUNCTION_NODES, called_names, last_name
 from pyboinc.errors import ConfigurationError
@@ -25,62 +24,70 @@ from pyboinc.errors import ConfigurationError
 #: Functions that open a log file, which is an output even if it is opened early.
 _LOG_FUNCTIONS = frozenset({"basicConfig", "addHandler"})
 
+#: Functions and methods that derive a new path from the path they are given.
 _PATH_FUNCTIONS = frozenset(
     {"Path", "str", "fspath", "join", "joinpath", "format", "with_suffix", "with_name"}
     | {"abspath", "realpath", "absolute", "resolve", "expanduser", "dirname"}
 )
-"""Functions and methods that derive a new path from the path they are given."""
-
+#: Functions and methods that take a path without reading the file.
 _HARMLESS_FUNCTIONS = frozenset(
     {"exists", "isfile", "isdir", "is_file", "is_dir", "getsize", "stat"}
     | {"print", "debug", "info", "warning"}
 )
-"""Functions and methods that take a path without reading the file."""
-
-_LOOKUPS = ("get", "getenv")  # config.get("key"), os.getenv("KEY")
+_KEY_GETTERS = ("get", "getenv")  # config.get("key"), os.getenv("KEY")
+_RESULT = "return"  # names a function's result; no real variable can be called so
 
 
 def add_master_outputs(data: DataFiles, root: Path, slave_modules: Sequence[Module]) -> None:
     """Record in *data*, which already holds the slave's reads, what the masters in *root* write."""
     for master, tree in masters_in(root):
-        for node in ast.walk(tree):
-            if isinstance(node, ast.Module | ast.FunctionDef | ast.For | ast.While):
-                node.body = _without_early_writes(node.body, isinstance(node, ast.For | ast.While))
+        _remove_preparations(tree)
         data.add_writes(paths_in(tree), master)
-
-        # The master may take the path of its output from a module that the slave imports too.
-        if names := _write_only_names([tree, *(module.tree for module in slave_modules)]):
-            for module in slave_modules:
-                evaluator = PathEvaluator(module.tree)
-                for name, value in _values_by_name(module.tree):
-                    if name in names:
-                        output = PathExpression(PathUse.WRITTEN, evaluator.evaluate(value))
-                        data.add_writes([output], module.path)
-
-        # We can't tell when the master's modules write.  A file that the slave asks for by its
-        # exact name is taken to hold parameters, so only matches of wildcards can be excluded.
-        if data.has_wildcard_matches():
-            with suppress(ConfigurationError):  # if this master is run, it will report the error
-                _master_itself, *imported = ProgramModules(root, master.name).parsed
-                for module in imported:
-                    data.add_writes(paths_in(module.tree), module.path, data.read_by_exact_name)
+        _add_shared_outputs(data, tree, slave_modules)
+        _add_outputs_of_imports(data, root, master)
 
 
-def _without_early_writes(body: list[ast.stmt], is_loop: bool) -> list[ast.stmt]:
-    """Return *body* without the statements that may write files before its last jobs exist.
+def _remove_preparations(master: ast.Module) -> None:
+    """Delete the statements that run before jobs are submitted, so that their files are sent.
 
+    ``np.save("grid.npy", grid)`` above ``pyboinc_master(...)`` makes an input; below it, an output.
     In a loop, every statement runs before the jobs of the next iteration.
     """
-    submitting = [i for i, node in enumerate(body) if called_names(node) & MASTER_FUNCTIONS]
-    if not submitting:
-        return body
-    end = len(body) if is_loop else submitting[-1]
-    return [node for node in body[:end] if not _may_write_parameters(node)] + body[end:]
+    for block in ast.walk(master):
+        if isinstance(block, ast.Module | ast.FunctionDef | ast.For | ast.While):
+            body = block.body
+            submitting = [i for i, node in enumerate(body) if called_names(node) & MASTER_FUNCTIONS]
+            if submitting:
+                end = len(body) if isinstance(block, ast.For | ast.While) else submitting[-1]
+                body[:end] = filter(_is_needed_to_find_outputs, body[:end])
 
 
-def _may_write_parameters(statement: ast.stmt) -> bool:
+def _is_needed_to_find_outputs(statement: ast.stmt) -> bool:
+    """Return whether an early *statement* defines a name, submits jobs or opens a log."""
     is_action = isinstance(statement, ast.Expr | ast.With | ast.For | ast.If)
-    return is_action and called_names(statement).isdisjoint(MASTER_FUNCTIONS | _LOG_FUNCTIONS)
+    return not is_action or bool(called_names(statement) & (MASTER_FUNCTIONS | _LOG_FUNCTIONS))
+
+
+def _add_shared_outputs(data: DataFiles, master: ast.Module, slave: Sequence[Module]) -> None:
+    """Record ``OUTPUT = "fit.csv"`` in a module of the *slave*, if that is only written to."""
+    names = _write_only_names([master, *(module.tree for module in slave)])
+    for module in slave if names else ():
+        evaluator = PathEvaluator(module.tree)
+        values = [value for name, value in _values_by_name(module.tree) if name in names]
+        outputs = [PathExpression(PathUse.WRITTEN, evaluator.evaluate(value)) for value in values]
+        data.add_writes(outputs, module.path)
+
+
+def _add_outputs_of_imports(data: DataFiles, root: Path, master: Path) -> None:
+    """Record what the modules that *master* imports write, if only a wildcard would send it.
+
+    We can't tell when they write, so a file that the slave reads by its exact name is an input.
+    """
+    if data.has_wildcard_matches():
+        with suppress(ConfigurationError):  # if this master is run, it will report the error
+            _master_itself, *imported = ProgramModules(root, master.name).parsed
+            for module in imported:
+                data.add_writes(paths_in(module.tree), module.path, data.read_by_exact_name)
 
 
 def _values_by_name(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
@@ -97,18 +104,13 @@ def _values_by_name(tree: ast.Module) -> Iterator[tuple[str, ast.expr]]:
 
 
 class _Variable(NamedTuple):
-    #: "return" for the result of the function
     name: str
     #: the function that it is local to; None for a global, an attribute or a dictionary key
     function: str | None = None
 
 
-class _Use(Enum):
-    READ = auto()
-    WRITTEN = auto()
-
-
-_Target = _Variable | _Use
+#: Where a value goes: into a variable, or into a call that reads or writes the file of that name.
+_Target = _Variable | PathUse
 
 
 def _write_only_names(trees: Iterable[ast.Module]) -> set[str]:
@@ -122,29 +124,29 @@ def _write_only_names(trees: Iterable[ast.Module]) -> set[str]:
     Any use that we don't understand counts as READ.  Globals, attributes and dictionary keys of the
     same name are treated as one variable, in all modules, so that imports need not be resolved.
     """
-    sources: dict[_Target, set[_Variable]] = defaultdict(set)
+    inflows: dict[_Target, set[_Variable]] = defaultdict(set)
     used: set[_Variable] = set()
     for tree in trees:
         for variable, target in _ValueFlow(tree).edges():
             used.add(variable)
             if target is not None:
-                sources[target].add(variable)
+                inflows[target].add(variable)
     # A variable that is assigned but not used here may be read by code that we don't see.
-    unused = [target for target in sources if isinstance(target, _Variable) and target not in used]
-    write_only = _upstream_of([_Use.WRITTEN], sources) - _upstream_of([_Use.READ, *unused], sources)
-    return {variable.name for variable in write_only if variable.function is None}
+    unused = [target for target in inflows if isinstance(target, _Variable) and target not in used]
+    written = _reaching([PathUse.WRITTEN], inflows)
+    read = _reaching([PathUse.READ, *unused], inflows)
+    return {variable.name for variable in written - read if variable.function is None}
 
 
-def _upstream_of(
-    targets: Iterable[_Target], sources: Mapping[_Target, set[_Variable]]
-) -> set[_Variable]:
-    upstream: set[_Variable] = set()
+def _reaching(targets: list[_Target], inflows: Mapping[_Target, set[_Variable]]) -> set[_Variable]:
+    """Return the variables whose values flow into *targets*, directly or through others."""
+    found: set[_Variable] = set()
     pending = list(targets)
     while pending:
-        new_variables = sources.get(pending.pop(), set()) - upstream
-        upstream |= new_variables
+        new_variables = inflows.get(pending.pop(), set()) - found
+        found |= new_variables
         pending += new_variables
-    return upstream
+    return found
 
 
 class _ValueFlow:
@@ -152,23 +154,22 @@ class _ValueFlow:
 
     def __init__(self, tree: ast.Module) -> None:
         self._parents: dict[ast.AST, ast.AST] = {}
-        #: for each node inside a function, the name of the outermost one
-        self._functions: dict[ast.AST, str] = {}
-        self._locals: set[_Variable] = set()
+        self._function_around: dict[ast.AST, str] = {}  # the outermost one, by name
+        self._assigned: set[_Variable] = set()
         self._parameters: dict[str, list[str]] = {}  # by function
         for node in ast.walk(tree):  # parents come before their children
-            function = self._functions.get(node)
+            function = self._function_around.get(node)
             if isinstance(node, FUNCTION_NODES):
                 function = function or node.name
                 parameters = node.args.posonlyargs + node.args.args
                 self._parameters[node.name] = [parameter.arg for parameter in parameters]
             match node:
                 case ast.arg(arg=name) | ast.Name(id=name, ctx=ast.Store()):
-                    self._locals.add(_Variable(name, function))
+                    self._assigned.add(_Variable(name, function))
             for child in ast.iter_child_nodes(node):
                 self._parents[child] = node
                 if function:
-                    self._functions[child] = function
+                    self._function_around[child] = function
 
     def edges(self) -> Iterator[tuple[_Variable, _Target | None]]:
         """Yield each use of a variable, with the target of its value; None if it is discarded."""
@@ -180,14 +181,14 @@ class _ValueFlow:
     def _variable(self, node: ast.AST) -> _Variable | None:
         match node:
             case ast.Name(id=name):
-                local = _Variable(name, self._functions.get(node))
-                return local if local in self._locals else _Variable(name)
+                local = _Variable(name, self._function_around.get(node))
+                return local if local in self._assigned else _Variable(name)
             case ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(value=str(name))):
                 return _Variable(name)
-            case ast.Call(func, [ast.Constant(str(key)), *_]) if last_name(func) in _LOOKUPS:
+            case ast.Call(func, [ast.Constant(str(key)), *_]) if last_name(func) in _KEY_GETTERS:
                 return _Variable(key)
             case ast.Call():
-                return _Variable("return", last_name(node.func))
+                return _Variable(_RESULT, last_name(node.func))
         return None
 
     def _target(self, node: ast.AST) -> _Target | None:
@@ -204,19 +205,19 @@ class _ValueFlow:
             case ast.BinOp() | ast.JoinedStr() | ast.FormattedValue() | ast.Attribute(), _:
                 return self._target(parent)
             case ast.Assign(targets=[assigned]), _:
-                return self._variable(assigned) or _Use.READ
+                return self._variable(assigned) or PathUse.READ
             case ast.Return(), _:
-                return _Variable("return", self._functions.get(parent))
+                return _Variable(_RESULT, self._function_around.get(parent))
             case ast.If() | ast.Expr(), _:
                 return None
-        return _Use.READ
+        return PathUse.READ
 
     def _target_of_operand(
         self, call: ast.Call, operand: ast.AST, keyword: str | None = None
     ) -> _Target | None:
         function = last_name(call.func) or ""
-        if path_written(call) is operand:
-            return _Use.WRITTEN
+        if written_operand(call) is operand:
+            return PathUse.WRITTEN
         if function in _HARMLESS_FUNCTIONS:
             return None
         if function in _PATH_FUNCTIONS:
@@ -225,4 +226,4 @@ class _ValueFlow:
         for parameter, argument in zip(parameters, call.args, strict=False):
             if argument is operand:
                 return _Variable(parameter, function)
-        return _Variable(keyword, function) if keyword in parameters else _Use.READ
+        return _Variable(keyword, function) if keyword in parameters else PathUse.READ

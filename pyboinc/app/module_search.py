@@ -1,7 +1,8 @@
 """Finds the file that Python would import for the name of a module, without importing it.
 
-The job directory may itself be a package, the *root package*: after ``python -m campaign.master``
-its modules import each other as ``campaign.model``.  Hosts get only its content, and that name.
+The *job directory* holds the user's programs, and its modules are sent to other computers.  It may
+itself be a package, the *root package*: after ``python -m campaign.master`` its modules import each
+other as ``campaign.model``, so the name "campaign" must be sent with them.
 """
 
 from __future__ import annotations
@@ -9,9 +10,10 @@ from __future__ import annotations
 import ast
 import os
 import sys
-from _imp import is_frozen
+from _imp import is_frozen  # cheaper than building a spec with FrozenImporter
 from collections.abc import Iterable, Iterator
 from importlib.machinery import PathFinder
+from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -46,13 +48,12 @@ class ModuleSearch:
     def __init__(self, root: Path, program: Path) -> None:
         self.root = root
         self._program = program
-        self._names: dict[Path, frozenset[str]] = {}
+        self._listings: dict[Path, frozenset[str]] = {}
         #: the directories that the program may be started in, which are searched first
         self.working_directories = tuple(dict.fromkeys([program.parent, root]))
-        #: the other subdirectories of *root* that are searched
-        self.extra_directories = [
-            path for path in users_path_entries_below(root) if path not in self.working_directories
-        ]
+        on_sys_path = user_directories_on_sys_path(root)
+        #: the other subdirectories of *root* that are searched; follow_sys_path_changes adds more
+        self.extra_directories = [path for path in on_sys_path if path != program.parent]
         #: directories outside *root* that the source adds to ``sys.path``; they are not searched
         self.outside_directories: list[Path] = []
 
@@ -65,7 +66,7 @@ class ModuleSearch:
         for entry in _sys_path_additions(tree):
             starts = [module.parent] if MODULE_DIRECTORY in entry else self.working_directories
             for start in starts:
-                path = Path(os.path.normpath(start / entry.replace(f"{MODULE_DIRECTORY}/", "")))
+                path = Path(os.path.normpath(start / entry.replace(MODULE_DIRECTORY, ".")))
                 if not path.is_relative_to(self.root):
                     self.outside_directories.append(path)
                 elif path not in self.directories and path.is_dir():
@@ -106,12 +107,13 @@ class ModuleSearch:
         """
         parts = module.split(".")
         top_level = parts[0]
-        for length, ancestor in enumerate(self.root.parents[: len(parts)], start=1):
-            if ancestor.joinpath(*parts[:length]) == self.root:
+        for length in range(1, len(self.root.parts)):
+            if list(self.root.parts[-length:]) == parts[:length]:
+                imported_from = self.root.parents[length - 1]  # /home in the example
                 is_other_module = (
                     top_level in sys.stdlib_module_names
                     or self.find(top_level) is not None
-                    or is_installed(top_level, excluding=(*self.directories, ancestor))
+                    or is_installed(top_level, excluding=(*self.directories, imported_from))
                 )
                 return None if is_other_module else ".".join(parts[:length])
         return None
@@ -132,21 +134,19 @@ class ModuleSearch:
 
     def find(self, name: str, directories: tuple[Path, ...] | None = None) -> FoundModule | None:
         """Find the module or package *name* in *directories*, by default the whole search path."""
-        if directories is None:
-            directories = self.directories
+        directories = self.directories if directories is None else directories
         for directory in directories:
-            module = self._module_in(directory, name)
-            if module:
+            if module := self._module_in(directory, name):
                 return module
         # Directories without an __init__.py together form a namespace package.
-        portions = tuple(path / name for path in directories if name in self.names_in(path))
+        portions = tuple(path / name for path in directories if name in self.entries_in(path))
         portions = tuple(filter(Path.is_dir, portions))
         return FoundModule(None, portions) if portions else None
 
     def _module_in(self, directory: Path, name: str) -> FoundModule | None:
-        """Return the module or package *name* in *directory*; a package wins over a module."""
-        entries = self.names_in(directory)
-        if name in entries and "__init__.py" in self.names_in(directory / name):
+        """Return the package or else the module *name* in *directory*; raise if it is compiled."""
+        entries = self.entries_in(directory)
+        if name in entries and "__init__.py" in self.entries_in(directory / name):
             return FoundModule(directory / name / "__init__.py", (directory / name,))
         if f"{name}.py" in entries:
             return FoundModule(directory / f"{name}.py", ())
@@ -158,17 +158,17 @@ class ModuleSearch:
                 )
         return None
 
-    def names_in(self, directory: Path) -> frozenset[str]:
+    def entries_in(self, directory: Path) -> frozenset[str]:
         """Return the names in *directory* that may be modules, in their exact case."""
-        if directory not in self._names:
+        if directory not in self._listings:
             try:
                 names = frozenset(os.listdir(directory))
             except (FileNotFoundError, NotADirectoryError, PermissionError):
                 names = frozenset()
             except OSError as error:  # the directory may have a module that we can't see
                 raise unreadable_file_error(directory, error) from error
-            self._names[directory] = names - _RESERVED_NAMES if directory == self.root else names
-        return self._names[directory]
+            self._listings[directory] = names - _RESERVED_NAMES if directory == self.root else names
+        return self._listings[directory]
 
 
 def _sys_path_additions(tree: ast.Module) -> Iterator[str]:
@@ -188,7 +188,7 @@ def is_installed(top_level: str, excluding: Iterable[Path]) -> bool:
     return spec is not None and spec.origin is not None
 
 
-def users_path_entries_below(root: Path) -> list[Path]:
+def user_directories_on_sys_path(root: Path) -> list[Path]:
     """Return the subdirectories of *root* that are on ``sys.path`` and hold the user's modules."""
     directories = []
     for path in dict.fromkeys(Path(os.path.realpath(entry)) for entry in sys.path if entry):
@@ -201,9 +201,5 @@ def users_path_entries_below(root: Path) -> list[Path]:
 
 def package_name_at(directory: Path) -> str:
     """Return the dotted name of *directory* as a package, including its parent packages."""
-    names = [directory.name]
-    for parent in directory.parents:
-        if not parent.joinpath("__init__.py").exists():
-            break
-        names.insert(0, parent.name)
-    return ".".join(names)
+    packages = takewhile(lambda parent: (parent / "__init__.py").exists(), directory.parents)
+    return ".".join(path.name for path in reversed([directory, *packages]))

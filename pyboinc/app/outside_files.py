@@ -29,13 +29,13 @@ _VOLATILE_SUFFIXES = (".db", ".sqlite", ".sqlite3", ".lock", ".pid")
 
 
 def find_outside_files(slave: ProgramFiles) -> tuple[dict[str, bytes], list[str]]:
-    """Return the archive members with the digests of what *slave* uses outside, and warnings."""
+    """Return archive members that hold the digests of *slave*'s outside files, and warnings."""
     if slave.modules.is_master_only:
         return {}, []
-    seen_modules: set[str] = set()
+    seen_modules: set[str] = set()  # libraries may import each other
     modules = _new_outside_modules(slave.modules, seen_modules)
-    files = _files_used(slave, modules, seen_modules)
-    return _digest_members(files), _notes(slave.name, slave.data.files_read_outside(), modules)
+    members = _digest_members(_files_used(slave, modules, seen_modules))
+    return members, _warnings(slave.name, slave.data.files_read_outside(), modules)
 
 
 def _location(module_file: Path) -> Path:
@@ -43,10 +43,8 @@ def _location(module_file: Path) -> Path:
     return module_file.parent if module_file.name == "__init__.py" else module_file
 
 
-def _files_used(
-    program: ProgramFiles, modules: Mapping[str, Path], seen_modules: set[str]
-) -> dict[str, Path]:
-    """Return the outside data of *program*, its outside *modules*, and all that those use.
+def _files_used(user: ProgramFiles, modules: dict[str, Path], seen: set[str]) -> dict[str, Path]:
+    """Return the outside data of *user* (a slave or library), its *modules*, and all they use.
 
     Data is named as in the source ("/data/a.csv", "~/a.csv"), modules as imported ("lib/fit.py").
     """
@@ -55,30 +53,35 @@ def _files_used(
         root = _location(file).parent
         files[file.relative_to(root).as_posix()] = file
         try:
-            library = ProgramFiles(ProgramModules(root, str(file)))  # as if in a job directory
-            for imported in program.modules.needed_on_hosts:
-                if imported.module.partition(".")[0] == module:
-                    library.modules.follow(imported)
-            library.add_referenced_files()
+            library = _scan_library(root, file, module, user.modules)
         except ConfigurationError:
             continue  # its dependencies can't be determined, so track only the module itself
         for name in library.files.contents:
-            if not (root / name).is_relative_to(program.files.root):
+            if not (root / name).is_relative_to(user.files.root):
                 files[name] = root / name
         if not library.modules.is_master_only:
-            further_modules = _new_outside_modules(library.modules, seen_modules)
-            files |= _files_used(library, further_modules, seen_modules)
-    return files | _data_to_track(program)
+            files |= _files_used(library, _new_outside_modules(library.modules, seen), seen)
+    return files | _data_to_track(user)
 
 
-def _new_outside_modules(program: ProgramModules, seen_modules: set[str]) -> dict[str, Path]:
-    """Return the files of *program*'s outside modules by name, adding them to *seen_modules*."""
+def _scan_library(root: Path, file: Path, module: str, importer: ProgramModules) -> ProgramFiles:
+    """Find the files of *module*, in *file*, as if it were a slave in the job directory *root*."""
+    library = ProgramFiles(ProgramModules(root, str(file)))
+    for imported in importer.needed_on_hosts:  # ``import lib.fit`` needs more than lib/__init__.py
+        if imported.module.partition(".")[0] == module:
+            library.modules.follow(imported)
+    library.add_referenced_files()
+    return library
+
+
+def _new_outside_modules(importer: ProgramModules, seen: set[str]) -> dict[str, Path]:
+    """Return the files of the outside modules that *importer* adds to *seen*, by module name."""
     modules = {}
-    for imported in program.needed_on_hosts:
+    for imported in importer.needed_on_hosts:
         name = imported.module.partition(".")[0]
-        if name not in seen_modules:
-            seen_modules.add(name)
-            if file := _find_users_module(name, program.search.outside_directories):
+        if name not in seen:
+            seen.add(name)
+            if file := _find_users_module(name, importer.search.outside_directories):
                 modules[name] = file
     return modules
 
@@ -90,15 +93,14 @@ def _find_users_module(name: str, directories: Sequence[Path]) -> Path | None:
             spec = finder.find_spec(name, None)
     if spec is None or not spec.origin or not spec.origin.endswith(".py"):
         return None
-    path = Path(os.path.realpath(spec.origin))
-    return path if is_users_file(os.path.abspath(spec.origin)) else None
+    return Path(spec.origin).resolve() if is_users_file(os.path.abspath(spec.origin)) else None
 
 
 def _data_to_track(program: ProgramFiles) -> dict[str, Path]:
     """Return the outside data files that *program* only reads, and that are not sent anyway."""
     files = program.data.files_read_outside()
     if len(files) > MAX_FILES_COMPARED:
-        return {}
+        return {}  # rather than lose the digests of the modules too
     sent = {program.files.root / name for name in program.files.contents}
     tracked = {}
     for name, path in files.items():
@@ -124,7 +126,7 @@ def _digest_members(files: Mapping[str, Path]) -> dict[str, bytes]:
     return members
 
 
-def _notes(slave: str, data: Mapping[str, Path], modules: Mapping[str, Path]) -> list[str]:
+def _warnings(slave: str, data: Mapping[str, Path], modules: Mapping[str, Path]) -> list[str]:
     notes = [
         f"{slave} names {name}, which no volunteer has: put it, or a copy, beside the slave, and"
         f" refer to it as {path.name}"

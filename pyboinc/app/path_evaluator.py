@@ -133,6 +133,8 @@ class PathEvaluator:
                 return self._joined_paths(*call.args)
             case "join", parts if last_name(receiver) == "path":
                 return self._joined_paths(*parts)
+            case "expanduser", [path]:  # the function; the method of Path is below
+                return self.evaluate(path)
             case "joinpath", parts:
                 return self._joined_paths(receiver, *parts)
             case "resolve" | "absolute" | "expanduser" | "as_posix", _:

@@ -30,7 +30,7 @@ from pyboinc.slave.files_left import LOG_FILE_NAME
 _COMMAND_FUNCTIONS = frozenset(
     {"system", "popen", "run", "Popen", "call", "check_call", "check_output", "getoutput"}
 )
-_READING_PATTERN = re.compile("read|load|open")
+_READING_PATTERN = re.compile("read|load|open")  # in the name of a function
 
 # For shell commands.  A word is the text between quotes, or a run of ordinary characters.
 _WORD_PATTERN = re.compile(r"""(?<=")[^"]+(?=")|(?<=')[^']+(?=')|[^\s"'=<>;|&()]+""")
@@ -54,6 +54,8 @@ _PATH_PARAMETERS = frozenset({"file", "filename", "fname", "path", "path_or_buf"
 _OS_FUNCTIONS = frozenset(
     {"copy", "copy2", "copyfile", "move", "rename", "replace", "remove", "unlink"}
 )
+#: Functions that take a mode by position, such as ``gzip.open``, ``ZipFile`` and ``h5py.File``.
+_OPENING_PATTERN = re.compile("open|File|Dataset|Store|netcdf")
 #: A mode of ``open``, such as "wb", or of ``tarfile.open``, such as "w:gz".
 _WRITING_MODE_PATTERN = re.compile(r"[wxa][rwxabt+U]{0,3}([:|]\w*)?")
 _UPDATING_MODES = frozenset({"r+", "r+b", "rb+", "r+t", "rt+", "+r"})
@@ -62,16 +64,13 @@ _UPDATING_MODES = frozenset({"r+", "r+b", "rb+", "r+t", "rt+", "+r"})
 class PathUse(Enum):
     """What a program does with a path.  One call may have several uses."""
 
-    READ = auto()
-    #: All files that match a pattern are listed, as by ``glob``.
-    LISTED = auto()
-    #: The file is written, and need not exist beforehand.
-    WRITTEN = auto()
-    #: The file is modified, and must exist beforehand.
-    UPDATED = auto()
-    CHECKED_FOR_EXISTENCE = auto()
-    REMOVED = auto()
-    MADE_DIRECTORY = auto()
+    READ = auto()  # open(path), and any use that we don't recognise
+    LISTED = auto()  # glob(path): every match is wanted
+    WRITTEN = auto()  # open(path, "w"): the file need not exist beforehand
+    UPDATED = auto()  # open(path, "r+"): it must exist
+    CHECKED_FOR_EXISTENCE = auto()  # path.exists()
+    REMOVED = auto()  # os.remove(path), which also counts as WRITTEN: the file is no input
+    MADE_DIRECTORY = auto()  # os.makedirs(path), which writes no file
 
 
 class PathExpression(NamedTuple):
@@ -94,21 +93,19 @@ def visit_paths(tree: ast.AST, visit: Callable[[PathExpression], bool | None]) -
         node = pending.pop()
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
             continue  # a docstring
-        use = PathUse.READ
-        children = list(ast.iter_child_nodes(node))
+        use, parts = PathUse.READ, list(ast.iter_child_nodes(node))
         if isinstance(node, ast.Call):
-            for expression in _paths_in_call(node, evaluator):
-                visit(expression)
-            written = path_written(node)
-            children = [operand for operand in operands_of(node) if operand is not written]
-            if written is not None:
-                pending += reversed([*_reading_calls_in(written), *children])
+            for effect in _effects_of_call(node, evaluator):
+                visit(effect)  # the operands are visited whatever this returns
+            if written := written_operand(node):  # np.save(written, other): only other may be read
+                others = [operand for operand in operands_of(node) if operand is not written]
+                pending += reversed([*_reading_calls_in(written), *others])
                 continue
-            if last_name(node.func) in LISTING_FUNCTIONS:
-                use = PathUse.LISTED
+            parts = [*operands_of(node)]
+            use = PathUse.LISTED if last_name(node.func) in LISTING_FUNCTIONS else PathUse.READ
         if isinstance(node, ast.expr) and visit(PathExpression(use, evaluator.evaluate(node))):
-            continue
-        pending += reversed(children)
+            continue  # it is a file, so its parts are not
+        pending += reversed(parts)
 
 
 def paths_in(tree: ast.AST) -> list[PathExpression]:
@@ -125,8 +122,9 @@ def _reading_calls_in(written: ast.expr) -> Iterator[ast.Call]:
             yield node
 
 
-def _paths_in_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExpression]:
-    function, written = last_name(call.func), path_written(call)
+def _effects_of_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExpression]:
+    """Yield the paths that *call* checks, changes, or names in a shell command."""
+    function, written = last_name(call.func), written_operand(call)
     match function, operands_of(call):
         case "exists" | "lexists" | "isfile" | "is_file", [*_, path]:
             yield PathExpression(PathUse.CHECKED_FOR_EXISTENCE, evaluator.evaluate(path))
@@ -134,7 +132,8 @@ def _paths_in_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExp
             yield PathExpression(PathUse.REMOVED, evaluator.evaluate(written or receiver))
         case "mkdir" | "makedirs", _:
             yield PathExpression(PathUse.MADE_DIRECTORY, evaluator.evaluate(written))
-    if updated := _path_updated(call):
+            return
+    if updated := _updated_operand(call):
         yield PathExpression(PathUse.UPDATED, evaluator.evaluate(updated))
     if written:
         yield PathExpression(PathUse.WRITTEN, evaluator.evaluate(written))
@@ -166,29 +165,30 @@ def paths_in_script(script: str) -> Iterator[PathExpression]:
             yield PathExpression(use, (path, f"{MODULE_DIRECTORY}/{path}"))
 
 
-def path_written(call: ast.Call) -> ast.expr | None:
-    """Return the path that *call* writes to, as in ``open(path, "w")`` or ``path.touch()``."""
+def written_operand(call: ast.Call) -> ast.expr | None:
+    """Return the operand that *call* writes to, as in ``open(path, "w")`` or ``path.touch()``."""
     name = last_name(call.func) or ""
     receiver = receiver_of(call)
-    if receiver is not None and name in _WRITING_METHODS:
+    is_from_os = last_name(receiver) in ("os", "shutil")
+    if receiver is not None and name in _WRITING_METHODS and not is_from_os:
         return receiver
     arguments = call.args + keyword_arguments(call, *_PATH_PARAMETERS)
+    if name in _OS_FUNCTIONS and is_from_os:
+        return next(reversed(arguments[:2] + keyword_arguments(call, "dst")), None)
     if not arguments:
         return None
-    first_argument = arguments[0]
     if _WRITING_FUNCTION_PATTERN.fullmatch(name):
-        return first_argument
-    if name in _OS_FUNCTIONS and last_name(receiver) in ("os", "shutil"):
-        return call.args[-1] if call.args else first_argument
-    for argument in keyword_arguments(call, "mode") + call.args[:2]:
-        if _WRITING_MODE_PATTERN.fullmatch(literal_text(argument)):
+        return arguments[0]
+    positional_modes = call.args[:2] if _OPENING_PATTERN.search(name) else []
+    for mode in keyword_arguments(call, "mode") + positional_modes:
+        if _WRITING_MODE_PATTERN.fullmatch(literal_text(mode)):
             # The mode comes first in path.open("w"), and second in open(path, "w").
-            return receiver if argument is first_argument else first_argument
+            return receiver if mode is arguments[0] else arguments[0]
     return None
 
 
-def _path_updated(call: ast.Call) -> ast.expr | None:
-    """Return the path of a file that *call* reads and changes, as in ``open(path, "r+")``."""
+def _updated_operand(call: ast.Call) -> ast.expr | None:
+    """Return the operand that *call* reads and changes, as in ``open(path, "r+")``."""
     arguments = call.args + keyword_arguments(call, "mode")
     for position, argument in enumerate(arguments):
         if literal_text(argument) in _UPDATING_MODES:

@@ -18,10 +18,9 @@ from pyboinc.codec.registry import Registry
 from pyboinc.errors import RejectedResult
 from pyboinc.slave.calls.portable_paths import is_encoded_path
 
-MAX_VALUE_BYTES = 16 << 20
-"""A larger value is not read; only its size is shown."""
-
-_BUDGET = codec.Budget(bytes=MAX_VALUE_BYTES, unfolded=200_000)  # shared objects count each time
+MAX_VALUE_BYTES = 16 << 20  # a larger value is not decoded
+_MAX_OBJECTS_SHOWN = 200_000  # an object that is shared counts each time that it would be printed
+_BUDGET = codec.Budget(bytes=MAX_VALUE_BYTES, unfolded=_MAX_OBJECTS_SHOWN)
 
 
 def decode_for_display(data: bytes) -> Any:
@@ -55,20 +54,17 @@ def format_call(function: str, arguments: Iterable[Any], keywords: Mapping[str, 
 class _Placeholder(Rebuilder):
     """Stands for the class or function *name*, or for the result of calling it with *args*.
 
-    The loader asks a class's ``Rebuilder`` to create and fill its instances.  This one records what
-    it is asked to do, and its instances are placeholders too.
+    The decoder calls a class's ``Rebuilder`` for each pickle opcode.  This one only records them:
+    for ``Point(x=1)``, ``new(())`` makes a second placeholder, and ``fill`` gives that its *state*.
     """
 
     def __init__(self, name: str, args: tuple[Any, ...] | None = None) -> None:
         self.name = name
         self.args = args
-        self.contents: list[Any] = []
-        self.state: Any = None
-        # For the loader: the instances' class, which runs no user code and is hashed by identity.
-        self.cls = _Placeholder
-        self.runs_setstate = False
-        self.is_safe_key = True
-        self.slots: dict[str, Any] = {}
+        self.contents: list[Any] = []  # the items, if the class derives from list or dict
+        self.state: Any = None  # the attributes, as __getstate__ returned them
+        self.cls = _Placeholder  # tells the decoder what ``new`` and ``call`` return
+        self.is_safe_key = True  # hashing an instance runs none of the user's code
 
     def new(self, args: tuple[Any, ...]) -> _Placeholder:
         return _Placeholder(self.name, args)
@@ -87,21 +83,17 @@ class _Placeholder(Rebuilder):
     def update(self, instance: _Placeholder, pairs: Iterable[tuple[Any, Any]]) -> None:
         instance.contents.append(dict(pairs))
 
-    def key_parts(self, instance: Any) -> Sequence[Any]:
-        """Return no parts, because placeholders are hashed and compared by identity."""
-        return ()
-
     def children(self, instance: _Placeholder) -> Sequence[Any]:
         return [instance.args, instance.contents, instance.state]
 
     @recursive_repr()
     def __repr__(self) -> str:
         match self.name, self.args, self.state:
-            case _, None, _:
+            case _, None, _:  # a class, a function or a plain text; not an instance
                 return self.name
-            case "_function", (_, _, code_name, *_), _:  # how our pickler writes a lambda
-                return str(code_name)
-            case "NamedClass", _, {"name": full_name}:  # and a class, as "module:name"
+            case "_function", (_, _, function_name, *_), _:  # how the executor pickles a lambda
+                return str(function_name)
+            case "NamedClass", _, {"name": full_name}:  # and a class, such as "fit:Model"
                 return str(full_name).rpartition(":")[2]
             case "partial", _, (function, tuple(arguments), dict() | None as keywords, _):
                 return format_call("partial", (function, *arguments), keywords or {})
@@ -122,12 +114,12 @@ class _PlaceholderRegistry(Registry):
 
     def persistent_load(self, name: str) -> Any:
         """Return a placeholder for a large value that is stored separately, or a decoded path."""
-        if name.startswith("/"):  # local jobs store large arrays as files
+        if name.startswith("/"):  # the path of the file in which a local job stored a large array
             return _Placeholder("<array>")
-        if is_encoded_path(name):
+        if is_encoded_path(name):  # "Path data/a.csv"
             return name.partition(" ")[2]
-        without_digest = name.rpartition("-")[0]  # the name ends with -TYPE-DIGEST
-        return _Placeholder(f"<{without_digest.rpartition('-')[2]}>")
+        prefix_and_type = name.rpartition("-")[0]  # a large argument, such as "ndarray-9f86d0"
+        return _Placeholder(f"<{prefix_and_type.rpartition('-')[2]}>")
 
     def bound_method(self, instance: Any, name: str) -> Any:
         return _Placeholder(f"{instance!r}.{name}")

@@ -47,11 +47,12 @@ def find_program_files(
     check_member_count(len(included.files))
     for path in included.files:
         found.include(path)
-    modules.detect_root_package()
+    modules.detect_root_package()  # may add __init__.py, the last of the modules
 
+    # What the slave reads, less what masters write, is its data.
     found.scan_modules()
     add_master_outputs(found.data, modules.root, modules.slave_modules)
-    found.add_referenced_files(matched_by_include=included.files_left_out)
+    found.add_referenced_files(withheld_matches=included.files_left_out)
 
     for name in found.files.contents:
         if problem := problem_with_name(name):
@@ -65,7 +66,7 @@ def find_program_files(
 
 
 class ProgramFiles:
-    """The files of a program: its *modules*, to which other files are added."""
+    """Adds a program's other files to the file set that was begun by its *modules*."""
 
     def __init__(self, modules: ProgramModules) -> None:
         self.modules = modules
@@ -97,52 +98,54 @@ class ProgramFiles:
                     self._scanned_modules.add(module.path)
                     self.data.add_module(module.tree, module.path)
 
-    def add_referenced_files(self, matched_by_include: Container[Path] = ()) -> None:
+    def add_referenced_files(self, withheld_matches: Container[Path] = ()) -> None:
         """Add the files that the source refers to, and notes on which are sent and which are not.
 
-        Some files, such as hidden ones, are sent only if they are also *matched_by_include*.
+        *withheld_matches*, such as hidden files, matched an ``include`` pattern but were left out.
+        Together with a reference in the source, that is enough to send them.
         """
         if self.modules.is_master_only:
             return
         seen_names: set[str] = set()
         unsent: dict[str, str] = {}  # name -> reason
-        while new_files := self._files_read_except(seen_names):  # scripts refer to further files
+        while new_files := self._scan_for_new_files(seen_names):  # scripts refer to further files
             check_member_count(len(self.files.contents) + len(new_files))
             seen_names.update(new_files)
             for name, path in new_files.items():
                 requested_by = RequestedBy.SOURCE
-                if path in matched_by_include:
+                if path in withheld_matches:
                     requested_by |= RequestedBy.PATTERN
                 try:
-                    self._add_referenced(name, path, requested_by)
+                    if reason := self._try_add_referenced(name, path, requested_by):
+                        unsent[name] = reason
                 except ArchiveTooLarge:
                     raise
-                except ConfigurationError as reason:
-                    unsent[name] = str(reason)
+                except ConfigurationError as error:  # it is unreadable, or not valid Python
+                    unsent[name] = str(error)
         self._add_notes(unsent)
 
-    def _files_read_except(self, names: Container[str]) -> dict[str, Path]:
+    def _scan_for_new_files(self, seen: Container[str]) -> dict[str, Path]:
         self.scan_modules()
-        return {name: path for name, path in self.data.files_read().items() if name not in names}
+        return {name: path for name, path in self.data.files_read().items() if name not in seen}
 
-    def _add_referenced(self, name: str, path: Path, requested_by: RequestedBy) -> None:
-        """Add the file that the source calls *name*, or raise an error that says why not."""
+    def _try_add_referenced(self, name: str, path: Path, requested_by: RequestedBy) -> str | None:
+        """Add the file that the source calls *name*, or return a reason to tell the user."""
         name_on_disk = self.files.name_of(path)
         if name_on_disk in self.files.contents:
             if name != name_on_disk and path.suffix != ".py":  # accents can be spelt in two ways
                 self.files.rename(name_on_disk, name)
-            return
+            return None
         if name in self.files.contents or is_pyboinc_file(name):
-            return
+            return None
         reason = reason_not_to_send(name, path, requested_by)
         if reason and reason != PRIVATE_KEY_REASON:
             reason += f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
         if problem := reason or problem_with_name(name):
-            raise ConfigurationError(problem)
-        if path.suffix == ".py":
+            return problem
+        if path.suffix == ".py":  # a program that the slave starts, with modules of its own
             program = ProgramModules(self.files.root, name_on_disk)
             if program.contains_master:
-                raise ConfigurationError("it is a master")
+                return "it is a master"
             self._programs.append(program)
             for file, content in program.files.contents.items():
                 self.files.contents.setdefault(file, content)
@@ -150,6 +153,7 @@ class ProgramFiles:
         else:
             self._add_data_or_script(path, name)
         self.referenced_files.append(name)
+        return None
 
     def _add_data_or_script(self, path: Path, name: str | None = None) -> None:
         content = self.files.add(path, name)

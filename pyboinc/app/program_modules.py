@@ -2,7 +2,9 @@
 
 The program is usually a *slave*, which computes a job on a host; a *master* is a program that
 submits jobs.  A module is *local* if it is in the job directory, and *external* otherwise.  Local
-modules are read, and their own imports followed in turn.
+modules are read, and their own imports followed in turn.  *by_master* is true below a master, whose
+imports and data hosts don't need.  If the job directory is itself imported as a package, as after
+``python -m campaign.master``, that is the *root package*, and ``campaign.model`` is local too.
 """
 
 from __future__ import annotations
@@ -25,8 +27,8 @@ _SLAVE_FUNCTIONS = frozenset({"pyboinc_get_input", "pyboinc_return_output"})
 #: Top-level modules that every host has, and that no local file can replace.
 _ALWAYS_AVAILABLE = frozenset({"pyboinc", "__future__", "__main__"})
 
-#: ``from pyboinc import Job`` loads ``pyboinc.backends``, which takes longer than a short job.
-_SLOW_NAMES_OF_PYBOINC = frozenset({"*", "Job", "Failure"})
+#: Importing these from pyboinc loads ``pyboinc.backends``, which is slow, so it is preloaded.
+_NAMES_FROM_BACKENDS = frozenset({"*", "Job", "Failure"})
 
 MASTER_FUNCTIONS = frozenset({"pyboinc_master", "pyboinc_call"})
 
@@ -42,7 +44,7 @@ class Module(NamedTuple):
 
 
 class ProgramModules:
-    """The modules of *program*, a path in *job_directory*; may raise ``ConfigurationError``."""
+    """Reads *program* and all that it imports at once; may raise ``ConfigurationError``."""
 
     def __init__(self, job_directory: Path, program: str) -> None:
         self.root = job_directory.resolve()
@@ -66,7 +68,7 @@ class ProgramModules:
 
         parents = self._program.parent.relative_to(self.root).parts
         package = ".".join(parents) if all(map(str.isidentifier, parents)) else ""
-        self._read(self._program, package, by_master=False)
+        self._read_and_follow(self._program, package, by_master=False)
 
     @property
     def slave_modules(self) -> list[Module]:
@@ -87,8 +89,7 @@ class ProgramModules:
         """Add the module *path* and what it imports; return False if it can't be imported."""
         directory = next(filter(path.is_relative_to, self.search.directories))
         parts = path.relative_to(directory).with_suffix("").parts
-        if parts[-1] == "__init__":
-            parts = parts[:-1]
+        parts = parts[:-1] if parts[-1] == "__init__" else parts
         if path.suffix != ".py" or not parts or not all(map(str.isidentifier, parts)):
             return False
         self._add_local(".".join(parts), by_master=False)
@@ -121,7 +122,7 @@ class ProgramModules:
     def _add_external(self, imported: Import, by_master: bool) -> None:
         top_level = imported.module.partition(".")[0]
         if top_level in _ALWAYS_AVAILABLE:
-            if top_level == "pyboinc" and not _SLOW_NAMES_OF_PYBOINC.isdisjoint(imported.names):
+            if top_level == "pyboinc" and not _NAMES_FROM_BACKENDS.isdisjoint(imported.names):
                 self.preload.append("pyboinc.backends")
             return
         if top_level not in sys.stdlib_module_names:
@@ -134,7 +135,7 @@ class ProgramModules:
             names += [f"{imported.module}.{name}" for name in imported.names if name != "*"]
             self.preload += [name for name in names if name not in self.preload]
 
-    def _read(self, path: Path, package: str, by_master: bool) -> None:
+    def _read_and_follow(self, path: Path, package: str, by_master: bool) -> None:
         tree = parse(self.files.add(path), path)
         self.search.follow_sys_path_changes(tree, path)
         functions = called_names(tree)
@@ -157,14 +158,14 @@ class ProgramModules:
                 self._package_directories[name] = found.directories
             if found.file:
                 self.local[name] = found.file
-                self._read(found.file, name if found.directories else parent, by_master)
+                self._read_and_follow(found.file, name if found.directories else parent, by_master)
 
     def _add_root_package(self, package: str, by_master: bool) -> None:
         if self.root_package is None:
             self.root_package = package
-            has_init = "__init__.py" in self.search.names_in(self.root)
+            has_init = "__init__.py" in self.search.entries_in(self.root)
             if has_init and "__init__.py" not in self.files.contents:
-                self._read(self.root / "__init__.py", "", by_master)
+                self._read_and_follow(self.root / "__init__.py", "", by_master)
 
     def _follow_in_root(self, imported: Import, package: str, by_master: bool) -> None:
         """Follow an import that refers to the job directory by the name *package*."""
@@ -172,27 +173,27 @@ class ProgramModules:
             module = imported.module.removeprefix(f"{package}.")
             self.follow(imported._replace(module=module), by_master)
             return
-        names = imported.names
-        if names == ("*",):  # never all modules: the job directory has unrelated programs too
-            names = tuple(self._exported_names(self.root / "__init__.py") or ())
+        names = list(imported.names)
+        if imported.names == ("*",):  # never all modules: the directory has other programs too
+            names, _may_have_more = self._exported_names(self.root / "__init__.py")
         for name in names:
             self._add_local(name, by_master)
 
     def _submodule_names(self, imported: Import) -> list[str]:
-        directories = self._package_directories.get(imported.module, ())
+        """Return the names that *imported* may load from its package; all modules if in doubt."""
+        names, may_have_more = list(imported.names), imported.loads_any_submodule
         if imported.names == ("*",):
-            names = self._exported_names(self.local.get(imported.module))
-        else:
-            names = None if imported.loads_any_submodule else list(imported.names)
-        if names is not None:
+            names, may_have_more = self._exported_names(self.local.get(imported.module))
+        if not may_have_more:
             return names
-        entries = [entry for path in directories for entry in sorted(self.search.names_in(path))]
+        directories = self._package_directories.get(imported.module, ())
+        entries = [entry for path in directories for entry in sorted(self.search.entries_in(path))]
         return [entry.removesuffix(".py") for entry in entries if entry != "__init__.py"]
 
-    def _exported_names(self, file: Path | None) -> list[str] | None:
-        """Return the ``__all__`` of a *file* that was read, or None if it is computed."""
+    def _exported_names(self, file: Path | None) -> tuple[list[str], bool]:
+        """Return :func:`names_in_all` of *file*; a namespace package has no file, and no names."""
         trees = [module.tree for module in self.parsed if module.path == file]
-        return names_in_all(trees[0]) if trees else []
+        return names_in_all(trees[0]) if trees else ([], False)
 
 
 def package_name_of(job_directory: Path, program: str = "app_types.py") -> str:

@@ -1,8 +1,15 @@
-"""Renders the encoded input and output of a job as text that is safe to print.
+"""Renders the encoded input and output of a job as text.
 
 A job of ``pyboinc.Executor`` holds several calls of one function, which are rendered one per line.
 Its *slave* (the program that runs on a host) is generated, and named after that function:
-``fit.model.call.py`` calls ``model`` of the module ``fit``.
+``fit.model.call.py`` calls ``model`` of the module ``fit``.  Such a job is encoded as
+
+    input    (digests of the calls, calls); a call is its arguments, or an encoded (args, kwargs)
+    output   (results, {index of a call: its exception}); the results are a list, an encoded list,
+             or from a local worker PICKLE_MARK + signature + encoded (CallRecords, files written)
+
+A host may send anything, so an output of another shape is shown like any other value.  Tracebacks
+and printed text are returned verbatim, for JSON; everything else is escaped for a terminal.
 """
 
 from __future__ import annotations
@@ -27,34 +34,34 @@ MAX_CHARACTERS = 4_000
 MAX_CALLS = 100
 
 PICKLE_MARK = b"pickle "
-SEAL_BYTES = len(PICKLE_MARK) + 32
-"""Locally computed results begin with the marker and a signature, which together are this long."""
+SEAL_BYTES = len(PICKLE_MARK) + 32  # with the signature, which mere display need not check
 
 #: What taking a value apart raises if it has another shape; includes ``RejectedResult``.
 _SHAPE_ERRORS = (LookupError, TypeError, ValueError, AttributeError)
 
 #: A slave for methods and other callable objects; each call has the object as its first argument.
-_OBJECT_CALLER = "pyboinc.slave.functions.call" + FUNCTION_SUFFIX
+_SLAVE_FOR_METHODS = "pyboinc.slave.functions.call" + FUNCTION_SUFFIX
 
 
 class JobTexts(NamedTuple):
     """A job as text: *input* and *output*, or for a job of function calls the other fields."""
 
     input: str = ""
-    #: empty if there is no output yet
-    output: str = ""
-    #: a line for each call, with its result
-    calls: str = ""
-    #: the first call and its result, for tables that have room for only one
-    first_call: tuple[str, str] = ("", "")
-    #: what the calls printed, if they ran locally
+    output: str = ""  # empty if there is none yet
+    calls: str = ""  # a line for each call, with its result
+    first_call: tuple[str, str] = ("", "")  # and its result, for tables with room for only one
+    printed: str = ""  # what the calls printed, if they ran locally
+
+
+class _CallResults(NamedTuple):
+    returned: list[Any]
+    tracebacks: dict[int, str]  # of the calls that raised an exception, by the call's index
     printed: str = ""
 
 
 def texts_of_job(slave: str, job_input: bytes, output: bytes | None) -> JobTexts:
     """Return the input and output of a job of *slave* as text."""
     if slave.endswith(FUNCTION_SUFFIX):
-        # A host may have sent anything, which is then shown like any other value.
         with suppress(*_SHAPE_ERRORS):
             return _texts_of_calls(slave, job_input, output)
     return JobTexts(_text_of_value(job_input), "" if output is None else _text_of_value(output))
@@ -106,28 +113,20 @@ def _text_of_result(results: _CallResults, index: int) -> str:
     return f"= {format_value(results.returned[index])}" if index < len(results.returned) else ""
 
 
-class _CallResults(NamedTuple):
-    returned: list[Any]
-    #: the tracebacks of the calls that raised an exception, by the call's index
-    tracebacks: dict[int, str]
-    #: what the calls printed, if they ran locally
-    printed: str = ""
-
-
 def _text_of_call(slave: str, call: tuple[Any, ...] | bytes) -> str:
     """Return a call, which is a tuple of arguments or still encoded, as it would be written."""
     if isinstance(call, bytes):
         *_, arguments, keywords = decode_for_display(call)
     else:
         arguments, keywords = call, {}
-    if slave == _OBJECT_CALLER:
+    if slave == _SLAVE_FOR_METHODS:
         return format_call(repr(arguments[0]), arguments[1:], keywords)
     _module, function = _module_and_function(slave)
     return format_call(function, arguments, keywords)
 
 
 def _read_results(output: bytes) -> _CallResults:
-    """Return the results in a job's *output*: a list, an encoded list, or signed local records."""
+    """Return the results in the *output* of a job of calls, in any of its three forms."""
     returned, exceptions = decode_for_display(output)
     if type(returned) is bytes and returned.startswith(PICKLE_MARK):
         records, _files_written = decode_for_display(returned[SEAL_BYTES:])
@@ -157,7 +156,7 @@ def _results_of_local_calls(records: Sequence[Any]) -> _CallResults:
 def _module_and_function(slave: str) -> tuple[str | None, str]:
     """Return what *slave* calls; the module is None if the function has no file of its own."""
     prefix, _, last_part = slave.removesuffix(FUNCTION_SUFFIX).rpartition(".")
-    if "-" in last_part:  # FUNCTION.at-home.call.py runs in a local fork of the program
+    if "-" in last_part:  # as in model.at-home.call.py, which runs in a fork of the program
         return None, prefix
     return (None if prefix in ("", "notebook") else prefix), last_part
 
@@ -166,7 +165,7 @@ def program_name(slave: str, directory: Path) -> str:
     """Return the display name of *slave*, such as ``app_slave.py`` or ``model() of fit.py``."""
     if not slave.endswith(FUNCTION_SUFFIX):
         return slave
-    if slave == _OBJECT_CALLER:
+    if slave == _SLAVE_FOR_METHODS:
         return "method calls"
     module, function = _module_and_function(slave)
     if module is None:

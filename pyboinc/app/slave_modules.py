@@ -15,21 +15,27 @@ import os
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
+from functools import cache
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
 from types import ModuleType
+from typing import NamedTuple
 
 from pyboinc.app.syntax import module_level_nodes, names_bound
 from pyboinc.errors import NoMasterHere
 from pyboinc.in_slave import IN_SLOT, master_only_stub
 
-_Bindings = set[tuple[str, str | None]]
-"""The names in a module that may be classes, each with the module it is imported from, if any."""
-
 _MAX_ERROR_CHARACTERS = 200
 
-_imports_in_progress = 0
+_imports_in_progress = 0  # while positive, check_master_may_start() refuses
+
+
+class _Bindings(NamedTuple):
+    """The names in a module that may be classes."""
+
+    defined: set[str]
+    imported: set[tuple[str, str]]  # ("Point", "shapes") for ``from shapes import Point``
 
 
 class SlaveModules:
@@ -41,7 +47,7 @@ class SlaveModules:
         self._names: set[str] = set()
         #: the modules whose import was tried; None for one that was not found
         self._imported: dict[str, ModuleType | None] = {}
-        self._bindings_cache: dict[str, _Bindings | None] = {}
+        self._bindings = cache(self._find_bindings)
         #: the error message of each failed import, by module name
         self.errors: dict[str, str] = {}
 
@@ -57,7 +63,7 @@ class SlaveModules:
         return name in self._names
 
     def loaded(self) -> list[ModuleType]:
-        """Return the modules that we or the program have imported, even if only in part."""
+        """Adopt the modules that the program has imported; return all, even the partial ones."""
         for name in self._names & sys.modules.keys():
             self._imported[name] = sys.modules[name]
         return [module for name in sorted(self._imported) if (module := self._imported[name])]
@@ -65,9 +71,8 @@ class SlaveModules:
     def import_all_with_classes(self) -> None:
         """Import every module that may define a class."""
         for name in sorted(self._names):
-            bindings = self._bindings(name) or set()
-            defines_classes = any(source is None for _name, source in bindings)
-            if defines_classes and name not in self._imported:
+            bindings = self._bindings(name)
+            if bindings and bindings.defined and name not in self._imported:
                 self._import(name)
 
     def try_import_for(self, module: str, class_name: str) -> bool:
@@ -81,11 +86,14 @@ class SlaveModules:
         bindings = self._bindings(module)
         if bindings is None:
             return True  # the source can't be read, so only an import can tell
-        names = (class_name.partition(".")[0], "*")
-        # An import from another of these modules counts: the class may have been moved there.
-        sources = [source for name, source in bindings if name in names]
-        ours = [f".{name}" for name in self._names]  # a relative import gives only a name's end
-        return None in sources or any(name.endswith(f".{end}") for name in ours for end in sources)
+        outer_class = class_name.partition(".")[0]  # Grid for Grid.Cell
+        # An import from another of our modules counts: the class may have been moved there.
+        origins = [origin for name, origin in bindings.imported if name in (outer_class, "*")]
+        return outer_class in bindings.defined or any(map(self._may_be_ours, origins))
+
+    def _may_be_ours(self, origin: str) -> bool:
+        # ``from .shapes import Point`` gives only the end of the module's name.
+        return any(f".{name}".endswith(f".{origin}") for name in self._names)
 
     def _import(self, name: str) -> None:
         if module := sys.modules.get(name):
@@ -112,11 +120,9 @@ class SlaveModules:
                 return package if self._read_bindings(package) is None else None
         return None
 
-    def _bindings(self, module: str) -> _Bindings | None:
-        if module not in self._bindings_cache:
-            name = module.removeprefix(self._root_package_in(module) or "").lstrip(".")
-            self._bindings_cache[module] = self._read_bindings(name)
-        return self._bindings_cache[module]
+    def _find_bindings(self, module: str) -> _Bindings | None:
+        name = module.removeprefix(self._root_package_in(module) or "").lstrip(".")
+        return self._read_bindings(name)
 
     def _read_bindings(self, module: str) -> _Bindings | None:
         """Return the names in *module* that may be classes; None if its source can't be read."""
@@ -129,20 +135,20 @@ class SlaveModules:
 
 
 def _bindings_in(tree: ast.Module) -> _Bindings:
-    bindings: _Bindings = set()
+    bindings = _Bindings(set(), set())
     for node in module_level_nodes(tree):
         if isinstance(node, ast.ImportFrom):
-            bindings.update((name, node.module or ".") for name in names_bound(node))
+            bindings.imported.update((name, node.module or ".") for name in names_bound(node))
         elif isinstance(node, ast.ClassDef | ast.Name):  # as in Point = namedtuple(...)
-            bindings.update((name, None) for name in names_bound(node))
+            bindings.defined.update(names_bound(node))
     return bindings
 
 
 def check_master_may_start() -> None:
     """Raise ``NoMasterHere`` in a process that computes a job, or during a tolerant import."""
-    if IN_SLOT in os.environ or _imports_in_progress:
-        refuse = master_only_stub("pyboinc_master")  # what such a process gets for that name
-        refuse()
+    is_computing_job = IN_SLOT in os.environ
+    if is_computing_job or _imports_in_progress:
+        master_only_stub("pyboinc_master")()  # raises the error that a slave would get
 
 
 def _import_tolerantly(

@@ -32,12 +32,12 @@ _FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # -5 is a number
 
 #: Set by ``pyboinc run``: the flags before the program's name, which the program does not see.
 flags_of_run: list[str] = []
-
+#: Set by :func:`strip_flags_from_argv`, so that :func:`original_arguments` can undo it.
 _argv_before_stripping: list[str] = []
 _argv_after_stripping: list[str] = []
 
-_WIDTH = 100
-_TEXT_COLUMN = 26
+_HELP_WIDTH = 100
+_HELP_INDENT = 26
 _HELP_WORDS = ("-h", "-help", "-?", "/?", "help")
 
 
@@ -57,12 +57,12 @@ class SplitArguments(NamedTuple):
 
 
 def split_argv(
-    argv: Sequence[str], not_ours: Container[str] = (), not_ours_without_value: Container[str] = ()
+    argv: Sequence[str], not_ours: Container[str] = (), may_lack_value: Container[str] = ()
 ) -> SplitArguments:
     """Separate PyBOINC's flags in *argv*, with their values, from all other arguments.
 
-    Flags in *not_ours* count as other arguments.  So do those in *not_ours_without_value* if they
-    lack a value, which is otherwise an error.
+    Flags in *not_ours* count as other arguments.  A missing value is an error, except for flags in
+    *may_lack_value*: if the program has a switch ``--seed``, a bare ``--seed`` is the program's.
     """
     flags: list[GivenFlag] = []
     others: list[str] = []
@@ -73,11 +73,11 @@ def split_argv(
         setting = BY_FLAG.get(_repair_dashes(name))
         if setting is None or setting.flag in not_ours:
             others.append(word)
-        elif equals or setting.is_flag:
+        elif equals or setting.is_flag:  # is_flag means a switch
             flags.append(GivenFlag(setting, value if equals else "true"))
         elif remaining and not remaining[-1].startswith("--"):
             flags.append(GivenFlag(setting, remaining.pop()))
-        elif setting.flag in not_ours_without_value:
+        elif setting.flag in may_lack_value:
             others.append(word)
         else:
             raise ConfigurationError(
@@ -120,16 +120,13 @@ def as_argv(values: Mapping[str, object]) -> list[str]:
 
 def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
     """Return the settings given by *flags*.  A repeated flag overrides, unless it is `multiple`."""
-    texts: dict[str, str] = {}
+    given: dict[str, GivenValue] = {}
     for setting, text in flags:
         text = unquoted(text)
-        if setting.multiple and setting.name in texts:
-            text = f"{texts[setting.name]},{text}"
-        texts[setting.name] = text
-    return {
-        name: GivenValue(text, BY_NAME[name].flag, BY_NAME[name].flag)
-        for name, text in texts.items()
-    }
+        if setting.multiple and setting.name in given:
+            text = f"{given[setting.name].value},{text}"
+        given[setting.name] = GivenValue(text, setting.flag, setting.flag)
+    return given
 
 
 def strip_flags_from_argv() -> None:
@@ -155,26 +152,30 @@ def settings_from_command_line(
 ) -> tuple[dict[str, GivenValue], list[str]]:
     """Return the settings in :data:`flags_of_run` and *argv*, and warnings about *argv*."""
     program = scan_program_flags() if argv else ProgramFlags("")
-    flags = split_argv(flags_of_run).flags
-    settled = {*already_set, *(flag.setting.name for flag in flags)}
+    accepted = split_argv(flags_of_run).flags
+    already_set = {*already_set, *(given.setting.name for given in accepted)}
     notes = list(_notes_on_typos(argv, program))
-    for flag in split_argv(argv, not_ours_without_value=program.flags).flags:
-        setting, text = flag
-        if setting.flag not in program.flags:
-            flags.append(flag)
-        elif setting.name not in settled and not setting.yields_to_program:
-            intro = f"{setting.flag} is a flag of PyBOINC and of {program.name}"
-            try:
-                setting.read(unquoted(text))
-            except ValueError as error:
-                notes.append(f"{intro}: PyBOINC ignores {text!r}, which {error}")
-            else:
-                flags.append(flag)
-                notes.append(
-                    f"{intro}: PyBOINC has read {text!r}; to give each its own value, type "
-                    f"pyboinc run {setting.flag} ... {program.name} {setting.flag} ..."
-                )
-    return _settings_from_flags(flags), notes
+    for given in split_argv(argv, may_lack_value=program.flags).flags:
+        if given.setting.flag not in program.flags:
+            accepted.append(given)
+        elif given.setting.name not in already_set and not given.setting.yields_to_program:
+            is_valid, note = _check_shared_flag(given, program.name)
+            notes.append(note)
+            if is_valid:
+                accepted.append(given)
+    return _settings_from_flags(accepted), notes
+
+
+def _check_shared_flag(given: GivenFlag, program: str) -> tuple[bool, str]:
+    """Return whether we can read a flag that *program* defines too, and a warning either way."""
+    flag = given.setting.flag
+    conflict = f"{flag} is a flag of PyBOINC and of {program}"
+    try:
+        given.setting.read(unquoted(given.text))
+    except ValueError as error:
+        return False, f"{conflict}: PyBOINC ignores {given.text!r}, which {error}"
+    advice = f"to give each its own value, type pyboinc run {flag} ... {program} {flag} ..."
+    return True, f"{conflict}: PyBOINC has read {given.text!r}; {advice}"
 
 
 def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]:
@@ -221,11 +222,8 @@ def usage(program: str) -> str:
         text = f"{setting.help[0].upper()}{setting.help[1:]}."
         if not setting.is_flag:
             text += f" Default: {setting.default_in_words}."
-        first_line, *more_lines = wrap(text, _WIDTH - _TEXT_COLUMN)
-        lines.append(f"{flag:{_TEXT_COLUMN - 1}} {first_line}")
-        lines += [" " * _TEXT_COLUMN + line for line in more_lines]
-    lines += [
-        "",
-        "pyboinc config shows the current settings, and pyboinc --help lists all commands.",
-    ]
-    return "\n".join(lines)
+        first_line, *more_lines = wrap(text, _HELP_WIDTH - _HELP_INDENT)
+        lines.append(f"{flag:{_HELP_INDENT - 1}} {first_line}")
+        lines += [" " * _HELP_INDENT + line for line in more_lines]
+    footer = "pyboinc config shows the current settings, and pyboinc --help lists all commands."
+    return "\n".join([*lines, "", footer])

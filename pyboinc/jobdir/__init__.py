@@ -35,13 +35,7 @@ from pyboinc.jobdir import ownership, previous
 from pyboinc.jobdir.archives import ArchiveStore, check_archive
 from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
 from pyboinc.jobdir.journal import Journal
-from pyboinc.jobdir.outcomes import (
-    ERROR,
-    OUTPUT,
-    OutcomeDirectories,
-    OutcomeFile,
-    read_outcome,
-)
+from pyboinc.jobdir.outcomes import ERROR, OUTPUT, OutcomeDirectories, OutcomeFile, read_outcome
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
@@ -61,9 +55,12 @@ __all__ = [
 class JobDirectory(OutcomeDirectories):
     """The directory of one master, and the batch of jobs in it.
 
+    A master calls :meth:`lock`, :meth:`load` and, for a new batch, :meth:`begin`.  Once the backend
+    has assigned an ID it calls :meth:`name_batch`, and :meth:`write_checkpoint` after submitting.
+    The logs are opened on first use, and are writable only if the lock is held by then.
+
     The base class provides the paths (``new``, ``old``, and ``state`` for ``.pyboinc``), the
-    ``master_lock`` and the run ``record``.  With *read_only* nothing is modified, so it is safe to
-    use while a master is running.
+    ``master_lock`` and the run ``record``.  With *read_only* it is safe to use beside a master.
     """
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
@@ -91,7 +88,7 @@ class JobDirectory(OutcomeDirectories):
 
     @property
     def program(self) -> CallJobMap:
-        """The calls of the current program, each with its job."""
+        """The job that answers each call of the master, as the master's code is now."""
         return self.journal.program
 
     def is_handled_up_to(self, phase: int) -> bool:
@@ -166,10 +163,7 @@ class JobDirectory(OutcomeDirectories):
         self.record = parse_record(record_path, text)
 
     def begin(self, record: RunRecord) -> None:
-        """Start a new batch with *record*.
-
-        Any earlier batch must be empty or must already have been set aside.
-        """
+        """Start a new batch with *record*; any earlier batch must be empty or set aside."""
         self.close_logs()
         # Remove the old logs before writing the new record.  In the reverse order, a crash would
         # leave them looking like logs of the new batch.
@@ -244,9 +238,7 @@ class JobDirectory(OutcomeDirectories):
         handled = {kind: JobSet() for kind in KINDS}
         for sequence, kind, _, _ in self.journal.handled:
             handled[kind].add(sequence)
-        in_new = self.outcomes_in(self.new)
-        if duplicates := sorted(outcome.file for outcome in in_new if self._has_duplicate(outcome)):
-            self.quarantine("a second outcome of a job already handled", *duplicates)
+        self._quarantine_duplicates()  # first, so that no move below overwrites a file
         to_handle, uncalled = [], []
         for outcome in self.outcomes_in(self.old):
             is_spooled = outcome.sequence < len(self.spool)
@@ -258,13 +250,19 @@ class JobDirectory(OutcomeDirectories):
                 to_handle.append(outcome)
         self.move_to_new(to_handle)
         arrivals = self.collect_arrivals()
+        # A crash between the journal's line and the move leaves a handled outcome in new/.
         self.move_to_old([file for file in arrivals if file.sequence in handled[file.kind]])
         return uncalled
 
-    def _has_duplicate(self, outcome: OutcomeFile) -> bool:
-        """Return whether old/ holds a different file with the same name as *outcome* in new/."""
-        old, new = f"{self.old}/{outcome.file}", f"{self.new}/{outcome.file}"
-        return os.path.lexists(old) and not disk.same_file(old, new)
+    def _quarantine_duplicates(self) -> None:
+        """Quarantine the outcomes in new/ for which old/ has a different file of the same name."""
+        names = []
+        for outcome in self.outcomes_in(self.new):
+            old, new = f"{self.old}/{outcome.file}", f"{self.new}/{outcome.file}"
+            if os.path.lexists(old) and not disk.same_file(old, new):
+                names.append(outcome.file)
+        if names:
+            self.quarantine("a second outcome of a job already handled", *sorted(names))
 
     def collect_arrivals(self) -> list[OutcomeFile]:
         """Return the outcomes in new/, ordered by sequence.
@@ -292,10 +290,9 @@ class JobDirectory(OutcomeDirectories):
 
     def close_logs(self) -> None:
         """Close the spool and the journal; they are opened again when needed."""
-        if self._open_logs is not None:
-            for log in self._open_logs:
-                log.close()
-            self._open_logs = None
+        for log in self._open_logs or ():
+            log.close()
+        self._open_logs = None
 
     def close(self) -> None:
         self.close_logs()

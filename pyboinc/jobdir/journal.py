@@ -31,12 +31,12 @@ _CHUNK_BYTES = 1 << 20
 
 
 class _State:
-    """What the lines of a journal add up to."""
+    """What the lines add up to.  Its methods change memory only; :class:`Journal` also logs."""
 
     def __init__(self) -> None:
         #: how often a changed program has replaced the calls
         self.edition = 0
-        #: the calls of this edition, including those that are not yet committed
+        #: the job of each call of this edition, including calls that are not yet committed
         self.program = CallJobMap()
         #: the number of committed calls in this edition
         self.call_count = 0
@@ -49,7 +49,7 @@ class _State:
         #: for each job that earlier editions handled, its position in their order
         self.earlier_order: dict[int, int] = {}
 
-    def start_edition(self, program: CallJobMap) -> None:
+    def apply_anew(self, program: CallJobMap) -> None:
         """Replace all calls with those of *program*; the jobs remain."""
         handled_jobs = dict.fromkeys(chain(self.handled.jobs, self.earlier_order))
         self.earlier_order = {job: position for position, job in enumerate(handled_jobs)}
@@ -69,24 +69,24 @@ class _State:
         if call_count > len(self.program):
             self.program.add(self.job_count, phase or 1, call_count - len(self.program))
         if call_count != len(self.program):
-            raise ValueError(call_count)
+            raise ValueError(f"cannot commit {call_count} of {len(self.program)} calls")
         ranges = list(self.program.ranges(self.call_count))
         self.job_count = max(self.job_count, *(calls.first_job + calls.length for calls in ranges))
         return ranges
 
-    def count_outcome(self, job: int, kind: str, call_count: int) -> None:
+    def apply_handled(self, job: int, kind: str, call_count: int) -> None:
         """Add a handled outcome, and commit the calls up to *call_count* as its handler's."""
         self.handled.append(job, kind, call_count - self.call_count, self.call_count)
         self.call_count = call_count
 
 
 class _Replay:
-    """Applies the lines of an existing journal to *state*."""
+    """Applies an existing journal to *state*, holding back "anew" and "use" until committed."""
 
     def __init__(self, state: _State) -> None:
         self._state = state
-        self._is_edition_pending = False
-        self._pending_calls: list[CallRange] = []
+        self._holds_anew = False
+        self._held_uses: list[CallRange] = []
         self._forgotten_jobs: set[int] = set()
 
     def apply(self, line: bytes) -> bool:
@@ -94,20 +94,20 @@ class _Replay:
         match line.split(b" ")[:-1]:
             case [b"handled", job, kind, call_count]:
                 self.drop_forgotten()
-                self._apply_pending()
+                self._apply_held_back()
                 self._state.assign_jobs(int(call_count), self._state.program.phase_of(int(job)))
-                self._state.count_outcome(int(job), kind.decode(), int(call_count))
+                self._state.apply_handled(int(job), kind.decode(), int(call_count))
             case [b"calls", phase, call_count]:
-                self._apply_pending()
+                self._apply_held_back()
                 self._state.assign_jobs(int(call_count), int(phase))
                 self._state.phases[int(phase)] = self._state.call_count = int(call_count)
             case [b"forget", job]:
                 self._forgotten_jobs.add(int(job))
             case [b"anew"]:
-                self._is_edition_pending = True
+                self._holds_anew = True
                 return False
             case [b"use", phase, job, length]:
-                self._pending_calls.append(CallRange(int(phase), int(job), int(length)))
+                self._held_uses.append(CallRange(int(phase), int(job), int(length)))
                 return False
             case [b"durable", _]:
                 pass
@@ -115,14 +115,14 @@ class _Replay:
                 raise ValueError(line)
         return True
 
-    def _apply_pending(self) -> None:
-        if self._is_edition_pending:
-            self._is_edition_pending = False
+    def _apply_held_back(self) -> None:
+        if self._holds_anew:
+            self._holds_anew = False
             self.drop_forgotten()
-            self._state.start_edition(CallJobMap())
-        for calls in self._pending_calls:
+            self._state.apply_anew(CallJobMap())
+        for calls in self._held_uses:
             self._state.program.add(calls.first_job, calls.phase, calls.length)
-        self._pending_calls.clear()
+        self._held_uses.clear()
 
     def drop_forgotten(self) -> None:
         """Apply the "forget" lines so far together, because each pass copies all outcomes."""
@@ -138,7 +138,8 @@ class Journal(_State):
         super().__init__()
         self._log = ReadOnlyLog(path) if read_only else AppendLog(path)
         self._is_synced = False
-        self._log.truncate(self._replay())
+        committed_bytes = self._replay()
+        self._log.truncate(committed_bytes)  # a read-only log leaves the file as it is
         self.sync()
 
     def _replay(self) -> int:
@@ -148,7 +149,8 @@ class Journal(_State):
         lines = self._lines()
         for position, line in lines:
             if not is_intact(line):
-                # A crash can corrupt only unsynced lines, and those precede no "durable".
+                # A crash can corrupt only lines that were not yet synced.  A later "durable"
+                # proves that this one was, so the file was damaged in some other way.
                 remaining_lines = chain([line], (later for _, later in lines))
                 if any(map(_ends_with_durable, remaining_lines)):
                     raise self._damaged_error(committed_bytes)
@@ -180,7 +182,7 @@ class Journal(_State):
     def begin_edition(self, program: CallJobMap) -> None:
         """Record that *program* replaces the calls so far; :meth:`commit_calls` must follow."""
         self._append(b"anew")
-        self.start_edition(program)
+        self.apply_anew(program)
 
     def commit_calls(self, phase: int, call_count: int) -> None:
         """Record durably that *phase* has submitted its jobs, making *call_count* calls in all."""
@@ -193,7 +195,7 @@ class Journal(_State):
         """Record that an outcome was handled; durable after :meth:`sync`."""
         self._append_uses(self.assign_jobs(call_count, self.program.phase_of(job)))
         self._append(b"handled %d %s %d" % (job, kind.encode(), call_count))
-        self.count_outcome(job, kind, call_count)
+        self.apply_handled(job, kind, call_count)
 
     def forget(self, jobs: Iterable[int]) -> None:
         """Record durably that *jobs* are to be done and handled again."""

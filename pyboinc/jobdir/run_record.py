@@ -16,13 +16,8 @@ from typing import Any, TypeAlias
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged
 from pyboinc.jobdir.compact import jobs_in
 
-FORMAT = 2
-"""The format version of a job directory's files; newer ones are refused."""
-
+FORMAT = 2  # the format version of a job directory's files; newer ones are refused
 _MAX_FORMAT_DIGITS = 9  # int() raises for the thousands of digits that a damaged file may have
-
-EXECUTOR_ORIGIN = "executor"
-"""The key in an :data:`Origin` for the calls that a ``pyboinc.Executor`` made."""
 
 Digest: TypeAlias = str
 
@@ -31,6 +26,8 @@ JobRanges: TypeAlias = list[list[int]]
 
 Origin: TypeAlias = dict[str, Any]
 """Digests of the code, arguments and files from which the master computed its jobs' inputs."""
+
+EXECUTOR_ORIGIN = "executor"  # the key in an Origin for the calls of a ``pyboinc.Executor``
 
 _JSON_KEYS = {
     "restarts": "starts",
@@ -42,7 +39,7 @@ _JSON_KEYS = {
     "reruns": "again",
     "failing_archives": "hopeless",
 }
-"""The fields whose keys in ``run.json`` differ from their names."""
+"""The keys under which released versions stored these fields in ``run.json``."""
 
 
 @dataclass(slots=True)
@@ -55,7 +52,7 @@ class RunRecord:
     seed: int
     program: str  # the master's file, relative to the job directory; empty in a notebook
     batch: str | None = None  # the ID, once the backend has assigned one
-    restarts: int = 0
+    restarts: int = 0  # how often a later master has resumed the batch
     abandoned: bool = False  # discarded by --fresh; the next master sets aside what is left
     format: int = FORMAT
 
@@ -64,7 +61,7 @@ class RunRecord:
     limits: dict[str, Any] = field(default_factory=dict)
     limits_in_program: list[str] = field(default_factory=list)  # those set by keyword arguments
     max_output: int = 0  # the largest of any run; 0 if the first release wrote this record
-    project: dict[str, str] = field(default_factory=dict)  # project_dir and app
+    project: dict[str, str] = field(default_factory=dict)  # the settings project_dir and app
     serve_settings: dict[str, str] = field(default_factory=dict)  # --serve and related flags
 
     # Where the job directory was during the last run, to tell a copy from the original.
@@ -72,8 +69,9 @@ class RunRecord:
     directory_inode: str = ""  # "DEVICE:INODE" of .pyboinc
 
     # What the jobs were made from, to detect a changed program.
-    origins: dict[str, Origin] = field(default_factory=dict)  # by edition
-    variables: dict[str, Digest] = field(default_factory=dict)  # "0.2" is edition 0, phase 2
+    origins: dict[str, Origin] = field(default_factory=dict)  # by edition: "0", "1", ...
+    #: the digest of the master's variables in each phase; "0.2" is edition 0, phase 2
+    variables: dict[str, Digest] = field(default_factory=dict)
     files: dict[str, Digest] = field(default_factory=dict)  # by file name; only in format 1
 
     # The slaves.
@@ -81,13 +79,16 @@ class RunRecord:
     modules: list[str] = field(default_factory=list)  # the user's, whose classes may be sent
     preload: list[str] = field(default_factory=list)  # modules to import before a slave starts
     packages: dict[str, str] = field(default_factory=dict)  # the versions that local slaves used
-    replacements: dict[Digest, Digest] = field(default_factory=dict)  # old archive to new archive
+    #: the newer archive that runs an archive's jobs; reverting removes an entry, so no cycle forms
+    replacements: dict[Digest, Digest] = field(default_factory=dict)
+    #: groups of archives that may use each other's results, as after --accept-changes
     equivalent_archives: list[list[Digest]] = field(default_factory=list)
     failing_archives: list[Digest] = field(default_factory=list)  # their first jobs all failed
 
-    # Jobs that the next master must create again.
-    withdrawn: JobRanges = field(default_factory=list)  # cancelled; only if the program wants them
-    reruns: dict[str, JobRanges] = field(default_factory=dict)  # by old outcome, "out" or "error"
+    #: jobs that were cancelled; the next master creates those that the program still calls
+    withdrawn: JobRanges = field(default_factory=list)
+    #: jobs selected by ``pyboinc rerun``, under the kind of outcome they had: "out" or "error"
+    reruns: dict[str, JobRanges] = field(default_factory=dict)
 
     def to_json(self) -> str:
         fields = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}
