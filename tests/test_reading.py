@@ -224,7 +224,7 @@ def test_a_file_named_like_another_kind_of_read(tmp_path: Path, name: str) -> No
     (tmp_path / name).write_text("1")
     recorder = CallRecorder(str(tmp_path), None)
     recorder.on_read(ReadKind.CONTENT, str(tmp_path / name))
-    reads = recorder.take()
+    reads = recorder.end_call()
     assert first_change(reads, str(tmp_path), {}) is None
     (tmp_path / name).write_text("22")
     assert first_change(reads, str(tmp_path), {}) == f"./{name}"

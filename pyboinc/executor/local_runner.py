@@ -86,8 +86,8 @@ class LocalRunner:
             self.random_streams.begin(key)
             kind, value = self._execute_call(content, key, recorder)
             printed, logged = self._take_printed(), view.logs.take() if view else {}
-            seeds_drawn = self.random_streams.used_seeds()
-            records.append(CallRecord(kind, value, recorder.take(), seeds_drawn, printed, logged))
+            seeds = self.random_streams.used_seeds()
+            records.append(CallRecord(kind, value, recorder.end_call(), seeds, printed, logged))
             if len(calls) > 1:
                 job.fraction_done((position + 1) / len(calls))
             output_bytes += len(value) if type(value) is bytes else PLAIN_VALUE_BYTES

@@ -4,8 +4,8 @@ Calls run in a fork of the program.  ``listener.py`` reports what Python code re
 ``call_reads.py`` describes the list that is produced.  C libraries read files without an event, so
 files that are named in a call's arguments are checked after the call as well.
 
-The fork may see the user's directories through an *overlay* file system.  What a call writes then
-goes to a private copy, which is returned with its result.
+The fork may see the user's directories through an *overlay* file system (a ``PrivateView``).  What
+a call writes then goes to a private copy, which is returned with its result.
 """
 
 from __future__ import annotations
@@ -54,22 +54,23 @@ class CallRecorder(Recorder):
         self._listener = Listener(self)
         # Taken now, because a call may change the working directory.
         self._initial_directory = state_of(call_reads.WORKING_DIRECTORY, self._root)
-        # These four describe the current call.
+        # These four describe the current call; when it ends, each path gets its entry in `_reads`.
+        # `written` outlasts the call, because the files that it wrote are still there for the next.
         self._started_at = time.time_ns()
         self._reads: Reads = {}
         self._changed_paths: dict[str, None] = {}  # an ordered set
-        self._watched_paths: dict[str, object] = {}  # each with its signature before the call
+        self._watched_paths: dict[str, object] = {}  # read or changed?  The old signature tells
 
     def install(self) -> None:
         """Start recording, for the rest of this process's life."""
         LISTENER.recorder = None  # disable the recorder that this fork inherited from the program
-        sys.argv = _ReportingArgv(sys.argv, lambda: self._add(call_reads.ARGUMENTS))
+        sys.argv = _ReportingArgv(sys.argv, lambda: self._add_read(call_reads.ARGUMENTS))
         self._listener.install()
 
     def _name_of(self, path: str) -> str:
         return name_of_file(path.removeprefix(self._root))
 
-    def _add(self, name: str) -> None:
+    def _add_read(self, name: str) -> None:
         if name not in self._reads:
             self._reads[name] = state_of(name, self._root)
 
@@ -77,13 +78,13 @@ class CallRecorder(Recorder):
 
     def on_read(self, kind: ReadKind, name: str) -> None:
         if kind is ReadKind.ENVIRONMENT:
-            self._add(call_reads.VARIABLE_PREFIX + name)
+            self._add_read(call_reads.VARIABLE_PREFIX + name)
         elif kind is ReadKind.LINK_TARGET:
-            self._add(call_reads.LINK_PREFIX + name.removeprefix(self._root))
+            self._add_read(call_reads.LINK_PREFIX + name.removeprefix(self._root))
         elif kind is ReadKind.MATCHES:
-            self._add(self._name_of_pattern(name.removeprefix(self._root)))
+            self._add_read(self._name_of_pattern(name.removeprefix(self._root)))
         else:
-            self._add(self._name_of(name))
+            self._add_read(self._name_of(name))
 
     def _name_of_pattern(self, pattern: str) -> str:
         path = _GLOB_ESCAPE_PATTERN.sub(r"\1", pattern)
@@ -120,7 +121,8 @@ class CallRecorder(Recorder):
 
     def _on_mmap(self, descriptor: int, *_: Any) -> None:
         """Record a mapping of named shared memory, whose content may differ next time."""
-        directory, name = os.path.split(os.readlink(f"/proc/self/fd/{descriptor}"))
+        path = "" if descriptor == -1 else os.readlink(f"/proc/self/fd/{descriptor}")  # -1: no file
+        directory, name = os.path.split(path)
         if directory == "/dev/shm":
             self._reads[f"the shared memory {name}"] = call_reads.UNKNOWN
 
@@ -133,7 +135,7 @@ class CallRecorder(Recorder):
             for word in map(os.fsdecode, arguments):
                 words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
         self.watch_arguments(os.path.join(os.fsdecode(cwd or ""), word) for word in words)
-        if cwd is None:
+        if cwd is None:  # the subprocess inherits the working directory
             self.on_relative_path(os.getcwd())
         if environment is None:  # the subprocess inherits all variables
             for name in (os_hooks.ALL_VARIABLES, *os_hooks.variable_names()):
@@ -141,14 +143,18 @@ class CallRecorder(Recorder):
 
     # After a call.
 
-    def take(self) -> Reads:
+    def end_call(self) -> Reads:
         """Return the reads of the call that has just ended, and prepare for the next."""
         with self._listener.paused_in_this_thread():
             for opened in self._overlay.opened_files() if self._overlay is not None else ():
                 path = source_from_cache(opened) if opened.endswith(".pyc") else opened
                 if _is_data_or_script(path) and path not in self.written:
                     self._add_unobserved_read(path)
-            self._add_watched_files()
+            for path, signature in self._watched_paths.items():
+                if file_signature(path) == signature or self._is_untouched_by_call(path):
+                    self._add_unobserved_read(path)
+                elif self._name_of(path) not in self._reads:
+                    self._changed_paths[path] = None
             for path in filter(os.path.exists, self._changed_paths):
                 self._add_changed_file(path)
         reads = self._reads
@@ -156,23 +162,18 @@ class CallRecorder(Recorder):
         self._started_at = time.time_ns()
         return reads
 
-    def _add_watched_files(self) -> None:
-        """Count each watched file as read if the call left it unchanged, or else as written."""
-        for path, signature in self._watched_paths.items():
-            if file_signature(path) == signature or self._is_known_unwritten(path):
-                self._add_unobserved_read(path)
-            elif self._name_of(path) not in self._reads:
-                self._changed_paths[path] = None
-
-    def _is_known_unwritten(self, path: str) -> bool:
+    def _is_untouched_by_call(self, path: str) -> bool:
         """Whether the overlay proves that any change to *path* was made by another process."""
         return self._overlay is not None and self._overlay.is_untouched(path)
 
     def _add_unobserved_read(self, path: str) -> None:
-        """Record a file that the call may have read at any time since it started."""
-        self._add(self._name_of(path))
-        is_checkable = os.path.exists(path) and self._is_known_unwritten(path)
-        if is_checkable and os.stat(path).st_ctime_ns > self._started_at:
+        """Record a file that the call may have read at any time since it started.
+
+        If another process has changed it meanwhile, nobody knows which version the call saw.
+        """
+        self._add_read(self._name_of(path))
+        is_untouched = os.path.exists(path) and self._is_untouched_by_call(path)
+        if is_untouched and os.stat(path).st_ctime_ns > self._started_at:
             self._reads[self._name_of(path)] = call_reads.UNKNOWN
 
     def _add_changed_file(self, path: str) -> None:

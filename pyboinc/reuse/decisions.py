@@ -13,8 +13,7 @@ equal input, or becomes a new job (``known_jobs.py``).
 *Recorded* calls are those that the previous run used; *earlier* jobs and results may come from
 any run.  A *phase* is one call of ``pyboinc_master``.
 
-To add a case, insert its row above the rows that it overrides.  If it needs a new fact, add a
-field; mypy then names the code that must supply it.  In ``tests/test_decisions.py`` add a
+To add a case, insert its row above those that it overrides.  In ``tests/test_decisions.py`` add a
 program that reaches the row, and run that file with Python to update docs/changes.md.
 """
 
@@ -31,7 +30,7 @@ Facts = TypeVar("Facts")
 
 
 class Decision(Enum):
-    """The action that a run takes."""
+    """The action that a run takes, in the order of the three tables; two of them use ``ASK``."""
 
     USE_SLAVE = auto()  # keep the results; the current slave does the remaining jobs
     RETRY_FAILED = auto()  # the current slave does all jobs, including the failed ones
@@ -145,7 +144,7 @@ class ProgramFacts:
 
     @property
     def may_discard_new_calls(self) -> bool:
-        """Whether a row of ``CALL_CASES`` may keep the recorded calls over different new ones."""
+        """Whether ``CALL_CASES`` may keep the recorded calls over others; a test checks this."""
         return (
             self.phases_may_have_shifted or self.lacks_fingerprint or self.asks_for_recorded_calls
         )
@@ -234,6 +233,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         when="its own code and data are unchanged, and it makes the same calls",
         then="goes on",
     ),
+    # Three rows for a run that may have begun with another phase than the recorded one.
     Case(
         name="no calls",
         applies=lambda facts: (
@@ -263,6 +263,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         when="it is unchanged and in the same phase, but its inputs come from chance or a clock",
         then="goes on with the recorded calls",
     ),
+    # Two rows for calls that were recorded without a fingerprint, so that changes are unknown.
     Case(
         name="more than the first release recorded",
         applies=lambda facts: (
@@ -284,6 +285,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
         "now makes different ones; to run those: {fresh_command}",
     ),
+    # The rest: take the new calls unless that would leave all existing results unused.
     Case(
         name="fewer calls",
         applies=lambda facts: (

@@ -30,7 +30,8 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.recorder import ReadKind
 from pyboinc.users_files import users_file
 
-_DATA_KINDS = [kind for kind in ReadKind if kind not in (ReadKind.CODE, ReadKind.ENVIRONMENT)]
+_OTHER_KINDS: tuple[ReadKind, ...] = (ReadKind.CODE, ReadKind.ENVIRONMENT)
+_DATA_KINDS = [kind for kind in ReadKind if kind not in _OTHER_KINDS]
 _PATH_KINDS = (ReadKind.CODE, *_DATA_KINDS)
 
 _JSON_KEYS = {
@@ -42,8 +43,7 @@ _JSON_KEYS = {
 }
 """The fields whose stored keys differ from their names.  Each kind of path has its own key."""
 
-_STARTUP_MODULES = ("/sitecustomize.py", "/usercustomize.py")
-"""Modules that Python imports at start-up, whichever program it runs."""
+_STARTUP_MODULES = ("/sitecustomize.py", "/usercustomize.py")  # imported for every program
 
 States = dict[str, str | None]
 """Maps the name of a path to its state (``path_states.py``), or to None if it is missing."""
@@ -55,7 +55,7 @@ class Fingerprint:
 
     program: str = ""
     function: str = ""
-    """The name of the function that made the calls."""
+    """The name of ``make_calls``; the master sets and compares it, as it is not on disk."""
     calling_code: str = ""
     """A hash of the program's source without its result handling; empty if unknown."""
     arguments: list[str] = field(default_factory=list)
@@ -112,7 +112,7 @@ class Fingerprint:
                 phrases.append(f"the environment variable {name} changed")
         phrases += self._path_changes(current)
         phrases += describe_version_changes(self.packages, current.packages)
-        if not phrases:  # otherwise, changed variables are probably just an effect of the above
+        if not phrases:  # otherwise, changed globals are probably just an effect of the above
             names = _changed_names(self.early_variables, current.early_variables)
             return [f"{name}, which is set before pyboinc is imported, changed" for name in names]
         return list(dict.fromkeys(phrases))  # a path may have been read in several ways
@@ -166,48 +166,48 @@ def take_fingerprint(
     handler_changes = HandlerLog(root, edition).changes_to_ignore(PROGRAM_READS.databases.created)
     path_states = PathStates(root, handler_changes)
     PROGRAM_READS.detect_use_of_standard_input()
-    reads = PROGRAM_READS.names
     load_digests(root / ".pyboinc")  # a cache that spares hashing unchanged files
-    paths: dict[ReadKind, States] = {
-        kind: path_states.states(kind, sorted(reads[kind]), previous.paths[kind])
-        for kind in _DATA_KINDS
-    }
+    data = _data_states(path_states, previous, handler_changes)
     written = path_states.states(ReadKind.CONTENT, sorted(PROGRAM_READS.written))
     save_digests(root / ".pyboinc")
-    _undo_handler_changes(paths, previous.paths, handler_changes)
     old_code = previous.paths[ReadKind.CODE]
-    code = paths[ReadKind.CODE] = {
+    code: States = {
         path_states.name_of(str(file)): source_digest(file.name, file.read_bytes())
         for file in _source_files(program, map(path_states.path_of, old_code))
     }
-    name = path_states.name_of(str(program)) if program else ""
+    program_name = path_states.name_of(str(program)) if program else ""
     calling_code = previous.calling_code
-    if program is not None and code.get(name) != old_code.get(name):
+    if program is not None and code.get(program_name) != old_code.get(program_name):
         calling_code = hash_of_calling_code(program.read_bytes()) or ""
-    variables = sorted({*previous.environment, *reads[ReadKind.ENVIRONMENT]})
+
+    environment_names = sorted({*previous.environment, *PROGRAM_READS.names[ReadKind.ENVIRONMENT]})
     return Fingerprint(
-        program=name,
+        program=program_name,
         calling_code=calling_code,
         arguments=[*map(short_digest, arguments)],
         terminal_input=[*map(short_digest, PROGRAM_READS.terminal_input)],
-        environment={variable: variable_digest(variable) for variable in variables},
-        paths=paths,
+        environment={name: variable_digest(name) for name in environment_names},
+        paths={**data, ReadKind.CODE: code},
         written=written,
         packages=installed_versions({*previous.packages, *imported_packages()}),
         incomparable_sources=sorted(PROGRAM_READS.incomparable_sources),
     )
 
 
-def _undo_handler_changes(
-    paths: dict[ReadKind, States], previous: dict[ReadKind, States], changed: Iterable[str]
-) -> None:
-    for name in changed:
+def _data_states(
+    path_states: PathStates, previous: Fingerprint, changed_by_handlers: Iterable[str]
+) -> dict[ReadKind, States]:
+    """Return the states of the data read; a file that handlers changed keeps its *previous* one."""
+    old, reads = previous.paths, PROGRAM_READS.names
+    new = {kind: path_states.states(kind, sorted(reads[kind]), old[kind]) for kind in _DATA_KINDS}
+    for name in changed_by_handlers:
         for kind in (ReadKind.CONTENT, ReadKind.METADATA):
-            paths[kind].pop(name, None)
-            if name in previous[kind]:
-                paths[kind][name] = previous[kind][name]
-        if name not in previous[ReadKind.LISTING]:
-            paths[ReadKind.LISTING].pop(name, None)
+            new[kind].pop(name, None)
+            if name in old[kind]:
+                new[kind][name] = old[kind][name]
+        if name not in old[ReadKind.LISTING]:  # a directory that handlers created
+            new[ReadKind.LISTING].pop(name, None)
+    return new
 
 
 def _source_files(program: Path | None, read_earlier: Iterable[str]) -> list[Path]:

@@ -40,8 +40,8 @@ _MAX_LOG_BYTES = 256 << 20
 
 
 class _Mark(StrEnum):
-    EVER_REMOVED = "removed"  # a handler removed the file at some time
-    LEFT_ABSENT = "left absent"  # and no handler has created it again
+    EVER_REMOVED = "removed"  # by a handler; so if the file is missing, the user didn't delete it
+    LEFT_ABSENT = "left absent"  # by the handlers; so if the file exists, the user put it there
     CHANGED_BETWEEN_PHASES = "between phases"
     PROGRAM_ENDED = "ended"  # about the whole program, so its name is empty
 
@@ -57,29 +57,30 @@ class HandlerLog:
         self.changed_files: dict[str, bool] = {}
         """Maps each changed file to whether it existed before."""
         self._paths = PathStates(job_directory, self.changed_files)
-        self._marked: dict[str, set[str]] = {mark: set() for mark in _Mark}
+        self._marked: dict[str, set[str]] = {mark: set() for mark in _Mark}  # the names with each
         self._states_when_read: dict[tuple[ReadKind, str], str] = {}
         self._read_in_this_run: set[tuple[ReadKind, str]] = set()
-        self._unchanged_databases: dict[str, str] = {}
+        self._unchanged_databases: dict[str, str] = {}  # the state of each when it was opened
         self._load()
 
     def _load(self) -> None:
         for (kind, name), value in _read_log(self._path, self._edition).items():
-            if kind in self._marked:
-                if value:
-                    self._marked[kind].add(name)
-            elif isinstance(value, bool):
-                self.changed_files[name] = value
-            elif isinstance(value, str):
-                self._states_when_read[ReadKind(kind), name] = value
-            elif value == [self._current_state(ReadKind.CONTENT, name)]:
-                self._states_when_read[ReadKind.CONTENT, name] = value[0]
-            else:  # a master changed the database, and was killed while it was open
-                self.changed_files[name] = True
-        # If a handler moved an input away and a file is there again, the user has put it there.
+            match value:
+                case is_set if kind in self._marked:
+                    if is_set:
+                        self._marked[kind].add(name)
+                case bool(existed_before):
+                    self.changed_files[name] = existed_before
+                case str(state):
+                    self._states_when_read[ReadKind(kind), name] = state
+                case [state] if state == self._current_state(ReadKind.CONTENT, name):
+                    self._states_when_read[ReadKind.CONTENT, name] = state
+                case _:  # a master changed an open database, and was killed before logging that
+                    self.changed_files[name] = True
         for name in self._marked[_Mark.LEFT_ABSENT]:
-            if self.changed_files.get(name) and os.path.lexists(self._paths.path_of(name)):
-                del self.changed_files[name]
+            was_input = self.changed_files.get(name)
+            if was_input and os.path.lexists(self._paths.path_of(name)):
+                del self.changed_files[name]  # the user has supplied a new one
 
     # Recording.
 
@@ -106,9 +107,7 @@ class HandlerLog:
         """Record that the program is about to create or change the file *path*."""
         name = self._paths.name_of(path)
         self._unchanged_databases.pop(name, None)
-        if name in self._marked[_Mark.LEFT_ABSENT]:
-            self._marked[_Mark.LEFT_ABSENT].remove(name)
-            self._append(name, False, _Mark.LEFT_ABSENT)
+        self._mark(name, _Mark.LEFT_ABSENT, is_set=False)
         if name not in self.changed_files:
             self.changed_files[name] = os.path.lexists(path)
             self._append(name, self.changed_files[name])
@@ -135,10 +134,10 @@ class HandlerLog:
             self._file.close()
             self._file = None
 
-    def _mark(self, name: str, mark: _Mark) -> None:
-        if name not in self._marked[mark]:
-            self._marked[mark].add(name)
-            self._append(name, True, mark)
+    def _mark(self, name: str, mark: _Mark, is_set: bool = True) -> None:
+        if (name in self._marked[mark]) != is_set:
+            self._marked[mark] ^= {name}
+            self._append(name, is_set, mark)
 
     def _append(self, name: str, value: object, kind: str = ReadKind.CONTENT) -> None:
         if self._file is None:
@@ -181,9 +180,9 @@ class HandlerLog:
         for name, existed in self.changed_files.items():
             path = self._paths.path_of(name)
             is_missing = path in recreated or not os.path.lexists(path)
-            is_deleted_by_user = is_missing and name not in self._marked[_Mark.EVER_REMOVED]
-            if not (existed and is_deleted_by_user):
-                changes[name] = existed
+            if existed and is_missing and name not in self._marked[_Mark.EVER_REMOVED]:
+                continue  # the user deleted it
+            changes[name] = existed
         return changes
 
     def _current_state(self, kind: ReadKind, name: str) -> str:
@@ -193,9 +192,8 @@ class HandlerLog:
 
     def _is_changed(self, name: str) -> bool:
         """Whether handlers changed the file *name*, or created a directory that contains it."""
-        return name in self.changed_files or any(
-            self.changed_files.get(str(parent)) is False for parent in Path(name).parents
-        )
+        parents_existed = (self.changed_files.get(str(path), True) for path in Path(name).parents)
+        return name in self.changed_files or not all(parents_existed)
 
 
 def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
@@ -216,7 +214,7 @@ def _read_log(path: Path, edition: int) -> dict[tuple[str, str], Any]:
 
 
 class HandlerRecorder(Recorder):
-    """Writes to *log* what the handlers of one phase do, and tells ``EarlierContents`` too."""
+    """Logs what the handlers of one phase do, and feeds the check for doubled results."""
 
     def __init__(self, log: HandlerLog) -> None:
         super().__init__()
@@ -233,7 +231,7 @@ class HandlerRecorder(Recorder):
         """
         for path in _files_open_for_writing():
             if path not in self._databases.reopened and may_be_data(path):
-                self._earlier_contents.record_open_for_handlers(path)
+                self._earlier_contents.record_use_by_handlers(path)
                 self._log.record_change(path)
 
     @contextmanager

@@ -30,8 +30,6 @@ from pyboinc.worker.directory_watcher import DirectoryWatcher
 STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")
 """Path prefixes of the streams that the shell opened for the program."""
 
-_NO_DIR_FD = -1  # in an audit event: the path is relative to the working directory
-
 
 class Listener:
     """Translates a process's events into calls on its ``recorder``, if it has one."""
@@ -232,7 +230,7 @@ def _on_variable(recorder: Recorder, name: str) -> None:
 
 
 def absolute(path: Any, dir_fd: int | None = None) -> str:
-    start = "" if dir_fd is None or dir_fd == _NO_DIR_FD else _path_of(dir_fd)
+    start = "" if dir_fd is None or dir_fd < 0 else _path_of(dir_fd)  # audit events say -1 for None
     return os.path.abspath(os.path.join(start, os.fsdecode(path)))
 
 

@@ -109,7 +109,7 @@ class Dependencies:
     def _add_command_line_options(self) -> None:
         """Add only the options that are read, so that a new ``--output`` changes no key."""
         reads_all = "vars" in self.names_read or "__dict__" in self.names_read
-        for number, options in enumerate(self.argparse_objects):
+        for number, options in enumerate(self.argparse_objects):  # the list may grow meanwhile
             for option, value in vars(options).items():
                 if reads_all or option in self.names_read:
                     self._add_value(f"arguments {number}.{option}", value)
@@ -187,7 +187,11 @@ class Dependencies:
         module = item.__name__ if isinstance(item, types.ModuleType) else str(item.__module__)
         is_function = isinstance(item, types.FunctionType)
         if not is_users_module(module):
-            self._add_package(module.partition(".")[0])
+            package = module.partition(".")[0]
+            self.modules.add(package)
+            if package in sys.modules and package not in sys.stdlib_module_names:
+                self.packages.add(package)
+                self.keys[f"package {package}"] = hash_of_package(package)
             if not is_function or imported_attribute(module, item.__qualname__) is item:
                 return f"{module}:{getattr(item, '__qualname__', '')}"
         if isinstance(item, types.ModuleType):
@@ -198,12 +202,6 @@ class Dependencies:
         self._queue.append(item)
         self._name_counts[name] += 1  # a loop can create many closures with one name
         return _numbered(name, self._name_counts[name])
-
-    def _add_package(self, package: str) -> None:
-        self.modules.add(package)
-        if package in sys.modules and package not in sys.stdlib_module_names:
-            self.packages.add(package)
-            self.keys[f"package {package}"] = hash_of_package(package)
 
     def record_generator(self, name: str, generator: Any) -> None:
         generators = self._generators_by_name[name]

@@ -27,6 +27,7 @@ class EarlierContents:
     """Collects the files in which result handlers build on content that an earlier run left.
 
     Such a file may end up with each result twice; ``master/doubled_results.py`` warns about it.
+    The program's own opens count too: it may open a file for its handlers, or empty it first.
     """
 
     def __init__(self) -> None:
@@ -35,25 +36,26 @@ class EarlierContents:
         self.rewritten_files: dict[str, str | None] = {}
         """Files that were read, then overwritten by a handler, with a hash of the old content."""
         self.read_files: set[str] = set()
-        self._opened_to_append: set[str] = set()
-        self._settled_files: set[str] = set()  # written from the start, or already collected
+        self._opened_to_append: set[str] = set()  # with earlier content; handlers may yet use them
+        self._decided: set[str] = set()  # collected above, or begun afresh by this run
 
     def record_write(self, path: str, also_reads: bool, appends: bool, by_handler: bool) -> None:
         if also_reads:
             self.read_files.add(path)
-        if path not in self._settled_files and os.path.isfile(path) and os.path.getsize(path):
-            if appends:
-                self._opened_to_append.add(path)
-                if by_handler:
-                    self.record_open_for_handlers(path)
-                return
-            if by_handler and path in self.read_files:
-                self.rewritten_files[path] = file_fingerprint(path)
-        self._settled_files.add(path)
+        is_old = path not in self._decided and os.path.isfile(path) and os.path.getsize(path) > 0
+        if is_old and appends:
+            self._opened_to_append.add(path)
+            if by_handler:
+                self.record_use_by_handlers(path)
+            return
+        if is_old and by_handler and path in self.read_files:
+            self.rewritten_files[path] = file_fingerprint(path)
+        self._decided.add(path)
 
-    def record_open_for_handlers(self, path: str) -> None:
-        if path in self._opened_to_append and path not in self._settled_files:
-            self._settled_files.add(path)
+    def record_use_by_handlers(self, path: str) -> None:
+        """Record that handlers can write to the open file *path*, whoever opened it."""
+        if path in self._opened_to_append and path not in self._decided:
+            self._decided.add(path)
             self.appended_files.append(path)
 
 
@@ -76,7 +78,7 @@ class ProgramReads(Recorder):
         """The globals that were set before recording started, perhaps from unobserved reads."""
         self.databases = OpenedDatabases()
         self.earlier_contents = EarlierContents()
-        self._report_late_change: Callable[[str], None] | None = None  # set when a phase ends
+        self._report_to_last_phase: Callable[[str], None] | None = None  # None until one has ended
         self._initial_input_progress = standard_input_progress()
 
     def forget(self) -> None:
@@ -101,10 +103,10 @@ class ProgramReads(Recorder):
 
     def on_change(self, path: str) -> None:
         """Record a change made before the first phase; pass a later one to the last phase."""
-        if self._report_late_change is None:
+        if self._report_to_last_phase is None:
             self.written.add(path)
         elif may_be_data(path):
-            self._report_late_change(path)
+            self._report_to_last_phase(path)
 
     def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
         super().on_write(path, also_reads, appends)
@@ -117,9 +119,8 @@ class ProgramReads(Recorder):
         """Record files that a C library or another program may have read or written."""
         read_files = self.names[ReadKind.CONTENT]
         self.written |= {path for path, was_changed in files if was_changed} - read_files
-        for path, _ in files:
-            if path not in self.written and not is_hidden(path) and may_be_data(path):
-                read_files.add(path)
+        unchanged = {path for path, _ in files} - self.written
+        read_files |= {path for path in unchanged if may_be_data(path) and not is_hidden(path)}
 
     def _on_connect(self, _socket: Any, address: Any) -> None:
         if isinstance(address, tuple):
@@ -136,14 +137,14 @@ class ProgramReads(Recorder):
 
     def end_phase(self, report_change: Callable[[str], None]) -> None:
         """Call *report_change* with each file that the program changes from now on."""
-        self._report_late_change = report_change
+        self._report_to_last_phase = report_change
         self.databases.take_changed()  # changes so far belong to the phase
 
     def report_changed_databases(self) -> None:
         """Report the databases that the program has changed since its last phase ended."""
-        if self._report_late_change is not None:
+        if self._report_to_last_phase is not None:
             for path in self.databases.take_changed():
-                self._report_late_change(path)
+                self._report_to_last_phase(path)
 
     def patterns_looked_for(self) -> list[str]:
         """Return glob patterns for all files that the program read, listed or tested for."""

@@ -1,13 +1,13 @@
 """Finds the variables that a function can read or change, by following the user's code.
 
-The search alternates between two steps.  A function, class or module has variables: globals,
-closure cells, defaults and attributes.  Their values lead to more functions, classes and modules.
-Each variable gets a name that is the same in the next run::
+*Code* means a function, class or module.  It has variables: globals, closure cells, defaults and
+attributes.  Their values lead to more code.  A variable's name is the same in the next run::
 
     rate                         a global of the script
     model.rate                   a global of the user's module ``model``
     study.grid.size              an attribute of one of the user's objects
     counter.<locals>.add.total   the closure cell ``total`` of a nested function
+    draw's default 0             a default of ``draw``; "argument 0" is that of a partial
 """
 
 from __future__ import annotations
@@ -37,11 +37,8 @@ _FUNCTION_WRAPPERS: dict[type, tuple[str, ...]] = {
 }
 
 _CODE_TYPES = (FunctionType, type, ModuleType, *_FUNCTION_WRAPPERS)
-
 _CONTAINER_TYPES = frozenset({dict, list, tuple, set, frozenset})
-
-_MAX_ATTRIBUTE_DEPTH = 3
-"""How many levels of attributes are followed, as in ``study.settings.grid.size``."""
+_MAX_ATTRIBUTE_DEPTH = 3  # as in `study.settings.grid.size`
 
 
 class Unset(Enum):
@@ -57,7 +54,7 @@ class Variable(NamedTuple):
     """A variable that outlives a function call: its value, and a way to assign to it."""
 
     value: Any
-    assign: Callable[[Any], object]
+    assign: Callable[[Any], object] = lambda _: None  # a default or an argument can't be rebound
     """Assigns a new value to the variable, or deletes it if given ``UNSET``."""
     is_expanded: bool = False
     """Whether the value's attributes are listed as separate variables."""
@@ -71,40 +68,44 @@ def reachable_variables(function: Callable[..., object]) -> dict[str, Variable]:
 class _Search:
     def __init__(self) -> None:
         self._variables: dict[str, Variable] = {}
-        self._routes: dict[str, str | None] = {}  # the variable through which each was found
-        self._pending: list[tuple[Any, str]] = []  # code to visit, with its route
-        self._visited: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
+        self._holders: dict[str, str | None] = {}  # by name: see `_add`
+        self._pending: list[tuple[Any, str]] = []  # code to visit, with the variable that holds it
+        self._visited: dict[int, Any] = {}  # code and expanded objects, kept to reserve their ids
 
     def run(self, function: Callable[..., object]) -> dict[str, Variable]:
-        self._pending.append((function, ""))
+        self._pending.append((function, ""))  # no variable holds it
         while self._pending:
-            code, route = self._pending.pop()
+            code, holder = self._pending.pop()
             if id(code) not in self._visited and belongs_to_user(code):
                 self._visited[id(code)] = code
-                self._pending += [(callee, route) for callee in _code_behind(code)]
+                self._pending += [(part, holder) for part in _parts_of_code(code)]
                 for name, variable in _own_variables(code):
-                    self._add(name, variable, route)
+                    self._add(name, variable, holder)
                 for name, variable in _global_variables(code):
-                    self._add(name, variable, route=None)
+                    self._add(name, variable, holder=None)
         return self._variables
 
-    def _add(self, name: str, variable: Variable, route: str | None, depth: int = 0) -> None:
+    def _add(self, name: str, variable: Variable, holder: str | None, depth: int = 0) -> None:
+        """Add a variable of the code that the variable *holder* holds; None for a global.
+
+        After ``f, g = counter(), counter()`` two cells have one name.  The one found first is then
+        renamed after its holder, as in ``counter.<locals>.add.total (via f)``.
+        """
         value = variable.value
         self._pending += [(code, name) for code in _code_in_value(value)]
         if type(value) is ModuleType:
             return
-        # Two closures from one factory, or two partials, have variables with equal names.
-        earlier_route = self._routes.get(name)
-        if earlier_route not in (None, route):
-            self._variables[f"{name} (via {earlier_route})"] = self._variables[name]
+        earlier_holder = self._holders.get(name)
+        if earlier_holder is not None and earlier_holder != holder:
+            self._variables[f"{name} (via {earlier_holder})"] = self._variables[name]
         is_new = id(value) not in self._visited
         is_expanded = is_new and depth < _MAX_ATTRIBUTE_DEPTH and is_plain_instance(value)
         self._variables[name] = variable._replace(is_expanded=is_expanded)
-        self._routes[name] = route
+        self._holders[name] = holder
         if is_expanded:
             self._visited[id(value)] = value
             for attribute, inner in attributes_of(value).items():
-                self._add(f"{name}.{attribute}", inner, route, depth + 1)
+                self._add(f"{name}.{attribute}", inner, holder, depth + 1)
 
 
 def belongs_to_user(value: Any) -> bool:
@@ -180,8 +181,8 @@ def _is_code(value: Any) -> bool:
     return issubclass(type(value), _CODE_TYPES)
 
 
-def _code_behind(item: Any) -> Iterator[Any]:
-    """Yield the code that a function, class or object leads to other than through variables."""
+def _parts_of_code(item: Any) -> Iterator[Any]:
+    """Yield what *item* is made of: a wrapped function, base classes, methods or ``__call__``."""
     cls = type(item)
     if cls in _FUNCTION_WRAPPERS:
         yield from (getattr(item, name) for name in _FUNCTION_WRAPPERS[cls])
@@ -199,7 +200,7 @@ def _own_variables(item: Any) -> Iterator[tuple[str, Variable]]:
     cls = type(item)
     if cls is partial:
         for number, value in enumerate([*item.args, *item.keywords.values()]):
-            yield f"argument {number}", Variable(value, _assign_nothing)
+            yield f"argument {number}", Variable(value)
     elif cls is MethodType:
         for name, variable in _variables_of_method(item).items():
             yield f"{item.__qualname__}.{name}", variable
@@ -221,7 +222,7 @@ def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variab
         yield f"{prefix}.{name}", variable
     defaults = [*(function.__defaults__ or ()), *(function.__kwdefaults__ or {}).values()]
     for number, value in enumerate(defaults):
-        yield f"{prefix}'s default {number}", Variable(value, _assign_nothing)
+        yield f"{prefix}'s default {number}", Variable(value)
     for name, value in vars(function).items():
         yield f"{prefix}.{name}", _attribute_variable(function, name, value)
 
@@ -273,7 +274,3 @@ def _assign_slot(slot: Any, owner: Any, value: object) -> None:
         slot.__set__(owner, value)
     elif hasattr(owner, slot.__name__):
         slot.__delete__(owner)
-
-
-def _assign_nothing(value: object) -> None:
-    """Do nothing: defaults and the arguments of a partial cannot be rebound."""

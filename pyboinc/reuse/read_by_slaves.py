@@ -1,12 +1,10 @@
-"""Detects changes to the data files that local slaves read from outside their slots.
+"""Detects changes to the data files that local slaves read outside their working directories.
 
 A slave that runs on this computer can open any of the user's files, and its results then depend on
-them.  :mod:`pyboinc.worker.read_recorder` leaves an *entry* for each such file::
-
-    HASH            "name\\0content hash\\0"; further hashes are versions that count as unchanged
-    HASH.SUFFIX     the same, for a file that slaves have written or may have written
-
-A change that the program or its slaves made themselves does not invalidate any result.
+them.  :mod:`pyboinc.worker.read_recorder` leaves an *entry* for each: a small file that holds the
+data file's name and the hashes of its versions that count as unchanged, each ending in a zero byte.
+An entry with a suffix, such as ``.written``, says that slaves or the program write the data file.
+A change that they made themselves does not invalidate any result.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from pyboinc.reuse.slave_versions import Change
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 
-_HASH_IF_MISSING = "is gone"
+_MISSING = "is gone"  # stored in place of a hash
 
 
 class _Entry(NamedTuple):
@@ -40,7 +38,7 @@ class _Entry(NamedTuple):
 def find_changed_reads(directory: JobDirectory) -> list[Change]:
     """Return the changes that the user has made to files that slaves read."""
     return [
-        Change(entry.data_file, "is gone" if new_hash == _HASH_IF_MISSING else "changed")
+        Change(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
         for entry, new_hash, by_program in _find_changed_files(directory)
         if not by_program
     ]
@@ -57,9 +55,9 @@ def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
         location = entry.location
         # The list of the program's writes is reset when it makes new calls, so mark the file here.
         # One that it has only moved away stays watched: the user may put new data in its place.
-        if by_program and new_hash != _HASH_IF_MISSING:
+        if by_program and new_hash != _MISSING:
             location = location.with_suffix(WRITTEN_SUFFIX)
-        contents[location] = b"".join(os.fsencode(x) + b"\0" for x in (entry.data_file, *hashes))
+        contents[location] = os.fsencode("\0".join([entry.data_file, *hashes, ""]))
     disk.publish_all(contents)
 
 
@@ -70,27 +68,23 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_Entry, str, 
         return
     load_digests(directory.state)  # a cache that spares hashing unchanged files
     paths = PathStates(directory.path, handler_changes={})
-    written = files_written_by_program(directory)
-    written.update(map(paths.name_of, PROGRAM_READS.written))
+    written = files_written_by_program(directory)  # in earlier runs
+    written.update(map(paths.name_of, PROGRAM_READS.written))  # in this run
     written.update(entry.data_file for location, entry in entries.items() if location.suffix)
-
-    @cache
-    def hashes_of_written() -> set[str | None]:
-        return {file_fingerprint(paths.path_of(name)) for name in written}
+    written_hashes = cache(lambda: {file_fingerprint(paths.path_of(name)) for name in written})
 
     for location, entry in entries.items():
         path = paths.path_of(entry.data_file)
-        is_written_by_slaves = location.suffix or location.with_suffix(WRITTEN_SUFFIX) in entries
-        if is_written_by_slaves or not may_be_data(path):
+        is_marked_written = location.suffix or location.with_suffix(WRITTEN_SUFFIX) in entries
+        if is_marked_written or not may_be_data(path):
             continue
-        new_hash = file_fingerprint(path) or _HASH_IF_MISSING
+        new_hash = file_fingerprint(path) or _MISSING
         if new_hash in entry.hashes:
             continue
-        # The program may also have removed a parent directory, or moved the file elsewhere.
         removed_parents = [str(parent) for parent in Path(path).parents if not parent.exists()]
         by_program = not written.isdisjoint(map(paths.name_of, [path, *removed_parents]))
-        if new_hash == _HASH_IF_MISSING and not by_program:
-            by_program = not hashes_of_written().isdisjoint(entry.hashes)
+        if new_hash == _MISSING and not by_program:  # it may have moved the file, say to done/
+            by_program = not written_hashes().isdisjoint(entry.hashes)
         yield entry, new_hash, by_program
 
 

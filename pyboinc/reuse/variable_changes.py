@@ -43,32 +43,24 @@ class VariableTracker:
         self._snapshot = _Snapshot(variables) if may_undo else None
 
     def changed_names(self, variables: Mapping[str, Variable]) -> set[str]:
-        changed = set()
-        for name, variable in variables.items():
-            state = _state_of(variable)
-            # There is no way to tell whether a generator or open file was advanced, so assume so.
-            is_opaque = isinstance(state, tuple) and issubclass(type(variable.value), Iterator)
-            if is_opaque or state != self._states.get(name):
-                changed.add(name)
-        return changed
+        """Return the names of the *variables* that are new, or have or may have changed."""
+        return {
+            name
+            for name, variable in variables.items()
+            if _state_of(variable) != self._states.get(name) or _may_have_advanced(variable)
+        }
 
     def unchanged_digests(self, variables: Mapping[str, Variable]) -> dict[str, str]:
-        digests = {name: digest_of(variables[name]) for name in sorted(variables)}
-        return {
-            name: digest
-            for name, digest in digests.items()
-            if digest is not None and digest == self._states.get(name)
-        }
+        names = sorted(variables.keys() & self._states.keys())
+        unchanged = [name for name in names if digest_of(variables[name]) == self._states[name]]
+        return {name: self._states[name] for name in unchanged}
 
     def undo(self) -> dict[str, str]:
         """Undo all changes; return the reason for each variable that cannot be restored."""
         assert self._snapshot is not None, "the tracker was created without may_undo"
         current = changeable_variables(self.function)
-        changed = [
-            name
-            for name, state in self._states.items()
-            if name not in current or _state_of(current[name]) != state
-        ]
+        states = {name: _state_of(current[name]) for name in current.keys() & self._states.keys()}
+        changed = [name for name in self._states if states.get(name) != self._states[name]]
         return self._snapshot.restore(changed, current)
 
 
@@ -78,17 +70,17 @@ class _Snapshot:
     def __init__(self, variables: dict[str, Variable]) -> None:
         self._variables = variables
         self._random_states = random_states()
-        leaves = [
-            name
-            for name, variable in variables.items()
-            if not variable.is_expanded and variable.value is not UNSET
-        ]
-        self._copy, self._unsaved = encode_values(values_with_aliases(leaves, variables))
+        bound = [name for name, variable in variables.items() if variable.value is not UNSET]
+        names = [name for name in bound if not variables[name].is_expanded]  # attributes suffice
+        self._copy, self._unsaved = encode_values(values_with_aliases(names, variables))
 
     def restore(self, changed: list[str], current: dict[str, Variable]) -> dict[str, str]:
+        """Restore the *changed* variables; return the reason for each that stays modified."""
+        # Bind each name to its original object again,
         originals = {name: variable.value for name, variable in self._variables.items()}
         for name in changed:
             self._variables[name].assign(originals[name])
+        # give these objects their old contents, and remove the attributes that they have gained.
         copies = {
             name: self._variables[name]._replace(value=value)
             for name, value in decode_values(self._copy).items()
@@ -98,7 +90,7 @@ class _Snapshot:
             if value is not originals[name]:
                 self._variables[name].assign(value)
         for name in current.keys() - originals:
-            if name.rpartition(".")[0] in originals:  # an object gained an attribute
+            if name.rpartition(".")[0] in originals:
                 current[name].assign(UNSET)
         restore_random_states(self._random_states)
         # An unsaved object is lost only if it was modified, and not merely replaced.
@@ -109,10 +101,15 @@ class _Snapshot:
         }
 
 
-def _state_of(variable: Variable) -> str | tuple[int, int | None]:
+def _state_of(variable: Variable) -> str:
     value = variable.value
     length = len(value) if type(value) in (list, dict, set) else None
-    return digest_of(variable) or (id(value), length)
+    return digest_of(variable) or f"object {id(value)} of length {length}"
+
+
+def _may_have_advanced(variable: Variable) -> bool:
+    """Whether *variable* is a generator or open file, whose position cannot be compared."""
+    return issubclass(type(variable.value), Iterator) and digest_of(variable) is None
 
 
 def digest_of(variable: Variable) -> str | None:

@@ -35,6 +35,7 @@ _ATOMIC_TYPES = (*_CODE_TYPES, int, float, complex, str, bytes, type(None), Unse
 """Types that are not searched for other objects: they are immutable, or belong to no variable."""
 
 _COLLECTION_TYPES = (list, tuple, dict, set, frozenset, deque)
+_CONTENT_TYPES: dict[type, type] = {bytearray: bytes, dict: dict, set: set, list: list, deque: list}
 
 
 def encode_values(values: Mapping[str, Any]) -> tuple[bytes, dict[str, str]]:
@@ -73,16 +74,9 @@ def are_equal(first: Any, second: Any) -> bool:
     return codec.same_value(first_data, second_data, _users_registry())
 
 
-class _Registry(codec.Registry):
-    replacements: Mapping[str, Any]
-
-    def persistent_load(self, name: str) -> Any:
-        return self.replacements[name]
-
-
-def _users_registry() -> _Registry:
+def _users_registry() -> codec.Registry:
     modules = list(users_modules().values())
-    registry = cast(_Registry, _Registry.from_modules(modules))
+    registry = codec.Registry.from_modules(modules)
     for module in modules:
         for name, value in vars(module).items():
             if type(value) is FunctionType and value.__module__ == module.__name__:
@@ -112,10 +106,10 @@ def _holds_any(variable: Variable, object_ids: set[int]) -> bool:
 
 def ids_within(values: Iterable[Any]) -> set[int]:
     """Return the ids of all mutable objects reachable from *values*."""
-    return {id(item) for item in _containers_within(values) if type(item) not in (tuple, frozenset)}
+    return {id(item) for item in _objects_within(values) if type(item) not in (tuple, frozenset)}
 
 
-def _containers_within(values: Iterable[Any]) -> Iterator[Any]:
+def _objects_within(values: Iterable[Any]) -> Iterator[Any]:
     seen: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
     pending = list(values)
     while pending:
@@ -127,14 +121,14 @@ def _containers_within(values: Iterable[Any]) -> Iterator[Any]:
 
 
 def may_vary_between_runs(value: Any) -> bool:
-    """Whether an unchanged program may compute a different *value* in its next run.
+    """Guess whether an unchanged program may compute a different *value* in its next run.
 
-    That is true if it contains a number, which may have been drawn at random, or if it is a
-    collection, which may list files that result handlers have since moved.
+    A number in it may have been drawn at random, and a collection may list files that result
+    handlers have since moved.  Anything else, such as a string, is taken to be constant.
     """
     if type(value) in _COLLECTION_TYPES or _is_numeric(value):
         return True
-    return any(any(map(_is_numeric, gc.get_referents(x))) for x in _containers_within([value]))
+    return any(any(map(_is_numeric, gc.get_referents(x))) for x in _objects_within([value]))
 
 
 def _is_numeric(value: Any) -> bool:
@@ -186,22 +180,31 @@ def refill_in_place(targets: dict[str, Any], values: dict[str, Any]) -> dict[str
     Return *values*, with each refilled target in place of its value.
     """
     refilled_names: dict[int, str] = {}  # by the id of the value
-    contents = dict(values)
+    contents = {}
     for name, value in values.items():
         content = _content_of(value, targets.get(name))
         if content is not None and id(value) not in refilled_names:
             refilled_names[id(value)], contents[name] = name, content
-    # Where one value contains another that is refilled, it must contain that one's target.
-    if not ids_within(contents.values()).isdisjoint(refilled_names):
-        registry = _users_registry()
-        registry.persistent_id = lambda item: refilled_names.get(id(item))
-        registry.replacements = targets
-        data = codec.encode(contents, "the variables", registry, _BUDGET)
-        contents = codec.decode(data, registry, _BUDGET)
-    for name in refilled_names.values():
-        _refill(targets[name], contents[name])
-        contents[name] = targets[name]
-    return contents
+    pending = _point_at_targets(values | contents, refilled_names, targets)
+    for name in contents:
+        _refill(targets[name], pending[name])
+    return pending | {name: targets[name] for name in contents}
+
+
+def _point_at_targets(
+    values: dict[str, Any], names_by_id: dict[int, str], targets: dict[str, Any]
+) -> dict[str, Any]:
+    """Return *values* with each object in *names_by_id* replaced by its target, at any depth.
+
+    If ``rows`` is refilled, then ``table = {"rows": rows}`` must hold the refilled list.
+    """
+    if ids_within(values.values()).isdisjoint(names_by_id):
+        return values
+    registry = _users_registry()  # encode each such object as its name, and decode it as the target
+    registry.persistent_id = lambda item: names_by_id.get(id(item))
+    registry.persistent_load = lambda name: targets[name]  # type: ignore[method-assign]
+    data = codec.encode(values, "the variables", registry, _BUDGET)
+    return cast("dict[str, Any]", codec.decode(data, registry, _BUDGET))
 
 
 def _content_of(value: Any, target: Any) -> Any:
@@ -211,14 +214,9 @@ def _content_of(value: Any, target: Any) -> Any:
     if _is_array(value):  # refill in place, because other arrays may be views of it
         is_alike = (target.shape, target.dtype) == (value.shape, value.dtype)
         return value.copy() if is_alike and target.flags.writeable else None
-    if isinstance(value, bytearray):
-        return bytes(value)
-    if isinstance(value, dict):
-        return dict(value)
-    if isinstance(value, set):
-        return set(value)
-    if isinstance(value, list | deque):
-        return list(value)
+    for container_type, content_type in _CONTENT_TYPES.items():
+        if isinstance(value, container_type):
+            return content_type(value)
     if not is_plain_instance(value):
         return None
     attributes = {name: attribute.value for name, attribute in attributes_of(value).items()}
