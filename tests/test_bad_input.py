@@ -780,7 +780,7 @@ def test_a_project_that_is_none(place: Place) -> None:
     stops(
         place.run("--backend", "boinc"),
         2,
-        "give its directory in PYBOINC_DIR, or to a program with --project-dir",
+        "set PYBOINC_DIR to its directory, or run the program with --project-dir",
     )
     stops(place.run("--project-dir", "."), 2, "is not a BOINC project: it has no config.xml")
     assert not (place / ".pyboinc/run.json").exists()

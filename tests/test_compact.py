@@ -50,7 +50,7 @@ def test_an_order_is_the_list_that_it_stands_for(
 def test_what_can_not_be_leaves_an_order_as_it_was(one: tuple[int, str, int, int]) -> None:
     """Order: a number or a kind that can not be is an error, and changes nothing."""
     order = order_of([HandledOutcome(7, "error", 2, 5)])
-    with pytest.raises((KeyError, OverflowError)):
+    with pytest.raises((ValueError, OverflowError)):
         order.append(*one)
     assert list(order) == [HandledOutcome(7, "error", 2, 5)]
 
