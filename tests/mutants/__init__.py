@@ -54,6 +54,7 @@ TARGETS = {
             "pyboinc/jobdir/journal.py",
             "pyboinc/disk.py",
             "pyboinc/jobdir/locks.py",
+            "pyboinc/jobdir/archives.py",
             "pyboinc/jobdir/cleaning.py",
         ),
         quick=(
