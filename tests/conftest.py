@@ -5,6 +5,8 @@
 machine lacks is left out unseen.
 """
 
+# ruff: noqa: E402  # pytest is told something before PyBOINC is imported
+
 from __future__ import annotations
 
 import gc
@@ -15,11 +17,16 @@ import secrets
 import shutil
 import signal
 import socket
+import sys
 import tempfile
 from collections.abc import Generator, Iterator
 from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
+
+# pytest would compile all of PyBOINC anew, in each process, as it does for a package with a plugin.
+for finder in sys.meta_path:
+    getattr(finder, "_must_rewrite", set()).difference_update({"pyboinc", "pyboinc_simulator"})
 
 import hypothesis
 import masters

@@ -835,6 +835,7 @@ def measure():
 """
 
 
+@pytest.mark.sweep
 def test_10_000_calls(tmp_path: Path) -> None:
     """Bad input: 10,000 calls are made, killed and gone on with, in 300 bytes of memory for each.
 

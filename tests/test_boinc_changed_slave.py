@@ -89,7 +89,18 @@ exec bin/real "$@"
 """
 
 
-def test_jobs_that_are_made_after_their_master_was_killed(author: Author) -> None:
+UNTIL_DISCARDED = """
+import os, time
+for _ in range(1000):  # volunteers take longer than a master needs to discard the earlier jobs
+    if os.path.exists(os.environ["DISCARD_LIST"]):
+        break
+    time.sleep(0.02)
+"""
+
+
+def test_jobs_that_are_made_after_their_master_was_killed(
+    author: Author, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Recovery: what create_work still makes of the earlier slave doesn't pass for the new one."""
     root = author.project.root
     program = root / "bin/create_work"
@@ -97,7 +108,8 @@ def test_jobs_that_are_made_after_their_master_was_killed(author: Author) -> Non
     program.write_text(SLOW.format(root=root))
     program.chmod(0o755)
     key = {"PYBOINC_SIGNING_KEY": str(author.project.key)}
-    (author / "app_slave.py").write_text(SLAVE.replace("number == 2", "False"))
+    monkeypatch.setenv("DISCARD_LIST", str(root / "pyboinc/failed/1.replaced"))
+    (author / "app_slave.py").write_text(UNTIL_DISCARDED + SLAVE.replace("number == 2", "False"))
     killed = author.start(environ=key)
     until((root / "begun").exists)
     killed.kill()

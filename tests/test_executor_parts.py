@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pyboinc.executor import archive_for_volunteers
+from pyboinc.executor import archive_for_volunteers, function_for_volunteers
 from pyboinc.executor.call_encoder import CallEncoder
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
@@ -81,8 +81,11 @@ def test_a_time_zone_without_a_name_keeps_its_minutes(
     assert zone == f"<{time.tzname[0]}>{offset}"
 
 
-def test_an_archive_claims_only_definitions_that_were_pickled(tmp_path: Path) -> None:
+def test_an_archive_claims_only_definitions_that_were_pickled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The master packs in its own thread, while the program may be encoding a call."""
+    monkeypatch.setattr(function_for_volunteers, "users_file", lambda module: "")  # other tests'
     function = FunctionForVolunteers(LiveFunction(abs, None, tmp_path, LocalRunner), 0, Counter())
     pickled = function.definitions_revision
     function.encoder.encode(((re.compile("a"),), {}), "abs")

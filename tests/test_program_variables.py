@@ -623,6 +623,7 @@ print(results, grid[0])
 """
 
 
+@pytest.mark.sweep
 def test_much_data(tmp_path: Path) -> None:
     """Megabytes in variables of each phase are kept, and a directory that has them is opened."""
     study = place(tmp_path, MUCH_DATA)

@@ -41,6 +41,7 @@ ALONE = (sys.executable, "app_master.py")
 ANSWER = "The answer is 140\n"  # of eight calls
 
 
+@pytest.mark.sweep
 def test_emulated_hosts_and_clients_work_on_one_batch(tmp_path: Path) -> None:
     """Together: with --workers both kinds of host take from one queue, and all jobs are done."""
     place = place_of(tmp_path / "job", 20)
