@@ -271,6 +271,7 @@ def test_every_truncation_is_refused() -> None:
 
 def test_an_extension_that_is_registered_is_refused_all_the_same() -> None:
     """EXT codes: what the process has registered with copyreg is no way in."""
+    codec_traps.ran.clear()  # of what an earlier test has set off on purpose
     copyreg.add_extension("codec_traps", "fire", 240)
     try:
         with pytest.raises(RejectedResult, match="the opcode 0x82 is not allowed"):
