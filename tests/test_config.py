@@ -277,7 +277,9 @@ def test_a_flag_with_dashes_of_a_word_processor_is_taken(typed: str) -> None:
     found = load_with((typed, "0.5", "mine"))
 
     assert found.failure_rate == 0.5
-    assert found.notes == (f"{typed} has typographic dashes, and was read as --failure-rate",)
+    assert found.notes == (
+        f"{typed} is not a flag, but was taken for --failure-rate: its dashes differ",
+    )
 
 
 @pytest.fixture

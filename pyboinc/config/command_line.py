@@ -183,7 +183,7 @@ def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]
         written = word.partition("=")[0]
         name, repaired = plain_characters(written), _repair_dashes(written)
         if repaired != written and repaired in BY_FLAG:
-            yield f"{written} has typographic dashes, and was read as {repaired}"
+            yield f"{written} is not a flag, but was taken for {repaired}: its dashes differ"
             continue
         is_unknown = _FLAG_PATTERN.match(name) and not (name in BY_FLAG or program.may_accept(name))
         if is_unknown and (meant := find_misspelt(name, BY_FLAG)):
