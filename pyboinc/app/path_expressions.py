@@ -30,7 +30,6 @@ from pyboinc.slave.files_left import LOG_FILE_NAME
 _COMMAND_FUNCTIONS = frozenset(
     {"system", "popen", "run", "Popen", "call", "check_call", "check_output", "getoutput"}
 )
-_READING_PATTERN = re.compile("read|load|open")  # in the name of a function
 
 # For shell commands.  A word is the text between quotes, or a run of ordinary characters.
 _WORD_PATTERN = re.compile(r"""(?<=")[^"]+(?=")|(?<=')[^']+(?=')|[^\s"'=<>;|&()]+""")
@@ -54,8 +53,6 @@ _PATH_PARAMETERS = frozenset({"file", "filename", "fname", "path", "path_or_buf"
 _OS_FUNCTIONS = frozenset(
     {"copy", "copy2", "copyfile", "move", "rename", "replace", "remove", "unlink"}
 )
-#: Functions that take a mode by position, such as ``gzip.open``, ``ZipFile`` and ``h5py.File``.
-_OPENING_PATTERN = re.compile("open|File|Dataset|Store|netcdf")
 #: A mode of ``open``, such as "wb", or of ``tarfile.open``, such as "w:gz".
 _WRITING_MODE_PATTERN = re.compile(r"[wxa][rwxabt+U]{0,3}([:|]\w*)?")
 _UPDATING_MODES = frozenset({"r+", "r+b", "rb+", "r+t", "rt+", "+r"})
@@ -99,7 +96,7 @@ def visit_paths(tree: ast.AST, visit: Callable[[PathExpression], bool | None]) -
                 visit(effect)  # the operands are visited whatever this returns
             if written := written_operand(node):  # np.save(written, other): only other may be read
                 others = [operand for operand in operands_of(node) if operand is not written]
-                pending += reversed([*_reading_calls_in(written), *others])
+                pending += reversed(others)
                 continue
             parts = [*operands_of(node)]
             use = PathUse.LISTED if last_name(node.func) in LISTING_FUNCTIONS else PathUse.READ
@@ -113,13 +110,6 @@ def paths_in(tree: ast.AST) -> list[PathExpression]:
     expressions: list[PathExpression] = []
     visit_paths(tree, expressions.append)
     return expressions
-
-
-def _reading_calls_in(written: ast.expr) -> Iterator[ast.Call]:
-    """Yield the calls that read a file within a written path: ``load("setup.json")["output"]``."""
-    for node in ast.walk(written):
-        if isinstance(node, ast.Call) and _READING_PATTERN.search(last_name(node.func) or ""):
-            yield node
 
 
 def _effects_of_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExpression]:
@@ -179,8 +169,7 @@ def written_operand(call: ast.Call) -> ast.expr | None:
         return None
     if _WRITING_FUNCTION_PATTERN.fullmatch(name):
         return arguments[0]
-    positional_modes = call.args[:2] if _OPENING_PATTERN.search(name) else []
-    for mode in keyword_arguments(call, "mode") + positional_modes:
+    for mode in keyword_arguments(call, "mode") + call.args[:2]:
         if _WRITING_MODE_PATTERN.fullmatch(literal_text(mode)):
             # The mode comes first in path.open("w"), and second in open(path, "w").
             return receiver if mode is arguments[0] else arguments[0]
