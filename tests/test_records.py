@@ -121,13 +121,13 @@ def test_calls_that_nothing_counts_are_cut_off(
     """Spool: however much of the last calls a crash left, the committed ones are there."""
     path = new()
     spooled(path, inputs)
-    number = data.draw(st.integers(0, len(inputs) - 1), "committed")
+    number = data.draw(st.integers(0, len(inputs) - 1), label="committed")
     whole = path.read_bytes()
     spool = Spool(path)
     spool.load(number)
     committed = spool.start_of(number)
     spool.close()
-    torn = data.draw(st.integers(committed, len(whole)), "bytes left")
+    torn = data.draw(st.integers(committed, len(whole)), label="bytes left")
     path.write_bytes(whole[:torn])
     assert loaded(path, number) == inputs[:number]
     assert path.stat().st_size == committed
@@ -152,8 +152,8 @@ def test_a_flipped_bit_in_a_spool_is_noticed(
     path = new()
     spooled(path, inputs)
     content = bytearray(path.read_bytes())
-    position = data.draw(st.integers(0, len(content) - 1), "byte")
-    content[position] ^= 1 << data.draw(st.integers(0, 7), "bit")
+    position = data.draw(st.integers(0, len(content) - 1), label="byte")
+    content[position] ^= 1 << data.draw(st.integers(0, 7), label="bit")
     path.write_bytes(content)
     try:
         found = loaded(path, len(inputs))
@@ -342,9 +342,9 @@ def test_a_flipped_bit_in_a_journal(
     path = new()
     states, _ = written(path, facts)
     content = bytearray(path.read_bytes())
-    position = data.draw(st.integers(0, len(content) - 1), "byte")
+    position = data.draw(st.integers(0, len(content) - 1), label="byte")
     mark = content.rfind(b"durable")
-    content[position] ^= 1 << data.draw(st.integers(0, 7), "bit")
+    content[position] ^= 1 << data.draw(st.integers(0, 7), label="bit")
     path.write_bytes(content)
     if position < mark:
         with pytest.raises(DirectoryDamaged, match="log is damaged at byte [0-9]+; restore it"):
