@@ -9,7 +9,6 @@ operations, which correspond to manual updates of the database.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from typing import Any
 
 from pyboinc.errors import ConfigurationError
@@ -90,7 +89,7 @@ def limit(
     for index, row in enumerate(rows):
         deadline = (row.sent_time or 0.0) + delay_bound
         if row.server_state == ServerState.IN_PROGRESS and deadline > row.report_deadline:
-            rows[index] = replace(row, report_deadline=deadline)
+            rows[index] = row.copy(report_deadline=deadline)
     updated = workunit.copy()
     updated.priority, updated.delay_bound = priority, delay_bound
     updated.max_error_results = max_error_results
@@ -116,7 +115,7 @@ def cancel(workunit: Workunit, results: Sequence[Result], now: float) -> tuple[W
         row.as_not_needed() if row.server_state <= ServerState.UNSENT else row for row in results
     )
     error_mask = workunit.error_mask | ErrorMask.CANCELLED
-    return replace(workunit, error_mask=error_mask, transition_time=now), rows
+    return workunit.copy(error_mask=error_mask, transition_time=now), rows
 
 
 def expire(
@@ -132,9 +131,9 @@ def expire(
         index = find_index(workunit, rows, instance)
         row = rows[index]
         if row.server_state == ServerState.IN_PROGRESS:
-            rows[index] = replace(row, report_deadline=min(row.report_deadline, now))
+            rows[index] = row.copy(report_deadline=min(row.report_deadline, now))
             if workunit.transition_time > now:
-                workunit = replace(workunit, transition_time=now)
+                workunit = workunit.copy(transition_time=now)
     return workunit, tuple(rows)
 
 
@@ -149,14 +148,13 @@ def withdraw(
     rows = list(results)
     for instance in instances:
         index = find_index(workunit, rows, instance)
-        rows[index] = replace(
-            rows[index],
+        rows[index] = rows[index].copy(
             server_state=ServerState.OVER,
             outcome=Outcome.CLIENT_DETACHED,
             exit_status=EXIT_ABORTED_BY_PROJECT,
             received_time=now,
         )
-    return replace(workunit, transition_time=now), tuple(rows)
+    return workunit.copy(transition_time=now), tuple(rows)
 
 
 def is_withdrawn(result: Result) -> bool:
@@ -195,7 +193,7 @@ def reissue(
     rows = list(results)
     for index, row in enumerate(rows):
         if row.outcome == Outcome.SUCCESS and row.validate_state != ValidateState.INVALID:
-            rows[index] = replace(row, validate_state=ValidateState.INVALID)
+            rows[index] = row.copy(validate_state=ValidateState.INVALID)
     updated = renew_attempts(workunit, rows)
     updated.need_validate = False
     updated.canonical_instance = None

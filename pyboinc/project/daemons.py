@@ -11,7 +11,6 @@ The two simple daemons are defined here.  They follow ``do_pass()`` in BOINC's
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 from enum import StrEnum
 from operator import eq
 from typing import NamedTuple
@@ -138,7 +137,7 @@ def delete_files(workunit: Workunit, results: Sequence[Result]) -> tuple[Workuni
     rows = list(results)
     for index, row in enumerate(rows):
         if row.file_delete_state == FileDeleteState.READY:
-            rows[index] = replace(row, file_delete_state=FileDeleteState.DONE, output=None)
+            rows[index] = row.copy(file_delete_state=FileDeleteState.DONE, output=None)
     if workunit.file_delete_state == FileDeleteState.READY:
-        workunit = replace(workunit, file_delete_state=FileDeleteState.DONE)
+        workunit = workunit.copy(file_delete_state=FileDeleteState.DONE)
     return workunit, tuple(rows)

@@ -14,7 +14,6 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from dataclasses import replace
 from enum import Enum
 from typing import NamedTuple
 
@@ -150,15 +149,14 @@ def send(
             f"{ServerState(row.server_state).name}; only an UNSENT one can be"
         )
     deadline = now + workunit.delay_bound + grace_period
-    row = replace(
-        row,
+    row = row.copy(
         server_state=ServerState.IN_PROGRESS,
         host=host,
         sent_time=now,
         report_deadline=deadline,
     )
     if deadline < workunit.transition_time:
-        workunit = replace(workunit, transition_time=deadline)
+        workunit = workunit.copy(transition_time=deadline)
     return workunit, (*results[:index], row, *results[index + 1 :])
 
 
@@ -188,7 +186,7 @@ def report(
             # writes the old row back, but ``DB_SCHED_RESULT_ITEM_SET`` omits the exit status.
             ignored.append((entry.instance, "reported twice in one request"))
             if rows[index].exit_status:
-                rows[index] = replace(rows[index], exit_status=0)
+                rows[index] = rows[index].copy(exit_status=0)
             has_written = True
         elif reason := _reason_to_ignore(rows[index], entry, same_user):
             ignored.append((entry.instance, reason))
@@ -196,7 +194,7 @@ def report(
             rows[index], has_written = _with_report(rows[index], entry, now), True
     if not has_written:
         return Reported(workunit, tuple(results), tuple(ignored))
-    return Reported(replace(workunit, transition_time=now), tuple(rows), tuple(ignored))
+    return Reported(workunit.copy(transition_time=now), tuple(rows), tuple(ignored))
 
 
 def _reason_to_ignore(row: Result, report: Report, same_user: bool) -> str | None:
@@ -255,14 +253,13 @@ def detach(
     rows = list(results)
     for index, row in enumerate(rows):
         if row.server_state == ServerState.IN_PROGRESS and row.host == host:
-            rows[index] = replace(
-                row,
+            rows[index] = row.copy(
                 server_state=ServerState.OVER,
                 outcome=Outcome.CLIENT_DETACHED,
                 received_time=now,
             )
             if workunit.transition_time != now:
-                workunit = replace(workunit, transition_time=now)
+                workunit = workunit.copy(transition_time=now)
     return workunit, tuple(rows)
 
 

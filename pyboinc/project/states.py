@@ -12,11 +12,11 @@ The rules never modify a row in place; they return a copy.  A caller can therefo
 from __future__ import annotations
 
 from collections.abc import Hashable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import IntEnum, IntFlag
 from math import inf
 from operator import attrgetter
-from typing import TypeAlias
+from typing import TypeAlias, TypeVar
 
 from pyboinc.errors import PyboincError
 
@@ -185,9 +185,9 @@ class Workunit:
         """Whether the assimilator has delivered the output or the failure."""
         return self.assimilate_state == AssimilateState.DONE
 
-    def copy(self) -> Workunit:
-        """Return a copy for a rule to modify; this is faster than ``dataclasses.replace``."""
-        return Workunit(*workunit_columns(self))
+    def copy(self, **changes: object) -> Workunit:
+        """Return a copy with *changes*, in a fraction of the time of ``dataclasses.replace``."""
+        return _changed(Workunit(*workunit_columns(self)), changes)
 
 
 @dataclass(slots=True)
@@ -236,10 +236,19 @@ class Result:
 
     def as_not_needed(self) -> Result:
         """Return a copy of this unsent result, marked as no longer needed."""
-        return replace(self, server_state=ServerState.OVER, outcome=Outcome.DIDNT_NEED)
+        return self.copy(server_state=ServerState.OVER, outcome=Outcome.DIDNT_NEED)
 
-    def copy(self) -> Result:
-        return Result(*result_columns(self))
+    def copy(self, **changes: object) -> Result:
+        return _changed(Result(*result_columns(self)), changes)
+
+
+_Row = TypeVar("_Row", Workunit, Result)
+
+
+def _changed(row: _Row, changes: dict[str, object]) -> _Row:
+    for column, value in changes.items():
+        setattr(row, column, value)
+    return row
 
 
 # Functions that return the values of a row, in field order.

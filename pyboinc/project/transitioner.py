@@ -17,7 +17,6 @@ is unnecessary here: ``now`` is constant during a pass, so the next pass is neve
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import replace
 
 from pyboinc.project.states import (
     NEVER,
@@ -86,14 +85,14 @@ def transition(
 def _time_out_overdue(rows: list[Result], now: float) -> None:
     for index, row in enumerate(rows):
         if row.server_state == ServerState.IN_PROGRESS and row.report_deadline <= now:
-            rows[index] = replace(row, server_state=ServerState.OVER, outcome=Outcome.NO_REPLY)
+            rows[index] = row.copy(server_state=ServerState.OVER, outcome=Outcome.NO_REPLY)
 
 
 def _mark_too_late(rows: list[Result]) -> None:
     """Mark the successes that have not been validated, and no longer can be."""
     for index, row in enumerate(rows):
         if row.outcome == Outcome.SUCCESS and row.validate_state == ValidateState.INIT:
-            rows[index] = replace(row, validate_state=ValidateState.TOO_LATE)
+            rows[index] = row.copy(validate_state=ValidateState.TOO_LATE)
 
 
 def _give_up(updated: Workunit, rows: list[Result]) -> None:
@@ -105,7 +104,7 @@ def _give_up(updated: Workunit, rows: list[Result]) -> None:
         if row.server_state <= ServerState.UNSENT:
             rows[index] = row.as_not_needed()
         elif row.outcome == Outcome.SUCCESS and row.validate_state in NOT_YET_JUDGED:
-            rows[index] = replace(row, validate_state=ValidateState.NO_CHECK)
+            rows[index] = row.copy(validate_state=ValidateState.NO_CHECK)
     if updated.assimilate_state == AssimilateState.INIT:
         updated.assimilate_state = AssimilateState.READY
 
@@ -133,7 +132,7 @@ def _release_files_or_wait(
         if row.instance == updated.canonical_instance and not are_all_over:
             continue
         if row.file_delete_state == FileDeleteState.INIT and _may_delete_output(row):
-            rows[index] = replace(row, file_delete_state=FileDeleteState.READY)
+            rows[index] = row.copy(file_delete_state=FileDeleteState.READY)
     return NEVER
 
 

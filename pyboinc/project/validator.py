@@ -19,7 +19,6 @@ and the amount of credit (here a result is either credited or not).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import replace
 from operator import eq
 from typing import TypeAlias
 
@@ -139,7 +138,7 @@ def _request_another_instance(
     """Mark the usable results as inconclusive, and request another instance or give up."""
     for index in usable:
         if rows[index].validate_state == ValidateState.INIT:
-            rows[index] = replace(rows[index], validate_state=ValidateState.INCONCLUSIVE)
+            rows[index] = rows[index].copy(validate_state=ValidateState.INCONCLUSIVE)
     if len(usable) > updated.max_success_results:
         updated.error_mask |= ErrorMask.TOO_MANY_SUCCESS_RESULTS
         updated.transition_time = now
@@ -172,9 +171,9 @@ def _with_verdict(row: Result, agrees: bool) -> Result:
     The outcome stays SUCCESS, because disagreeing does not count as an error.
     """
     if agrees:
-        return replace(row, validate_state=ValidateState.VALID, credited=True)
-    return replace(row, validate_state=ValidateState.INVALID)
+        return row.copy(validate_state=ValidateState.VALID, credited=True)
+    return row.copy(validate_state=ValidateState.INVALID)
 
 
 def _as_validate_error(row: Result) -> Result:
-    return replace(row, outcome=Outcome.VALIDATE_ERROR, validate_state=ValidateState.INVALID)
+    return row.copy(outcome=Outcome.VALIDATE_ERROR, validate_state=ValidateState.INVALID)

@@ -85,10 +85,14 @@ class Emulator:
 
     # Looking up jobs.
 
-    def job(self, job_id: int) -> StoredJob:
-        """Return the job with this workunit ID, loading it from the database if necessary."""
+    def job(self, job_id: int, needed_next: Iterable[int] = ()) -> StoredJob:
+        """Return the job with this workunit ID, loading it from the database if necessary.
+
+        The jobs *needed_next* are loaded with it: a query for each would slow short jobs down.
+        """
         if job_id not in self._jobs:
-            (self._jobs[job_id],) = self.store.load_jobs([job_id])
+            missing = [other for other in {job_id, *needed_next} if other not in self._jobs]
+            self._jobs.update((job.workunit.id, job) for job in self.store.load_jobs(missing))
         return self._jobs[job_id]
 
     def peek_job(self, job_id: int) -> StoredJob:
@@ -140,10 +144,9 @@ class Emulator:
 
     def renew_deadline(self, job: StoredJob, result: Result) -> None:
         """Give an instance its full time again, because it is being restarted."""
-        restarted = result.copy()
-        restarted.report_deadline = self.now() + job.workunit.delay_bound
-        workunit = job.workunit.copy()
-        workunit.transition_time = min(workunit.transition_time, restarted.report_deadline)
+        deadline = self.now() + job.workunit.delay_bound
+        restarted = result.copy(report_deadline=deadline)
+        workunit = job.workunit.copy(transition_time=min(job.workunit.transition_time, deadline))
         results = [restarted if other is result else other for other in job.results]
         self._update(job, workunit, results)
 

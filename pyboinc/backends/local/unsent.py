@@ -7,12 +7,14 @@ job is sent again, as on a real BOINC project.  An instance is stored as a BOINC
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from pyboinc.backends.local.records import JobResult, StoredJob
 from pyboinc.backends.local.store import Store
 from pyboinc.project import Result, ServerState
+
+_READ_AHEAD = 64
 
 
 class _Entry(NamedTuple):
@@ -25,9 +27,14 @@ class _Entry(NamedTuple):
 
 
 class UnsentQueue:
-    """The unsent instances of a *batch*, initially those in *store*; *get_job* takes a job ID."""
+    """The unsent instances of a *batch*, initially those in *store*.
 
-    def __init__(self, store: Store, batch: int, get_job: Callable[[int], StoredJob]) -> None:
+    *get_job* takes a job's ID, and the IDs of the jobs that will be needed next.
+    """
+
+    def __init__(
+        self, store: Store, batch: int, get_job: Callable[[int, Iterable[int]], StoredJob]
+    ) -> None:
         self._get_job = get_job
         self._jobs_ahead_of_retry: dict[tuple[int, int], int] = {}  # by job ID and instance
         ((job_count,),) = store.execute("select count(*) from workunit where batch = ?", (batch,))
@@ -61,7 +68,7 @@ class UnsentQueue:
         while any(heaps):
             heap = min(filter(None, heaps), key=lambda entries: entries[0])
             entry = heapq.heappop(heap)
-            job = self._get_job(entry.job_id)
+            job = self._get_job(entry.job_id, (later.job_id for later in heap[:_READ_AHEAD]))
             result = job.results[entry.instance]
             has_same_priority = entry.negated_priority == -job.workunit.priority
             if has_same_priority and result.server_state == ServerState.UNSENT:
