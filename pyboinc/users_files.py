@@ -24,7 +24,7 @@ _SYSTEM_DIRECTORIES = (
 @lru_cache(maxsize=4096)
 def is_users_file(path: str) -> bool:
     """Return whether the absolute *path* is the user's, both as given and with links resolved."""
-    return not any(map(_is_installed, {path, os.path.realpath(path)}))
+    return not _is_installed(path) and not _is_installed(os.path.realpath(path))
 
 
 def users_file(module: object) -> str:
