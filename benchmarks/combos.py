@@ -31,7 +31,7 @@ from pathlib import Path
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import HostGroup, Population
 from pyboinc_simulator.world.host import Host
-from pyboinc_simulator.world.jobs import Task
+from pyboinc_simulator.world.jobs_and_tasks import Task
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.world import World
 

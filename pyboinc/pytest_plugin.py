@@ -96,7 +96,7 @@ class EmulatedProject:
         *program* is relative to the directory of the test, the one where pytest was started, or
         pytest's ``rootdir``.
         """
-        from pyboinc_simulator.campaign.program_copy import Program
+        from pyboinc_simulator.campaign.copied_program import Program
 
         from pyboinc.errors import ConfigurationError
         from pyboinc.master.program_runner import read_source

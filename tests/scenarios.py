@@ -24,7 +24,7 @@ from pyboinc_simulator.volunteers.availability import (
     RandomUpTimes,
 )
 from pyboinc_simulator.volunteers.population import HostGroup, Population
-from pyboinc_simulator.world.jobs import NEVER_REPORTED, Job, Task, TaskFate
+from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, Job, Task, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import World

@@ -27,9 +27,9 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.backends.served.addresses import Address
 from pyboinc.backends.served.dispatcher import Dispatcher, Pacing
 from pyboinc.backends.served.keys import Key, from_hex_lines
-from pyboinc.backends.served.scheduler import Scheduler
 from pyboinc.backends.served.scheduler_reply import write_reply
 from pyboinc.backends.served.scheduler_request import parse_request
+from pyboinc.backends.served.scheduler_rpc import Scheduler
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.upload_handler import UploadHandler
 from pyboinc.config.limits import Limits

@@ -24,10 +24,10 @@ from contract import BoincSide
 
 from pyboinc import config, disk
 from pyboinc.backends import Counts, Failure
-from pyboinc.backends.boinc import batch, database, standstill, watch
+from pyboinc.backends.boinc import batch_rows, database, standstill, watch
 from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
-from pyboinc.backends.boinc.batch import BatchState
+from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.batch_table import create_batch
 from pyboinc.backends.boinc.create_work import input_template, template_path
 from pyboinc.backends.boinc.database import Database
@@ -592,7 +592,7 @@ def test_an_insert_that_fails_costs_nothing_but_time(make: Make) -> None:
 
 def test_jobs_are_made_page_by_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Creation: each page is staged and made by itself, and the next master reads all of them."""
-    monkeypatch.setattr(batch, "PAGE_SIZE", 2)
+    monkeypatch.setattr(batch_rows, "PAGE_SIZE", 2)
     side = make(2, 3, 4, 5, 6)
     for _ in range(2):
         side.open()

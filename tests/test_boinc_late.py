@@ -15,7 +15,7 @@ from contract import BoincSide
 from masters import PATIENCE
 
 from pyboinc.backends import failure_from_bytes
-from pyboinc.backends.boinc.batch import BatchState
+from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.cli import main
 from pyboinc.jobdir import ERROR, OUTPUT
 

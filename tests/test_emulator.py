@@ -22,10 +22,10 @@ from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
 from pyboinc.backends.local import job_maker, reruns
 from pyboinc.backends.local import uploads as uploads_module
-from pyboinc.backends.local.attempts import failure_of
+from pyboinc.backends.local.attempts_from_rows import failure_of
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import EmulatedHosts
-from pyboinc.backends.local.records import Execution, StoredJob, Tally, workunit_id
+from pyboinc.backends.local.records import InstanceDetails, StoredJob, Tally, workunit_id
 from pyboinc.backends.local.running_progress import sent_instances
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
@@ -74,7 +74,7 @@ class Bench:
         taken = self.emulator.unsent.take()
         assert taken is not None
         rows, result = taken
-        self.emulator.send(rows, result.instance, host, Execution(slot=0))
+        self.emulator.send(rows, result.instance, host, InstanceDetails(slot=0))
         return rows, result.instance
 
     def answer(self, rows: StoredJob, instance: int, value: Any) -> None:
@@ -287,7 +287,7 @@ def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench
             assert unsent is not None
             rows, result = unsent
             plan = hosts.plan(rows.details.sequence, result.instance, rows.results)
-            bench.emulator.send(rows, result.instance, plan.host, Execution(slot=0))
+            bench.emulator.send(rows, result.instance, plan.host, InstanceDetails(slot=0))
             bench.answer(rows, result.instance, 1)
             first, second = rows.results[-2:]
             assert first.host != second.host

@@ -27,7 +27,7 @@ from pyboinc.jobdir import (
     previous,
     read_outcome,
 )
-from pyboinc.jobdir.archives import read_signed
+from pyboinc.jobdir.archive_store import read_signed
 from pyboinc.jobdir.compact import CallJobMap
 
 

@@ -21,7 +21,7 @@ from pyboinc.jobdir import RunRecord
 from pyboinc.lab import batch_manager, lab_batch, project_process
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import LabBatch
-from pyboinc.lab.server import ReverseProxy
+from pyboinc.lab.lab_server import ReverseProxy
 
 
 @pytest.fixture

@@ -19,7 +19,7 @@ import numpy
 import pandas
 import pytest
 
-from pyboinc.reuse import bytecode
+from pyboinc.reuse import compiled_code
 from pyboinc.reuse.object_keys import Dependencies, key_of
 
 Pair = collections.namedtuple("Pair", "a b")
@@ -206,8 +206,8 @@ def test_the_order_of_a_set_of_names_changes_no_key(
 
         is_reversed = False
 
-    names_used = bytecode.names_used
-    monkeypatch.setattr(bytecode, "names_used", lambda code: [*map(Ordered, names_used(code))])
+    names_used = compiled_code.names_used
+    monkeypatch.setattr(compiled_code, "names_used", lambda code: [*map(Ordered, names_used(code))])
     closures = "rate = 2", "rate, lattice = [(lambda n: lambda: n)(n) for n in (1, 2)]"
     first = key(*closures)
     Ordered.is_reversed = True

@@ -14,8 +14,8 @@ import pytest
 from pyboinc.app import signing
 from pyboinc.app.versions.bytecode import add_pycache
 from pyboinc.app.versions.wheels import _installed_versions, _unpacked
-from pyboinc.backends.served.app_versions import make_script
 from pyboinc.backends.served.attaching import other_users_can_start
+from pyboinc.backends.served.offered_versions import make_script
 from pyboinc.codec import tables
 from pyboinc.joblib_backend import PyboincBackend
 

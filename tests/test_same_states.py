@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.program_copy import Program
+from pyboinc_simulator.campaign.copied_program import Program
 from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.volunteers import Volunteers
 

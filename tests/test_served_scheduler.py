@@ -15,7 +15,7 @@ from served_bench import INPUT, MAX_OUTPUT, ServedBench, output
 from test_emulator import Bench
 
 from pyboinc.backends.local import reruns
-from pyboinc.backends.local.attempts import attempts_of
+from pyboinc.backends.local.attempts_from_rows import attempts_of
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.job_maker import change_limits
 from pyboinc.backends.local.records import workunit_id

@@ -18,7 +18,7 @@ from pyboinc.app import versions as build
 from pyboinc.app.versions import system_python
 from pyboinc.app.versions.runtimes import TARGETS
 from pyboinc.app.versions.self_contained import Builder
-from pyboinc.backends.served import app_versions, client_routes
+from pyboinc.backends.served import client_routes, offered_versions
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id, open_archive
 
@@ -294,7 +294,7 @@ def test_what_is_no_app_version_is_refused(tmp_path: Path, xml: str | None, why:
     if xml is not None:
         (place / "version.xml").write_text(xml)
     with pytest.raises(ConfigurationError, match=why):
-        app_versions.built_versions(tmp_path, "pyboinc")
+        offered_versions.built_versions(tmp_path, "pyboinc")
 
 
 def test_what_is_no_version_is_passed_over(tmp_path: Path) -> None:
@@ -304,9 +304,9 @@ def test_what_is_no_version_is_passed_over(tmp_path: Path) -> None:
         (tmp_path / "apps/pyboinc" / name).mkdir()
     (tmp_path / "apps/pyboinc/1.1").write_text("a file")
     (tmp_path / "apps/pyboinc/1.0/README").write_text("a file")
-    ((_, found),) = app_versions.built_versions(tmp_path, "pyboinc")
+    ((_, found),) = offered_versions.built_versions(tmp_path, "pyboinc")
     assert (found.number, found.platform, found.trusted_key) == (100, LINUX, key_id(public_key()))
-    assert app_versions.built_versions(tmp_path, "another") == []
+    assert offered_versions.built_versions(tmp_path, "another") == []
     (tmp_path / f"apps/pyboinc/1.0/{LINUX}__mt").mkdir()
     with pytest.raises(ConfigurationError, match="plan classes are not served"):
-        app_versions.built_versions(tmp_path, "pyboinc")
+        offered_versions.built_versions(tmp_path, "pyboinc")

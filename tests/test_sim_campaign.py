@@ -20,6 +20,7 @@ import pytest
 from cli_apps import verb
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.check import summarise_run
+from pyboinc_simulator.campaign.copied_program import Program, copy_tree
 from pyboinc_simulator.campaign.for_pytest import Simulations
 from pyboinc_simulator.campaign.kill_points import (
     MAX_DOWNTIME_SECONDS,
@@ -27,9 +28,8 @@ from pyboinc_simulator.campaign.kill_points import (
     choose_kill_points,
 )
 from pyboinc_simulator.campaign.master_process import ForkServer, Master
-from pyboinc_simulator.campaign.program_copy import Program, copy_tree
-from pyboinc_simulator.campaign.run import Call, MasterExit, Run
 from pyboinc_simulator.campaign.simulated_master import StartRequest
+from pyboinc_simulator.campaign.simulated_run import Call, MasterExit, Run
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.write_guard import LARGE_FILE_BYTES, link_if_large
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks

@@ -18,7 +18,7 @@ from pyboinc_simulator.volunteers.availability import AlwaysUp, AvailabilityMode
 from pyboinc_simulator.volunteers.population import HostGroup, Population
 from pyboinc_simulator.world.host_record import MIN_CONSECUTIVE_VALID, HostRecord
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
-from pyboinc_simulator.world.server import DataServer
+from pyboinc_simulator.world.simulated_server import DataServer
 from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import World
 from scenarios import never_run_out

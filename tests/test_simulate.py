@@ -23,7 +23,7 @@ from click.testing import Result
 from masters import MASTER, SLAVE, Place
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.check import Case, Check
-from pyboinc_simulator.campaign.program_copy import Program
+from pyboinc_simulator.campaign.copied_program import Program
 from pyboinc_simulator.campaign.slaves import Slaves
 from quick_simulations import START, quick_simulations
 from source import ROOT

@@ -22,7 +22,7 @@ from pyboinc_simulator.campaign.files_written import (
     files_written,
     read_stamps,
 )
-from pyboinc_simulator.campaign.run import MasterExit, Run
+from pyboinc_simulator.campaign.simulated_run import MasterExit, Run
 from pyboinc_simulator.campaign.write_guard import LARGE_FILE_BYTES, WriteGuard
 from quick_simulations import quick_simulations
 

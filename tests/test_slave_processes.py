@@ -13,7 +13,7 @@ from computers import Computer
 from pyboinc import codec
 from pyboinc.app import signing
 from pyboinc.app.zip_writer import uncompressed_zip
-from pyboinc.backends.served import app_versions
+from pyboinc.backends.served import offered_versions
 
 SLAVE = """
 import multiprocessing
@@ -101,7 +101,7 @@ def test_each_start_method_works_under_a_client(tmp_path: Path) -> None:
     slave = SLAVE.format(package="", methods=METHODS).encode()
     archive = uncompressed_zip({"app_slave.py": slave, "powers.py": POWERS.encode()})
     (project / "runtime").write_bytes(
-        app_versions.make_script(signing.public_key(key), sys.executable)
+        offered_versions.make_script(signing.public_key(key), sys.executable)
     )
     (project / "runtime").chmod(0o755)
     (project / "archive").write_bytes(signing.sign_archive(archive, "app_slave.py", key))

@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed import quantities
 from pyboinc.typed.characters import unquoted
-from pyboinc.typed.files import decode_text
 from pyboinc.typed.quantities import Units, parse_number
 from pyboinc.typed.spelling import find_misspelt, nearest
+from pyboinc.typed.text_files import decode_text
 
 PLACE = Path("a.txt")
 

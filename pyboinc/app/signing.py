@@ -24,7 +24,7 @@ from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.printed import printable_line
 from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part
 from pyboinc.slave.files import EXECUTOR_DIRECTORY
-from pyboinc.typed.files import decode_text
+from pyboinc.typed.text_files import decode_text
 
 if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey

@@ -14,8 +14,8 @@ from pyboinc.app import signing
 from pyboinc.app.versions import versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
-from pyboinc.backends.boinc.batch import BatchState
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
+from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.setup.registration import AppRegistration, files_match
 from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, oldest_unsent_time

@@ -95,7 +95,7 @@ def command(
     --invite, --withdraw and --with do not serve: they change the lab, even while it is running.
     """
     check_installed()  # the optional packages that the next line imports
-    from pyboinc.lab.server import Lab, LabOptions, archive_public_key, url_of
+    from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key, url_of
 
     directory = directory.absolute()
     if not (invite or withdraw or packages):

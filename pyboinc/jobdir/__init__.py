@@ -32,7 +32,7 @@ from pathlib import Path
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
 from pyboinc.jobdir import ownership, previous
-from pyboinc.jobdir.archives import ArchiveStore, check_archive
+from pyboinc.jobdir.archive_store import ArchiveStore, check_archive
 from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
 from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.outcomes import ERROR, OUTPUT, OutcomeDirectories, OutcomeFile, read_outcome

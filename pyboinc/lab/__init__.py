@@ -3,7 +3,7 @@
 The server runs on a computer that stays on and keeps its state in a directory, DIR.  Office
 computers run BOINC clients.  *Masters* (users' main programs) submit batches of jobs over HTTP.
 
-    server.py             the main process: its web server, and its proxy to the projects
+    lab_server.py         the main process: its web server, and its proxy to the projects
     account_manager.py    the protocol that tells BOINC clients which projects to work for
     assignment.py         which projects to list for a computer, and in which role
     fair_share.py         divides the computers equally among the people who have work

@@ -13,7 +13,7 @@ from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.fair_share import FairShare
 
 
-class Assigner:
+class ComputerAssigner:
     """Assigns computers to *batches*, and to *real_project* once none of those has work."""
 
     def __init__(self, batches: BatchManager, real_project: ProjectAccount | None) -> None:

@@ -33,7 +33,7 @@ class Program(NamedTuple):
 
 
 @dataclass(slots=True)
-class Computer:
+class LabComputer:
     """An office computer, as of its last request."""
 
     cores: int
@@ -53,7 +53,7 @@ class FairShare:
     """Assigns computers to programs according to the past usage of each person and program."""
 
     def __init__(self) -> None:
-        self.computers: dict[str, Computer] = {}
+        self.computers: dict[str, LabComputer] = {}
         self._person_usage: _Usage = {}
         self._program_usage: _Usage = {}
         """Only of programs that have had a computer."""
@@ -71,7 +71,7 @@ class FairShare:
 
         *running* lists the programs it is running now, *waiting* the programs with unsent jobs.
         """
-        computer = self.computers.setdefault(identity, Computer(cores))
+        computer = self.computers.setdefault(identity, LabComputer(cores))
         seconds = min(now - computer.last_request, _MAX_CHARGED_SECONDS)
         computer.cores, computer.running, computer.last_request = cores, running, now
         for name, person in running:
@@ -108,7 +108,7 @@ class FairShare:
             usage[new.name] = min(others, default=0.0)
         return new
 
-    def _least_served(self, computer: Computer, waiting: Sequence[Program]) -> Program | None:
+    def _least_served(self, computer: LabComputer, waiting: Sequence[Program]) -> Program | None:
         """Return the lowest-scoring program of the person with the lowest score."""
         if not waiting:
             return None

@@ -18,9 +18,9 @@ from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.access_control import key_of, set_key_cookie
 from pyboinc.backends.served.pages import SECURITY_HEADERS
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
-from pyboinc.lab.assignment import Assigner
+from pyboinc.lab.assignment import ComputerAssigner
 from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.fair_share import Computer
+from pyboinc.lab.fair_share import LabComputer
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.printed import pluralize, printable_line
 
@@ -59,7 +59,7 @@ class StatusPage:
     """Serves the status page and its login form.  Browsers find them at *public_path*."""
 
     def __init__(
-        self, keys: AccessKeys, batches: BatchManager, assigner: Assigner, public_path: str
+        self, keys: AccessKeys, batches: BatchManager, assigner: ComputerAssigner, public_path: str
     ) -> None:
         self._public_path = public_path
         self._keys = keys
@@ -129,11 +129,11 @@ class StatusPage:
         )
 
 
-def _is_online(computer: Computer) -> bool:
+def _is_online(computer: LabComputer) -> bool:
     return time.time() - computer.last_request < _SILENT_SECONDS
 
 
-def _program_row(batch: LabBatch, computers: Iterable[Computer], viewer: KeyOwner) -> list[str]:
+def _program_row(batch: LabBatch, computers: Iterable[LabComputer], viewer: KeyOwner) -> list[str]:
     """Return the cells for *batch*; its name is a link if the *viewer* may see its jobs."""
     name, project, counts = escape(_program_name(batch)), batch.project, batch.counts
     if project is not None and viewer.may_see_jobs_of(batch.person):
@@ -148,7 +148,7 @@ def _program_row(batch: LabBatch, computers: Iterable[Computer], viewer: KeyOwne
     ]
 
 
-def _computer_row(computer: Computer, batches: Iterable[LabBatch]) -> list[str]:
+def _computer_row(computer: LabComputer, batches: Iterable[LabBatch]) -> list[str]:
     programs = "; ".join(
         f"{batch.person}: {_program_name(batch)}"
         for batch in batches

@@ -37,7 +37,7 @@ from pyboinc.reuse.fingerprint import (
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import describe_version_changes, installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
-from pyboinc.reuse.slave_versions import Change, SlaveVersions
+from pyboinc.reuse.slave_versions import SlaveChange, SlaveVersions
 
 ArchivesByPhase = dict[int, set[str]]
 """The digests of the archives with which each phase called a slave."""
@@ -193,7 +193,7 @@ def find_slave_changes(
             continue
         name = versions.current_name(slave, by_phase[max(by_phase)])  # it may have been renamed
         if name is None:
-            changes.append(Change(slave, "is gone"))
+            changes.append(SlaveChange(slave, "is gone"))
             continue
         packed = pack(directory.path, name, record.include)
         if record.packages:
@@ -212,9 +212,9 @@ def find_slave_changes(
 
 def _compare_with_phases(
     versions: SlaveVersions, by_phase: ArchivesByPhase, current: str, renames: dict[str, str]
-) -> list[Change]:
+) -> list[SlaveChange]:
     """Return nothing if the *current* archive matches any phase; else how the last one differs."""
-    changes: list[Change] = []
+    changes: list[SlaveChange] = []
     for _, archives in sorted(by_phase.items()):
         changes = [change for old in archives for change in versions.changes(old, current, renames)]
         if not changes:

@@ -28,7 +28,7 @@ from enum import Enum
 from typing import Any
 
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.reuse import bytecode, stand_ins
+from pyboinc.reuse import compiled_code, stand_ins
 from pyboinc.reuse.hashing import DIGEST_BYTES, HashingFile, digest, text_of
 from pyboinc.reuse.package_versions import hash_of_package
 from pyboinc.reuse.reachable_variables import attributes_of
@@ -120,13 +120,15 @@ class Dependencies:
         A global that the program uses by its plain name somewhere, such as ``plot``, is left out,
         unless its module is never named either and so may be the result of a lookup itself.
         """
-        script = bytecode.code_of_script()
+        script = compiled_code.code_of_script()
         if script is None or self.names_read.isdisjoint(_DYNAMIC_LOOKUPS):
             return
         modules = [module for module in list(sys.modules.values()) if users_file(module)]
         values = [value for module in modules for value in list(vars(module).values())]
         codes = [value.__code__ for value in values if isinstance(value, types.FunctionType)]
-        mentioned = {name for code in (script, *codes) for name in bytecode.names_used(code)[1]}
+        mentioned = {
+            name for code in (script, *codes) for name in compiled_code.names_used(code)[1]
+        }
         for module in modules:
             candidates = {name for name in vars(module) if not name.startswith("__")}
             if module.__name__ == "__main__" or module.__name__.rpartition(".")[2] in mentioned:
@@ -198,7 +200,9 @@ class Dependencies:
             return module
         name = f"{module}:{item.__qualname__}"
         if is_function:
-            name += f" {bytecode.hash_of_code(item.__code__).hex()[:8]}"  # lambdas share a name
+            name += (
+                f" {compiled_code.hash_of_code(item.__code__).hex()[:8]}"  # lambdas share a name
+            )
         self._queue.append(item)
         self._name_counts[name] += 1  # a loop can create many closures with one name
         return _numbered(name, self._name_counts[name])
@@ -216,8 +220,8 @@ class Dependencies:
         self._add_value(f"{name}.defaults", (function.__defaults__, function.__kwdefaults__))
         self._record_mutable_defaults(function)
         self._add_value(f"{name}.attributes", vars(function))
-        self.keys[name] = bytecode.hash_of_code(code)
-        global_names, all_names = bytecode.names_used(code)
+        self.keys[name] = compiled_code.hash_of_code(code)
+        global_names, all_names = compiled_code.names_used(code)
         module = sys.modules.get(str(function.__module__))
         if is_users_module(function.__module__):
             self._add_globals(global_names, all_names, function.__globals__)

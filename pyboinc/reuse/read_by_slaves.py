@@ -22,7 +22,7 @@ from pyboinc.reuse.fingerprint import files_written_by_program
 from pyboinc.reuse.path_states import PathStates
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.recorder import may_be_data
-from pyboinc.reuse.slave_versions import Change
+from pyboinc.reuse.slave_versions import SlaveChange
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 
@@ -35,10 +35,10 @@ class _Entry(NamedTuple):
     hashes: list[str]
 
 
-def find_changed_reads(directory: JobDirectory) -> list[Change]:
+def find_changed_reads(directory: JobDirectory) -> list[SlaveChange]:
     """Return the changes that the user has made to files that slaves read."""
     return [
-        Change(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
+        SlaveChange(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
         for entry, new_hash, by_program in _find_changed_files(directory)
         if not by_program
     ]

@@ -10,7 +10,7 @@ from masters import TYPES
 from boinc_project.masters import BoincPlace
 from boinc_project.world import World
 from pyboinc import codec
-from pyboinc.backends.boinc.batch import BatchState
+from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS
 
 PROGRAM = """

@@ -54,7 +54,7 @@ TARGETS = {
             "pyboinc/jobdir/journal.py",
             "pyboinc/disk.py",
             "pyboinc/jobdir/locks.py",
-            "pyboinc/jobdir/archives.py",
+            "pyboinc/jobdir/archive_store.py",
             "pyboinc/jobdir/cleaning.py",
         ),
         quick=(

@@ -34,7 +34,8 @@ try:
 
     from pyboinc.config.table import SETTINGS
 except ImportError:  # the names that they had at 320ff60
-    from pyboinc.config import SETTINGS
+    from pyboinc.config.settings import SETTINGS
+
     from simulator import policies as server_and_clients
     from simulator import presets
 

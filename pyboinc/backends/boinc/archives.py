@@ -25,7 +25,7 @@ from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive
-from pyboinc.jobdir.archives import read_signed
+from pyboinc.jobdir.archive_store import read_signed
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import open_archive

@@ -20,9 +20,9 @@ from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.boinc import app_versions, batch_table, project_checks, results
 from pyboinc.backends.boinc.archives import Archives
-from pyboinc.backends.boinc.batch import Batch, BatchState, OutcomeCounts
 from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
+from pyboinc.backends.boinc.batch_rows import Batch, BatchState, OutcomeCounts
 from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.delivery import Delivery

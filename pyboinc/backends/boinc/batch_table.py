@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import time
 
-from pyboinc.backends.boinc.batch import BatchState
+from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import user_name
 from pyboinc.errors import ConfigurationError

@@ -16,8 +16,8 @@ from pyboinc import disk
 from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import results
-from pyboinc.backends.boinc.batch import Batch, Workunit, WorkunitName, parse_workunit_name
 from pyboinc.backends.boinc.batch_files import BatchFiles
+from pyboinc.backends.boinc.batch_rows import Batch, Workunit, WorkunitName, parse_workunit_name
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.errors import RejectedResult

@@ -15,7 +15,8 @@ from hashlib import md5
 
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
-from pyboinc.backends.boinc.batch import (
+from pyboinc.backends.boinc.batch_files import BatchFiles
+from pyboinc.backends.boinc.batch_rows import (
     PAGE_SIZE,
     UNFINISHED_SQL,
     Batch,
@@ -24,7 +25,6 @@ from pyboinc.backends.boinc.batch import (
     parse_workunit_name,
     split_into_pages,
 )
-from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.create_work import run_create_work, workunit_columns
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.delivery import has_outcome

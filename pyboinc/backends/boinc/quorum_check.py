@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.batch import Batch
+from pyboinc.backends.boinc.batch_rows import Batch
 from pyboinc.backends.boinc.permissions import User, find_user
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,

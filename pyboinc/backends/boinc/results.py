@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from pyboinc.backends import Attempt, Failure
 from pyboinc.backends.attempts import CLIENT_ERROR, mark_uncompared_as_success
-from pyboinc.backends.boinc.batch import Batch, Workunit, parse_workunit_name
+from pyboinc.backends.boinc.batch_rows import Batch, Workunit, parse_workunit_name
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
 from pyboinc.config.limits import Limits, deadline_message, limit_message

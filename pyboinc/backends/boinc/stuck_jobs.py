@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 
-from pyboinc.backends.boinc.batch import UNFINISHED_SQL, Batch, split_into_pages
+from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, Batch, split_into_pages
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import (
     ONE_RESULT_PER_HOST,

@@ -14,7 +14,7 @@ from __future__ import annotations
 import time
 
 from pyboinc.backends import Counts
-from pyboinc.backends.boinc.batch import Batch, BatchState, OutcomeCounts
+from pyboinc.backends.boinc.batch_rows import Batch, BatchState, OutcomeCounts
 from pyboinc.backends.boinc.delivery import Delivery
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.stuck_jobs import handle_stuck_jobs

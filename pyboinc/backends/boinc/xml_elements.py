@@ -109,14 +109,14 @@ def _find_end_of_tag(data: bytes, start: int) -> int:
 # Editing.
 
 
-class Edit(NamedTuple):
+class TextReplacement(NamedTuple):
     """One change of a file: the text *before* was replaced by *after*."""
 
     before: str
     after: str
 
 
-def insert_element(data: bytes, parent: Element, xml: str) -> tuple[bytes, Edit]:
+def insert_element(data: bytes, parent: Element, xml: str) -> tuple[bytes, TextReplacement]:
     """Append *xml*, indented by four spaces per level, to *parent*; return new data and edit."""
     newline = "\r\n" if b"\r\n" in data else "\n"
     text = "".join(newline + line for line in _reindent(xml, data, parent))
@@ -127,12 +127,12 @@ def insert_element(data: bytes, parent: Element, xml: str) -> tuple[bytes, Edit]
     position = len(data[: parent.content_end].rstrip())
     if b"\n" not in data[position : parent.content_end]:
         text += line_for_end_tag
-    return data[:position] + encode_text(text) + data[position:], Edit("", text)
+    return data[:position] + encode_text(text) + data[position:], TextReplacement("", text)
 
 
-def replace_element(data: bytes, element: Element, xml: str) -> tuple[bytes, Edit]:
+def replace_element(data: bytes, element: Element, xml: str) -> tuple[bytes, TextReplacement]:
     """Replace *element* with *xml*; return the new data, and the edit."""
-    edit = Edit(_decode(data[element.start : element.end]), xml)
+    edit = TextReplacement(_decode(data[element.start : element.end]), xml)
     return data[: element.start] + encode_text(xml) + data[element.end :], edit
 
 
@@ -164,9 +164,9 @@ def remove_element(data: bytes, element: Element) -> bytes:
     return data[: len(data[: element.start].rstrip())] + data[element.end :]
 
 
-def undo_edits(data: bytes, edits: list[Edit]) -> tuple[bytes, list[Edit]]:
+def undo_edits(data: bytes, edits: list[TextReplacement]) -> tuple[bytes, list[TextReplacement]]:
     """Revert the *edits* whose text occurs exactly once; return the new data and these edits."""
-    undone: list[Edit] = []
+    undone: list[TextReplacement] = []
     for edit in reversed(edits):
         if data.count(encode_text(edit.after)) == 1:
             data = data.replace(encode_text(edit.after), encode_text(edit.before))

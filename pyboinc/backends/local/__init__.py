@@ -25,7 +25,7 @@ from typing import cast
 from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.local import running_progress, trickles
-from pyboinc.backends.local.attempts import attempts_of, live_attempts_of
+from pyboinc.backends.local.attempts_from_rows import attempts_of, live_attempts_of
 from pyboinc.backends.local.records import Tally, sequence_of
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.server_discovery import ServerDiscovery

@@ -22,12 +22,12 @@ from pyboinc.app.output_rules import Undecided, ValidatorProtocol
 from pyboinc.backends import GIVEN_UP, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.causes import FirstErrors
-from pyboinc.backends.local.attempts import attempts_of, failure_of
+from pyboinc.backends.local.attempts_from_rows import attempts_of, failure_of
 from pyboinc.backends.local.end_report import BatchLimits
 from pyboinc.backends.local.hosts import is_emulated
 from pyboinc.backends.local.output_checker import OutputChecker
 from pyboinc.backends.local.records import (
-    Execution,
+    InstanceDetails,
     JobResult,
     StoredJob,
     WorkunitDetails,
@@ -138,7 +138,7 @@ class Emulator:
         self.tally.total += 1
         self.settle(job)
 
-    def send(self, job: StoredJob, instance: int, host: str, execution: Execution) -> None:
+    def send(self, job: StoredJob, instance: int, host: str, execution: InstanceDetails) -> None:
         job.executions[instance] = execution
         self._update(job, *rules.send(job.workunit, job.results, instance, host, self.now()))
 

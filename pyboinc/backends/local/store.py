@@ -18,7 +18,7 @@ from typing import Any
 
 from pyboinc.backends.local.records import (
     DisregardedCounts,
-    Execution,
+    InstanceDetails,
     StoredJob,
     Tally,
     WorkunitDetails,
@@ -38,7 +38,7 @@ IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
 _WORKUNIT_COLUMNS = [field.name for field in fields(Workunit)]
 _DETAIL_COLUMNS = [field.name for field in fields(WorkunitDetails)]
 _RESULT_COLUMNS = [field.name for field in fields(Result) if field.name != "workunit_name"]
-_EXECUTION_COLUMNS = [field.name for field in fields(Execution)]
+_EXECUTION_COLUMNS = [field.name for field in fields(InstanceDetails)]
 _WORKUNIT_ROW = _WORKUNIT_COLUMNS + _DETAIL_COLUMNS
 _RESULT_ROW = _RESULT_COLUMNS + _EXECUTION_COLUMNS
 _SELECT_WORKUNITS = f"select {', '.join(_WORKUNIT_ROW)} from workunit"
@@ -228,7 +228,7 @@ class Store:
             job = jobs[job_id]
             result = Result(job_id, job.workunit.name, *values)
             job.results += (result,)
-            job.executions[result.instance] = Execution(*row[execution_start:])
+            job.executions[result.instance] = InstanceDetails(*row[execution_start:])
         return [jobs[job_id] for job_id in job_ids if job_id in jobs]
 
     def find_job(self, name: str) -> StoredJob | None:
@@ -315,7 +315,7 @@ def _connect(path: Path, read_only: bool) -> sqlite3.Connection:
 
 
 def _result_row(job: StoredJob, instance: int) -> list[object]:
-    execution = job.executions.get(instance) or Execution()
+    execution = job.executions.get(instance) or InstanceDetails()
     return _values(job.results[instance], _RESULT_COLUMNS) + _values(execution, _EXECUTION_COLUMNS)
 
 

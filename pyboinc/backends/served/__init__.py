@@ -2,7 +2,7 @@
 
 :class:`ServedBackend` lives in the *master*, the user's program.  Its server process
 (:mod:`.server`) extends that of the local backend with a web server (:mod:`.web_server`) and a
-BOINC scheduler (:mod:`.scheduler`).
+BOINC scheduler (:mod:`.scheduler_rpc`).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pyboinc.backends.local import LocalBackend
 from pyboinc.backends.local.server_link import Message
 from pyboinc.backends.local.server_process import ServerOptions
 from pyboinc.backends.served.addresses import split_address
-from pyboinc.backends.served.attaching import Announcer, ManagedClients, ProjectAccess
+from pyboinc.backends.served.attaching import AddressAnnouncer, ManagedClients, ProjectAccess
 from pyboinc.backends.served.certificate import certificate_files
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
@@ -55,7 +55,7 @@ class ServedBackend(LocalBackend):
         super().__init__(directory, settings)
         check_installed()
         self._clients = ManagedClients(directory.path, settings.boinc_clients)
-        self._announcer = Announcer(directory.path, settings.quiet)
+        self._announcer = AddressAnnouncer(directory.path, settings.quiet)
         self.access: ProjectAccess | None = None
         """The project's URLs and account keys, once the server has sent them."""
 

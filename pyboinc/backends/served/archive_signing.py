@@ -18,7 +18,7 @@ from pyboinc import disk
 from pyboinc.app import signing
 from pyboinc.errors import RejectedArchive, RejectedResult
 from pyboinc.jobdir import check_archive
-from pyboinc.jobdir.archives import read_signed
+from pyboinc.jobdir.archive_store import read_signed
 from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import FORMAT, key_id, signed_part
 

@@ -94,7 +94,7 @@ class ManagedClients:
             keeper.wait()
 
 
-class Announcer:
+class AddressAnnouncer:
     """Tells the user how to reach the project in the job *directory*, unless *is_quiet*."""
 
     def __init__(self, directory: Path, is_quiet: bool) -> None:

@@ -17,9 +17,9 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.local.store import Store
-from pyboinc.backends.served.app_versions import FILE_NAME_PATTERN, built_versions, make_script
 from pyboinc.backends.served.archive_signing import ArchiveSigner
 from pyboinc.backends.served.keys import load_or_make_key
+from pyboinc.backends.served.offered_versions import FILE_NAME_PATTERN, built_versions, make_script
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id

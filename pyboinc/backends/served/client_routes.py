@@ -24,9 +24,9 @@ from pyboinc.backends.served.accounts_and_hosts import Registry
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
-from pyboinc.backends.served.scheduler import Scheduler
 from pyboinc.backends.served.scheduler_reply import Reply, block, tag, write_reply
 from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, parse_request
+from pyboinc.backends.served.scheduler_rpc import Scheduler
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.tag_scanner import clean_line
 from pyboinc.backends.served.transfers import FilePart, Transfers

@@ -25,7 +25,11 @@ from pyboinc.app.placeholders import MAX_VALUE_BYTES
 from pyboinc.app.shown_values import JobTexts, program_name, texts_of_job
 from pyboinc.backends import Attempt
 from pyboinc.backends.local import running_progress, trickles
-from pyboinc.backends.local.attempts import failure_of, find_running_slot, live_attempts_of
+from pyboinc.backends.local.attempts_from_rows import (
+    failure_of,
+    find_running_slot,
+    live_attempts_of,
+)
 from pyboinc.backends.local.records import StoredJob
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import IS_UNFINISHED, Store

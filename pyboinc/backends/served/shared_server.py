@@ -33,7 +33,7 @@ from pyboinc.backends.local.server_link import Introduction
 from pyboinc.backends.local.server_process import RestartLimit, start_server_process
 from pyboinc.backends.served import ServedBackend, ServedOptions
 from pyboinc.backends.served.addresses import listen_for_clients
-from pyboinc.backends.served.attaching import Announcer, ManagedClients, ProjectAccess
+from pyboinc.backends.served.attaching import AddressAnnouncer, ManagedClients, ProjectAccess
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME
@@ -76,7 +76,7 @@ class SharedServer:
         self._options = replace(options, is_open=True)
         self._discovery = ServerDiscovery(path)
         self._clients = ManagedClients(path, settings.boinc_clients)
-        self._announcer = Announcer(path, settings.quiet)
+        self._announcer = AddressAnnouncer(path, settings.quiet)
         self._is_stopping = False
         self._project: _ProjectProcess | None = None
         self._restart_time = 0.0  # when to start a project process, if no master has come by then

@@ -20,7 +20,7 @@ if TYPE_CHECKING:  # `typing` is too slow an import for a slave
     from typing import Any
 
 
-class Adapter:
+class GeneratorAdapter:
     """A common interface to a ``random.Random``; subclasses adapt other libraries' generators."""
 
     def __init__(self, generator: Any) -> None:
@@ -46,7 +46,7 @@ class Adapter:
         return self.state()
 
 
-class _NumpyAdapter(Adapter):
+class _NumpyAdapter(GeneratorAdapter):
     """Adapts a numpy ``Generator``, or the *bit generator* that holds the state of one."""
 
     def __init__(self, generator: Any) -> None:
@@ -93,7 +93,7 @@ class _RandomStateAdapter(_NumpyAdapter):
             self.generator.__init__(self._bit_generator)  # discards the cached value
 
 
-class _TorchAdapter(Adapter):
+class _TorchAdapter(GeneratorAdapter):
     def state(self) -> Any:
         return self.generator.get_state()
 
@@ -111,7 +111,7 @@ class _TorchAdapter(Adapter):
         return string_at(state.data_ptr(), state.numel())
 
 
-class _NumbaAdapter(Adapter):
+class _NumbaAdapter(GeneratorAdapter):
     """Adapts one of the two generators of numba's compiled functions, which work like Python's.
 
     They are not objects, so ``generator`` is a function that returns the address of the state.
@@ -125,9 +125,9 @@ class _NumbaAdapter(Adapter):
         sys.modules["numba._helperlib"].rnd_seed(self.generator(), key)
 
 
-_ADAPTERS: dict[str, type[Adapter] | None] = {
+_ADAPTERS: dict[str, type[GeneratorAdapter] | None] = {
     "random.SystemRandom": None,
-    "random.Random": Adapter,
+    "random.Random": GeneratorAdapter,
     "numpy.Generator": _NumpyAdapter,
     "numpy.RandomState": _RandomStateAdapter,
     "numpy.BitGenerator": _NumpyAdapter,
@@ -147,7 +147,7 @@ _MODULE_GENERATORS = {
 _ATTRIBUTES_OF_CALLABLES = ("__self__", "func", "args", "keywords")  # of methods and partials
 
 
-def adapt(generator: object) -> Adapter:
+def adapt(generator: object) -> GeneratorAdapter:
     adapter_class = _adapter_class(generator)
     if adapter_class is None:
         raise TypeError(f"{type(generator).__name__} is not a random generator")
@@ -159,7 +159,7 @@ def is_generator(value: object) -> bool:
     return _adapter_class(value) is not None
 
 
-def _adapter_class(value: object) -> type[Adapter] | None:
+def _adapter_class(value: object) -> type[GeneratorAdapter] | None:
     for cls in type(value).__mro__:
         name = f"{_package_of(cls)}.{cls.__name__}"
         if name in _ADAPTERS:
@@ -191,7 +191,7 @@ def generators_in(value: object) -> list[Any]:
     return generators
 
 
-def global_generators() -> dict[str, Adapter]:
+def global_generators() -> dict[str, GeneratorAdapter]:
     generators = {module: generator_of_module(module) for module in _MODULE_GENERATORS}
     adapters = {module: adapt(item) for module, item in generators.items() if is_generator(item)}
     for name, get_address in random_seeds.numba_address_getters().items():

@@ -20,14 +20,14 @@ from types import ModuleType
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
 from pyboinc.worker.worker import Isolation
+from pyboinc_simulator.campaign.copied_program import Program, copy_tree
 from pyboinc_simulator.campaign.files_written import WrittenFile, files_written, read_stamps
 from pyboinc_simulator.campaign.kill_points import KillPoint, StepCount, downtime
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
-from pyboinc_simulator.campaign.program_copy import Program, copy_tree
 from pyboinc_simulator.campaign.program_job import JobState
-from pyboinc_simulator.campaign.run import Call, MasterExit, Run, describe_changed_call
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_project import Project
+from pyboinc_simulator.campaign.simulated_run import Call, MasterExit, Run, describe_changed_call
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 from pyboinc_simulator.campaign.write_guard import link_if_large

@@ -29,9 +29,9 @@ from pyboinc_simulator.campaign.compare_runs import (
     compare,
     end_of_stderr,
 )
+from pyboinc_simulator.campaign.copied_program import Program
 from pyboinc_simulator.campaign.kill_points import KillPoint, choose_kill_points
-from pyboinc_simulator.campaign.program_copy import Program
-from pyboinc_simulator.campaign.run import Run
+from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
 from pyboinc_simulator.volunteers.availability import DAY

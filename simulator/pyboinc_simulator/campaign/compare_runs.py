@@ -23,7 +23,7 @@ from pathlib import Path
 from pyboinc.printed import excerpt, excerpt_line
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc_simulator.campaign.files_written import REMOVED, WrittenFile
-from pyboinc_simulator.campaign.run import MasterExit, Run
+from pyboinc_simulator.campaign.simulated_run import MasterExit, Run
 from pyboinc_simulator.campaign.varying import MASK, VaryingWords, is_fully_masked
 
 Files = Mapping[str, WrittenFile]

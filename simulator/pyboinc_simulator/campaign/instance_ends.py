@@ -18,7 +18,7 @@ from pyboinc.faults.garbage import choose_variant
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
 from pyboinc_simulator.campaign.slaves import DistinctJob, SlaveExit, Slaves
-from pyboinc_simulator.world.jobs import NEVER_REPORTED, Task, TaskFate
+from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, Task, TaskFate
 from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
 
 SUSPENDED_SECONDS = 4 * 3600.0

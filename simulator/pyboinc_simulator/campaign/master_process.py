@@ -20,8 +20,8 @@ from pyboinc.config.table import BY_VARIABLE
 from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
+from pyboinc_simulator.campaign.copied_program import Program
 from pyboinc_simulator.campaign.kill_points import KillPoint
-from pyboinc_simulator.campaign.program_copy import Program
 from pyboinc_simulator.campaign.simulated_master import StartRequest
 
 HASH_SEEDS = 1606055788, 3734457297

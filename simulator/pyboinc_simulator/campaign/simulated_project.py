@@ -24,7 +24,7 @@ from pyboinc import disk
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_to_bytes
-from pyboinc.backends.local.attempts import attempts_of, failure_of
+from pyboinc.backends.local.attempts_from_rows import attempts_of, failure_of
 from pyboinc.backends.local.hosts import check_quorum
 from pyboinc.config.limits import Limits
 from pyboinc.disk import ReadOnlyLog
@@ -41,7 +41,7 @@ from pyboinc_simulator.campaign.simulated_master import LAST_MESSAGE, LastMessag
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.volunteers.population import Population
-from pyboinc_simulator.world.jobs import Task, TaskFate
+from pyboinc_simulator.world.jobs_and_tasks import Task, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate
 from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
 from pyboinc_simulator.world.world import JobOutcome, World

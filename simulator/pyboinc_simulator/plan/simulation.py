@@ -24,7 +24,7 @@ from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
 from pyboinc_simulator.volunteers.population import GIGA, Population
 from pyboinc_simulator.world.clock import gc_paused
-from pyboinc_simulator.world.jobs import Job, Task
+from pyboinc_simulator.world.jobs_and_tasks import Job, Task
 from pyboinc_simulator.world.state_table import SEND, Event
 from pyboinc_simulator.world.world import World
 

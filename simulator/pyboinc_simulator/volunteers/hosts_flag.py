@@ -33,7 +33,6 @@ from typing import Any
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.distributions import Distribution, constant, parse
 from pyboinc.typed.characters import plain_characters
-from pyboinc.typed.files import find_spelling_on_disk, parse_toml
 from pyboinc.typed.quantities import (
     BYTES_PER_SECOND,
     COUNT,
@@ -45,6 +44,7 @@ from pyboinc.typed.quantities import (
     parse_number,
 )
 from pyboinc.typed.spelling import suggest_name
+from pyboinc.typed.text_files import find_spelling_on_disk, parse_toml
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
     DAY,

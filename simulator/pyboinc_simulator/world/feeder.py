@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable
 from typing import Final
 
-from pyboinc_simulator.world.jobs import Job
+from pyboinc_simulator.world.jobs_and_tasks import Job
 
 _PASS_SECONDS: Final = 0.05
 """How long one pass of the feeder over the database takes (our assumption)."""

@@ -18,9 +18,9 @@ from typing import Final
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import Computer
-from pyboinc_simulator.world.jobs import NEVER_REPORTED, ChooseFate, Task
+from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, ChooseFate, Task
 from pyboinc_simulator.world.reports import ReportSampler
-from pyboinc_simulator.world.server import Server
+from pyboinc_simulator.world.simulated_server import Server
 from pyboinc_simulator.world.state_table import FIRST_ERROR
 
 _ROUNDING_SECONDS: Final = 1e-6

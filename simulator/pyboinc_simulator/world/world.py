@@ -21,10 +21,10 @@ from pyboinc.project import Assimilation, Output
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.clock import Clock, gc_paused
 from pyboinc_simulator.world.host import Host
-from pyboinc_simulator.world.jobs import ChooseFate, Job
+from pyboinc_simulator.world.jobs_and_tasks import ChooseFate, Job
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.reports import ReportSampler
-from pyboinc_simulator.world.server import Server
+from pyboinc_simulator.world.simulated_server import Server
 from pyboinc_simulator.world.state_table import Event
 
 

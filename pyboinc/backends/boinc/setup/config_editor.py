@@ -19,8 +19,8 @@ from pyboinc.backends.boinc.project import (
 )
 from pyboinc.backends.boinc.setup.daemon_processes import host_name
 from pyboinc.backends.boinc.xml_elements import (
-    Edit,
     Element,
+    TextReplacement,
     insert_element,
     parse,
     replace_element,
@@ -42,7 +42,7 @@ class ConfigEditor:
     edits are appended to it.
     """
 
-    def __init__(self, data: bytes, history: list[Edit]) -> None:
+    def __init__(self, data: bytes, history: list[TextReplacement]) -> None:
         self.data = data
         self._history = history
 

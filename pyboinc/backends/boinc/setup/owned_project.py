@@ -16,7 +16,7 @@ from pyboinc.backends.boinc.permissions import user_name
 from pyboinc.backends.boinc.project import PYBOINC_FOLDER, Project
 from pyboinc.backends.boinc.project_checks import check_location
 from pyboinc.backends.boinc.setup.steps import WriteFile
-from pyboinc.backends.boinc.xml_elements import Edit
+from pyboinc.backends.boinc.xml_elements import TextReplacement
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import shell_quote
 
@@ -34,7 +34,7 @@ class SetupRecord:
 
     app: str
     #: XML file -> the edits made to it
-    edits: dict[str, list[Edit]] = field(default_factory=dict)
+    edits: dict[str, list[TextReplacement]] = field(default_factory=dict)
     #: file that PyBOINC installed -> SHA-256 of every version written
     installed_digests: dict[str, list[str]] = field(default_factory=dict)
     #: the directories that were created
@@ -66,7 +66,7 @@ def _load_record(directory: Path) -> SetupRecord | None:
             raise ConfigurationError(f"{path} was written by a newer PyBOINC; upgrade this one")
         fields.pop("built", None)  # written by an earlier PyBOINC; the same files are in `files`
         for name, pairs in fields["edits"].items():
-            fields["edits"][name] = [Edit(before, after) for before, after in pairs]
+            fields["edits"][name] = [TextReplacement(before, after) for before, after in pairs]
         field_names = {key: name for name, key in _JSON_KEYS.items()}
         return SetupRecord(**{field_names.get(key, key): value for key, value in fields.items()})
     except FileNotFoundError:

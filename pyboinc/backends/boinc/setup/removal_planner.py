@@ -17,10 +17,10 @@ from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.daemon_config import DaemonKind, parse_daemons
 from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
 from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.change_list import Plan
 from pyboinc.backends.boinc.setup.config_editor import with_host_name
 from pyboinc.backends.boinc.setup.daemon_processes import plan_restart
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, RECORD_FILE, OwnedProject
-from pyboinc.backends.boinc.setup.plan import Plan
 from pyboinc.backends.boinc.setup.registration import RetireVersions
 from pyboinc.backends.boinc.setup.steps import Delete, SetMode, WriteFile
 from pyboinc.backends.boinc.xml_elements import Element, parse, remove_element, undo_edits

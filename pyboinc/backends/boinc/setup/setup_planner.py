@@ -22,9 +22,9 @@ from pyboinc.backends.boinc.project import (
     is_enabled,
 )
 from pyboinc.backends.boinc.setup import daemon_processes
+from pyboinc.backends.boinc.setup.change_list import Plan
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
-from pyboinc.backends.boinc.setup.plan import Plan
 from pyboinc.backends.boinc.setup.steps import MakeDirectory, SetMode
 from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
 from pyboinc.backends.boinc.xml_elements import undo_edits

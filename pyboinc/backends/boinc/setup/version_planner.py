@@ -14,8 +14,8 @@ from pyboinc.app.versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.change_list import Plan
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
-from pyboinc.backends.boinc.setup.plan import Plan
 from pyboinc.backends.boinc.setup.registration import (
     ForgetRetiredVersions,
     Register,

@@ -1,7 +1,8 @@
 """The simulated BOINC server, as hosts see it: it hands out tasks and accepts their reports.
 
-A *task* is one instance of a job, sent to one host.  Everything that happens to a task is an
-Event, which changes the state of its job (``state_table.py``); ``daemons.py`` takes it from there.
+A *task* is one instance of a job, sent to one host.  Everything that happens to a task is an Event,
+which changes the state of its job (``state_table.py``); ``simulated_daemons.py`` takes it from
+there.
 
 Code that runs for every task looks in a state's cache itself, to save a call:
 ``state.changes[instance][event] or state.after(event, instance)``.
@@ -14,11 +15,11 @@ from math import inf
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.world.clock import Clock
-from pyboinc_simulator.world.daemons import Backend, Counters
 from pyboinc_simulator.world.feeder import Feeder, Unsent
 from pyboinc_simulator.world.host_record import HostRecord
-from pyboinc_simulator.world.jobs import Deadlines, Job, Task
+from pyboinc_simulator.world.jobs_and_tasks import Deadlines, Job, Task
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
+from pyboinc_simulator.world.simulated_daemons import Backend, Counters
 from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, Event, StateTable
 
 

@@ -16,7 +16,7 @@ from math import ceil, inf
 from pyboinc.project import Assimilation
 from pyboinc_simulator.world.clock import Clock
 from pyboinc_simulator.world.feeder import Feeder
-from pyboinc_simulator.world.jobs import Job
+from pyboinc_simulator.world.jobs_and_tasks import Job
 from pyboinc_simulator.world.policies import Policies
 from pyboinc_simulator.world.state_table import DAEMONS, RIGHT_OUTPUT, Event, StateChange
 

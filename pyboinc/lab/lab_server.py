@@ -31,7 +31,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import locks
 from pyboinc.lab import account_manager
 from pyboinc.lab.access_keys import AccessKeys
-from pyboinc.lab.assignment import Assigner
+from pyboinc.lab.assignment import ComputerAssigner
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.door import MasterApi
 from pyboinc.lab.overview import StatusPage
@@ -107,7 +107,7 @@ class Lab:
                 options.project.absolute(), options.batch_user, options.signing_key
             )
         self._batches = BatchManager(path, self.url, project)
-        self._assigner = Assigner(self._batches, project.account(path) if project else None)
+        self._assigner = ComputerAssigner(self._batches, project.account(path) if project else None)
         self._page = StatusPage(self.keys, self._batches, self._assigner, urlsplit(self.url).path)
         # The lab's own projects ration work, so a large buffer is safe, and it keeps clients asking
         # while they still hold other projects' jobs.  A real project sends all that is requested.
