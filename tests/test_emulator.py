@@ -25,7 +25,7 @@ from pyboinc.backends.local import uploads as uploads_module
 from pyboinc.backends.local.attempts_from_rows import failure_of
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import EmulatedHosts
-from pyboinc.backends.local.records import InstanceDetails, StoredJob, Tally, workunit_id
+from pyboinc.backends.local.records import InstanceExecution, StoredJob, Tally, workunit_id
 from pyboinc.backends.local.running_progress import sent_instances
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
@@ -74,7 +74,7 @@ class Bench:
         taken = self.emulator.unsent.take()
         assert taken is not None
         rows, result = taken
-        self.emulator.send(rows, result.instance, host, InstanceDetails(slot=0))
+        self.emulator.send(rows, result.instance, host, InstanceExecution(slot=0))
         return rows, result.instance
 
     def answer(self, rows: StoredJob, instance: int, value: Any) -> None:
@@ -264,12 +264,13 @@ def test_priorities(bench: Bench) -> None:
     assert [bench.send()[0].details.sequence for _ in range(4)] == [1, 3, 0, 2]
 
 
-def test_only_running_jobs_stay_in_memory(bench: Bench) -> None:
-    """Memory: a job is read when its turn comes, and dropped when it is done."""
+def test_only_running_jobs_and_the_next_ones_stay_in_memory(bench: Bench, monkeypatch) -> None:
+    """Memory: a job is read shortly before its turn, and dropped when it is done."""
+    monkeypatch.setattr("pyboinc.backends.local.unsent._READ_AHEAD", 1)
     bench.create(3)
     job, instance = bench.send()
     bench.emulator.commit()
-    assert list(bench.emulator._jobs) == [job.workunit.id]
+    assert sorted(bench.emulator._jobs) == [job.workunit.id, job.workunit.id + 1]
     bench.answer(job, instance, 0)
     bench.do(1, 2)
     assert len(bench.names("new")) == 3
@@ -287,7 +288,7 @@ def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench
             assert unsent is not None
             rows, result = unsent
             plan = hosts.plan(rows.details.sequence, result.instance, rows.results)
-            bench.emulator.send(rows, result.instance, plan.host, InstanceDetails(slot=0))
+            bench.emulator.send(rows, result.instance, plan.host, InstanceExecution(slot=0))
             bench.answer(rows, result.instance, 1)
             first, second = rows.results[-2:]
             assert first.host != second.host

@@ -17,7 +17,7 @@ import pytest
 from served_bench import CallsAtOnce, ServedBench, output
 
 from pyboinc import codec
-from pyboinc.backends.local.records import InstanceDetails
+from pyboinc.backends.local.records import InstanceExecution
 from pyboinc.backends.served.addresses import listen_at
 from pyboinc.backends.served.page_overview import Overview
 from pyboinc.backends.served.web_server import WebServer
@@ -195,7 +195,7 @@ def test_jobs_at_work_say_how_far_they_are(site: Site, tmp_path: Path) -> None:
         unsent = bench.emulator.unsent.take()
         assert unsent is not None
         rows, result = unsent
-        bench.emulator.send(rows, result.instance, f"host-{slot}", InstanceDetails(slot))
+        bench.emulator.send(rows, result.instance, f"host-{slot}", InstanceExecution(slot))
         sent = rows.results[result.instance].sent_time or 0.0
         os.utime(slots / str(slot) / "in", (sent, sent))
     bench.emulator.commit()

@@ -18,7 +18,7 @@ from pyboinc.app.output_rules import OutputValidator
 from pyboinc.backends import Counts, finding
 from pyboinc.backends.local import LocalBackend, uploads
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.records import InstanceDetails, workunit_id
+from pyboinc.backends.local.records import InstanceExecution, workunit_id
 from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode
 from pyboinc.config.limits import Limits
@@ -76,7 +76,7 @@ class WithoutSlaves(LocalBackend):
         project = self._project
         identifier = workunit_id(self._directory.batch_number, sequence)
         rows = project.job(identifier)
-        project.send(rows, 0, "host-1", InstanceDetails(elapsed=0.001))
+        project.send(rows, 0, "host-1", InstanceExecution(elapsed=0.001))
         (self._slot / "out").write_bytes(encode(Output(sequence)))
         output = project.upload(os.fspath(self._slot), f"{rows.workunit.name}_0")
         project.report(identifier, Report.success(0, output))

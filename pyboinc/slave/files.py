@@ -28,8 +28,8 @@ _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0  # Windows cannot delete re
 
 
 def read_bytes(path: str) -> bytes:
-    with open(path, "rb") as file:
-        return file.read()
+    with open(path, "rb", buffering=0) as file:
+        return file.readall()
 
 
 def write_bytes(path: str, data: bytes) -> None:

@@ -16,7 +16,7 @@ import stat
 import time
 
 from pyboinc.errors import PyboincError
-from pyboinc.slave import INPUT, OUTPUT, OUTPUT_TOO_BIG
+from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT, OUTPUT_TOO_BIG
 
 STDERR = "stderr.txt"
 
@@ -163,9 +163,12 @@ def has_begun(slot: str, sent_at: float) -> bool:
 
 def _remove(path: str) -> None:
     try:
-        os.unlink(path)
+        if path == FILES_DIRECTORY:
+            os.rmdir(path)  # most jobs leave it empty
+        else:
+            os.unlink(path)
     except OSError:
-        from pyboinc.removal import remove  # imported late: unlink() usually suffices
+        from pyboinc.removal import remove  # imported late: it is seldom needed
 
         remove(path)
 

@@ -10,7 +10,7 @@ from dataclasses import replace
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.attempts import mark_uncompared_as_success
-from pyboinc.backends.local.records import InstanceDetails, StoredJob
+from pyboinc.backends.local.records import InstanceExecution, StoredJob
 from pyboinc.project import Result, ServerState, is_withdrawn
 from pyboinc.project.states import REASONS_OF_ERRORS, describe_outcome
 from pyboinc.worker.slots import has_begun, read_printed, read_stderr
@@ -31,7 +31,7 @@ def failure_of(job: StoredJob) -> Failure:
 def attempts_of(job: StoredJob) -> tuple[Attempt, ...]:
     """Return the instances of a job that were sent to hosts, as the database has them."""
     attempts = [
-        _make_attempt(result, job.executions.get(result.instance) or InstanceDetails())
+        _make_attempt(result, job.executions.get(result.instance) or InstanceExecution())
         for result in job.results
         if result.host
     ]
@@ -67,7 +67,7 @@ def _reserved_slot(job: StoredJob, result: Result) -> int | None:
     return job.executions[result.instance].slot if is_in_progress else None
 
 
-def _make_attempt(result: Result, execution: InstanceDetails) -> Attempt:
+def _make_attempt(result: Result, execution: InstanceExecution) -> Attempt:
     outcome = describe_outcome(result.outcome, result.validate_state)
     exit_status = result.exit_status
     if is_withdrawn(result):

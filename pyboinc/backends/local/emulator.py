@@ -27,7 +27,7 @@ from pyboinc.backends.local.end_report import BatchLimits
 from pyboinc.backends.local.hosts import is_emulated
 from pyboinc.backends.local.output_checker import OutputChecker
 from pyboinc.backends.local.records import (
-    InstanceDetails,
+    InstanceExecution,
     JobResult,
     StoredJob,
     WorkunitDetails,
@@ -138,7 +138,7 @@ class Emulator:
         self.tally.total += 1
         self.settle(job)
 
-    def send(self, job: StoredJob, instance: int, host: str, execution: InstanceDetails) -> None:
+    def send(self, job: StoredJob, instance: int, host: str, execution: InstanceExecution) -> None:
         job.executions[instance] = execution
         self._update(job, *rules.send(job.workunit, job.results, instance, host, self.now()))
 

@@ -18,7 +18,7 @@ from pathlib import Path
 from pyboinc import disk, removal
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION, EmulatedHosts, InstancePlan
-from pyboinc.backends.local.records import InstanceDetails, StoredJob
+from pyboinc.backends.local.records import InstanceExecution, StoredJob
 from pyboinc.backends.local.reporter import Reporter, StartedInstance
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.server_process import ServerOptions
@@ -113,7 +113,7 @@ class InstanceRunner:
     def _send_instance(self, lane: Lane, job: StoredJob, result: Result) -> None:
         plan = self._hosts.plan(job.details.sequence, result.instance, job.results)
         slot_number = self._take_slot()
-        execution = InstanceDetails(slot_number, python=PYTHON_VERSION, platform=PLATFORM_NAME)
+        execution = InstanceExecution(slot_number, python=PYTHON_VERSION, platform=PLATFORM_NAME)
         self._emulator.send(job, result.instance, plan.host, execution)
         self._start_instance(lane, job, result.instance, plan, slot_number)
 

@@ -53,7 +53,7 @@ class WorkunitDetails:
 
 
 @dataclass(slots=True)
-class InstanceDetails:
+class InstanceExecution:
     """How an instance ran.  The field names are database columns."""
 
     slot: int | None = None  # the number of its working directory, while it occupies one
@@ -71,7 +71,7 @@ class StoredJob:
     workunit: Workunit
     results: Results
     details: WorkunitDetails
-    executions: dict[int, InstanceDetails]
+    executions: dict[int, InstanceExecution]
 
     def count_errors_and_results(self) -> DisregardedCounts:
         """Return what would be disregarded if the job were rerun now."""

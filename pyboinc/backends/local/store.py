@@ -13,12 +13,13 @@ from collections.abc import Container, Hashable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import fields
 from itertools import count
+from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
 from pyboinc.backends.local.records import (
     DisregardedCounts,
-    InstanceDetails,
+    InstanceExecution,
     StoredJob,
     Tally,
     WorkunitDetails,
@@ -38,9 +39,11 @@ IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
 _WORKUNIT_COLUMNS = [field.name for field in fields(Workunit)]
 _DETAIL_COLUMNS = [field.name for field in fields(WorkunitDetails)]
 _RESULT_COLUMNS = [field.name for field in fields(Result) if field.name != "workunit_name"]
-_EXECUTION_COLUMNS = [field.name for field in fields(InstanceDetails)]
+_EXECUTION_COLUMNS = [field.name for field in fields(InstanceExecution)]
 _WORKUNIT_ROW = _WORKUNIT_COLUMNS + _DETAIL_COLUMNS
 _RESULT_ROW = _RESULT_COLUMNS + _EXECUTION_COLUMNS
+_workunit_values, _detail_values = attrgetter(*_WORKUNIT_COLUMNS), attrgetter(*_DETAIL_COLUMNS)
+_result_values, _execution_values = attrgetter(*_RESULT_COLUMNS), attrgetter(*_EXECUTION_COLUMNS)
 _SELECT_WORKUNITS = f"select {', '.join(_WORKUNIT_ROW)} from workunit"
 _SELECT_RESULTS = f"select {', '.join(_RESULT_ROW)} from result"
 _TYPED_COLUMNS = {"id": "id integer primary key", "name": "name text"}
@@ -160,7 +163,7 @@ class Store:
     def commit(self, now: float) -> None:
         """Write all staged changes durably, along with the project's time *now*."""
         workunit_rows = (
-            _values(job.workunit, _WORKUNIT_COLUMNS) + _values(job.details, _DETAIL_COLUMNS)
+            _workunit_values(job.workunit) + _detail_values(job.details)
             for job in self.staged_jobs.values()
         )
         result_rows = (
@@ -228,7 +231,7 @@ class Store:
             job = jobs[job_id]
             result = Result(job_id, job.workunit.name, *values)
             job.results += (result,)
-            job.executions[result.instance] = InstanceDetails(*row[execution_start:])
+            job.executions[result.instance] = InstanceExecution(*row[execution_start:])
         return [jobs[job_id] for job_id in job_ids if job_id in jobs]
 
     def find_job(self, name: str) -> StoredJob | None:
@@ -314,10 +317,6 @@ def _connect(path: Path, read_only: bool) -> sqlite3.Connection:
     return sqlite3.connect(uri, uri=True, isolation_level=None, timeout=30)
 
 
-def _result_row(job: StoredJob, instance: int) -> list[object]:
-    execution = job.executions.get(instance) or InstanceDetails()
-    return _values(job.results[instance], _RESULT_COLUMNS) + _values(execution, _EXECUTION_COLUMNS)
-
-
-def _values(record: object, columns: Sequence[str]) -> list[object]:
-    return [getattr(record, column) for column in columns]
+def _result_row(job: StoredJob, instance: int) -> tuple[object, ...]:
+    execution = job.executions.get(instance) or InstanceExecution()
+    return (*_result_values(job.results[instance]), *_execution_values(execution))

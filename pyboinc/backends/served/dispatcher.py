@@ -15,7 +15,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from pyboinc.app.versions import operating_system_of
-from pyboinc.backends.local.records import InstanceDetails, JobResult, StoredJob
+from pyboinc.backends.local.records import InstanceExecution, JobResult, StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.scheduler_reply import FLOPS, AppVersion
 from pyboinc.backends.served.served_project import ServedProject, estimated_fpops
@@ -82,7 +82,7 @@ class Dispatcher:
             job, instance = unsent.job, unsent.result.instance
             if self.check_sendable(unsent, version) and self._suits(host, version, job):
                 self._emulator.send(
-                    job, instance, host.name, InstanceDetails(platform=host.description)
+                    job, instance, host.name, InstanceExecution(platform=host.description)
                 )
                 self._held_results.add(job.results[instance])
                 sent.append(JobResult(job, job.results[instance]))

@@ -13,7 +13,7 @@ from enum import Enum, auto
 
 from pyboinc.backends import Counts
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION
-from pyboinc.backends.local.records import InstanceDetails, StoredJob, WorkunitDetails
+from pyboinc.backends.local.records import InstanceExecution, StoredJob, WorkunitDetails
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import NEVER, Outcome, Result
@@ -90,7 +90,7 @@ class ProgramJob:
         details = WorkunitDetails.from_call(self.call, self.limits)
         executions = {}
         for instance, sent in self.sent_instances.items():
-            execution = InstanceDetails(python=PYTHON_VERSION, platform=PLATFORM_NAME)
+            execution = InstanceExecution(python=PYTHON_VERSION, platform=PLATFORM_NAME)
             execution.signal, execution.stderr = int(sent.end.by_signal), sent.end.stderr
             if results[instance].received_time is not None:
                 execution.elapsed = sent.reported_at - sent.sent_at
