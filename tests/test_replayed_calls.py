@@ -70,6 +70,9 @@ def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
     code, printed, said = replay(place, "6")
     assert code == 0 and printed.endswith("third(0) = 0\n"), said
     assert "pyboinc: this job has 4 calls; replaying the first" in said
+    code, printed, said = replay(place, "9")  # the number of the last call, but not of its job
+    assert code == 2 and "there is no job 9" in said
+    assert "calls share a job" in said and "pyboinc errors" in said and "pyboinc output 6" in said
     assert (place / ".pyboinc/journal").read_bytes() == before
 
     stops = SCRIPT.replace("    found = random", "    breakpoint()\n    found = random")

@@ -31,7 +31,7 @@ from pyboinc.errors import (
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, copies, locks, read_outcome
 from pyboinc.jobdir.compact import jobs_in
 from pyboinc.jobdir.journal import Journal
-from pyboinc.jobdir.run_record import RunRecord
+from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, RunRecord
 from pyboinc.log import say
 from pyboinc.master.next_command import (
     command_for_new_batch,
@@ -185,8 +185,18 @@ class StoredBatch:
         if number >= total:
             raise ConfigurationError(
                 f"there is no job {number}; the batch in {self.path} has {total}, counted from 0"
+                f"{self._hint_on_shared_jobs()}"
             )
         return number if batch_id else self.journal.program.job_of(number)
+
+    def _hint_on_shared_jobs(self) -> str:
+        if EXECUTOR_ORIGIN not in self.record.origins or not self.journal.call_count:
+            return ""
+        return (
+            ". An Executor's short calls share a job, and only jobs have numbers: `pyboinc output "
+            f"{self.journal.call_count - 1}{self.directory_suffix}` lists the calls of the last "
+            f"one, and `pyboinc errors{self.directory_suffix}` names the jobs of calls that failed"
+        )
 
     def close(self) -> None:
         if "backend" in self.__dict__:  # the cached property was used

@@ -10,16 +10,19 @@ from __future__ import annotations
 import os
 from collections import Counter
 from collections.abc import Callable, Iterable
+from pathlib import Path
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 from weakref import WeakMethod, ref
 
+from pyboinc import disk
 from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
 from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.object_keys import Dependencies
+from pyboinc.reuse.package_versions import hash_of_package
 from pyboinc.slave.calls.call_runner import KEY_BYTES
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
@@ -40,17 +43,19 @@ _IN_COPY = _SavedFunction(None, "", b"")
 class CallPickler:
     """Pickles calls of *function*, the object that the copy has.
 
-    Of an argument's attributes, only those that the function reads affect the key.  Large arrays
-    and other functions are saved in *directory*.  *call_counts* counts this run's calls by key.
+    Of an argument's attributes, only those that the function reads affect the key.  Large arrays,
+    other functions and the hashes of packages are saved in *directory*.  *call_counts* counts this
+    run's calls by key.
     """
 
     def __init__(
         self, function: Any, dependencies: Dependencies, directory: str, call_counts: Counter[bytes]
     ) -> None:
-        self.function_digest = _hash_dependencies(dependencies)
+        self._directory = directory
+        self._package_hashes: dict[str, bytes] = {}
+        self.function_digest = self._hash_dependencies(dependencies)
         self._original = _weak_reference(function)
         self._names_read = dependencies.names_read
-        self._directory = directory
         self._call_counts = call_counts
         self._first_state: bytes | None = None  # the digest of a callable object at its first call
         self._generators_passed: dict[int, Any] = {}  # by id
@@ -79,7 +84,7 @@ class CallPickler:
             if state == self._first_state:
                 return _IN_COPY
         path = save_pickle(dumps(function), self._directory)
-        return _SavedFunction(function, path, _hash_dependencies(dependencies))
+        return _SavedFunction(function, path, self._hash_dependencies(dependencies))
 
     def _pickle_call(
         self, saved: _SavedFunction, arguments: tuple[Any, ...], keywords: dict[str, Any]
@@ -92,7 +97,7 @@ class CallPickler:
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
         dependencies = find_dependencies((arguments, keywords), "call", self._names_read)
-        key = self._unique_key(saved.digest + _hash_dependencies(dependencies) + seeds)
+        key = self._unique_key(saved.digest + self._hash_dependencies(dependencies) + seeds)
         return Call(content, key, needs_reseeding=bool(states))
 
     def _track_generators(self, value: object) -> tuple[list[str], bytes]:
@@ -117,11 +122,25 @@ class CallPickler:
         self._call_counts[key] += 1
         return digest(key, b"%d" % repeats) if repeats else key
 
+    def _hash_dependencies(self, dependencies: Dependencies) -> bytes:
+        """Hash *dependencies*; randomly if they include shared memory, which calls may fill."""
+        for package in dependencies.packages:
+            dependencies.keys[f"package {package}"] = self._first_hash_of(package)
+        key = dependencies.key()
+        return digest(key, os.urandom(KEY_BYTES)) if dependencies.has_shared_memory else key
 
-def _hash_dependencies(dependencies: Dependencies) -> bytes:
-    """Hash *dependencies*; randomly if they include shared memory, which calls may have to fill."""
-    combined = dependencies.key()
-    return digest(combined, os.urandom(KEY_BYTES)) if dependencies.has_shared_memory else combined
+    def _first_hash_of(self, package: str) -> bytes:
+        """Return the hash that *package* had in the first environment with the same files of it.
+
+        The portable hash itself would be simpler, but stored keys are made of the other one.
+        """
+        if package not in self._package_hashes:
+            path = Path(self._directory, f"package-{hash_of_package(package, portable=True).hex()}")
+            if not path.exists():
+                disk.make_directory(path.parent)
+                disk.publish(path, hash_of_package(package))
+            self._package_hashes[package] = path.read_bytes()
+        return self._package_hashes[package]
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:

@@ -94,7 +94,7 @@ class PendingJobs:
         sequence, position = earlier
         if self._directory.program.call_of(sequence) is None:
             self._batch.calls.assign_job(sequence)
-        self.reused_calls += 1
+        self.reused_calls += self.earlier.summary(earlier).is_finished
         call.is_reused = True
         self._jobs.setdefault(sequence, _PendingJob(queue)).calls[position] = call
         if sequence in self._outputs:

@@ -150,9 +150,10 @@ class ResultMatcher:
             return None
         self._owes_explanation = False
         name, edition = self.function.name, self.function.edition
-        archives = self.earlier.archives(self.function.local_archive.slave)
-        other_editions = [archive.edition for archive in archives if archive.edition != edition]
-        changed = changed_dependencies(other_editions[-1], edition) if other_editions else []
+        # Several functions may have one name: the most similar one is taken to be this one.
+        last_editions = self.earlier.last_editions(self.function.local_archive.slave)
+        changes = [changed_dependencies(last, edition) for last in last_editions]
+        changed = min(changes, key=len, default=None)
         if not changed:
             return None
         root_causes = [dependency for dependency in changed if dependency != name] or changed

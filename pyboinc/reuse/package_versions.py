@@ -11,6 +11,7 @@ import os
 import re
 import sys
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from functools import cache
 from hashlib import sha256
 from importlib.machinery import PathFinder
@@ -68,10 +69,11 @@ def _version_of(name: str) -> str | None:
 
 
 @cache
-def hash_of_package(package: str) -> bytes:
+def hash_of_package(package: str, *, portable: bool = False) -> bytes:
     """Return a hash of an imported package's RECORD, which lists the hash of each of its files.
 
-    A package without a RECORD is identified by the content of its main file.
+    A package without a RECORD is identified by the content of its main file.  A *portable* hash
+    does not depend on where the package was installed, or by which installer.
     """
     module = sys.modules.get(package)
     path = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", [])), "")
@@ -83,5 +85,17 @@ def hash_of_package(package: str) -> bytes:
     for record in records:
         content = record.read_bytes()
         if line_pattern.search(content):
+            if portable:
+                lines = sorted(content.splitlines())
+                return digest(*(line for line in lines if _is_portable(line, site_packages)))
             return digest(content)
     return digest(Path(path).read_bytes()) if os.path.isfile(path) else b""
+
+
+def _is_portable(line: bytes, site_packages: Path) -> bool:
+    """Whether a *line* of a RECORD lists a file that the installer has only unpacked."""
+    path = os.fsdecode(line.partition(b",")[0])
+    if re.match(r"(\.\./)+bin/", path):  # a script's first line names the environment's Python
+        with suppress(OSError), open(site_packages / path, "rb") as file:
+            return file.read(2) != b"#!"
+    return not re.search(r"__pycache__/|^[^/]+\.dist-info/(?!METADATA$)", path)
