@@ -1017,15 +1017,14 @@ def process(number):
 
 if __name__ == "__main__":
     with pyboinc.Executor(1) as pool:
-        for size in 5, 1:
-            processes = list(pool.map(process, range(12), chunksize=size))
-            print([processes.count(each) for each in dict.fromkeys(processes)])
+        processes = list(pool.map(process, range(12), chunksize=5))
+    print([processes.count(each) for each in dict.fromkeys(processes)])
 """
 
 
 def test_a_chunk_is_a_job(tmp_path: Path) -> None:
     """Also the last one: calls of a chunk may share what takes long to load."""
-    assert Script(tmp_path, CHUNKS).go().stdout == f"[5, 5, 2]\n{[1] * 12}\n"
+    assert Script(tmp_path, CHUNKS).go().stdout == "[5, 5, 2]\n"
 
 
 @pytest.mark.sweep

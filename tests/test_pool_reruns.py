@@ -127,7 +127,7 @@ def total(x):
 
 if __name__ == "__main__":
     with Executor(1) as pool:
-        print(*pool.map(total, map(int, sys.argv[1:] or range(6)), chunksize=1))
+        print(*pool.map(total, map(int, sys.argv[1:] or range(6)), chunksize=2))
 """
 
 
