@@ -37,7 +37,7 @@ from pyboinc.backends.boinc.setup import validate
 from pyboinc.backends.pace import counts_text
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
-from pyboinc.jobdir import OUTPUT
+from pyboinc.jobdir import ERROR, OUTPUT
 
 Make = Callable[..., BoincSide]
 
@@ -259,6 +259,22 @@ def test_progress_tells_what_the_project_knows(make: Make) -> None:
     side.until(2)
     side.until_decided()
     assert side.backend.counts() == Counts(2, done=2)
+
+
+def test_a_job_that_has_arrived_since_the_last_count_is_done_once(make: Make) -> None:
+    """Progress: a master handles outputs sooner than it counts the project's jobs again."""
+    side = make(2, 3)
+    side.open()
+    side.submit()
+    side.world.assimilator_ended = "somebody has stopped it"
+    side.world.settle()
+    side.call(4, 5, 6)
+    side.submit()
+    assert side.backend.counts().as_known() == Counts(5, queued=3, done=2)
+    side.directory.journal.add_handled(0, OUTPUT, 5)
+    assert side.backend.counts().as_known() == Counts(5, queued=3, done=2)
+    side.directory.journal.add_handled(2, ERROR, 5)
+    assert side.backend.counts().as_known() == Counts(5, queued=2, done=2, failed=1)
 
 
 # ---------------------------------------------------------------- the database

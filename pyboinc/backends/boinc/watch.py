@@ -114,10 +114,11 @@ class BatchWatcher:
             failed = handled_failures
         else:
             failed = min(finished, max(handled_failures, counted.failed))
-        unfinished = total - finished
-        arriving = min(counted.arriving, unfinished)
+        unfinished, done = total - finished, finished - failed
+        arrived = max(0, done - counted.done - purged)  # handled since the last count
+        arriving = min(max(0, counted.arriving - arrived), unfinished)
         running = min(self._running, unfinished - arriving)
-        queued, done = unfinished - running, finished - failed
+        queued = unfinished - running
         return Counts(total, queued, running, done, failed, self._retries, arriving=arriving)
 
 
