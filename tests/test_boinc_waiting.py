@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator
-from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -20,8 +19,6 @@ from project_directory import cached_key
 
 from pyboinc.app.versions import AppVersion, version_xml, write_version
 from pyboinc.backends.boinc import standstill, stuck_jobs, watch
-from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project import Project
 
 Make = Callable[..., BoincSide]
 
@@ -92,13 +89,37 @@ def test_a_master_says_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFixt
     assert "waiting to be sent" not in capsys.readouterr().err, "it is said once"
 
 
-def test_one_more_attempt_may_wait(make: Make) -> None:
-    """Waiting: a job that failed on every host is nothing that doctor could mend."""
-    project = make(2).project
-    with closing(Database(Project(project.root, "pyboinc").login)) as base:
-        assert standstill.oldest_unsent_time(base, 1)
-        project.execute("insert ignore into result (name, workunitid, outcome) select 'one', 1, 3")
-        assert standstill.oldest_unsent_time(base, 1) is None
+@pytest.mark.parametrize(("fate", "quorum"), [("error", 1), ("run", 2)])
+def test_jobs_that_need_another_computer(
+    make: Make, capsys: pytest.CaptureFixture[str], fate: str, quorum: int
+) -> None:
+    """Waiting: the only host has had the job, which no daemon is to blame for, nor doctor mends."""
+    side = make()
+    side.project.set_up(validator="bitwise")
+    side.call(2, quorum=quorum)
+    side.submit()
+    side.world.hosts = side.world.hosts[:1]
+    side.world.fate = lambda name: fate
+    side.world.settle()
+    side.project.execute("update result set create_time=create_time-100")
+    side.project.execute("update host set rpc_time=unix_timestamp()")
+    line = told(side, capsys, "jobs are waiting to be sent")
+    assert "needs another one" in line and "given up after 10 minutes" in line
+    side.project.execute("update result set create_time=create_time-900")
+    found = verb("doctor", side.path, "--project", side.project.root).output
+    assert re.search(r"note  batch \d+ has waited for 16 minutes.* needs another one", found)
+
+
+def test_one_more_attempt_for_which_no_computer_asks(
+    make: Make, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Waiting: the daemons have done their part."""
+    side = make(2)
+    side.world.hosts = side.world.hosts[:1]
+    side.world.fate = lambda name: "error"
+    side.world.settle()
+    side.project.execute("update host set rpc_time=unix_timestamp()-200")
+    assert "none has asked for work" in told(side, capsys, "jobs are waiting to be sent")
 
 
 def test_jobs_that_nobody_can_do_are_offered_last(

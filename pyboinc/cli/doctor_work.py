@@ -18,7 +18,7 @@ from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.setup.registration import AppRegistration, files_match
-from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, oldest_unsent_time
+from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, find_unsent_jobs
 from pyboinc.cli.doctor_findings import Finding, Status
 from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.errors import BackendError, RejectedArchive
@@ -55,11 +55,11 @@ def check_waiting_batches(project: InspectedProject) -> Iterator[Finding]:
 
 
 def _diagnose_batch(project: InspectedProject, database: Database, batch: int) -> Iterator[Finding]:
-    since = oldest_unsent_time(database, batch)
-    if since is None or time.time() - since < _LONG_WAIT_SECONDS:
+    unsent = find_unsent_jobs(database, batch)
+    if unsent is None or time.time() - unsent.create_time < _LONG_WAIT_SECONDS:
         return
-    if diagnosis := diagnose_unsent_jobs(database, project, since):
-        minutes = pluralize(int(time.time() - since) // 60, "minute")
+    if diagnosis := diagnose_unsent_jobs(database, project, unsent):
+        minutes = pluralize(int(time.time() - unsent.create_time) // 60, "minute")
         text = f"batch {batch} has waited for {minutes}, and none of its jobs is sent"
         status = Status.FAULT if diagnosis.is_fault else Status.NOTE
         yield Finding(status, f"{text}: {diagnosis.cause}", diagnosis.remedy)

@@ -11,10 +11,11 @@ from typing import NamedTuple
 
 from pyboinc.backends.boinc.daemon_config import missing_feeder_flags
 from pyboinc.backends.boinc.database import Database
-from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.project import Project, requires_distinct_hosts
+from pyboinc.backends.boinc.stuck_jobs import NEW_HOST_WAIT_SECONDS
 from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
-from pyboinc.project.states import Outcome, ServerState
+from pyboinc.project.states import ServerState
 
 _OFFERED_AFTER_SECONDS = 15
 """How long it can take before a new result is offered to hosts."""
@@ -31,6 +32,15 @@ class Diagnosis(NamedTuple):
     remedy: str
     #: whether somebody must intervene, so that `pyboinc doctor` reports a fault
     is_fault: bool = True
+
+
+class UnsentJobs(NamedTuple):
+    """The jobs of a batch that wait for a host."""
+
+    #: when the oldest unsent result was created; jobs that no host has had take precedence
+    create_time: int
+    #: whether each has been on a host before, so that it may have to wait for a different one
+    were_all_sent_before: bool
 
 
 class StandstillReporter:
@@ -53,8 +63,8 @@ class StandstillReporter:
         if now < self._next_diagnosis_time:
             return
         self._next_diagnosis_time = now + _POLL_SECONDS
-        if (create_time := oldest_unsent_time(self._database, batch)) is not None:
-            diagnosis = diagnose_unsent_jobs(self._database, self._project, create_time)
+        if unsent := find_unsent_jobs(self._database, batch):
+            diagnosis = diagnose_unsent_jobs(self._database, self._project, unsent)
         else:  # nothing is waiting to be sent, so the daemons must be behind
             cause = "the project's daemons are not processing them"
             diagnosis = _refer_to_doctor(self._project, cause)
@@ -64,36 +74,34 @@ class StandstillReporter:
             say(f"pyboinc: jobs are waiting to be sent: {diagnosis.cause}; {diagnosis.remedy}")
 
 
-def oldest_unsent_time(database: Database, batch: int) -> int | None:
-    """Return the creation time of the oldest unsent result of *batch*, or None if there is none.
-
-    Retries of failed jobs are ignored, because they may have to wait for a different host.
-    """
-    rows = database.try_execute(
-        "select min(r.create_time) from workunit w join result r on r.workunitid=w.id "
-        "where w.batch=%s and w.canonical_resultid=0 and w.error_mask=0 "
-        f"and r.server_state={ServerState.UNSENT:d} "
-        "and not exists (select 1 from result f where f.workunitid=w.id "
-        f"and f.outcome in ({Outcome.CLIENT_ERROR:d}, {Outcome.VALIDATE_ERROR:d}))",
-        batch,
-    )
-    return int(rows[0][0]) if rows and rows[0][0] is not None else None
+def find_unsent_jobs(database: Database, batch: int) -> UnsentJobs | None:
+    """Return None if no job of *batch* waits for a host, or if the database is down."""
+    query = f"""
+        select min(r.create_time), exists (
+            select * from result where workunitid=w.id and hostid<>0) as was_sent
+        from workunit w join result r on r.workunitid=w.id
+        where w.batch=%s and w.canonical_resultid=0 and w.error_mask=0
+        and r.server_state={ServerState.UNSENT:d}
+        group by was_sent order by was_sent limit 1"""
+    rows = database.try_execute(query, batch)
+    return UnsentJobs(int(rows[0][0]), bool(rows[0][1])) if rows else None
 
 
 def diagnose_unsent_jobs(
-    database: Database, project: Project, create_time: int
+    database: Database, project: Project, unsent: UnsentJobs
 ) -> Diagnosis | None:
-    """Explain why a result from *create_time* is still unsent; None if the database is down."""
+    """Explain why these jobs are still *unsent*; return None if the database is down."""
     query = f"""
         select count(*) as host_count, coalesce(sum(rpc_time>%s), 0) as asking_count,
             coalesce(max(rpc_time), 0) as last_request_time,
             (select count(*) from result where server_state={ServerState.IN_PROGRESS:d}) as running
         from host"""
-    rows = database.try_execute(query, create_time + _OFFERED_AFTER_SECONDS)
+    rows = database.try_execute(query, unsent.create_time + _OFFERED_AFTER_SECONDS)
     if not rows:
         return None
     host_count, asking_count, last_request_time, running = map(int, rows[0])
-    address = project.read_config().value("master_url") or "URL"
+    config = project.read_config()
+    address = config.value("master_url") or "URL"
     if not host_count:
         command = shell_quote("boinccmd", "--project_attach", address)
         return Diagnosis(
@@ -111,6 +119,13 @@ def diagnose_unsent_jobs(
             "computers ask every few minutes, or only after hours if jobs have crashed on them; to "
             f"make one ask now, run there: {command}",
             is_fault=silence > _MAX_HOST_SILENCE_SECONDS,
+        )
+    if unsent.were_all_sent_before and requires_distinct_hosts(config):
+        return Diagnosis(
+            "each has been on a computer already, and needs another one",
+            f"a job that all computers have had is given up after {NEW_HOST_WAIT_SECONDS // 60} "
+            "minutes, unless a new one is attached; pyboinc errors shows what has failed so far",
+            is_fault=False,
         )
     if running:
         computers_are = pluralize(host_count, "computer is", "computers are")

@@ -23,7 +23,7 @@ from pyboinc.project.states import ErrorMask, ServerState
 _ACTIVE_HOST_SECONDS = 7 * 86400
 """A host that has not asked for work for this long is assumed to have left the project."""
 
-_NEW_HOST_WAIT_SECONDS = 600
+NEW_HOST_WAIT_SECONDS = 600
 """How long a stuck job waits for a new host to join."""
 
 _FEEDER_SLOTS = 100
@@ -71,7 +71,7 @@ def _cancel_stuck_jobs(batch: Batch, is_stuck: str) -> None:
         and exists (select * from result where workunitid=workunit.id
             and server_state={ServerState.UNSENT:d} and result.create_time<%s)
         and {is_stuck}"""
-    rows = batch.database.execute(query, batch.id, int(time.time() - _NEW_HOST_WAIT_SECONDS))
+    rows = batch.database.execute(query, batch.id, int(time.time() - NEW_HOST_WAIT_SECONDS))
     batch.cancel([workunit_id for (workunit_id,) in rows], ErrorMask.COULDNT_SEND_RESULT)
 
 
