@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import time
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,8 @@ from project_directory import cached_key
 
 from pyboinc.app.versions import AppVersion, version_xml, write_version
 from pyboinc.backends.boinc import standstill, stuck_jobs, watch
+from pyboinc.backends.boinc.database import Database
+from pyboinc.backends.boinc.project import Project
 
 Make = Callable[..., BoincSide]
 
@@ -120,6 +123,22 @@ def test_one_more_attempt_for_which_no_computer_asks(
     side.world.settle()
     side.project.execute("update host set rpc_time=unix_timestamp()-200")
     assert "none has asked for work" in told(side, capsys, "jobs are waiting to be sent")
+
+
+def test_jobs_that_were_sent_since_the_last_count_are_no_standstill(
+    make: Make, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """Waiting: a master counts running jobs now and then, and takes its own for nobody else's."""
+    side = make(2, 3)
+    side.project.execute("update result set server_state=4 limit 1")
+    project = Project(side.project.root, "pyboinc")
+    with closing(Database(project.login)) as database:
+        reporter = standstill.StandstillReporter(database, project)
+        reporter.check(1, is_moving=False)
+        assert capsys.readouterr().err == ""
+        side.project.execute("update result set server_state=2")
+        reporter.check(1, is_moving=False)
+        assert "jobs are waiting to be sent" in capsys.readouterr().err
 
 
 def test_jobs_that_nobody_can_do_are_offered_last(

@@ -63,6 +63,9 @@ class StandstillReporter:
         if now < self._next_diagnosis_time:
             return
         self._next_diagnosis_time = now + _POLL_SECONDS
+        running = f"result where server_state={ServerState.IN_PROGRESS:d} and batch=%s"
+        if self._database.try_execute(f"select 1 from {running} limit 1", batch):
+            return  # it was sent after the count that *is_moving* is based on
         if unsent := find_unsent_jobs(self._database, batch):
             diagnosis = diagnose_unsent_jobs(self._database, self._project, unsent)
         else:  # nothing is waiting to be sent, so the daemons must be behind
