@@ -337,6 +337,16 @@ def test_daemons_are_ended(
     assert lines(project / "calls").count("start") == starts + 1
 
 
+@pytest.mark.parametrize("flag", ["--remove", "--validator=script"])
+def test_daemons_are_started_from_the_new_config(
+    project: Path, at_work: dict[str, subprocess.Popen[bytes]], no_jobs: None, flag: str
+) -> None:
+    """setup: bin/start starts what config.xml lists, so it must not find the daemons that ended."""
+    put_program(project / "bin/start", "#!/bin/sh\ncp config.xml started\n")
+    assert setup(project, flag).exit_code == 0
+    assert (project / "started").read_text() == (project / "config.xml").read_text()
+
+
 def test_a_feeder_gets_its_flags(
     project: Path, at_work: dict[str, subprocess.Popen[bytes]]
 ) -> None:

@@ -81,14 +81,16 @@ class StopDaemon:
             time.sleep(0.1)
 
 
-def plan_restart(project: Project, before: Sequence[Daemon], after: Sequence[Daemon]) -> list[Step]:
-    """Return the steps that restart daemons after a change of config.xml.
+def plan_restart(
+    project: Project, before: Sequence[Daemon], after: Sequence[Daemon]
+) -> tuple[list[Step], list[Step]]:
+    """Return the steps that stop daemons, and those that start them once config.xml has changed.
 
     *before* and *after* are the daemons in the old and the new file.  Daemons whose command changed
     are restarted, and those of the project's app are started.  A stopped project needs no steps.
     """
     if not is_project_started(project.root, before):
-        return []
+        return [], []
     running = [(daemon, pid) for daemon in before if (pid := find_pid(project.root, daemon))]
     new_commands = {daemon.command for daemon in after}
     stops = [
@@ -104,4 +106,4 @@ def plan_restart(project: Project, before: Sequence[Daemon], after: Sequence[Dae
         if not daemon.disabled
     )
     start = RunProgram(["bin/start"], "starts the daemons that are not running")
-    return [*stops, start] if needs_start else [*stops]
+    return [*stops], [start] if needs_start else []

@@ -51,10 +51,12 @@ class RemovalPlanner:
         }
         # Stop the daemons first: once config.xml omits them, a repeated run could not find them.
         new_daemons = parse_daemons(parse(restored[CONFIG_XML], CONFIG_XML))
-        self._plan.steps += plan_restart(project, project.read_daemons(), new_daemons)
+        stops, start = plan_restart(project, project.read_daemons(), new_daemons)
+        self._plan.steps += stops
         for name, data in restored.items():
             if data != (before := project.read_file(name)):
                 self._plan.steps.append(WriteFile(name, data, before))
+        self._plan.steps += start
         self._plan_backups(restored)
         self._plan_app_versions()
         self._plan_installed_files()

@@ -174,7 +174,8 @@ class SetupPlanner:
             self._plan.notes.append(f"a daemon of {app} is disabled in config.xml, and stays so")
         is_started = daemon_processes.is_project_started(project.root, old_daemons)
         self._plan.needs_start = after != before and not is_started
-        self._plan.steps += daemon_processes.plan_restart(project, old_daemons, config.daemons)
+        stops, start = daemon_processes.plan_restart(project, old_daemons, config.daemons)
+        self._plan.steps += stops + start
         return config
 
     def _plan_output_template(self, config: ConfigEditor) -> None:
