@@ -89,18 +89,7 @@ exec bin/real "$@"
 """
 
 
-UNTIL_DISCARDED = """
-import os, time
-for _ in range(1000):  # volunteers take longer than a master needs to discard the earlier jobs
-    if os.path.exists(os.environ["DISCARD_LIST"]):
-        break
-    time.sleep(0.02)
-"""
-
-
-def test_jobs_that_are_made_after_their_master_was_killed(
-    author: Author, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_jobs_that_are_made_after_their_master_was_killed(author: Author) -> None:
     """Recovery: what create_work still makes of the earlier slave doesn't pass for the new one."""
     root = author.project.root
     program = root / "bin/create_work"
@@ -108,8 +97,7 @@ def test_jobs_that_are_made_after_their_master_was_killed(
     program.write_text(SLOW.format(root=root))
     program.chmod(0o755)
     key = {"PYBOINC_SIGNING_KEY": str(author.project.key)}
-    monkeypatch.setenv("DISCARD_LIST", str(root / "pyboinc/failed/1.replaced"))
-    (author / "app_slave.py").write_text(UNTIL_DISCARDED + SLAVE.replace("number == 2", "False"))
+    (author / "app_slave.py").write_text(SLAVE.replace("number == 2", "False"))
     killed = author.start(environ=key)
     until((root / "begun").exists)
     killed.kill()

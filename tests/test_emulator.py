@@ -619,6 +619,18 @@ def test_another_archive_for_jobs_that_are_not_done(bench: Bench) -> None:
     assert bench.emulator.archive_digest(rows) == "ab"
 
 
+def test_outputs_of_a_replaced_archive_have_no_vote(bench: Bench) -> None:
+    """Quorum: two outputs of the old code, which wait for a third, don't outvote the new code."""
+    bench.create(1, quorum=3)
+    bench.do("old", "old")
+    reruns.replace_archives(bench.emulator, {"ab": "cd"})
+    bench.emulator.commit()
+    bench.do("new")
+    assert bench.names("new") == []
+    bench.do("new", "new")
+    assert (bench.path / "new/1_0.out").read_bytes() == codec.encode("new")
+
+
 def test_rows_with_an_archive_that_was_written_over(bench: Bench) -> None:
     """Database: a workunit of the first versions runs what has replaced its call's archive."""
     bench.create()

@@ -110,6 +110,7 @@ class Backend(Protocol):
         """Switch unfinished jobs to new archives of the slave's code.
 
         *archives* maps old digests to new ones.  Attempts that use an old archive are discarded.
+        This must be in force when the next :meth:`submit` returns.
         """
 
     def start(self) -> None:
@@ -121,6 +122,7 @@ class Backend(Protocol):
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
         """Run these jobs again, because their outcomes are lost, rejected or outdated.
 
+        Unfinished jobs just go on.  The earlier outcomes of the others must not arrive afterwards.
         With *unless_there*, skip jobs whose outcome has meanwhile appeared in the job directory:
         the project may have noticed the loss before the master did.
         """

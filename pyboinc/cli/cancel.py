@@ -8,6 +8,7 @@ import click
 
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import open_to_change
+from pyboinc.jobdir.run_record import OUTDATED
 from pyboinc.master.uncalled import reissue_reruns
 from pyboinc.printed import pluralize
 
@@ -25,7 +26,9 @@ def command(directory: Path) -> None:
             return
         batch.backend.begin_batch(batch.record.token)
         # Submit the jobs marked by `pyboinc rerun` first, so that they are cancelled too.
-        reissue_reruns(batch.directory, batch.backend)
+        # Those of an edited slave must wait for a master, which gives the project the new one.
+        if OUTDATED not in batch.record.reruns:
+            reissue_reruns(batch.directory, batch.backend)
         cancelled = batch.backend.cancel()
         echo(f"{pluralize(cancelled, 'job was', 'jobs were')} cancelled.")
         if cancelled:

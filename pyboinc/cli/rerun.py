@@ -15,7 +15,6 @@ import click
 from pyboinc.cli.options import JOB_DIRECTORY, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
 from pyboinc.jobdir import OutcomeFile, previous
-from pyboinc.jobdir.compact import as_ranges, jobs_in
 from pyboinc.printed import pluralize
 
 
@@ -79,9 +78,7 @@ def _mark_for_rerun(
     record = batch.record
     # Stored by the kind of the old outcome, so that `pyboinc status` knows which count to reduce.
     for kind in {outcome.kind for outcome in outcomes}:
-        jobs_of_kind = {outcome.sequence for outcome in outcomes if outcome.kind == kind}
-        jobs_of_kind.update(jobs_in(record.reruns.get(kind, ())))
-        record.reruns[kind] = as_ranges(sorted(jobs_of_kind))
+        record.mark_for_rerun(kind, (file.sequence for file in outcomes if file.kind == kind))
     batch.directory.save(record)
     batch.directory.journal.forget(jobs)
     previous.move_outcomes(batch.directory.path, outcomes)

@@ -9,12 +9,13 @@ changed program submits its jobs again, it starts a new *edition*; editions coun
 from __future__ import annotations
 
 import json
+from collections.abc import Iterable
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, TypeAlias
 
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged
-from pyboinc.jobdir.compact import jobs_in
+from pyboinc.jobdir.compact import as_ranges, jobs_in
 
 FORMAT = 2  # the format version of a job directory's files; newer ones are refused
 _MAX_FORMAT_DIGITS = 9  # int() raises for the thousands of digits that a damaged file may have
@@ -28,6 +29,8 @@ Origin: TypeAlias = dict[str, Any]
 """Digests of the code, arguments and files from which the master computed its jobs' inputs."""
 
 EXECUTOR_ORIGIN = "executor"  # the key in an Origin for the calls of a ``pyboinc.Executor``
+
+OUTDATED = "outdated"  # the key in ``reruns`` for the jobs of a slave that was edited
 
 _JSON_KEYS = {
     "restarts": "starts",
@@ -87,7 +90,8 @@ class RunRecord:
 
     #: jobs that were cancelled; the next master creates those that the program still calls
     withdrawn: JobRanges = field(default_factory=list)
-    #: jobs selected by ``pyboinc rerun``, under the kind of outcome they had: "out" or "error"
+    #: jobs to do again: those selected by ``pyboinc rerun``, under the kind of outcome they had
+    #: ("out" or "error"), and under :data:`OUTDATED` those that an old slave may have finished
     reruns: dict[str, JobRanges] = field(default_factory=dict)
 
     def to_json(self) -> str:
@@ -95,8 +99,12 @@ class RunRecord:
         return json.dumps(fields, indent=1, sort_keys=True) + "\n"
 
     def jobs_to_redo(self) -> set[int]:
-        """Return the jobs that ``pyboinc rerun`` has selected since the last run."""
+        """Return the jobs whose outcomes so far do not count, and that are not reissued yet."""
         return {job for ranges in self.reruns.values() for job in jobs_in(ranges)}
+
+    def mark_for_rerun(self, key: str, jobs: Iterable[int]) -> None:
+        """Add *jobs* to those that are under *key* in ``reruns``."""
+        self.reruns[key] = as_ranges(sorted({*jobs, *jobs_in(self.reruns.get(key, ()))}))
 
     def archive_to_run(self, archive: Digest) -> Digest:
         """Return the archive that now runs the jobs created with *archive*."""

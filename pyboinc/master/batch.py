@@ -176,7 +176,7 @@ class Batch:
 
     def _is_replay_only(self) -> bool:
         record, journal = self.directory.run_record, self.directory.journal
-        if record.batch is None or record.reruns:  # never submitted, or `pyboinc rerun` was used
+        if record.batch is None or record.reruns:  # never submitted, or jobs are to be redone
             return False
         handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))

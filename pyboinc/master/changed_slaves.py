@@ -5,12 +5,17 @@ with those archives.  That is done per *phase* (call of ``pyboinc_master``), bec
 write a file in between that the next phase's slaves need.  ``SLAVE_CASES`` in
 :mod:`pyboinc.reuse.decisions` then says whether the unfinished jobs switch to the current version:
 they do if no output is at stake or the user accepts the change; otherwise the user is asked.
+
+A project that runs by itself may finish jobs with the old version until it hears of the switch.  So
+unless the user accepts the change, the jobs are also marked as by ``pyboinc rerun``: once the
+project has the new version, those that are finished are done again.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Set
+from itertools import chain
 from pathlib import Path
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
@@ -18,6 +23,7 @@ from pyboinc.app.program_files import describe_changes_since
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import as_ranges, jobs_in
+from pyboinc.jobdir.run_record import OUTDATED
 from pyboinc.master.caller import program_arguments, pseudo_file_name
 from pyboinc.master.failure_advice import is_safe_relative_path
 from pyboinc.master.next_command import (
@@ -54,15 +60,15 @@ def update_slaves(
     # Files that the program writes for its slaves are no edits.  If their content differs, the
     # program makes its calls again, and those are compared with the earlier jobs.
     generated = files_written_by_program(directory)
-    changes = find_relevant_slave_changes(directory, phase, ignored_files=generated)
+    changes = find_slave_changes(directory, phase, ignored_files=generated)
     outcomes = outcomes_in_use(directory) if changes else []
     output_count = sum(outcome.kind != ERROR for outcome in outcomes)
     facts = SlaveFacts(
         is_notebook=program is None and not pseudo_file_name(),
         accepts_changes=accept,
-        changed_since_outcomes=bool(changes),
+        changed_since_outcomes=bool(outcomes),
         has_outputs=output_count > 0,
-        has_only_failures=bool(changes) and _can_retry_every_job(directory),
+        has_only_failures=bool(outcomes) and _can_retry_every_job(directory),
     )
     case = decide(SLAVE_CASES, facts)
     command, changes_text = master_command(directory, program), join_changes(changes)
@@ -76,7 +82,10 @@ def update_slaves(
     if case.decision is Decision.RETRY_FAILED:
         _withdraw_failed_jobs(directory)
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
-        _use_current_slaves(directory, packer, phase, accept, generated)
+        switched = _use_current_slaves(directory, packer, phase, accept, generated)
+        if changes and not accept:
+            _mark_as_outdated(directory, switched)
+        record_changed_reads(directory, accept)  # last: from now on they are no changes
     return case.message.format(
         changes=changes_text,
         results=pluralize(output_count, "result"),
@@ -118,14 +127,16 @@ def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: 
 
 def _use_current_slaves(
     directory: JobDirectory, packer: SlaveArchives, phase: int, accept: bool, generated: Set[str]
-) -> None:
+) -> set[str]:
     """Make the unfinished jobs of *phase* run the current version of their slaves.
 
     With *accept*, earlier results stay valid for that version, and it also takes over the jobs of
-    other phases that ``pyboinc rerun`` has selected.
+    other phases that ``pyboinc rerun`` has selected.  Return the archives, as jobs name them, that
+    have changed; all of *phase* if none has, since a change may be in a package or a data file.
     """
     record, versions = directory.run_record, SlaveVersions(directory)
-    record_changed_reads(directory, accept)
+    ran = {old: record.archive_to_run(old) for old in chain(*directory.spool.archives.values())}
+    current_archives = set()
     phases = {phase}
     if accept:
         phases.update(filter(None, map(directory.program.phase_of, record.jobs_to_redo())))
@@ -134,6 +145,7 @@ def _use_current_slaves(
         if not old_archives or not (directory.path / slave).exists():
             continue  # the jobs of a deleted slave keep running its archive
         current = packer.pack(slave).digest
+        current_archives.add(current)
         for old in sorted(old_archives):
             changes = versions.changes(old, current, renames={})
             if changes and accept:
@@ -142,6 +154,16 @@ def _use_current_slaves(
                 continue  # these jobs need the files that were generated for them
             versions.replace(old, current)
     record.packages |= packer.local_packages()
+    switched = {old for old in ran if ran[old] != record.archive_to_run(old)}
+    return switched or {old for old in ran if ran[old] in current_archives}
+
+
+def _mark_as_outdated(directory: JobDirectory, archives: Set[str]) -> None:
+    """Have the jobs of *archives* done again, also those that the program does not call now."""
+    record, spool = directory.run_record, directory.spool
+    if jobs := [job.sequence for job in spool.calls(0, len(spool)) if job.bundle in archives]:
+        record.mark_for_rerun(OUTDATED, jobs)
+        directory.save(record)
 
 
 def _withdraw_failed_jobs(directory: JobDirectory) -> None:
@@ -167,11 +189,9 @@ def join_changes(changes: list[str]) -> str:
     return shorten_list(changes, 3, "; ")
 
 
-def find_relevant_slave_changes(
-    directory: JobDirectory, phase: int | None = None, ignored_files: Container[str] = ()
-) -> list[str]:
+def find_relevant_slave_changes(directory: JobDirectory, phase: int | None = None) -> list[str]:
     """Like :func:`find_slave_changes`, but return nothing if there is no outcome to invalidate."""
-    changes = find_slave_changes(directory, phase, ignored_files)
+    changes = find_slave_changes(directory, phase)
     return changes if changes and outcomes_in_use(directory) else []
 
 
@@ -224,11 +244,12 @@ def _compare_with_phases(
 
 def outcomes_in_use(directory: JobDirectory) -> list[OutcomeFile]:
     """Return the outputs and failure reports that the program still needs."""
-    withdrawn = set(jobs_in(directory.run_record.withdrawn))
+    record = directory.run_record
+    to_redo = record.jobs_to_redo().union(jobs_in(record.withdrawn))
     return [
         outcome
         for outcome in directory.outcomes()
-        if outcome.sequence not in withdrawn
+        if outcome.sequence not in to_redo
         and directory.program.call_of(outcome.sequence) is not None
     ]
 

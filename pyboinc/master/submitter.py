@@ -55,7 +55,9 @@ class Submitter:
             self.backend.submit(first, end)
             if self._job_count > JOBS_PER_SUBMIT:
                 self.show_progress(end, self._job_count)
-        reissue_reruns(directory, self.backend)
+        if record.reruns:  # only now has every backend stopped using an old slave
+            reissue_reruns(directory, self.backend)
+            self.uncalled.reconcile_outcomes()
         if record.withdrawn:  # before start(), or hosts would get these jobs with the old limits
             self.uncalled.reissue_withdrawn(directory.collect_arrivals())
         directory.write_checkpoint()

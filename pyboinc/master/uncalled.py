@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from pyboinc.backends import Backend, Counts
-from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, OutcomeFile
+from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, OutcomeFile, previous
 from pyboinc.jobdir.compact import CallJobMap, as_ranges, jobs_in
 
 
@@ -129,16 +129,20 @@ def _reissue(backend: Backend, jobs: Sequence[int]) -> None:
 
 
 def reissue_reruns(directory: JobDirectory, backend: Backend) -> None:
-    """Reissue the jobs selected with ``pyboinc rerun`` since the last run."""
+    """Reissue the jobs that ``pyboinc rerun`` or an edit of their slave has marked."""
     record = directory.run_record
     if not record.reruns:
         return
     jobs = record.jobs_to_redo()
     if not jobs.isdisjoint(directory.journal.handled.jobs):  # `pyboinc rerun` was killed
         directory.journal.forget(jobs)
-    # The backend may have delivered their old outcomes again.
-    directory.discard(outcome for outcome in directory.outcomes() if outcome.sequence in jobs)
+    # The backend may have delivered old outcomes since the jobs were marked.
+    outcomes = {file: at for file, at in directory.outcomes().items() if file.sequence in jobs}
+    directory.discard(file for file in outcomes if file.kind == ERROR)
+    if outputs := {file: at for file, at in outcomes.items() if file.kind == OUTPUT}:
+        previous.move_outcomes(directory.path, outputs)
     _reissue(backend, sorted(jobs))
+    record.withdrawn = as_ranges([job for job in jobs_in(record.withdrawn) if job not in jobs])
     record.reruns = {}
     directory.save(record)
 

@@ -171,6 +171,16 @@ def renew_attempts(workunit: Workunit, results: Sequence[Result]) -> Workunit:
     return updated
 
 
+def invalidate_outputs(results: Iterable[Result]) -> Results:
+    """Return *results* with every reported output INVALID, so that none can become canonical."""
+    return tuple(
+        row.copy(validate_state=ValidateState.INVALID)
+        if row.outcome == Outcome.SUCCESS and row.validate_state != ValidateState.INVALID
+        else row
+        for row in results
+    )
+
+
 def reissue(
     workunit: Workunit,
     results: Sequence[Result],
@@ -190,10 +200,7 @@ def reissue(
     """
     if not workunit.finished:
         return workunit, tuple(results)
-    rows = list(results)
-    for index, row in enumerate(rows):
-        if row.outcome == Outcome.SUCCESS and row.validate_state != ValidateState.INVALID:
-            rows[index] = row.copy(validate_state=ValidateState.INVALID)
+    rows = invalidate_outputs(results)
     updated = renew_attempts(workunit, rows)
     updated.need_validate = False
     updated.canonical_instance = None
@@ -202,4 +209,4 @@ def reissue(
     updated.file_delete_state = FileDeleteState.INIT
     updated.target_nresults = target_nresults or workunit.min_quorum
     updated.transition_time = now
-    return updated, tuple(rows)
+    return updated, rows

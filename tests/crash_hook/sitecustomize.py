@@ -11,6 +11,7 @@ directory; *number* counts the steps of a process that match, from 1 on, or thos
 processes if *together* says so.  *what* is "kill"
 (SIGKILL), "interrupt" (^C), "interrupt twice", or the name of an errno.  It happens once in a
 job directory (a file "crashed" says that it has), or, with "always kill", in every process.
+With "pause" the process waits before the step until that file is removed.
 With "then", a further such object, that happens to a later process, and its file is "crashed then".
 PYBOINC_TEST_STEPS names a file to which every step is appended: who, step, subject.
 With PYBOINC_TEST_TRACER the process asks to be traced before it begins (``tracing.py``).
@@ -116,6 +117,9 @@ class Hook:
             kill_all(os.getpid() if self.me == "master" else os.getppid())
         elif what.endswith("kill"):
             os.kill(os.getpid(), signal.SIGKILL)
+        elif what == "pause":
+            while os.path.exists(self.root + self.mark):
+                time.sleep(0.01)
         elif what.startswith("interrupt"):
             for _ in range(2 if what.endswith("twice") else 1):
                 os.kill(os.getpid(), signal.SIGINT)

@@ -33,7 +33,7 @@ from pyboinc.backends.boinc.quorum_check import check_batch_quorum
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch
-from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project.states import Outcome, ServerState, ValidateState
 
@@ -192,8 +192,24 @@ class JobMaker:
     def reissue(self, sequences: Iterable[int]) -> None:
         """Create a new workunit for each of these jobs, superseding its current one."""
         ordered = sorted(set(sequences))
+        if ordered:
+            self._stop_deliveries(ordered)
         self._batch.supersede(ordered)
         self.create(ordered)
+
+    def _stop_deliveries(self, sequences: Sequence[int]) -> None:
+        """Make sure that no output of these jobs' current workunits reaches the master.
+
+        The assimilator copies an output to a temporary file, reads the discard list, and renames
+        the file.  So an output that the list misses is in one of these two files by then.
+        """
+        names = {str(self._batch.latest_name(sequence)) for sequence in sequences}
+        self._files.write_discard_list(sorted(names | self._files.read_discard_list()))
+        outputs = {self._directory.outcome(sequence, OUTPUT).file for sequence in sequences}
+        for files in ({f".{output}.tmp" for output in outputs}, outputs):
+            for place in (self._files.kept_directory, self._directory.new):
+                for name in files.intersection(disk.listing_if_any(place)):
+                    disk.remove(place / name)
 
     def create(self, sequences: Sequence[int]) -> None:
         """Create a workunit for each job, retrying those that create_work skips."""

@@ -65,6 +65,7 @@ def reissue(emulator: Emulator, sequences: Iterable[int], only_if_lost: bool = F
         job = emulator.job(workunit_id(emulator.batch, sequence))
         outcome = outcome_name(job.workunit.name, job.workunit.succeeded)
         if not job.workunit.finished or (only_if_lost and emulator.uploads.has_outcome(outcome)):
+            emulator.release_job(job.workunit.id)
             continue
         was_cancelled = job.workunit.error_mask & ErrorMask.CANCELLED
         if job.workunit.succeeded:
@@ -112,6 +113,7 @@ def _discard_work_of_old_code(emulator: Emulator, job: StoredJob) -> None:
     if not workunit.finished:
         workunit = workunit.copy()
         _disregard_results(emulator.store, job, workunit)
+        results = list(rules.invalidate_outputs(results))  # those that wait for their quorum
     emulator.apply(job, *rules.withdraw(workunit, results, at_clients, now))
 
 

@@ -1,0 +1,309 @@
+"""A slave is edited before its first result is here: nothing of the old one reaches a handler."""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Iterator
+from contextlib import suppress
+from http.client import HTTPException
+from pathlib import Path
+from typing import Any
+
+import pytest
+from boinc_project import mariadb
+from boinc_project.masters import BoincPlace
+from boinc_project.place import StandIn
+from boinc_project.world import World
+from lab_site import LabSite, OfficeComputer, begin
+from masters import Place, crash, finish
+from served_masters import pause, serve, stop
+from starter import Process
+from test_shared_server import ALONE, VERB, until
+
+from pyboinc import codec
+
+MASTER = """
+from pyboinc import pyboinc_call, pyboinc_master
+
+def make_calls():
+    for line in open("numbers.txt"):
+        pyboinc_call("app_slave.py", int(line), max_errors=1)
+
+outputs = []
+pyboinc_master(make_calls, outputs.append)
+print(*outputs)
+"""
+
+NEW = """
+from pyboinc import pyboinc_return_output
+pyboinc_return_output("new")
+"""
+
+OLD = NEW.replace('"new"', '"old"')
+BROKEN = NEW.replace('"new"', "1 / 0")
+FILES = {"app_master.py": MASTER, "app_slave.py": OLD, "numbers.txt": "0\n1\n"}
+
+WHEN_JOBS_ARE_MADE = crash("publish", "pyboinc_checkpoint")
+BEFORE_THE_SWITCH = crash("publish", ".pyboinc/run.json", what="pause")
+
+
+def leave_jobs_and_edit(place: Place) -> None:
+    """Let a master make the jobs and be killed; then edit the slave."""
+    assert place.run(environ=WHEN_JOBS_ARE_MADE, command=ALONE).killed and place.crashed()
+    (place / "app_slave.py").write_text(NEW)
+
+
+def pause_after_the_look(place: Place) -> Process:
+    """Start a master that finds no result; it switches the slave after ``place.crashed()``."""
+    master = place.start(environ=BEFORE_THE_SWITCH, command=ALONE)
+    until((place / "crashed").exists, master)
+    return master
+
+
+def assert_all_new(master: Process) -> None:
+    run = finish(master)
+    assert (run.stdout, run.code) == ("new new\n", 0), run
+
+
+# A server that stands.
+
+
+def gated(slave: str, gate: Path) -> str:
+    return f"import os, time\nwhile not os.path.exists({str(gate)!r}): time.sleep(0.01)\n{slave}"
+
+
+@pytest.mark.parametrize("slave", [OLD, BROKEN], ids=["outputs", "failures"])
+@pytest.mark.parametrize("is_killed", [False, True], ids=["paused", "killed"])
+def test_old_results_of_a_standing_server(tmp_path: Path, slave: str, is_killed: bool) -> None:
+    """They come after the master has looked, and before the server has heard of the change."""
+    gate = tmp_path / "gate"
+    place = Place(tmp_path / "job", {**FILES, "app_slave.py": gated(slave, gate)})
+    server, _ = serve(place, "--workers=1")
+    try:
+        leave_jobs_and_edit(place)
+        if is_killed:
+            before_it_connects = crash("lock", ".pyboinc/local/standing")
+            assert place.run(environ=before_it_connects, command=ALONE).killed
+        else:
+            master = pause_after_the_look(place)
+        gate.touch()
+        until(lambda: len(place.names("new")) == 2, server)
+        assert place.crashed()
+        assert_all_new(place.start(command=ALONE) if is_killed else master)
+    finally:
+        stop(server)
+
+
+def test_an_old_result_of_a_data_file_that_was_edited(tmp_path: Path) -> None:
+    """The slave's archive is the same then; what it reads by an absolute path is not."""
+    gate, began, data = tmp_path / "gate", tmp_path / "began", tmp_path / "data.txt"
+    data.write_text("old")
+    slave = (
+        "from pyboinc import *\ntext = open(pyboinc_get_input()).read()\n"
+        f"open({str(began)!r}, 'w')\n{gated('pyboinc_return_output(text)', gate)}"
+    )
+    master_text = MASTER.replace("int(line)", "line.strip()")
+    files = {"app_master.py": master_text, "app_slave.py": slave, "numbers.txt": f"{data}\n" * 2}
+    place = Place(tmp_path / "job", files)
+    server, _ = serve(place, "--workers=1")
+    try:
+        assert place.run(environ=WHEN_JOBS_ARE_MADE, command=ALONE).killed and place.crashed()
+        until(began.exists, server)
+        data.write_text("new")
+        master = pause_after_the_look(place)
+        gate.touch()
+        until(lambda: len(place.names("new")) == 2, server)
+        assert place.crashed()
+        assert_all_new(master)
+    finally:
+        stop(server)
+
+
+# A real project.
+
+
+@pytest.fixture
+def world(tmp_path: Path) -> Iterator[World]:
+    """A project whose daemons and volunteers work when they are told to."""
+    mariadb.require()
+    world = World(StandIn(tmp_path / "project"))
+    yield world
+    world.close()
+    world.project.close()
+
+
+@pytest.fixture
+def place(tmp_path: Path, world: World) -> Place:
+    return BoincPlace(tmp_path / "job", world.project, FILES)
+
+
+@pytest.mark.parametrize("slave", [OLD, BROKEN], ids=["outputs", "failures"])
+def test_old_results_of_a_project(place: Place, world: World, slave: str) -> None:
+    """They come after a master has noted the change, and was killed before it told the project."""
+    (place / "app_slave.py").write_text(slave)
+    leave_jobs_and_edit(place)
+    assert place.run(environ=crash("begin batch")).killed
+    world.settle()
+    with world.at_work():
+        assert_all_new(place.start())
+
+
+def test_old_results_of_a_later_phase(place: Place, world: World) -> None:
+    """The phase before it has no result to ask about, since it makes no calls."""
+    text = MASTER.replace("outputs = []", "outputs = []\npyboinc_master(lambda: None, print)")
+    (place / "app_master.py").write_text(text)
+    assert place.run(environ=crash("publish", "pyboinc_checkpoint", 3)).killed and place.crashed()
+    assert place.workunits("1") == ["1_0", "1_1"]
+    (place / "app_slave.py").write_text(NEW)
+    master = place.start(environ=crash("make jobs", what="pause"))
+    until((place / "crashed").exists, master)
+    world.settle()
+    assert place.crashed()
+    with world.at_work():
+        assert_all_new(master)
+
+
+def test_an_old_output_after_old_failures(place: Place, world: World) -> None:
+    """All jobs so far have failed, so they are tried again; then the other one succeeds."""
+    world.fate = lambda name: "error" if name.startswith("pyb_1_0_") else "vanish"
+    assert place.run(environ=WHEN_JOBS_ARE_MADE).killed and place.crashed()
+    world.settle()
+    assert place.run(environ=crash("retire", "*.error")).killed and place.crashed()
+    (place / "app_slave.py").write_text(NEW)
+    master = pause_after_the_look(place)
+    world.fate = lambda name: "run"
+    world.late("pyb_1_1", fate="run")
+    world.settle()
+    assert place.crashed()
+    with world.at_work():
+        assert_all_new(master)
+    assert place.directory().run_record.withdrawn == []  # or the next edit would not ask for it
+
+
+def edit_with_outputs_on_their_way(place: Place, world: World) -> None:
+    """Edit the slave, and let the project validate both jobs of the old one and deliver none."""
+    leave_jobs_and_edit(place)
+    world.assimilator_ended = "it is stopped"
+    world.settle()
+    world.assimilator_ended = ""
+
+
+def test_old_outputs_that_wait_for_the_assimilator(place: Place, world: World) -> None:
+    """Their jobs are finished when the master looks, and they are delivered when it has gone."""
+    edit_with_outputs_on_their_way(place, world)
+    assert place.run(environ=WHEN_JOBS_ARE_MADE).killed
+    world.settle()
+    assert_all_new(place.start())
+
+
+@pytest.mark.parametrize("program", ["cp", "mv"])
+def test_an_old_output_that_the_assimilator_has_in_hand(
+    place: Place, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
+) -> None:
+    """Its script has looked at the list of replaced jobs just before the master writes that."""
+    edit_with_outputs_on_their_way(place, world)
+    began, gate, slow = tmp_path / "began", tmp_path / "gate", tmp_path / "bin" / program
+    slow.parent.mkdir()
+    waits = f"touch {began}; until [ -e {gate} ]; do sleep 0.01; done"
+    slow.write_text(f'#!/bin/sh\n{waits}\nexec /bin/{program} "$@"\n')
+    slow.chmod(0o755)
+    monkeypatch.setenv("PATH", str(slow.parent), prepend=":")
+    with world.at_work():
+        master = place.start(environ=crash("begin batch", what="pause"))
+        try:
+            until(lambda: began.exists() and place.crashed(), master)
+            until((place / "pyboinc_checkpoint").exists, master)
+        finally:
+            gate.touch()
+        assert_all_new(master)
+
+
+def test_a_cancellation_lets_no_old_result_in(place: Place, world: World) -> None:
+    """``pyboinc cancel`` does not tell the project of the new slave; the next master does."""
+    edit_with_outputs_on_their_way(place, world)
+    assert place.run(environ=crash("begin batch")).killed
+    assert place.run(command=(*VERB, "cancel")).code == 0
+    with world.at_work():
+        assert_all_new(place.start())
+
+
+# A lab.
+
+
+@pytest.mark.parametrize("flags", [(), ("--accept-changes",)], ids=["edited", "accepted"])
+def test_old_results_that_wait_at_a_lab(tmp_path: Path, flags: tuple[str, ...]) -> None:
+    """They were computed while the laptop was away, and count only if the user says so."""
+    lab, place = LabSite(tmp_path), Place(tmp_path / "job", FILES)
+    try:
+        ann = lab.invite("ann")
+        master = begin(place, ann)
+        until((place / "pyboinc_checkpoint").exists, master)
+        until(lambda: "is_started" in next(lab.place.path.rglob("about.json")).read_text(), master)
+        master.kill()
+        master.communicate()
+        (place / "app_slave.py").write_text(NEW)
+        computer = OfficeComputer(lab.address, lab.word, 0)
+        computer.answer = lambda _: codec.encode("old")
+        while len(list(lab.place.path.glob("people/ann/*/new/*.out"))) < 2:
+            computer.ask_lab()
+            computer.work()
+            assert pause(lab.process)
+        computer.answer = lambda _: codec.encode("new")
+        master = begin(place, ann, *flags)
+        while pause(master):
+            with suppress(OSError, HTTPException):  # its project restarts for the new slave
+                computer.ask_lab()
+                computer.work()
+        run = finish(master)
+        assert run.stdout == ("old old\n" if flags else "new new\n"), run
+    finally:
+        lab.kill(signal.SIGTERM)
+
+
+def test_old_results_at_the_project_behind_a_lab(
+    tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The lab passes the change on, and knows nothing of the master's mark."""
+    project = world.project
+    flags = "--project", str(project.root), "--signing-key", str(project.key)
+    lab = LabSite(tmp_path, *flags, "--batch-user", "ada@example.org")
+    try:
+        monkeypatch.setenv("XDG_CONFIG_HOME", lab.invite("ann")["XDG_CONFIG_HOME"])
+        monkeypatch.setenv("PYBOINC_BACKEND", "lab")
+        place = Place(tmp_path / "job", FILES)
+        edit_with_outputs_on_their_way(place, world)
+        master = place.start(command=ALONE)
+        until((place / "pyboinc_checkpoint").exists, master)
+        with world.at_work():
+            assert_all_new(master)
+    finally:
+        lab.kill(signal.SIGTERM)
+
+
+# Results that nobody asked for when the slave was edited.
+
+
+@pytest.mark.parametrize(
+    "step",
+    [
+        None,
+        ("publish", ".pyboinc/run.json"),
+        ("begin batch",),
+        ("set aside", "*.out", 2),
+        ("publish", ".pyboinc/run.json", 4),
+    ],
+    ids=str,
+)
+def test_old_results_of_calls_that_are_made_again(tmp_path: Path, step: Any) -> None:
+    """The program asks for them only after the switch.  They are set aside, despite any kill."""
+    place = Place(tmp_path / "job", FILES)
+    assert place.run().stdout == "old old\n"
+    (place / "numbers.txt").write_text("2\n3\n")
+    assert place.run("--keep-results", environ=crash("begin batch")).killed and place.crashed()
+    (place / "app_slave.py").write_text(NEW)
+    if step is not None:
+        assert place.run(environ=crash(*step)).killed
+    assert_all_new(place.start())
+    (place / "numbers.txt").write_text("0\n1\n")
+    assert_all_new(place.start("--keep-results"))
+    assert len(list(place.path.glob(".pyboinc/previous/*/*.out"))) == 2
