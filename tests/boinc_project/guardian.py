@@ -42,7 +42,8 @@ def end_with_parent() -> None:
 def start(directory: Path) -> subprocess.Popen[bytes]:
     """Make a database in *directory* and start the server; raises if it does not come up."""
     user = [f"--user={getpass.getuser()}"]
-    data = [f"--datadir={directory / 'data'}"]
+    # A server that starts removes the temporary tables that it finds, also those of another.
+    data = [f"--datadir={directory / 'data'}", f"--tmpdir={directory}"]
     with open(directory / "log", "wb") as log:
         subprocess.run(
             [
