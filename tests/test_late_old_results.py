@@ -119,6 +119,52 @@ def test_an_old_result_of_a_data_file_that_was_edited(tmp_path: Path) -> None:
         stop(server)
 
 
+ADDS_TWICE = """
+import time
+from pyboinc import *
+
+data, began = pyboinc_get_input()
+texts = pyboinc_load_checkpoint() or []
+while len(texts) < 2:
+    texts.append(open(data).read())
+    pyboinc_save_checkpoint(texts)
+    if began and texts == ["old"]:
+        open(began, "w").close()
+        time.sleep(600)
+pyboinc_return_output("+".join(texts))
+"""
+
+CALLS_WITH_PATHS = """
+import os
+from pyboinc import pyboinc_call, pyboinc_master
+
+def make_calls():
+    data, began = (os.path.abspath(f"../{name}") for name in ("data.txt", "began"))
+    for signal_file in SIGNAL_FILES:
+        pyboinc_call("app_slave.py", (data, signal_file and began))
+
+outputs = []
+pyboinc_master(make_calls, lambda output: (outputs.append(output), open("../handled", "w").close()))
+print(*outputs)
+"""
+
+
+@pytest.mark.parametrize("has_result", [False, True], ids=["no result", "accepted"])
+def test_a_checkpoint_of_a_data_file_that_was_edited(tmp_path: Path, has_result: bool) -> None:
+    """The job begins anew, or its output would be made of both versions of the file."""
+    (tmp_path / "data.txt").write_text("old")
+    text = CALLS_WITH_PATHS.replace("SIGNAL_FILES", "False, True" if has_result else "[True]")
+    place = Place(tmp_path / "job", {"app_master.py": text, "app_slave.py": ADDS_TWICE})
+    master = place.start("--workers=1")
+    awaited = ["began", "handled"] if has_result else ["began"]
+    until(lambda: all((tmp_path / name).exists() for name in awaited), master)
+    master.send_signal(signal.SIGINT)
+    finish(master)
+    (tmp_path / "data.txt").write_text("new")
+    run = place.run("--workers=1", *["--accept-changes"] * has_result)
+    assert (run.stdout, run.code) == ("old+old " * has_result + "new+new\n", 0), run
+
+
 # A real project.
 
 

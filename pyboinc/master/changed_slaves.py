@@ -83,7 +83,9 @@ def update_slaves(
         _withdraw_failed_jobs(directory)
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
         switched = _use_current_slaves(directory, packer, phase, accept, generated)
-        if changes and not accept:
+        if changes and find_changed_reads(directory):
+            _restart_jobs(directory, keep_outcomes=accept)
+        elif changes and not accept:
             _mark_as_outdated(directory, switched)
         record_changed_reads(directory, accept)  # last: from now on they are no changes
     return case.message.format(
@@ -132,7 +134,7 @@ def _use_current_slaves(
 
     With *accept*, earlier results stay valid for that version, and it also takes over the jobs of
     other phases that ``pyboinc rerun`` has selected.  Return the archives, as jobs name them, that
-    have changed; all of *phase* if none has, since a change may be in a package or a data file.
+    have changed; all of *phase* if none has, since the change may be in a package.
     """
     record, versions = directory.run_record, SlaveVersions(directory)
     ran = {old: record.archive_to_run(old) for old in chain(*directory.spool.archives.values())}
@@ -163,6 +165,26 @@ def _mark_as_outdated(directory: JobDirectory, archives: Set[str]) -> None:
     record, spool = directory.run_record, directory.spool
     if jobs := [job.sequence for job in spool.calls(0, len(spool)) if job.bundle in archives]:
         record.mark_for_rerun(OUTDATED, jobs)
+        directory.save(record)
+
+
+def _restart_jobs(directory: JobDirectory, keep_outcomes: bool) -> None:
+    """Have jobs begin anew after a change to a file that some slave has read outside its archive.
+
+    The backend sees no new archive then, and would resume them from their checkpoints.  So they
+    are also withdrawn before they are reissued.
+    """
+    record, spool = directory.run_record, directory.spool
+    jobs = {
+        job.sequence
+        for job in spool.calls(0, len(spool))
+        if not job.slave.endswith(FUNCTION_SUFFIX)
+    }
+    if keep_outcomes:
+        jobs -= {outcome.sequence for outcome in directory.outcomes()}
+    if jobs:
+        record.mark_for_rerun(OUTDATED, jobs)
+        record.withdrawn = as_ranges(sorted(jobs.union(jobs_in(record.withdrawn))))
         directory.save(record)
 
 

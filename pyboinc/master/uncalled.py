@@ -136,6 +136,8 @@ def reissue_reruns(directory: JobDirectory, backend: Backend) -> None:
     jobs = record.jobs_to_redo()
     if not jobs.isdisjoint(directory.journal.handled.jobs):  # `pyboinc rerun` was killed
         directory.journal.forget(jobs)
+    if to_restart := sorted(jobs.intersection(jobs_in(record.withdrawn))):
+        backend.withdraw(to_restart)
     # The backend may have delivered old outcomes since the jobs were marked.
     outcomes = {file: at for file, at in directory.outcomes().items() if file.sequence in jobs}
     directory.discard(file for file in outcomes if file.kind == ERROR)
