@@ -330,3 +330,54 @@ def test_what_clients_do_not_see_is_said_before_they_begin(tmp_path: Path, stand
     assert (run.stdout, run.stderr.count("has set rates.rate, and its slaves")) == (ANSWER, 1), run
     if server is not None:
         assert stop(server).code == 0
+
+
+POOL = """
+import os, time
+from pyboinc import Executor
+
+def square(number):
+    return number ** 2
+
+def print_sum(count):
+    with Executor() as pool:
+        print("The answer is", sum(pool.map(square, range(count))))
+
+if __name__ == "__main__":
+    if "GATE" in os.environ:
+        print_sum(2)
+        os.mkdir(os.environ["GATE"])
+        while os.path.exists(os.environ["GATE"]):
+            time.sleep(0.02)
+    print_sum(8)
+"""
+
+
+def test_a_pool_s_jobs_outlive_it_at_a_server_that_stands(tmp_path: Path) -> None:
+    """Standing: they need no copy of the program, which clients and its workers can't reach."""
+    place = place_of(tmp_path / "job", 8)
+    (place / "app_master.py").write_text(POOL)
+    server, _ = serve(place)  # without workers
+    first = place.start(command=ALONE)
+    until(made(place, 2), first, server)  # of four calls each
+    kill(first)
+    assert stop(server).code == 0
+    server, _ = serve(place, "--workers=2")
+    run = place.run(command=ALONE)
+    assert stop(server).code == 0
+    assert run.stdout == ANSWER, run
+    assert place.select("select count(*) from result where outcome = 1") == [(2,)]
+    assert made(place, 2)(), "no job was made twice"
+
+
+def test_a_later_pool_uses_a_server_that_has_come_meanwhile(tmp_path: Path) -> None:
+    """Standing: a program may live for long, as a notebook does."""
+    place, gate = place_of(tmp_path / "job", 8), tmp_path / "gate"
+    (place / "app_master.py").write_text(POOL)
+    program = place.start(command=ALONE, environ={"GATE": str(gate)})
+    until(gate.exists, program)
+    server, _ = serve(place, "--workers=2")
+    gate.rmdir()
+    run = finish(program)
+    assert stop(server).code == 0
+    assert run.stdout == f"The answer is 1\n{ANSWER}", run
