@@ -15,6 +15,7 @@ import pytest
 
 from pyboinc import codec
 from pyboinc.worker import processes
+from pyboinc.worker.processes import open_pidfd
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance, Worker
 
@@ -133,7 +134,7 @@ def await_end(*pids: int) -> None:
     """Return when none of the processes *pids* is there any more."""
     for pid in pids:
         try:
-            descriptor = os.pidfd_open(pid)
+            descriptor = open_pidfd(pid)
         except ProcessLookupError:
             continue
         try:

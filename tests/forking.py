@@ -13,6 +13,8 @@ import marshal
 import os
 import select
 
+from pyboinc.worker.processes import open_pidfd
+
 LONGEST = 1 << 17
 """Bytes of a request: more does not go into one message."""
 
@@ -66,7 +68,7 @@ class Forking:
         for one in descriptors:
             os.close(one)
         asker.send(marshal.dumps(process))
-        descriptor = os.pidfd_open(process)
+        descriptor = open_pidfd(process)
         self._running[descriptor] = process, asker
         self._poller.register(descriptor, select.POLLIN)
 

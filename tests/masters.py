@@ -26,6 +26,7 @@ import starter
 from forks import HOOKS
 
 from pyboinc.jobdir import JobDirectory
+from pyboinc.worker.processes import open_pidfd
 
 PATIENCE = 120.0
 """Seconds after which a run counts as hanging; nothing is asserted about shorter times."""
@@ -311,7 +312,7 @@ def processes_of(path: str) -> Iterator[int]:
 def wait_for_end(process: int) -> None:
     """Wait until a process has ended, which need not be a child of this one."""
     try:
-        descriptor = os.pidfd_open(process)
+        descriptor = open_pidfd(process)
     except ProcessLookupError:
         return
     try:

@@ -526,15 +526,13 @@ def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
     assert holder.stdout is not None
     child = int(holder.stdout.readline())
     assert locks.lock_holder(path) == holder.pid
-    descriptor = os.pidfd_open(child)
     holder.kill()
     holder.communicate()
     os.close(locks.take_lock(path))
     try:
-        signal.pidfd_send_signal(descriptor, signal.SIGKILL)
+        os.kill(child, signal.SIGKILL)
     except ProcessLookupError:
         pass
-    os.close(descriptor)
 
 
 POOL = """

@@ -1380,3 +1380,26 @@ def test_refuses_the_arguments_that_a_pool_of_processes_refuses(
     (name,) = made_with | mapped_with
     with pytest.raises(error, match=name):
         pyboinc.Executor(directory=tmp_path, **made_with).map(abs, [1], **mapped_with)
+
+
+WITHOUT_NEWER_CALLS = """
+import os
+import pyboinc
+
+for name in "pidfd_open", "memfd_create":
+    vars(os).pop(name, None)
+log = open("log.txt", "w")
+
+def square(number):
+    print(number, file=log, flush=True)
+    return number**2
+
+if __name__ == "__main__":
+    with pyboinc.Executor(1) as pool:
+        print(*pool.map(square, range(3)))
+"""
+
+
+def test_a_python_that_was_built_for_old_systems(tmp_path: Path) -> None:
+    """That of conda has no ``os.pidfd_open`` and no ``os.memfd_create``."""
+    assert Script(tmp_path, WITHOUT_NEWER_CALLS).go().stdout == "0 1 4\n"

@@ -20,6 +20,7 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.lab.project_server import ProjectOptions
 from pyboinc.worker import processes
 from pyboinc.worker.channel import open_channel
+from pyboinc.worker.processes import open_pidfd
 
 
 class ProjectBackend(ServedBackend):
@@ -97,7 +98,7 @@ class _ForkedProcess:
 
     def __init__(self, pid: int) -> None:
         try:
-            self._pidfd: int | None = os.pidfd_open(pid)
+            self._pidfd: int | None = open_pidfd(pid)
         except ProcessLookupError:
             self._pidfd = None
 

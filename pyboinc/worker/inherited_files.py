@@ -13,6 +13,8 @@ import stat
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from pyboinc.worker.processes import open_file_in_memory
+
 
 class OpenFile(NamedTuple):
     """A file that a process has open.  Stored outputs refer to this class by name."""
@@ -58,7 +60,7 @@ class LogCapture:
                 offset = os.fstat(file.descriptor).st_size
             self._originals[file.descriptor] = os.dup(file.descriptor)
             self._offsets[file.descriptor] = file, offset
-            buffer = os.memfd_create("log")
+            buffer = open_file_in_memory("log")
             os.ftruncate(buffer, offset)  # so that tell() gives the same position as in the program
             os.lseek(buffer, offset, os.SEEK_SET)
             fcntl.fcntl(buffer, fcntl.F_SETFL, os.O_APPEND)

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import ctypes
 import getpass
-import os
 import select
 import shutil
 import signal
@@ -19,6 +18,8 @@ import subprocess
 import sys
 import time
 from pathlib import Path
+
+from pyboinc.worker.processes import open_pidfd
 
 _SMALL = (
     "--innodb-buffer-pool-size=64M",
@@ -84,7 +85,7 @@ def start(directory: Path) -> subprocess.Popen[bytes]:
 
 def main(directory: Path, process: int) -> None:
     """Keep the server until *process* has ended."""
-    other = os.pidfd_open(process)
+    other = open_pidfd(process)
     server = None
     try:
         try:

@@ -28,6 +28,7 @@ from _pytest.runner import runtestprotocol
 
 from mutants import KILLED
 from mutants.swapping import Functions, only_functions_differ
+from pyboinc.worker.processes import open_pidfd
 
 PASSED, FAILED = 77, 1  # a mutant may well end its process with 0
 PR_SET_CHILD_SUBREAPER = 36
@@ -179,7 +180,7 @@ class Runner:
         child = os.fork()
         if child == 0:
             _be_child(run, place)
-        waiting = os.pidfd_open(child)
+        waiting = open_pidfd(child)
         ended, _, _ = select.select([waiting], [], [], limit)
         os.close(waiting)
         if not ended:

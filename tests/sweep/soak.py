@@ -23,6 +23,7 @@ from pathlib import Path
 
 from masters import PATIENCE, Place, Run, crash, finish
 
+from pyboinc.worker.processes import open_pidfd
 from sweep import Part
 
 JOBS = int(os.environ.get("PYBOINC_SOAK_JOBS", "100000"))
@@ -280,7 +281,7 @@ class Soak:
 
     def _marks(self, master: int) -> Iterator[tuple[int, str]]:
         """Yield each count of results at which the program waits, with their order."""
-        ended = os.pidfd_open(master)
+        ended = open_pidfd(master)
         try:
             while True:
                 # Before the first mark all of the jobs are made.

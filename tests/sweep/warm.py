@@ -17,7 +17,7 @@ import forks
 import masters
 from masters import Run
 
-from pyboinc.worker.processes import children
+from pyboinc.worker.processes import children, open_file_in_memory, open_pidfd
 
 ready = False
 """Whether this process is one whose forks are masters (:func:`make_ready`)."""
@@ -41,7 +41,7 @@ def run(
 
     *play* is run instead of the program, if it is given.
     """
-    out, error = os.memfd_create("stdout"), os.memfd_create("stderr")
+    out, error = open_file_in_memory("stdout"), open_file_in_memory("stderr")
     command = [sys.executable, "app_master.py", *flags]
     ours = {name: text for name, text in os.environ.items() if not name.startswith("PYBOINC_")}
     process = os.fork()
@@ -61,7 +61,7 @@ def run(
 
 def _wait(process: int) -> tuple[bool, int]:
     """Wait for the end of a process; one that hangs says where it and those behind it are."""
-    descriptor = os.pidfd_open(process)
+    descriptor = open_pidfd(process)
     ended, _, _ = select.select([descriptor], [], [], masters.PATIENCE)
     if not ended:
         for one in _family(process):
