@@ -65,7 +65,7 @@ def socket() -> str:
                 {**{n: v for n, v in os.environ.items() if "COV" not in n}, "PATH": PATH},
                 # Nobody is to wait for its end because it has a pipe of theirs.
                 file_actions=[(os.POSIX_SPAWN_OPEN, n, os.devnull, os.O_RDWR, 0) for n in range(3)],
-                setsid=True,
+                setpgroup=0,
             )
         deadline = time.monotonic() + PATIENCE
         while not (directory / "ready").exists():

@@ -197,7 +197,8 @@ def _requirement(name: str) -> str:
 def _installed_versions() -> dict[str, str]:
     """Return the locally installed versions, which the user's code was tested with."""
     # The first on sys.path wins.  An interrupted pip leaves distributions without a version.
-    versions = {package.name: package.version or "" for package in reversed([*distributions()])}
+    headers = [package.metadata for package in reversed([*distributions()])]
+    versions = {each["Name"]: each["Version"] for each in headers if each and "Version" in each}
     public = {name: version.partition("+")[0] for name, version in versions.items()}  # no "+cpu"
     return {name: number for name, number in public.items() if _VERSION_PATTERN.fullmatch(number)}
 
