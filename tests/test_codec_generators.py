@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pickle
 import random
+from contextlib import suppress
 from pathlib import Path, PurePosixPath, PureWindowsPath
 from typing import Any
 
@@ -26,8 +27,10 @@ GENERATORS = {
     "with a larger pool": np.random.default_rng(np.random.SeedSequence(3, pool_size=8)),
     "of the system's seed": np.random.default_rng(),
     "of a number of numpy": np.random.default_rng(np.int64(3)),
-    "of lists of seeds": np.random.default_rng([[3, np.uint32(4)], [5]]),
+    "of seeds of two types": np.random.default_rng([3, np.uint32(4)]),
 }
+with suppress(TypeError):  # numpy 2.5 takes no nested seeds
+    GENERATORS["of lists of seeds"] = np.random.default_rng([[3, np.uint32(4)], [5]])
 
 
 @pytest.mark.parametrize("name", GENERATORS)

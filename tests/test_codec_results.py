@@ -243,3 +243,12 @@ def test_what_a_result_holds_may_keep_it_at_home() -> None:
 def test_their_operators_are_rebuilt_by_value() -> None:
     """scipy's LinearOperator has a `__new__`, which only checks."""
     assert type(new_rebuilder(optimize.LbfgsInvHessProduct)) is not RefusingRebuilder
+
+
+def test_a_host_does_not_choose_the_array_namespace() -> None:
+    """Hostile bytes: methods of scipy 1.18 call the functions of whatever is in `_xp`."""
+    result = stats.binomtest(3, 9)
+    expected = result.proportion_ci()
+    vars(result)["_xp"] = "os"
+
+    assert codec.decode(pickle.dumps(result), ModuleRegistry([])).proportion_ci() == expected

@@ -36,6 +36,9 @@ RESULT_SUFFIXES = ("Result", "Results", "Solution", "DenseOutput", "InvHessProdu
 
 SPARSE_CLASS_NAMES = ("csr_matrix", "csc_matrix", "csr_array", "csc_array")
 
+NAMESPACE = "_xp"
+"""The attribute in which some objects of scipy 1.18 keep the module of their array functions."""
+
 
 def imported_attribute(module: str, name: str) -> Any:
     """Return the (possibly dotted) attribute *name* of an already imported *module*, or None."""
@@ -84,7 +87,10 @@ def why_not_rebuildable(cls: type, trusted: bool = False) -> str | None:
         return None
     if class_attribute(cls, "__del__") is not None:
         return f"{full_name(cls)} has a __del__, which would run (trusted_setstate allows it)"
-    if class_attribute(cls, "__setstate__") is not None and not has_dataclass_state(cls):
+    setstate = class_attribute(cls, "__setstate__")
+    # That of scipy's operators only restores the array namespace, which their rebuilder does too.
+    of_operators = imported_attribute("scipy.sparse.linalg", "LinearOperator.__setstate__")
+    if setstate is not None and setstate is not of_operators and not has_dataclass_state(cls):
         return f"{full_name(cls)} has its own __setstate__ (trusted_setstate allows it)"
     return None
 
@@ -111,6 +117,13 @@ def _has_built_in_new(cls: type) -> bool:
 def is_scipy_bunch(cls: type) -> bool:
     """Return whether *cls* is a "tuple bunch" of scipy: a named tuple with extra attributes."""
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
+
+
+def keeps_array_namespace(cls: type) -> bool:
+    """Return whether the installed scipy gives instances of *cls* a module of array functions."""
+    of_scipy = (base for base in cls.__mro__ if str(base.__module__).startswith("scipy."))
+    inits = (base.__dict__.get("__init__") for base in of_scipy)
+    return any(type(init) is FunctionType and NAMESPACE in init.__code__.co_names for init in inits)
 
 
 def slots_of(cls: type) -> dict[str, Any]:

@@ -9,6 +9,7 @@
   `numpy.memmap` is written as an ordinary array.
 * ``Box[int](1)`` is written as ``Box(1)``, without the ``__orig_class__`` attribute that `typing`
   adds and the loader would reject.
+* An object of scipy is written without its array namespace, a module that the loader puts back.
 
 `dumps_in_order` also sorts sets, whose iteration order depends on per-process string hashes.
 """
@@ -24,7 +25,7 @@ from io import BytesIO
 from pickle import Pickler
 from types import ModuleType
 
-from pyboinc.codec.class_checks import SCALARS, is_scipy_bunch
+from pyboinc.codec.class_checks import NAMESPACE, SCALARS, is_scipy_bunch, keeps_array_namespace
 from pyboinc.codec.load_context import PROTOCOL
 
 TYPE_CHECKING = False
@@ -81,14 +82,18 @@ def reduce_scipy_bunch(item: Any) -> tuple[Any, ...]:
 
 
 def reduce_object(item: Any) -> Any:
-    """Return the reduce value that `pickle` would use for *item*, without ``__orig_class__``."""
+    """Return the reduce value that `pickle` would use for *item*, less what does not travel."""
     registered_reducer = copyreg.dispatch_table.get(type(item))
     reduced = (
         item.__reduce_ex__(PROTOCOL) if registered_reducer is None else registered_reducer(item)
     )
     if type(reduced) is not tuple or len(reduced) < 3:
         return reduced
-    return (*reduced[:2], _without_typing_attribute(reduced[2]), *reduced[3:])
+    state = _without_typing_attribute(reduced[2])
+    has_module = type(state) is dict and type(state.get(NAMESPACE)) is ModuleType
+    if has_module and keeps_array_namespace(type(item)):
+        state = {name: value for name, value in state.items() if name != NAMESPACE}
+    return (*reduced[:2], state, *reduced[3:])
 
 
 def _reduce_member(member: Enum) -> tuple[Any, ...]:
@@ -123,7 +128,8 @@ def _reduce_portably(item: Any) -> Any:
         return reduce_scipy_bunch(item)
     if issubclass(cls, Enum):
         return _reduce_member(item)
-    if _TYPING_ATTRIBUTE in getattr(item, "__dict__", ()):
+    attributes = getattr(item, "__dict__", ())
+    if _TYPING_ATTRIBUTE in attributes or (NAMESPACE in attributes and keeps_array_namespace(cls)):
         return reduce_object(item)
     return NotImplemented
 

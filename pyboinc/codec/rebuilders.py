@@ -13,10 +13,10 @@ user has listed in ``trusted_setstate``, may run its ``__setstate__`` and ``__de
 
 from __future__ import annotations
 
-from types import MethodType
+from types import MethodType, ModuleType
 
 from pyboinc.codec import class_checks
-from pyboinc.codec.class_checks import SCALARS, class_attribute, imported_attribute
+from pyboinc.codec.class_checks import NAMESPACE, SCALARS, class_attribute, imported_attribute
 from pyboinc.codec.load_context import LoadContext, Refusal, safe_repr
 
 TYPE_CHECKING = False
@@ -207,6 +207,20 @@ class InstanceRebuilder(_AttributesRebuilder):
         if not self._hashed_fields <= values.keys():
             raise Refusal(f"{self.name} is used as a key before its fields are set")
         return [values[name] for name in self._hashed_fields]
+
+
+class NamespaceRebuilder(InstanceRebuilder):
+    """Rebuilds an object of scipy with an array namespace: always numpy's, whatever was sent."""
+
+    def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
+        super()._fill_dict(instance, attributes, context)
+        instance.__dict__[NAMESPACE] = imported_attribute("scipy._lib._array_api", "np_compat")
+
+    def attributes(self, instance: Any) -> dict[str, Any]:
+        values = super().attributes(instance)
+        if type(values.get(NAMESPACE)) is ModuleType:
+            del values[NAMESPACE]
+        return values
 
 
 class TupleRebuilder(_AttributesRebuilder):

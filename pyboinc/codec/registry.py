@@ -27,6 +27,7 @@ from pyboinc.codec.class_checks import (
     imported_attribute,
     is_enum,
     is_result_class,
+    keeps_array_namespace,
     result_package,
     why_not_rebuildable,
 )
@@ -188,6 +189,8 @@ def new_rebuilder(cls: type, trusted: bool = False) -> Rebuilder:
         return rebuilders.DictRebuilder(cls, trusted)
     if issubclass(cls, SCALARS):
         return rebuilders.ScalarRebuilder(cls, trusted)
+    if keeps_array_namespace(cls):
+        return rebuilders.NamespaceRebuilder(cls, trusted)
     return rebuilders.InstanceRebuilder(cls, trusted)
 
 
