@@ -235,7 +235,9 @@ def _flush() -> bool:
         except OSError as error:
             if stream is sys.stdout:
                 why = "".join(traceback.format_exception_only(error))
-                sys.stderr.write(f"Exception ignored in: {stream!r}\n{why}")
+                is_new = sys.version_info >= (3, 13)
+                where = "on flushing sys.stdout:" if is_new else f"in: {stream!r}"
+                sys.stderr.write(f"Exception ignored {where}\n{why}")
             return False
     return True
 

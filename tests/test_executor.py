@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import pickle
 import re
 import shutil
 import sys
@@ -725,10 +726,13 @@ def test_says_what_can_not_be_called_and_goes_on(tmp_path: Path) -> None:
     ran = Script(tmp_path, ODD).go()
     given = "; arguments are copied: pass plain values, and create the rest in the call"
     returned = "; a result is copied: return plain values, such as a list"
+    with open(__file__) as opened, pytest.raises(TypeError) as refusal:
+        pickle.dumps(opened)
+    file = str(refusal.value).removeprefix("cannot pickle ")  # Python's words vary
     said = [
         "1 1 1 1",
         "True",
-        f"TypeError cannot pickle '_io.TextIOWrapper' object{given}",
+        f"TypeError cannot pickle {file}{given}",
         f"TypeError cannot pickle '_thread.lock' object{given}",
         "NoneType 2",
         "TypeError 'int' object is not callable",

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -309,7 +310,8 @@ pyboinc_return_output(found)
 def test_a_slave_carries_nothing_of_the_masters(computer: Computer) -> None:
     """Environment: a forked slave has few modules loaded, and none that only a master needs."""
     names = computer.answer("import sys\npyboinc_return_output(sorted(sys.modules))")
-    assert not {"json", "difflib", "subprocess", "threading", "typing", "re"} & set(names)
+    assert not {"json", "difflib", "subprocess", "typing", "re"} & set(names)
+    assert "threading" not in names or sys.version_info >= (3, 13)  # there ctypes imports it
     assert "pyboinc.backends" not in names
     program = "import pyboinc.backends\npyboinc_return_output(pyboinc.backends.__name__)"
     assert computer.answer(program) == "pyboinc.backends"

@@ -17,6 +17,8 @@ from collections.abc import Callable
 from math import inf
 from typing import NamedTuple
 
+import numpy as np
+
 from pyboinc.project import Assimilation, Output
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.clock import Clock, gc_paused
@@ -61,7 +63,7 @@ class World:
         self.counters = self.server.counters
         self._outcomes: list[JobOutcome] = []
         self._stops_at_outcome = False
-        self._last_joins_at = float(population.joins_at.max())
+        self._last_joins_at = float(np.max(population.joins_at))
         report_sampler = ReportSampler(population)
         with gc_paused():
             self.hosts = [
