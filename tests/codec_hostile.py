@@ -511,6 +511,8 @@ def costs() -> Iterator[tuple[str, bytes]]:
             body += POP
         yield "deep " + what, pickled(body, get(300))
     yield "deep tuples", pickled(NONE, TUPLE1 * 150_000)
+    yield "deep tuples, cut short", pickled(NONE, TUPLE1 * 20_000)[:-1]
+    yield "deep dicts, outermost first", pickled((DICT + NONE) * 20_000, NONE, SETITEM * 20_000)
     yield (
         "deep objects",
         pickled(NONE, MEMO, *[_wrap(new(TYPES, "Plain"), "value", n) for n in range(0, 600, 2)]),

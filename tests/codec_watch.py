@@ -17,6 +17,7 @@ import numpy as np
 
 from pyboinc.codec import Budget, Registry, RejectedResult, decode
 from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
+from pyboinc.codec.loader import _free_what_was_built
 
 CLASSES = Registry.from_modules([codec_traps, codec_types])
 SECONDS, KILOBYTES = 0.1, 64 * 1024  # of the processor and of memory, for one file
@@ -33,8 +34,18 @@ def _watch(event: str, args: tuple[Any, ...]) -> None:
     # The loader asks for identities, and looks whether `dataclasses` wrote a __hash__; all
     # else would be the payload's doing.
     of_our_own = event == "builtins.id" or args[1:] == ("__code__",)
-    if _watching and not of_our_own:
+    if _watching and not of_our_own and not _is_freeing(event):
         WATCHED.append(event)
+
+
+def _is_freeing(event: str) -> bool:
+    """Whether *event* comes straight from the function that takes a refused value apart."""
+    global _watching
+    _watching = False  # to look at a frame is an event, too
+    caller = sys._getframe(1).f_back
+    is_ours = caller is not None and caller.f_code is _free_what_was_built.__code__
+    _watching = True
+    return is_ours and event in ("gc.get_referents", "object.__getattr__")
 
 
 sys.addaudithook(_watch)

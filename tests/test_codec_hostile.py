@@ -348,4 +348,4 @@ def test_a_deep_rejected_value_is_freed_safely() -> None:
     command = [sys.executable, "-c", program, here, os.path.dirname(here)]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True)
 
-    assert len(done.stdout.splitlines()) == 5, done.stdout
+    assert len(done.stdout.splitlines()) == 7, done.stdout

@@ -160,6 +160,12 @@ class LoadContext:
         del self.stack[start:]
         return items
 
+    def take_objects(self) -> list[Any]:
+        """Hand over all that holds the objects built so far, and forget it."""
+        holders = [self.stack, self.marks, self.memo, self.known_contents, self._filled]
+        self.stack, self.marks, self.memo, self.known_contents, self._filled = [], [], [], {}, {}
+        return holders
+
     def mark_filled(self, instance: Any) -> None:
         """Record that the attributes of *instance* are being set; reject a second attempt."""
         if id(instance) in self._filled:

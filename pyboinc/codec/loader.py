@@ -12,6 +12,9 @@ persistent ids only if the registry can resolve them (`persistent_load`).
 
 from __future__ import annotations
 
+import gc
+import sys
+
 from pyboinc.codec.inspection import validate_value
 from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal, describe_error
 from pyboinc.codec.opcodes import OPCODES, STOP
@@ -30,24 +33,47 @@ def load(context: LoadContext) -> Any:
     if not context.data.startswith((b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")):
         raise RejectedResult("not a pickle of protocol 2, 3, 4 or 5", 0)
     try:
-        value = _run_opcodes(context)
-    except IndexError:  # past the end of the data, the stack or the memo
+        _run_opcodes(context)
+    except IndexError as error:  # past the end of the data, the stack or the memo
+        _free_what_was_built(context, error)
         offset = context.opcode_offset
         if offset + 1 >= size:
             raise RejectedResult("the bytes end in the middle", size) from None
         raise RejectedResult("an opcode that needs more than is there", offset) from None
     except Exception as error:  # noqa: BLE001 - whatever hostile bytes can lead to
+        _free_what_was_built(context, error)
         cause = error if type(error) is NotInstalled else None
         raise RejectedResult(describe_error(error), context.opcode_offset) from cause
     try:
-        validate_value(value, context.rebuilders, context.budget, context.known_contents)
+        validate_value(context.stack[0], context.rebuilders, context.budget, context.known_contents)
     except Exception as error:  # noqa: BLE001 - whatever hostile values can lead to
+        _free_what_was_built(context, error)
         raise RejectedResult(describe_error(error)) from None
-    return value
+    return context.stack[0]
 
 
-def _run_opcodes(context: LoadContext) -> Any:
-    """Run the opcodes up to STOP, and return the one value that they leave on the stack."""
+def _free_what_was_built(context: LoadContext, error: Exception) -> None:
+    """Free a refused value one level at a time.
+
+    Python 3.13 would recurse 10,000 levels deep, which overflows the stack of a small thread.
+    """
+    parts = context.take_objects()
+    trace = error.__traceback__
+    while trace:  # its frames hold parts, too
+        try:
+            trace.tb_frame.clear()
+        except RuntimeError:  # the frame still runs, as that of `load` does
+            pass
+        trace = trace.tb_next
+    while parts:
+        if sys.getrefcount(parts[-1]) > 2:  # held by more than the list and this call
+            parts.pop()
+        else:
+            parts += gc.get_referents(parts.pop())
+
+
+def _run_opcodes(context: LoadContext) -> None:
+    """Run the opcodes up to STOP, which must leave one value on the stack."""
     for _ in range(context.budget.opcodes):
         context.opcode_offset = offset = context.position
         context.position = offset + 1
@@ -65,4 +91,3 @@ def _run_opcodes(context: LoadContext) -> Any:
         raise Refusal("there are bytes after the end of the pickle")
     if len(context.stack) != 1 or context.marks:
         raise Refusal("the pickle does not end with exactly one value")
-    return context.stack[0]
