@@ -148,6 +148,7 @@ def encrypted(tmp_path: Path, certificate: Path) -> Iterator[Site]:
     site = Site(tmp_path, at, Certificate(certificate, certificate))
     yield site
     site.stop()
+    site.bench.emulator.store.close()
 
 
 def say_hello(site: Site, trusted: Path) -> bytes:
