@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import random
+import socket
 import subprocess
 import sys
 from fnmatch import fnmatchcase
@@ -15,7 +16,7 @@ import pytest
 from masters import Run
 from sweep.stages import Point, Stage
 from sweep.syscalls import Trial, check_message
-from sweep.tracing import ROLES, STRACE, Call, Fault
+from sweep.tracing import ROLES, STRACE, Call, Fault, Tracer
 from variants import swept_except
 
 pytestmark = [
@@ -133,6 +134,18 @@ def test_calls_are_named_as_in_any_run() -> None:
     assert Call("read", '3<pipe:[1234]>, "x", 1) = 1', False).about("/a/job") == "read pipe:"
     assert Call("write", '1<pipe:[1234]>, "x", 1) = 1', False).standard
     assert not Call("write", '11<pipe:[1234]>, "x", 1) = 1', False).standard
+
+
+@pytest.mark.parametrize("said", [b"", b"keeper,1"], ids=["killed before it spoke", "not meant"])
+def test_a_process_that_is_not_traced_is_let_go(said: bytes) -> None:
+    """The sweep: the tracer closes its end, and leaves no socket to the garbage collector."""
+    with Tracer("master") as tracer, socket.socket(socket.AF_UNIX) as process:
+        process.connect("\0" + tracer.environ["PYBOINC_TEST_TRACER"])
+        process.sendall(said)
+        process.shutdown(socket.SHUT_WR)
+        process.settimeout(20)
+        assert process.recv(1) == b""
+    assert not tracer.traced
 
 
 def test_faults_as_strace_is_told() -> None:

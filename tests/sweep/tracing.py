@@ -163,10 +163,9 @@ class Tracer:
             except OSError:
                 return  # shut down: the run has ended
             role, _, number = line.recv(100).decode().partition(",")
-            if not number:
-                continue  # it was killed before it could say who it is
-            self.processes[role].append(int(number))
-            if self._is_meant(role):
+            if number:  # or it was killed before it could say who it is
+                self.processes[role].append(int(number))
+            if number and self._is_meant(role):
                 thread = threading.Thread(target=self._trace, args=(int(number), line))
                 self._threads.append(thread)
                 thread.start()
