@@ -252,3 +252,10 @@ def test_a_host_does_not_choose_the_array_namespace() -> None:
     vars(result)["_xp"] = "os"
 
     assert codec.decode(pickle.dumps(result), ModuleRegistry([])).proportion_ci() == expected
+
+
+def test_only_what_had_an_array_namespace_gets_one() -> None:
+    """Values: a result of scipy comes back with the attributes that it had, and no other."""
+    for result in (stats.binomtest(3, 9), stats.bootstrap([X], np.mean, n_resamples=9)):
+        again = codec.decode(codec.encode(result), ModuleRegistry([]))
+        assert vars(again).keys() == vars(result).keys()

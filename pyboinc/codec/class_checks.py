@@ -87,10 +87,8 @@ def why_not_rebuildable(cls: type, trusted: bool = False) -> str | None:
         return None
     if class_attribute(cls, "__del__") is not None:
         return f"{full_name(cls)} has a __del__, which would run (trusted_setstate allows it)"
-    setstate = class_attribute(cls, "__setstate__")
-    # That of scipy's operators only restores the array namespace, which their rebuilder does too.
-    of_operators = imported_attribute("scipy.sparse.linalg", "LinearOperator.__setstate__")
-    if setstate is not None and setstate is not of_operators and not has_dataclass_state(cls):
+    has_setstate = class_attribute(cls, "__setstate__") is not None
+    if has_setstate and not has_dataclass_state(cls) and not _has_operator_state(cls):
         return f"{full_name(cls)} has its own __setstate__ (trusted_setstate allows it)"
     return None
 
@@ -119,11 +117,15 @@ def is_scipy_bunch(cls: type) -> bool:
     return issubclass(cls, tuple) and class_attribute(cls, "_extra_fields") is not None
 
 
-def keeps_array_namespace(cls: type) -> bool:
-    """Return whether the installed scipy gives instances of *cls* a module of array functions."""
-    of_scipy = (base for base in cls.__mro__ if str(base.__module__).startswith("scipy."))
-    inits = (base.__dict__.get("__init__") for base in of_scipy)
-    return any(type(init) is FunctionType and NAMESPACE in init.__code__.co_names for init in inits)
+def has_scipy_state(cls: type) -> bool:
+    """Return whether scipy decides what the attributes of *cls* mean, `NAMESPACE` among them."""
+    return str(cls.__module__).startswith("scipy.") or _has_operator_state(cls)
+
+
+def _has_operator_state(cls: type) -> bool:
+    """Return whether *cls* has the ``__setstate__`` of scipy's operators: it sets `NAMESPACE`."""
+    of_operators = imported_attribute("scipy.sparse.linalg", "LinearOperator.__setstate__")
+    return of_operators is not None and class_attribute(cls, "__setstate__") is of_operators
 
 
 def slots_of(cls: type) -> dict[str, Any]:

@@ -160,7 +160,7 @@ class LoadContext:
         del self.stack[start:]
         return items
 
-    def take_objects(self) -> list[Any]:
+    def release_built_objects(self) -> list[Any]:
         """Hand over all that holds the objects built so far, and forget it."""
         holders = [self.stack, self.marks, self.memo, self.known_contents, self._filled]
         self.stack, self.marks, self.memo, self.known_contents, self._filled = [], [], [], {}, {}

@@ -57,7 +57,7 @@ def _free_what_was_built(context: LoadContext, error: Exception) -> None:
 
     Python 3.13 would recurse 10,000 levels deep, which overflows the stack of a small thread.
     """
-    parts = context.take_objects()
+    parts = context.release_built_objects()
     trace = error.__traceback__
     while trace:  # its frames hold parts, too
         try:

@@ -9,7 +9,8 @@
   `numpy.memmap` is written as an ordinary array.
 * ``Box[int](1)`` is written as ``Box(1)``, without the ``__orig_class__`` attribute that `typing`
   adds and the loader would reject.
-* An object of scipy is written without its array namespace, a module that the loader puts back.
+* An object of scipy is written with None for its array namespace, a module that the loader
+  puts back.
 
 `dumps_in_order` also sorts sets, whose iteration order depends on per-process string hashes.
 """
@@ -25,7 +26,7 @@ from io import BytesIO
 from pickle import Pickler
 from types import ModuleType
 
-from pyboinc.codec.class_checks import NAMESPACE, SCALARS, is_scipy_bunch, keeps_array_namespace
+from pyboinc.codec.class_checks import NAMESPACE, SCALARS, has_scipy_state, is_scipy_bunch
 from pyboinc.codec.load_context import PROTOCOL
 
 TYPE_CHECKING = False
@@ -91,8 +92,8 @@ def reduce_object(item: Any) -> Any:
         return reduced
     state = _without_typing_attribute(reduced[2])
     has_module = type(state) is dict and type(state.get(NAMESPACE)) is ModuleType
-    if has_module and keeps_array_namespace(type(item)):
-        state = {name: value for name, value in state.items() if name != NAMESPACE}
+    if has_module and has_scipy_state(type(item)):
+        state = {**state, NAMESPACE: None}
     return (*reduced[:2], state, *reduced[3:])
 
 
@@ -129,7 +130,7 @@ def _reduce_portably(item: Any) -> Any:
     if issubclass(cls, Enum):
         return _reduce_member(item)
     attributes = getattr(item, "__dict__", ())
-    if _TYPING_ATTRIBUTE in attributes or (NAMESPACE in attributes and keeps_array_namespace(cls)):
+    if _TYPING_ATTRIBUTE in attributes or (NAMESPACE in attributes and has_scipy_state(cls)):
         return reduce_object(item)
     return NotImplemented
 

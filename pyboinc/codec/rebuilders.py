@@ -209,17 +209,18 @@ class InstanceRebuilder(_AttributesRebuilder):
         return [values[name] for name in self._hashed_fields]
 
 
-class NamespaceRebuilder(InstanceRebuilder):
-    """Rebuilds an object of scipy with an array namespace: always numpy's, whatever was sent."""
+class ScipyRebuilder(InstanceRebuilder):
+    """Rebuilds an object of scipy.  If it has an array namespace, it gets numpy's."""
 
     def _fill_dict(self, instance: Any, attributes: Any, context: LoadContext) -> None:
         super()._fill_dict(instance, attributes, context)
-        instance.__dict__[NAMESPACE] = imported_attribute("scipy._lib._array_api", "np_compat")
+        if NAMESPACE in attributes:  # its methods call what is there, so a host does not choose
+            instance.__dict__[NAMESPACE] = imported_attribute("scipy._lib._array_api", "np_compat")
 
     def attributes(self, instance: Any) -> dict[str, Any]:
         values = super().attributes(instance)
         if type(values.get(NAMESPACE)) is ModuleType:
-            del values[NAMESPACE]
+            values[NAMESPACE] = None
         return values
 
 

@@ -24,10 +24,10 @@ from pyboinc.codec.class_checks import (
     SPARSE_CLASS_NAMES,
     class_attribute,
     full_name,
+    has_scipy_state,
     imported_attribute,
     is_enum,
     is_result_class,
-    keeps_array_namespace,
     result_package,
     why_not_rebuildable,
 )
@@ -189,8 +189,8 @@ def new_rebuilder(cls: type, trusted: bool = False) -> Rebuilder:
         return rebuilders.DictRebuilder(cls, trusted)
     if issubclass(cls, SCALARS):
         return rebuilders.ScalarRebuilder(cls, trusted)
-    if keeps_array_namespace(cls):
-        return rebuilders.NamespaceRebuilder(cls, trusted)
+    if has_scipy_state(cls):
+        return rebuilders.ScipyRebuilder(cls, trusted)
     return rebuilders.InstanceRebuilder(cls, trusted)
 
 
