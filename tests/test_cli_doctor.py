@@ -6,6 +6,7 @@ import errno
 import json
 import resource
 import shutil
+import sys
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -54,7 +55,7 @@ def test_doctor_says_what_to_mend(tmp_path: Path) -> None:
     assert result.exit_code == 2
     assert "MEND  the settings cannot be used\n        quorum in" in result.stdout
     assert "1 to mend." in result.stdout
-    assert "a trial on" not in result.stdout
+    assert "trial" not in result.stdout.replace(sys.prefix, "").replace(str(tmp_path), "")
 
 
 def test_limits_that_are_too_low_are_named_with_the_command(
