@@ -42,6 +42,7 @@ class DoubledResultsCheck:
         self._appended_count = 0
 
     def before_earlier_result(self) -> None:
+        """Note that a replay is under way, which the next check judges."""
         self._has_replayed = True
 
     def before_new_result(self) -> None:
@@ -60,7 +61,7 @@ class DoubledResultsCheck:
         self._check_rewritten_files()
         self._check_databases()
         if self._checks_at_exit:
-            atexit.unregister(self._check_databases)
+            atexit.unregister(self._check_databases)  # once, however many phases replay
             atexit.register(self._check_databases)
 
     def check_appended_files(self) -> None:

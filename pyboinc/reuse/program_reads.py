@@ -40,6 +40,7 @@ class EarlierContents:
         self._decided: set[str] = set()  # collected above, or begun afresh by this run
 
     def record_write(self, path: str, also_reads: bool, appends: bool, by_handler: bool) -> None:
+        """Sort a file that is about to be written: appended to, rewritten, or begun afresh."""
         if also_reads:
             self.read_files.add(path)
         is_old = path not in self._decided and os.path.isfile(path) and os.path.getsize(path) > 0
