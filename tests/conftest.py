@@ -188,6 +188,18 @@ def same_environment() -> Iterator[None]:
     os.environ.update(before)
 
 
+@pytest.fixture(autouse=True)
+def same_imports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Forget the programs that a test imports: the next one has an ``app_types`` of its own."""
+    search_path, before = [*sys.path], set(sys.modules)
+    yield
+    sys.path[:] = search_path
+    programs = str(tmp_path_factory.getbasetemp()), str(Path(__file__).parents[1] / "examples")
+    for name in sys.modules.keys() - before:
+        if str(getattr(sys.modules[name], "__dict__", {}).get("__file__")).startswith(programs):
+            del sys.modules[name]
+
+
 @pytest.fixture
 def on_disk() -> Iterator[Path]:
     """A directory where users have theirs: as `tmp_path`, but not in memory."""

@@ -37,8 +37,6 @@ def directory(tmp_path: Path) -> Iterator[JobDirectory]:
     opened.begin(RunRecord("t", "scripted", 7, "app_master.py"))
     yield opened
     opened.close()
-    sys.modules.pop("types_of_calls", None)
-    sys.path[:] = [entry for entry in sys.path if entry != str(tmp_path)]
 
 
 @pytest.fixture

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import tracemalloc
 from collections.abc import Callable, Iterator
+from importlib import import_module
 from pathlib import Path
 from typing import Any
 
@@ -413,18 +414,11 @@ def test_a_slave_with_classes(make: Make) -> None:
     """Server: outputs of classes are loaded by the classes of the slave's modules."""
     project = make([], slave=SLAVE)
     sys.path.insert(0, str(project.directory.path))
-    try:
-        code = "from app_types import Input"
-        names: dict[str, Any] = {}
-        exec(code, names)
-        packed = bundle.pack(project.directory.path, "app_slave.py")
-        data = codec.encode(names["Input"](3))
-        project.directory.spool.append("app_slave.py", packed.digest, 1, {}, data)
-        project.directory.spool.sync()
-        project.directory.record.modules = list(packed.modules)  # type: ignore[union-attr]  # begun
-        project.submit()
-        project.finish()
-        assert project.counts() == (1, 1, 0, 0)
-    finally:
-        sys.path.remove(str(project.directory.path))
-        del sys.modules["app_types"]
+    packed = bundle.pack(project.directory.path, "app_slave.py")
+    data = codec.encode(import_module("app_types").Input(3))
+    project.directory.spool.append("app_slave.py", packed.digest, 1, {}, data)
+    project.directory.spool.sync()
+    project.directory.record.modules = list(packed.modules)  # type: ignore[union-attr]  # begun
+    project.submit()
+    project.finish()
+    assert project.counts() == (1, 1, 0, 0)

@@ -705,14 +705,8 @@ def validate(output):
 """
 
 
-def test_a_project_that_does_not_ask_the_app(
-    project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_project_that_does_not_ask_the_app(project: Project, directory: Path) -> None:
     """Validation: where the project has another validator, the master asks the app's own word."""
-    monkeypatch.setattr(sys, "path", [*sys.path])
-    # Set, and at once removed: what the test imports under this name is gone after it.
-    monkeypatch.setitem(sys.modules, "app_types", sys)
-    del sys.modules["app_types"]
     (directory / "app_types.py").write_text(RULE)
     answers = iter([-1, 7, 5])
     project.answer = lambda sequence, value: next(answers)
@@ -1056,7 +1050,6 @@ def test_what_is_set_in_a_module_of_volunteers(
     monkeypatch.syspath_prepend(directory)
     monkeypatch.setattr(import_probe, "_MAX_SECONDS", 0.5 if "pause" in text else 60)
     rates = importlib.import_module("rates")
-    monkeypatch.setitem(sys.modules, "rates", rates)  # and not for other tests
     vars(rates).update(program_sets)
     submit, said = scripted.Backend.submit, []
 

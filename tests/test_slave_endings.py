@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 import sys
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ RETURN = "from pyboinc import pyboinc_return_output\npyboinc_return_output(1)\n"
 
 
 @pytest.fixture
-def slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+def slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A directory with an input; what a program changes in this process is put back."""
     monkeypatch.chdir(tmp_path)
     for name in ("_join_threads", "_run_exitfuncs"):  # pytest has threads and handlers of its own
@@ -28,12 +27,10 @@ def slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
     monkeypatch.setattr(builtins, "__import__", builtins.__import__)
     monkeypatch.setenv(IN_SLOT, str(tmp_path))
     monkeypatch.setattr(sys, "argv", list(sys.argv))
-    monkeypatch.setattr(sys, "path", list(sys.path))
     monkeypatch.setattr(sys, "meta_path", list(sys.meta_path))
     monkeypatch.setitem(sys.modules, "__main__", sys.modules["__main__"])
     (tmp_path / "in").write_bytes(codec.encode(7))
-    yield tmp_path
-    sys.modules.pop("own_helper", None)
+    return tmp_path
 
 
 def run(slot: Path, text: str, helper: str = "", prepared: bool = True) -> int:

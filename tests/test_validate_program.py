@@ -7,7 +7,7 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -88,15 +88,13 @@ def here(load: Callable[[], Any], judge: Callable[[Any], str | None]) -> str | N
 
 
 @pytest.fixture
-def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Server:
     """A project, with everything in its place."""
-    monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(sys, "dont_write_bytecode", True)
     monkeypatch.setattr(validate, "_check_in_child", here)
     server = Server(tmp_path)
     monkeypatch.setenv("BOINC_PROJECT_DIR", str(server.project))
-    yield server
-    sys.modules.pop("app_types", None)
+    return server
 
 
 Said = Callable[[], str]

@@ -8,7 +8,7 @@ import os
 import select
 import signal
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 from types import SimpleNamespace
@@ -36,17 +36,15 @@ Say = Callable[..., Path]
 
 
 @pytest.fixture
-def app(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Say]:
+def app(tmp_path: Path) -> Say:
     """Makes a job directory whose app_types.py has the usual classes and these lines."""
-    monkeypatch.setattr(sys, "path", [*sys.path])
 
     def make(*lines: str) -> Path:
         sys.modules.pop("app_types", None)
         (tmp_path / "app_types.py").write_text(TYPES + "\n" + "\n".join(lines) + "\n")
         return tmp_path
 
-    yield make
-    sys.modules.pop("app_types", None)
+    return make
 
 
 def rules(directory: Path) -> OutputValidator:
@@ -334,7 +332,6 @@ def test_further_modules(judge: Callable[..., Validator], tmp_path: Path) -> Non
     one.classes.add(["later"])
     one.add({"later"})
     assert one.refusal(data) is None
-    sys.modules.pop("later", None)
 
 
 @pytest.mark.parametrize(

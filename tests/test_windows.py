@@ -98,7 +98,6 @@ def test_an_example_gives_the_same_bytes_as_on_linux(
         (client.project / name).write_bytes(b"not signed")
     example = ROOT / "examples/sum_of_squares"
     monkeypatch.syspath_prepend(example)
-    monkeypatch.delitem(sys.modules, "app_types", raising=False)
     app_types = importlib.import_module("app_types")
     archive = pack(example, "app_slave.py").data
     known = codec.Registry.from_modules([app_types])
