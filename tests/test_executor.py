@@ -389,7 +389,7 @@ def test_only_what_is_missing_is_computed(tmp_path: Path) -> None:
     printed, after = script.computed(12)
     assert printed == f"Sum {sum(x**2 for x in range(12))}"
     assert set(before) | set(after) == set(range(12))
-    assert len(set(before) & set(after)) <= 3  # what was under way when it was killed
+    assert min(after) > 3  # what had arrived is kept; the rest may have been under way
     script.edit("LABEL = ", "# for the paper\nLABEL = 'The s' 'um of' or ")
     assert script.computed(12) == (f"The sum of {sum(x**2 for x in range(12))}", [10])
     assert script.computed(12)[1] == []
