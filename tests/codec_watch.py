@@ -31,10 +31,12 @@ _watching = False
 
 
 def _watch(event: str, args: tuple[Any, ...]) -> None:
+    if not _watching:
+        return  # the hook stays for all other tests
     # The loader asks for identities, and looks whether `dataclasses` wrote a __hash__; all
     # else would be the payload's doing.
     of_our_own = event == "builtins.id" or args[1:] == ("__code__",)
-    if _watching and not of_our_own and not _is_freeing(event):
+    if not of_our_own and not _is_freeing(event):
         WATCHED.append(event)
 
 

@@ -32,6 +32,7 @@ import hypothesis
 import masters
 import measuring
 import pytest
+import quick_keys
 import starter
 from sweep.shared import memory
 
@@ -58,6 +59,7 @@ os.environ["UV_PYTHON_INSTALL_MIRROR"] = f"http://127.0.0.1:{_taken.getsockname(
 _taken.detach()  # it stays open to the end
 
 starter.ENVIRONMENT = dict(os.environ)
+quick_keys.install()
 
 # What a shell runs in the background is started with ^C ignored, and what `nohup` runs with the end
 # of the terminal, and so would be every program that a test starts: it would wait for ever.

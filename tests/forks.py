@@ -31,6 +31,7 @@ from types import ModuleType
 from typing import Any, NoReturn
 
 import forking
+import quick_keys
 from boinc_project.pauses import shorten_pauses
 
 HOOKS = Path(__file__).parent / "crash_hook"
@@ -60,6 +61,7 @@ def make_ready() -> None:
     for name in WARM.split():
         __import__(f"pyboinc.{name}")
     shorten_pauses(setattr)
+    quick_keys.install()
     with suppress(ImportError):
         import pymysql  # noqa: F401  # of masters on a BOINC project
     assert not functions._masters and not exits._earlier_hook

@@ -65,7 +65,9 @@ def _keys() -> dict[str, bytes]:
 
 
 def put_keys(local: Path) -> None:
-    """Let a project have the keys that others in this test run have: making them takes a while."""
+    """Give a project that has no keys those of others in this test run: making them is slow."""
+    if (local / "keys").exists():
+        return
     disk.make_private_directory(local)
     disk.make_private_directory(local / "keys")
     for name, data in _keys().items():
@@ -122,6 +124,7 @@ def serve(
 ) -> tuple[Process, Address]:
     """Let a server stand in *place*; return it and where it serves, when it does."""
     command = (sys.executable, "-m", "pyboinc", "serve")
+    put_keys(place / ".pyboinc/local")
     process = place.start(*flags, ".", environ=environ, command=command)
     while not listens(place):
         assert pause(process), f"it does not stand: {process.communicate()}"

@@ -14,6 +14,7 @@ from pathlib import Path
 import measuring
 import pytest
 from masters import Place, Run
+from served_masters import put_keys
 
 SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "1"}
 if measuring.is_on():
@@ -22,6 +23,7 @@ if measuring.is_on():
 
 def run(place: Place, *command: str, code: int = 0, **environ: str) -> Run:
     """Run a script of *place* while volunteers do its calls."""
+    put_keys(place / ".pyboinc/local")
     ran = place.run(command=[sys.executable, *command], environ={**SERVED, **environ})
     assert ran.code == code, ran
     return ran

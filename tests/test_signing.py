@@ -11,6 +11,7 @@ from hashlib import sha256
 from pathlib import Path
 
 import pytest
+import quick_keys
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
@@ -22,6 +23,12 @@ from pyboinc.slave import archive as slave_archive
 from pyboinc.slave.archive import open_archive
 
 ZIPPED = uncompressed_zip({"app_slave.py": b"print('ours')\n", "data/x.bin": bytes(range(256))})
+
+
+@pytest.fixture(autouse=True)
+def keys_are_checked(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Load keys as users do."""
+    monkeypatch.setattr(serialization, "load_pem_private_key", quick_keys.load_with_checks)
 
 
 @pytest.fixture(scope="module")
