@@ -339,17 +339,18 @@ from pyboinc import Executor
 def square(number):
     return number ** 2
 
-def print_sum(count):
-    with Executor() as pool:
-        print("The answer is", sum(pool.map(square, range(count))))
+def print_sum(pool, count):
+    print("The answer is", sum(pool.map(square, range(count))))
 
 if __name__ == "__main__":
-    if "GATE" in os.environ:
-        print_sum(2)
-        os.mkdir(os.environ["GATE"])
-        while os.path.exists(os.environ["GATE"]):
-            time.sleep(0.02)
-    print_sum(8)
+    with Executor() as pool:
+        if "GATE" in os.environ:
+            print_sum(pool, 2)
+            Executor().shutdown()  # waits until the directory is released
+            os.mkdir(os.environ["GATE"])
+            while os.path.exists(os.environ["GATE"]):
+                time.sleep(0.02)
+        print_sum(pool, 8)
 """
 
 
@@ -370,7 +371,7 @@ def test_a_pool_s_jobs_outlive_it_at_a_server_that_stands(tmp_path: Path) -> Non
     assert made(place, 2)(), "no job was made twice"
 
 
-def test_a_later_pool_uses_a_server_that_has_come_meanwhile(tmp_path: Path) -> None:
+def test_an_open_pool_uses_a_server_that_has_come_meanwhile(tmp_path: Path) -> None:
     """Standing: a program may live for long, as a notebook does."""
     place, gate = place_of(tmp_path / "job", 8), tmp_path / "gate"
     (place / "app_master.py").write_text(POOL)
