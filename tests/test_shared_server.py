@@ -111,7 +111,7 @@ def test_masters_come_and_go_while_the_server_stands(tmp_path: Path) -> None:
     assert "--workers is 3 for this master" in refused.stderr, refused
     assert not (place / ".pyboinc/previous").exists(), "the results were not set aside for that"
     third = Crowd(place, place.start("serve", "--fresh", "app_master.py", command=VERB)).run()
-    assert third.stdout == ANSWER, third
+    assert (third.stdout, third.stderr.count("using the running server")) == (ANSWER, 1), third
     assert f"to attach one: boinccmd --project_attach {address.url}" in third.stderr
     assert address.get("")[0] == 200
     ended = stop(server)

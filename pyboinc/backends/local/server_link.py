@@ -14,6 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict
+from functools import cache
 from socket import socket
 from typing import Any, NamedTuple
 
@@ -35,6 +36,8 @@ _INTRODUCTION_KEYS = ("master", "place", "options", "given")
 """The keys of an :class:`Introduction`'s fields, fixed because a server may be older."""
 
 _POLL_SECONDS = 0.1  # while a shared server is starting up or shutting down
+
+_say_once = cache(say)  # a master connects anew for each phase, and twice more for --fresh
 
 
 class Introduction(NamedTuple):
@@ -147,7 +150,7 @@ class ServerLink:
             raise
         self._use_channel(channel)
 
-    def _join_shared_server(self, announce: bool = True) -> bool:
+    def _join_shared_server(self) -> bool:
         settings = self._settings
         explicit = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
         introduction = Introduction(
@@ -161,8 +164,9 @@ class ServerLink:
             return False
         channel.send(introduction.to_message())
         self._use_channel(channel)
-        if announce and not settings.quiet:
-            say(f"pyboinc: using the running server: {self._discovery.describe_shared_server()}")
+        if not settings.quiet:
+            server = self._discovery.describe_shared_server()
+            _say_once(f"pyboinc: using the running server: {server}")
         return True
 
     def _use_channel(self, channel: Channel) -> None:
@@ -180,7 +184,7 @@ class ServerLink:
         if was_private:
             self._restart_limit.record_death(exit_status)
             self.connect()
-        elif not self._join_shared_server(announce=False):
+        elif not self._join_shared_server():
             self.awaits_shared_server = True
             say(
                 "pyboinc: the server has ended; waiting for the next pyboinc serve (^C stops; "
