@@ -783,9 +783,10 @@ def test_verbs_show_results_and_exceptions(tmp_path: Path) -> None:
     assert 'fit.py", line 13, in odd' in bad.stderr
     assert "it worked here" in good.stderr
     assert "1 call raised an exception here" in bad.stderr and "it worked" not in bad.stderr
+    assert script.go().code == 0  # repeats the calls that have raised, in new jobs
     errors = script.run(command=[*command, "errors"])
     assert "2 calls have raised an exception" in errors.stdout and errors.code == 1
-    assert "1 x ValueError: odd 1" in errors.stdout and "pyboinc replay 1" in errors.stdout
+    assert "1 x ValueError: odd 1" in errors.stdout and "pyboinc replay 2" in errors.stdout
 
 
 ENDLESS = """
@@ -815,7 +816,7 @@ def test_a_call_that_never_ends_is_given_up(tmp_path: Path) -> None:
     assert re.fullmatch(r"3\nwait\(\) failed: time limit 1 s reached; .*\n", ran.stdout), ran.stderr
     assert "7 retries" not in ran.stderr and "time limit 1 s reached" in ran.stderr
     errors = script.run(command=[sys.executable, "-m", "pyboinc", "errors"])
-    assert "time limit 1 s reached" in errors.stdout and "cancelled" not in errors.stdout
+    assert "1 x time limit 1 s reached" in errors.stdout and "cancelled" not in errors.stdout
 
 
 SLOW_CALLS = """

@@ -28,7 +28,7 @@ from pyboinc.app.placeholders import (
 )
 from pyboinc.errors import RejectedResult
 from pyboinc.printed import excerpt_line, printable
-from pyboinc.slave.calls.call_runner import calls_and_attachments
+from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
 
 MAX_CHARACTERS = 4_000
 MAX_CALLS = 100
@@ -72,6 +72,14 @@ def tracebacks_in(slave: str, output: bytes) -> dict[int, str]:
     if slave.endswith(FUNCTION_SUFFIX) and b"Traceback" in output:
         with suppress(*_SHAPE_ERRORS):
             return _read_results(output).tracebacks
+    return {}
+
+
+def call_keys_in(job_input: bytes) -> dict[int, bytes]:
+    """Return the digests of the calls in *job_input*, by index; earlier versions wrote none."""
+    with suppress(*_SHAPE_ERRORS):
+        if type(keys := decode_for_display(job_input)[0]) is bytes:
+            return dict(enumerate(split_keys(keys)))
     return {}
 
 

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import click
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.app.shown_values import tracebacks_in
+from pyboinc.app.shown_values import call_keys_in, tracebacks_in
 from pyboinc.backends import Attempt, Failure
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
@@ -66,14 +66,19 @@ def command(directory: Path, as_json: bool, show_all: bool) -> None:
 
 
 def _collect_errors(batch: StoredBatch, show_all: bool) -> BatchErrors:
-    failed = sorted(batch.failures_by_job().values(), key=lambda failure: failure.index)
-    raised = list(_raised_exceptions(batch))
+    # An executor repeats a failed call in a new job, so only its latest failure counts.
+    reports = batch.failures_by_job()
+    keys = {job: _call_keys(batch, job).values() for job in sorted(reports)}
+    latest = {key: job for job in keys for key in keys[job]}
+    failed = [reports[job] for job in keys if all(latest[key] == job for key in keys[job])]
+    failed.sort(key=lambda failure: failure.index)
+    raised = list(dict(_raised_exceptions(batch)).values())
     under_way: list[Failure] = []
     retried: list[Failure] = []
     finished = {outcome.sequence for outcome in batch.directory.outcomes()}
     is_complete = len(finished) >= batch.journal.job_count
     if show_all or not is_complete:  # otherwise there is no need to contact the project
-        failed_names = {failure.name for failure in failed}
+        failed_names = {failure.name for failure in reports.values()}
         for name, attempts in batch.ask_project(lambda backend: backend.retried()) or ():
             sequence = int(name.rpartition("_")[2])  # a name is BATCH_SEQUENCE
             call = batch.call_of(sequence)
@@ -83,8 +88,14 @@ def _collect_errors(batch: StoredBatch, show_all: bool) -> BatchErrors:
     return BatchErrors(failed, raised, under_way, retried if show_all else None)
 
 
-def _raised_exceptions(batch: StoredBatch) -> Iterator[Failure]:
-    """Yield each exception of an executor's function as a failure, so that it can be grouped."""
+def _call_keys(batch: StoredBatch, sequence: int) -> dict[int, bytes]:
+    job = batch.directory.spool.call(sequence)
+    is_executors = job.slave.endswith(FUNCTION_SUFFIX)
+    return call_keys_in(batch.directory.spool.data(job)) if is_executors else {}
+
+
+def _raised_exceptions(batch: StoredBatch) -> Iterator[tuple[object, Failure]]:
+    """Yield each exception of an executor's function as its call's key and a failure."""
     spool = batch.directory.spool  # the jobs' inputs, with the names of the programs they run
     if not any(program.endswith(FUNCTION_SUFFIX) for program in spool.archives):
         return
@@ -95,11 +106,13 @@ def _raised_exceptions(batch: StoredBatch) -> Iterator[Failure]:
         if call is None:
             continue
         tracebacks = tracebacks_in(spool.call(sequence).slave, batch.read_output(sequence) or b"")
-        for traceback in tracebacks.values():
+        keys = _call_keys(batch, sequence) if tracebacks else {}
+        for position, traceback in tracebacks.items():
             stderr = _with_relative_paths(traceback, program_directory)
             # The job itself succeeded; only the traceback is of interest.
             attempt = Attempt(instance=0, host="", outcome="success", stderr=stderr)
-            yield Failure(index=call, name=batch.job_name(sequence), reason="", attempts=(attempt,))
+            failure = Failure(call, batch.job_name(sequence), reason="", attempts=(attempt,))
+            yield keys.get(position, (sequence, position)), failure
 
 
 def _with_relative_paths(text: str, directory: str) -> str:
