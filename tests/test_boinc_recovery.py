@@ -192,6 +192,7 @@ def test_the_table_of_a_real_project_is_complete(
     assert missing == set()
 
 
+@pytest.mark.sweep
 def test_killed_again_and_again_at_a_project(
     project: StandIn, world: World, tmp_path: Path, seed: int
 ) -> None:

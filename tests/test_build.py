@@ -23,6 +23,7 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from pythons import HERE, mirror
 from source import PACKAGE
 from test_layering import MODULES, SLAVE_HALF, room_of
+from variants import swept
 
 from pyboinc import codec
 from pyboinc.app import signing
@@ -319,7 +320,7 @@ def test_what_lies_where_python_is_unpacked_is_removed(carried: Form, tmp_path: 
     volunteer.close()
 
 
-@pytest.mark.parametrize("shell", ["dash", "zsh", "bash"])
+@pytest.mark.parametrize("shell", ["dash", "zsh", swept("bash")])
 def test_every_shell_runs_it(either: Form, tmp_path: Path, shell: str) -> None:
     """App versions: /bin/sh is dash on Debian, bash on Fedora, and may be zsh on a Mac."""
     program = shutil.which(shell)

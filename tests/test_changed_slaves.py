@@ -12,6 +12,8 @@ import pytest
 from masters import Place, finish
 from served_masters import pause, serve, stop
 
+pytestmark = pytest.mark.unmeasured
+
 ALONE = (sys.executable, "app_master.py")
 
 HALF = """

@@ -15,6 +15,8 @@ from boinc_project.world import World
 from masters import Place, Run, crash
 from variants import swept
 
+pytestmark = pytest.mark.unmeasured
+
 SLAVE = """
 from app_types import Output
 from pyboinc import pyboinc_get_input, pyboinc_return_output

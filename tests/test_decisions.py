@@ -21,6 +21,8 @@ from test_released_directories import Released
 
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, CallFacts, Decision
 
+pytestmark = pytest.mark.unmeasured
+
 PAGE = ROOT / "docs/changes.md"
 _TABLE = re.compile(r"(?s)(<!-- the cases begin -->\n).*(<!-- the cases end -->)")
 

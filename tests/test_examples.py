@@ -70,6 +70,7 @@ def python(example: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("example", ["evolution"], indirect=True)
+@pytest.mark.sweep
 def test_an_example_can_be_killed_half_way_and_run_again(example: Path) -> None:
     """Recovery: killed in handle_result and started again, with faults, the answer is the same."""
     killed = python(example, "-c", KILLED_AT, "31", "app_master.py", *FAILING)

@@ -13,6 +13,8 @@ from masters import MASTER, Place, Run
 from pyboinc.faults import FaultKind, FaultPlan, format_faults, parse_faults
 from pyboinc.project import ClientState, Outcome, ValidateState
 
+pytestmark = pytest.mark.unmeasured
+
 JOBS = 8
 ANSWER = f"The answer is {sum(number**2 for number in range(JOBS))}\n"
 

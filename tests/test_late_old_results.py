@@ -19,6 +19,7 @@ from masters import Place, crash, finish
 from served_masters import pause, serve, stop
 from starter import Process
 from test_shared_server import ALONE, VERB, until
+from variants import swept
 
 from pyboinc import codec
 
@@ -72,8 +73,15 @@ def gated(slave: str, gate: Path) -> str:
     return f"import os, time\nwhile not os.path.exists({str(gate)!r}): time.sleep(0.01)\n{slave}"
 
 
-@pytest.mark.parametrize("slave", [OLD, BROKEN], ids=["outputs", "failures"])
-@pytest.mark.parametrize("is_killed", [False, True], ids=["paused", "killed"])
+@pytest.mark.parametrize(
+    ("slave", "is_killed"),
+    [
+        pytest.param(OLD, True, id="killed-outputs"),
+        pytest.param(BROKEN, False, id="paused-failures"),
+        swept(OLD, False, id="paused-outputs"),
+        swept(BROKEN, True, id="killed-failures"),
+    ],
+)
 def test_old_results_of_a_standing_server(tmp_path: Path, slave: str, is_killed: bool) -> None:
     """They come after the master has looked, and before the server has heard of the change."""
     gate = tmp_path / "gate"
@@ -242,7 +250,7 @@ def test_old_outputs_that_wait_for_the_assimilator(place: Place, world: World) -
     assert_all_new(place.start())
 
 
-@pytest.mark.parametrize("program", ["cp", "mv"])
+@pytest.mark.parametrize("program", [swept("cp"), "mv"])
 def test_an_old_output_that_the_assimilator_has_in_hand(
     place: Place, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
 ) -> None:
@@ -276,7 +284,7 @@ def test_a_cancellation_lets_no_old_result_in(place: Place, world: World) -> Non
 # A lab.
 
 
-@pytest.mark.parametrize("flags", [(), ("--accept-changes",)], ids=["edited", "accepted"])
+@pytest.mark.parametrize("flags", [(), swept(("--accept-changes",))], ids=["edited", "accepted"])
 def test_old_results_that_wait_at_a_lab(tmp_path: Path, flags: tuple[str, ...]) -> None:
     """They were computed while the laptop was away, and count only if the user says so."""
     lab, place = LabSite(tmp_path), Place(tmp_path / "job", FILES)
@@ -306,6 +314,7 @@ def test_old_results_that_wait_at_a_lab(tmp_path: Path, flags: tuple[str, ...]) 
         lab.kill(signal.SIGTERM)
 
 
+@pytest.mark.sweep
 def test_old_results_at_the_project_behind_a_lab(
     tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -333,10 +342,10 @@ def test_old_results_at_the_project_behind_a_lab(
     "step",
     [
         None,
-        ("publish", ".pyboinc/run.json"),
-        ("begin batch",),
+        swept(("publish", ".pyboinc/run.json")),
+        swept(("begin batch",)),
         ("set aside", "*.out", 2),
-        ("publish", ".pyboinc/run.json", 4),
+        swept(("publish", ".pyboinc/run.json", 4)),
     ],
     ids=str,
 )

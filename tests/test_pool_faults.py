@@ -20,6 +20,8 @@ from pyboinc.slave.files_left import files_in
 from pyboinc.worker.copy_socket import copy_address, is_same_user
 from pyboinc.worker.program_copy import ProgramCopy
 
+pytestmark = pytest.mark.unmeasured
+
 
 def run(place: Place, *words: str) -> Run:
     """Run the script as its author does."""

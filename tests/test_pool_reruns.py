@@ -8,9 +8,12 @@ from hashlib import sha256
 from pathlib import Path
 from zipfile import ZipFile
 
+import pytest
 from masters import Place, Run, crash
 
 from pyboinc.reuse.hashing import digest
+
+pytestmark = pytest.mark.unmeasured
 
 
 def run(place: Place, *words: str, **environ: str) -> Run:

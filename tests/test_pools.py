@@ -59,6 +59,7 @@ def test_it_prints_the_same_as_with_the_librarys_own_pool(place: Place, program:
     assert (ran.stdout, ran.code) == (EXPECTED[program], 0), ran.stderr
 
 
+@pytest.mark.sweep
 def test_killed_at_half_it_goes_on(place: Place) -> None:
     """Run again, it has at once what was computed."""
     program = PROGRAMS[0]

@@ -22,6 +22,8 @@ from pyboinc.backends.served.addresses import listen_at
 from pyboinc.backends.served.page_overview import Overview
 from pyboinc.backends.served.web_server import WebServer
 
+pytestmark = pytest.mark.unmeasured
+
 HOSTILE = "<script>document.title = 'taken over'</script>\x1b[31m"
 
 

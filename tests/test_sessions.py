@@ -14,6 +14,8 @@ import pytest
 from masters import HOOKS, Place
 from variants import swept
 
+pytestmark = pytest.mark.unmeasured
+
 CELLS = """
 from pyboinc import pyboinc_call, pyboinc_master
 from app_types import Input

@@ -36,6 +36,8 @@ from pyboinc_simulator.plan.simulation import MAX_RECORDED_HOSTS, MAX_SAMPLES, P
 
 from pyboinc.errors import BackendError, ConfigurationError
 
+pytestmark = pytest.mark.unmeasured
+
 SMALL = Plan(("seti-2016-all:30",), jobs=100, quorum=2, days=60)
 
 
