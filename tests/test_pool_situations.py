@@ -130,6 +130,7 @@ def main():
             variables: (5, 6),
             module: (7, ["a"], ["one"], 3),
         })
+        assert list(pool.map(abs, [-1, -2], chunksize=2)) == [1, 2]
 
 if __name__ == "__main__":
     main()
@@ -289,7 +290,8 @@ def test_functions_of_all_kinds(tmp_path: Path) -> None:
 )
 def test_volunteers_give_the_same_answers(tmp_path: Path, script: str) -> None:
     """Their computers import the script, and get what it has set since."""
-    simulated(place_of(tmp_path, script, units=UNITS))
+    output = simulated(place_of(tmp_path, script, units=UNITS))
+    assert "on this computer's" not in output  # nobody has said how large the jobs are
 
 
 VALUES = """

@@ -37,7 +37,6 @@ from pyboinc_simulator.volunteers.availability import DAY
 from pyboinc import config
 from pyboinc.cli.options import echo, echo_json, write_for_flag
 from pyboinc.cli.progress_bar import progress_bar
-from pyboinc.config.limits import Limits
 from pyboinc.config.table import count_cores
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.draws import new_seed
@@ -166,8 +165,7 @@ def _print_conclusion(verdicts: Sequence[Verdict], compared: list[str]) -> None:
 def _print_duration(check: Check, verdicts: Sequence[Verdict]) -> None:
     """Compare the simulated time with that of this computer, if the program gives job sizes."""
     job_gflops = [flop / 1e9 for flop in check.job_sizes()]
-    default_gflop = Limits().fpops / 1e9
-    if all(gflop == default_gflop for gflop in job_gflops):
+    if not job_gflops:
         return
     days = median(verdict.run.time for verdict in verdicts) / DAY
     alone = describe_time_alone((sum(job_gflops), max(job_gflops)))

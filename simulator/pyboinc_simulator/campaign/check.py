@@ -155,8 +155,8 @@ class Options:
 
     @property
     def master_program(self) -> Program:
-        values = {name: getattr(self.settings, name) for name in MASTER_SETTINGS}
-        flags = tuple(config.as_argv(values))
+        # A default that was passed as a flag would look to the master like the user's choice.
+        flags = tuple(config.as_argv(self.settings.given(MASTER_SETTINGS)))
         return Program(self.program.absolute(), self.arguments, flags)
 
     def repeat_command(self, case: Case) -> str:
@@ -189,9 +189,10 @@ class Check:
         _require_success(options.program, self.fault_free)
 
     def job_sizes(self) -> list[float]:
-        """Return the size (FLOP) that the user has given for each job."""
-        default = self._options.settings.fpops
-        return [call.limits.get("fpops", default) for call in self.fault_free.calls]
+        """Return the size (FLOP) of each job; nothing unless the user has given all sizes."""
+        default = self._options.settings.given(["fpops"]).get("fpops")
+        sizes = [call.limits.get("fpops", default) for call in self.fault_free.calls]
+        return [] if None in sizes else sizes
 
     def cases(self) -> list[Case]:
         options = self._options
