@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from cli_apps import verb
 from masters import Place, Run, crash, finish
 
 import pyboinc
@@ -785,8 +786,10 @@ def test_verbs_show_results_and_exceptions(tmp_path: Path) -> None:
     assert "1 call raised an exception here" in bad.stderr and "it worked" not in bad.stderr
     assert script.go().code == 0  # repeats the calls that have raised, in new jobs
     errors = script.run(command=[*command, "errors"])
-    assert "2 calls have raised an exception" in errors.stdout and errors.code == 1
+    assert errors.stdout.startswith("2 calls have raised an exception") and errors.code == 1
     assert "1 x ValueError: odd 1" in errors.stdout and "pyboinc replay 2" in errors.stdout
+    status = verb("status", str(tmp_path)).stdout
+    assert "these are jobs" in status and "calls that raised: pyboinc errors" in status
 
 
 ENDLESS = """
@@ -1148,7 +1151,7 @@ def test_a_file_that_an_argument_names(tmp_path: Path) -> None:
     assert script.go().stdout == "FileNotFoundError\n"
     (script / "value").write_text("1")
     assert script.go().stdout == "1.0\n"
-    assert "1 call is that of an earlier run; only failed calls are" in script.go().stderr
+    assert "1 call is that of an earlier run; what succeeded then is reused\n" in script.go().stderr
     (script / "value").write_text("2")
     assert script.go().stdout == "2.0\n"
 

@@ -154,14 +154,14 @@ def _paragraphs(batch: StoredBatch, errors: BatchErrors) -> Iterator[str]:
         return [describe_cause(cause, batch.directory_suffix) for cause in group_by_cause(failures)]
 
     jobs = f"{len(errors.failed)} of {batch.journal.call_count} jobs"
-    if not errors.failed:
+    if not errors.failed and not errors.raised:
         yield "No job has failed."
-    elif batch.count_jobs_to_retry():
+    elif errors.failed and batch.count_jobs_to_retry():
         yield f"{jobs} have failed, and will be tried again."
         yield from causes(errors.failed)
         settings = suggested_settings(errors.failed, batch.directory)
         yield f"{advice_prefix(errors.failed)} {with_settings(batch.master.command, settings)}"
-    else:
+    elif errors.failed:
         yield f"{jobs} can not be done."
         yield from causes(errors.failed)
         yield advice_after_failures(batch.master.command, errors.failed, batch.directory)

@@ -21,6 +21,7 @@ from pyboinc.backends.pace import counts_text, percent_text, rate_text, span_tex
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.jobdir import locks
+from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.progress import Display
 from pyboinc.printed import excerpt_line, pluralize
 
@@ -161,6 +162,9 @@ def describe(status: Status, batch: StoredBatch, now: float) -> str:
         f"  batch {record.batch or '-'}, {begun_with}, started {starts}",
         f"  {counts_text(status.jobs, status.handled)}",
     ]
+    if EXECUTOR_ORIGIN in record.origins:
+        errors = f"pyboinc errors{batch.directory_suffix}"
+        lines.append(f"  these are jobs, which may hold several calls; calls that raised: {errors}")
     if status.running and not status.finished:
         lines += _progress_lines(status, batch, now)
     if status.quarantined:
