@@ -80,6 +80,12 @@ class Site:
         self.web.request_stop()
         self.calls.serve_until(self.web.has_ended, self.bench.emulator.commit)
 
+    def close(self) -> None:
+        """Stop, unless that has been done, and close the database."""
+        if not self.stopped:
+            self.stop()
+        self.bench.emulator.store.close()
+
 
 def rest(sock: socket.socket) -> bytes:
     """What still comes until the other side closes; that it does is the promise."""

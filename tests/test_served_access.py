@@ -41,8 +41,7 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
     site = Site(tmp_path_factory.mktemp("visitors"))
     site.bench.create(2)
     yield site
-    site.stop()
-    site.bench.emulator.store.close()
+    site.close()
 
 
 @pytest.fixture

@@ -20,9 +20,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setattr(connections, "_SILENCE_CHECK_SECONDS", 0.05)
     site = Site(tmp_path)
     yield site
-    if not site.stopped:
-        site.stop()
-    site.bench.emulator.store.close()
+    site.close()
 
 
 def test_who_says_nothing_or_half_is_let_go(site: Site) -> None:

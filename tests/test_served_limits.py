@@ -40,8 +40,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     monkeypatch.setattr(connections, "reserve_descriptors", lambda: FEW)
     site = Site(tmp_path)
     yield site
-    site.stop()
-    site.bench.emulator.store.close()
+    site.close()
 
 
 # ---------------------------------------------------------------- connections

@@ -86,7 +86,7 @@ def test_clients_that_are_started_here_go_past_the_proxy(tmp_path: Path) -> None
         answer = site.bench.client(number).ask()
         addresses = set(re.findall("<(?:master_)?url>(.*?)</", answer))
         assert addresses and all(url.startswith(base + path) for url in addresses)
-    site.stop()
+    site.close()
 
 
 def test_behind_a_proxy_all_is_told_by_key_alone(tmp_path: Path) -> None:
@@ -102,7 +102,7 @@ def test_behind_a_proxy_all_is_told_by_key_alone(tmp_path: Path) -> None:
     key = f"key={site.bench.keys[0]}".encode()
     origin = "Origin: https://boinc.example.org"
     assert site.ask(f"POST {site.path}login", "Host: boinc.example.org", origin, body=key)[0] == 200
-    site.stop()
+    site.close()
 
     here = Site(tmp_path / "here", ServedAt("127.0.0.1", 8080, "https://127.0.0.1:8443/a/"))
     request = f"GET {here.path}api/batch"
@@ -111,7 +111,7 @@ def test_behind_a_proxy_all_is_told_by_key_alone(tmp_path: Path) -> None:
     for path in (here.path, f"/a{here.path}"):  # a proxy may pass on its own part of the path
         assert b'href="/a/pyboinc_' in here.ask(f"GET {path}")[1]
         assert here.ask(f"GET {path}page.js")[0] == 200
-    here.stop()
+    here.close()
 
 
 def test_a_proxy_has_to_know_the_port(tmp_path: Path) -> None:
@@ -147,8 +147,7 @@ def encrypted(tmp_path: Path, certificate: Path) -> Iterator[Site]:
     at = ServedAt("127.0.0.1", 8080, has_certificate=True)
     site = Site(tmp_path, at, Certificate(certificate, certificate))
     yield site
-    site.stop()
-    site.bench.emulator.store.close()
+    site.close()
 
 
 def say_hello(site: Site, trusted: Path) -> bytes:
