@@ -24,15 +24,16 @@ def work(value):
         except codec.RejectedResult:
             pass
 
-for value in ([1, "two", {3: (4.0, None)}], {5}):
-    thread = threading.Thread(target=work, args=[value])
-    thread.start()
-    thread.join()
 child = os.fork()
 if not child:
     print(faults.parse_faults("late=0.25"), flush=True)
     os._exit(0)
 os.waitpid(child, 0)
+# After the fork: a thread may outlive its join, and Python 3.12 warns of a fork beside one.
+for value in ([1, "two", {3: (4.0, None)}], {5}):
+    thread = threading.Thread(target=work, args=[value])
+    thread.start()
+    thread.join()
 try:
     faults.parse_faults("late=much")
 except Exception as error:
