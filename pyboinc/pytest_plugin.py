@@ -18,7 +18,7 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Generator, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -187,15 +187,21 @@ def _find_program(request: pytest.FixtureRequest, name: str | os.PathLike[str]) 
     return next(filter(Path.exists, paths), paths[0])
 
 
-@pytest.hookimpl(wrapper=True)
-def pytest_runtest_makereport(item: pytest.Item, call: pytest.CallInfo[None]) -> Iterator[None]:
+@pytest.hookimpl(hookwrapper=True)  # wrapper=True would crash every pytest run before pluggy 1.1
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     """Add the seed and the commands that reproduce the failure to a failing test's report."""
-    report: pytest.TestReport = yield  # type: ignore[assignment]  # what the wrapped hooks made
+    outcome = yield
     seed = getattr(item, "funcargs", {}).get(_SEED_FIXTURE)
-    if report.failed and seed is not None:
-        mark = item.get_closest_marker(_SEEDS_MARK)
-        first_seed = seed if mark is None else item.config.getoption("--pyboinc-seed")
-        lines = [f"seed {seed}", f"repeat:  pytest '{item.nodeid}' --pyboinc-seed {first_seed}"]
-        lines += [f"simulated:  {command}" for command in item.stash.get(_REPEAT_COMMANDS, [])]
-        report.sections.append(("PyBOINC", "\n".join(lines)))
-    return report  # type: ignore[return-value]  # as above
+    if seed is None or outcome.excinfo or not outcome.get_result().failed:
+        return
+    from pyboinc.printed import shell_quote
+
+    mark = item.get_closest_marker(_SEEDS_MARK)
+    first_seed = seed if mark is None else item.config.getoption("--pyboinc-seed")
+    # A node ID is relative to the rootdir, which need not be where pytest was started.
+    file = os.path.relpath(item.path, item.config.invocation_params.dir)
+    test = f"{file}::{item.nodeid.partition('::')[2]}"
+    repeat = shell_quote("pytest", test, "--pyboinc-seed", first_seed)
+    lines = [f"seed {seed}", f"repeat:  {repeat}"]
+    lines += [f"simulated:  {command}" for command in item.stash.get(_REPEAT_COMMANDS, [])]
+    outcome.get_result().sections.append(("PyBOINC", "\n".join(lines)))

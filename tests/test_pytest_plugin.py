@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -105,8 +106,8 @@ def test_what_failing_tests_say(tmp_path: Path) -> None:
     for text in (
         "it printed something else (- without faults, + with them)",
         "--failure-rate=0.5 --seed 11",
-        "seed 11\nrepeat:  pytest 'tests/test_app.py::test_the_order' --pyboinc-seed 11",
-        "repeat:  pytest 'tests/test_app.py::test_of_its_own[seed12]' --pyboinc-seed 11",
+        "seed 11\nrepeat:  pytest ../app/tests/test_app.py::test_the_order --pyboinc-seed 11",
+        "repeat:  pytest '../app/tests/test_app.py::test_of_its_own[seed12]' --pyboinc-seed 11",
         "simulated:  pyboinc simulate",
         "'failure_rat' is not a setting of a simulation; did you mean failure_rate?",
         f"there is no program {tests}/app_mister.py; ",
@@ -116,3 +117,28 @@ def test_what_failing_tests_say(tmp_path: Path) -> None:
     ):
         assert text in run.stdout, run.stdout
     assert "During handling of" not in run.stdout
+
+
+def test_hooks_use_only_options_of_pluggy_1_0(tmp_path: Path) -> None:
+    """pytest loads the plugin in every project, including those with an old pluggy."""
+    (tmp_path / "old_pluggy.py").write_text("""
+import pytest
+marker = pytest.hookimpl
+def hookimpl(*, hookwrapper=False, optionalhook=False, tryfirst=False, trylast=False):
+    return marker(hookwrapper=hookwrapper)
+pytest.hookimpl = hookimpl
+import pyboinc.pytest_plugin
+""")
+    run = subprocess.run(
+        [sys.executable, "old_pluggy.py"], cwd=tmp_path, capture_output=True, text=True, check=False
+    )
+    assert run.returncode == 0, run.stderr
+
+
+def test_repeat_command_works_where_pytest_was_started(tmp_path: Path) -> None:
+    (tmp_path / "pytest.ini").touch()
+    (tmp_path / "tests").mkdir()
+    (tmp_path / "tests/test_it's.py").write_text("def test_it(pyboinc_seed): assert 0")
+    command = re.search("repeat:  pytest (.*)", suite(tmp_path / "tests").stdout)
+    assert command
+    assert "1 failed" in suite(tmp_path / "tests", *shlex.split(command[1])).stdout
