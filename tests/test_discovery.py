@@ -527,3 +527,10 @@ def test_a_directory_that_can_not_be_listed_is_named(
     monkeypatch.setattr(os, "listdir", fail)
     with pytest.raises(ConfigurationError, match=r"job cannot be read: Input/output error"):
         ProgramModules(directory, "app_slave.py")
+
+
+def test_chain_of_imports_may_exceed_the_recursion_limit(job: Job) -> None:
+    """Imports inside functions never nest when they run, so Python accepts any number."""
+    names = [f"step{number}" for number in range(sys.getrecursionlimit())]
+    files = {f"{name}.py": f"def f(): import step{index + 1}" for index, name in enumerate(names)}
+    assert modules_of(job({**files, "app_slave.py": "import step0"})) == names

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Iterator, Set
 from itertools import accumulate
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TypeAlias
 
 from pyboinc.app.imports import Import, imports_in, names_in_all
 from pyboinc.app.job_files import FileSet, program_path, read_inside
@@ -43,6 +43,21 @@ class Module(NamedTuple):
     belongs_to_master: bool
 
 
+_Steps: TypeAlias = Iterator["_Steps"]
+"""Work that yields its nested work instead of calling it; see :func:`_run`."""
+
+
+def _run(steps: _Steps) -> None:
+    """Run *steps* depth first without recursion, as a chain of imports may be of any length."""
+    stack = [steps]
+    while stack:
+        nested = next(stack[-1], None)
+        if nested is None:
+            stack.pop()
+        else:
+            stack.append(nested)
+
+
 class ProgramModules:
     """Reads *program* and all that it imports at once; may raise ``ConfigurationError``."""
 
@@ -68,7 +83,7 @@ class ProgramModules:
 
         parents = self._program.parent.relative_to(self.root).parts
         package = ".".join(parents) if all(map(str.isidentifier, parents)) else ""
-        self._read_and_follow(self._program, package, by_master=False)
+        _run(self._read_and_follow(self._program, package, by_master=False))
 
     @property
     def slave_modules(self) -> list[Module]:
@@ -92,7 +107,7 @@ class ProgramModules:
         parts = parts[:-1] if parts[-1] == "__init__" else parts
         if path.suffix != ".py" or not parts or not all(map(str.isidentifier, parts)):
             return False
-        self._add_local(".".join(parts), by_master=False)
+        _run(self._add_local(".".join(parts), by_master=False))
         return True
 
     def detect_root_package(self) -> None:
@@ -100,20 +115,23 @@ class ProgramModules:
         for _, tree in masters_in(self.root):
             for imported in imports_in(tree, "", package_name_at(self.root)):
                 if package := self.search.root_package_in(imported.module):
-                    self._add_root_package(package, by_master=False)
+                    _run(self._add_root_package(package, by_master=False))
 
-    def follow(self, imported: Import, by_master: bool = False) -> None:
+    def follow(self, imported: Import) -> None:
         """Add the local modules that *imported* refers to, or record the import as external."""
+        _run(self._follow(imported, by_master=False))
+
+    def _follow(self, imported: Import, by_master: bool) -> _Steps:
         top_level = imported.module.partition(".")[0]
         if package := self.search.root_package_in(imported.module):
-            self._add_root_package(package, by_master)
-            self._follow_in_root(imported, package, by_master)
+            yield self._add_root_package(package, by_master)
+            yield self._follow_in_root(imported, package, by_master)
         elif top_level not in _ALWAYS_AVAILABLE and self.search.is_local(top_level):
             if top_level not in self.local:
                 self.search.check_unambiguous(top_level)
-            self._add_local(imported.module, by_master)
+            yield self._add_local(imported.module, by_master)
             for name in self._submodule_names(imported):
-                self._add_local(f"{imported.module}.{name}", by_master)
+                yield self._add_local(f"{imported.module}.{name}", by_master)
         elif not imported.loads_any_submodule:  # a computed name may not be a package at all
             if not by_master:
                 self.search.check_not_in_parent_package(imported.module)
@@ -135,16 +153,16 @@ class ProgramModules:
             names += [f"{imported.module}.{name}" for name in imported.names if name != "*"]
             self.preload += [name for name in names if name not in self.preload]
 
-    def _read_and_follow(self, path: Path, package: str, by_master: bool) -> None:
+    def _read_and_follow(self, path: Path, package: str, by_master: bool) -> _Steps:
         tree = parse(self.files.add(path), path)
         self.search.follow_sys_path_changes(tree, path)
         functions = called_names(tree)
         belongs_to_master = by_master or not MASTER_FUNCTIONS.isdisjoint(functions)
         self.parsed.append(Module(path, tree, functions, belongs_to_master))
         for imported in imports_in(tree, package, package_name_at(self.root)):
-            self.follow(imported, belongs_to_master)
+            yield self._follow(imported, belongs_to_master)
 
-    def _add_local(self, module: str, by_master: bool) -> None:
+    def _add_local(self, module: str, by_master: bool) -> _Steps:
         """Add *module* and its parent packages, as far as they exist."""
         for name in accumulate(module.split("."), "{}.{}".format):  # a, a.b, a.b.c
             parent, _, part = name.rpartition(".")
@@ -158,26 +176,27 @@ class ProgramModules:
                 self._package_directories[name] = found.directories
             if found.file:
                 self.local[name] = found.file
-                self._read_and_follow(found.file, name if found.directories else parent, by_master)
+                package = name if found.directories else parent
+                yield self._read_and_follow(found.file, package, by_master)
 
-    def _add_root_package(self, package: str, by_master: bool) -> None:
+    def _add_root_package(self, package: str, by_master: bool) -> _Steps:
         if self.root_package is None:
             self.root_package = package
             has_init = "__init__.py" in self.search.entries_in(self.root)
             if has_init and "__init__.py" not in self.files.contents:
-                self._read_and_follow(self.root / "__init__.py", "", by_master)
+                yield self._read_and_follow(self.root / "__init__.py", "", by_master)
 
-    def _follow_in_root(self, imported: Import, package: str, by_master: bool) -> None:
+    def _follow_in_root(self, imported: Import, package: str, by_master: bool) -> _Steps:
         """Follow an import that refers to the job directory by the name *package*."""
         if imported.module != package:
             module = imported.module.removeprefix(f"{package}.")
-            self.follow(imported._replace(module=module), by_master)
+            yield self._follow(imported._replace(module=module), by_master)
             return
         names = list(imported.names)
         if imported.names == ("*",):  # never all modules: the directory has other programs too
             names, _may_have_more = self._exported_names(self.root / "__init__.py")
         for name in names:
-            self._add_local(name, by_master)
+            yield self._add_local(name, by_master)
 
     def _submodule_names(self, imported: Import) -> list[str]:
         """Return the names that *imported* may load from its package; all modules if in doubt."""
