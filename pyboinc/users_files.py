@@ -11,6 +11,8 @@ import site
 import stat
 import sys
 from functools import cache, lru_cache
+from types import FrameType, SimpleNamespace
+from typing import Any
 
 _SYSTEM_DIRECTORIES = (
     *("/bin/", "/boot/", "/dev/", "/etc/", "/proc/", "/sbin/", "/snap/", "/sys/"),
@@ -32,6 +34,30 @@ def users_file(module: object) -> str:
     file = getattr(module, "__file__", None)
     path = os.path.abspath(file) if isinstance(file, str) else ""
     return path if path and is_users_file(path) else ""
+
+
+def main_namespace() -> dict[str, Any]:
+    """Return the globals of the running script, which are normally those of ``__main__``.
+
+    A profiler or tracer stays ``__main__`` itself, and runs the script in another namespace of
+    that name.
+    """
+    main, script = vars(sys.modules["__main__"]), None
+    frame: FrameType | None = sys._getframe(1)
+    while frame is not None:
+        names = frame.f_globals
+        if names is main:
+            return script or main
+        is_main = script is None and names.get("__name__") == "__main__"
+        if is_main and os.path.isfile(names.get("__file__") or ""):
+            script = names
+        frame = frame.f_back
+    return main
+
+
+def main_file() -> str:
+    """Return the running script's absolute path if it is the user's, or else an empty string."""
+    return users_file(SimpleNamespace(__file__=main_namespace().get("__file__")))
 
 
 def is_stdlib_file(path: str) -> bool:

@@ -136,3 +136,24 @@ def test_a_changed_slave_is_asked_about(tmp_path: Path) -> None:
 
     kept = finish(place.start(command=command, environ={"PYBOINC_ACCEPT_CHANGES": "1"}))
     assert (kept.stdout, kept.code) == ("The answer is 14\n", 0), kept.stderr
+
+
+PROFILER = """
+import sys
+del sys.argv[0]
+sys.path[0] = "study"
+names = {"__name__": "__main__", "__file__": sys.argv[0]}
+exec(compile(open(sys.argv[0]).read(), sys.argv[0], "exec"), names)
+"""
+
+
+def test_users_own_profiler_is_not_the_program(tmp_path: Path) -> None:
+    """The program keeps its directory and its own flags, and an edit of it is noticed."""
+    place, tool = Place(tmp_path / "study"), Place(tmp_path, {"profiler.py": PROFILER})
+    own_flag = 'import sys; print(sys.argv.index("--seed"))'
+    for calls, answer in ((3, 5), (4, 14)):
+        (place / "app_master.py").write_text(MASTER.format(calls=calls) + own_flag)
+        ran = tool.run(command=(sys.executable, "profiler.py", PROGRAM, "--seed", "1"))
+        assert ran.stdout == f"The answer is {answer}\n1\n", ran.stderr
+    assert (place / "pyboinc_checkpoint").exists()
+    assert not (tool / ".pyboinc").exists()

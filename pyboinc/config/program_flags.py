@@ -14,7 +14,7 @@ from glob import escape, iglob
 from itertools import islice
 from typing import NamedTuple
 
-from pyboinc.users_files import is_users_file, users_file
+from pyboinc.users_files import is_users_file, main_file, users_file
 
 _QUOTED_FLAG_PATTERN = re.compile(r"""["'](--?[^\W\d_][\w-]*)""")
 
@@ -42,7 +42,7 @@ def scan_program_flags(include_unimported: bool = False) -> ProgramFlags:
     While the program is still importing its modules, pass *include_unimported* to scan the user's
     other modules as well.
     """
-    main = users_file(sys.modules["__main__"])  # empty if it is not a file of the user
+    main = main_file()  # empty if it is not a file of the user
     if not os.path.isfile(main):
         return ProgramFlags("")
     text = "\n".join(_read_sources(main, include_unimported))

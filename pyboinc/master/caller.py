@@ -10,13 +10,13 @@ from typing import NamedTuple
 
 from pyboinc.config import original_arguments, split_argv
 from pyboinc.config.program_flags import scan_program_flags
-from pyboinc.users_files import is_users_file
+from pyboinc.users_files import is_users_file, main_namespace
 
 
 class Caller(NamedTuple):
     """A running program.  Two calls belong to one run if their *run_token* is the same object.
 
-    The token is the module ``__main__`` for a script, the outermost frame of the user's code under
+    The token is the global namespace for a script, the outermost frame of the user's code under
     a test runner, and a new object each time in a notebook.  *program* is None if there is no file.
     """
 
@@ -52,10 +52,10 @@ def pseudo_file_name() -> str | None:
 def find_caller() -> Caller:
     """Return the calling program, which is normally the script that Python was started with.
 
-    Under a profiler, debugger or test runner, it is the outermost user file on the stack.
+    Under a test runner, it is the outermost user file on the stack.
     """
-    main = sys.modules["__main__"]
-    name = getattr(main, "__file__", None)
+    main = main_namespace()
+    name = main.get("__file__")
     if name == "<stdin>":
         return Caller(None, main)
     if name is not None and is_users_file(os.path.abspath(name)):
