@@ -9,6 +9,7 @@ from itertools import takewhile
 from pathlib import Path
 from unicodedata import normalize
 
+from pyboinc.app.job_files import spelt_as_on_disk
 from pyboinc.app.program_modules import is_master
 from pyboinc.app.send_policy import (
     PRIVATE_KEY_REASON,
@@ -91,7 +92,7 @@ class IncludedFiles:
 def _matching_files(root: Path, pattern: str) -> list[Path]:
     """Return the sorted files that match *pattern*, or that are in directories that match it."""
     try:
-        matches = [root / pattern]
+        matches = [spelt_as_on_disk(root / pattern)]
         if not matches[0].exists():
             # The disk may store accents in either Unicode normal form.
             spellings = {pattern, normalize("NFC", pattern), normalize("NFD", pattern)}

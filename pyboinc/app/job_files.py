@@ -9,7 +9,9 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
+from unicodedata import normalize
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import suggest_name
@@ -28,7 +30,7 @@ def program_path(root: Path, program: str) -> Path:
             f"{program!r:.80} is not the file name of a slave; write a program that gets its input"
             ' by pyboinc_get_input(), and name it: pyboinc_call("app_slave.py", input)'
         )
-    path = Path(os.path.normpath(root / program))
+    path = spelt_as_on_disk(Path(os.path.normpath(root / program)))
     if not path.is_relative_to(root):  # an absolute path may lead there through a link
         path = Path(os.path.realpath(path))
     if not path.is_relative_to(root):
@@ -43,6 +45,21 @@ def program_path(root: Path, program: str) -> Path:
         hint = f"; {suggest_name(program, other_programs)}" if other_programs else ""
         raise ConfigurationError(f"{program} {problem} in the job directory {root}{hint}")
     return path
+
+
+def spelt_as_on_disk(path: Path) -> Path:
+    """Return *path* with its accents in the Unicode form that the names on disk have.
+
+    Files from a Mac often have each accent as a character of its own, unlike the text of a program.
+    """
+    if str(path).isascii() or os.path.lexists(path):
+        return path
+    parent, name = spelt_as_on_disk(path.parent), normalize("NFC", path.name)
+    with suppress(OSError):  # the caller reports that the path does not exist
+        for entry in sorted(os.listdir(parent), key=lambda entry: (entry != path.name, entry)):
+            if normalize("NFC", entry) == name:
+                return parent / entry
+    return parent / path.name
 
 
 def read_inside(root: Path, path: Path) -> bytes:

@@ -11,10 +11,11 @@ from typing import Any
 
 import click
 
+from pyboinc.config.readers import file_names
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import printable
-from pyboinc.typed.characters import plain_characters
+from pyboinc.typed.characters import plain_characters, unquoted
 
 INTERRUPTED_EXIT_CODE = 130
 """The exit code after the user presses Ctrl-C or declines a confirmation."""
@@ -93,8 +94,17 @@ def settings_options(*names: str) -> Iterator[click.Option]:
         flags, text = [setting.flag, name], f"{setting.help[0].upper()}{setting.help[1:]}."
         if setting.is_flag:
             yield click.Option(flags, is_flag=True, help=text)
+        elif name == "include":
+            yield click.Option(
+                flags, metavar=setting.metavar, multiple=True, callback=_split_names, help=text
+            )
         else:
             yield click.Option(flags, metavar=setting.metavar, multiple=setting.multiple, help=text)
+
+
+def _split_names(_context: click.Context, _option: object, texts: Sequence[str]) -> tuple[str, ...]:
+    """Return the file names in *texts*, each of which may be a comma-separated list."""
+    return tuple(name for text in texts for name in file_names(unquoted(text)))
 
 
 def confirm(question: str, *, message_after_no: str, advice_for_scripts: str) -> None:

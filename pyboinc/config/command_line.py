@@ -22,7 +22,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from pyboinc.config.program_flags import ProgramFlags, scan_program_flags
-from pyboinc.config.readers import format_value
+from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters, unquoted
@@ -112,7 +112,8 @@ def as_argv(values: Mapping[str, object]) -> list[str]:
             if value:
                 words.append(setting.flag)
         elif isinstance(value, list | tuple):
-            words += [f"{setting.flag}={format_value(item)}" for item in value]
+            format_item = format_list_item if name == "include" else format_value
+            words += [f"{setting.flag}={format_item(item)}" for item in value]
         elif value is not None:
             words.append(f"{setting.flag}={format_value(value)}")
     return words
@@ -124,7 +125,9 @@ def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
     for setting, text in flags:
         text = unquoted(text)
         if setting.multiple and setting.name in given:
-            text = f"{given[setting.name].value},{text}"
+            earlier = str(given[setting.name].value)
+            separator = " ," if earlier.endswith("\\") else ","  # not an escaped comma
+            text = f"{earlier}{separator}{text}"
         given[setting.name] = GivenValue(text, setting.flag, setting.flag)
     return given
 

@@ -191,9 +191,12 @@ def _normalised_url(value: object) -> str | None:
 
 
 def file_names(value: object) -> tuple[str, ...]:
-    """Read file names or glob patterns, given as a list or as a comma-separated string."""
+    """Read file names or glob patterns, given as a list or as a comma-separated string.
+
+    In a string, ``\\,`` stands for a comma that is part of a name.
+    """
     if isinstance(value, str):
-        value = value.split(",")
+        value = [name.replace("\\,", ",") for name in re.split(r"(?<!\\),", value)]
     names = list(value) if isinstance(value, Iterable) else [value]  # a generator works only once
     if not all(isinstance(name, str | PurePath) for name in names):
         raise ValueError(
@@ -237,6 +240,13 @@ def latency(value: object) -> Latency:
         raise ValueError(f"is invalid: {error}") from None
 
 
+def format_list_item(item: object) -> str:
+    """Format *item* so that it stays one item in a comma-separated list."""
+    text = str(item).replace(",", "\\,")
+    # A final backslash, as in Windows' name for a directory, would escape the next separator.
+    return f"{text[:-1]}/" if text.endswith("\\") else text
+
+
 def format_value(value: object) -> str:
     """Format *value* so that its reader can parse it again; None gives an empty string."""
     if value is None:
@@ -247,7 +257,7 @@ def format_value(value: object) -> str:
         text = repr(value).removesuffix(".0")
         return text + "0" if _AMBIGUOUS_DECIMAL_PATTERN.fullmatch(text) else text
     if isinstance(value, tuple):
-        return ",".join(map(str, value))
+        return ",".join(map(format_list_item, value))
     if isinstance(value, Mapping):
         return ",".join(f"{kind}={format_value(number)}" for kind, number in value.items())
     return str(value)

@@ -19,6 +19,7 @@ from typing import NoReturn
 import pyboinc
 from pyboinc import config
 from pyboinc.app.imports import imports_in
+from pyboinc.app.job_files import spelt_as_on_disk
 from pyboinc.app.program_modules import package_name_of
 from pyboinc.app.syntax import parse
 from pyboinc.errors import ConfigurationError
@@ -34,6 +35,7 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
     *flags* are PyBOINC settings, and are hidden from the program.
     """
     config.flags_of_run[:] = flags
+    program = spelt_as_on_disk(program)
     path = program.absolute()
     source = read_source(path)
     directory = path.resolve().parent

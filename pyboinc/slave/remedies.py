@@ -88,7 +88,7 @@ def _advice_on_sending(name: str, from_executor: bool) -> str:
     else:
         from shlex import quote
 
-        option = f"--include {quote(name)}"
+        option = "--include " + quote(name.replace(",", "\\,"))  # a bare comma separates names
     # The master looks for this wording in the errors of failed jobs.
     return (
         f'a slave has the files that are sent with it: include = ["{name}"] in '

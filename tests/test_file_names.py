@@ -1,0 +1,55 @@
+"""File names with commas and accents reach the file that they name."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unicodedata import normalize
+
+import click
+import pytest
+from masters import MASTER, SLAVE, Place
+
+from pyboinc import config
+from pyboinc.app.bundle import pack
+from pyboinc.cli.options import settings_options
+from pyboinc.config.readers import file_names, format_value
+
+NAMES = ("Oslo, Norway.csv", "a,b,", "odd\\,name", "data/*.txt")
+
+
+def test_names_with_commas_survive_flags_and_text(tmp_path: Path) -> None:
+    argv = config.as_argv({"include": NAMES})
+    assert config.load(tmp_path, argv=argv, environ={}).include == NAMES
+    assert file_names(format_value(NAMES)) == NAMES
+
+
+def test_final_backslash_does_not_escape_the_separator(tmp_path: Path) -> None:
+    argv = ["--include=data\\", "--include=b"]
+    assert config.load(tmp_path, argv=argv, environ={}).include == ("data\\", "b")
+    assert file_names(format_value(("data\\", "b"))) == ("data/", "b")
+
+
+def test_subcommands_pass_lists_on_to_the_master(tmp_path: Path) -> None:
+    command = click.Command("run", params=[*settings_options("include")])
+    flags = command.make_context("run", ["--include=a,b", "--include=c\\,d"]).params
+    settings = config.load(tmp_path, argv=config.as_argv(flags), environ={})
+    assert settings.include == ("a", "b", "c,d")
+
+
+@pytest.mark.parametrize("typed", ["NFC", "NFD"])
+def test_accents_match_in_either_form(tmp_path: Path, typed: str) -> None:
+    """Each part of a path may have its own form."""
+    directory = normalize("NFC", "März")
+    slave, table = (f"{directory}/{normalize('NFD', name)}" for name in ("größe.py", "é.csv"))
+    (tmp_path / directory).mkdir()
+    (tmp_path / slave).touch()
+    (tmp_path / table).touch()
+    archive = pack(tmp_path, normalize(typed, slave), [normalize(typed, table)])
+    assert (archive.slave, set(archive.members)) == (slave, {slave, table})
+
+
+def test_slave_named_by_a_mac_runs(tmp_path: Path) -> None:
+    master = MASTER.format(calls=3).replace("app_slave", normalize("NFC", "größe"))
+    place = Place(tmp_path, {"app_master.py": master, normalize("NFD", "größe.py"): SLAVE})
+    run = place.run()
+    assert run.stdout == "The answer is 5\n", run.stderr
