@@ -1,8 +1,8 @@
 """Finds a backend by name: either a built-in one or one registered by an installed package.
 
 Backends are imported only when opened, so that a run loads just the backend it uses.  A package
-that was written for an earlier release of PyBOINC keeps working: its backend is given the methods
-that have been added to the interface since.
+that was written for an earlier release of PyBOINC keeps working: an adapter supplies the methods
+that have been added to the interface since, and the name "lab" stays with a package that uses it.
 """
 
 from __future__ import annotations
@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pkgutil import resolve_name
 from types import MethodType
+from typing import TYPE_CHECKING, Any, cast
 
 from pyboinc.backends import Backend
 from pyboinc.config import Settings
@@ -18,7 +19,13 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.typed.spelling import nearest
 
+if TYPE_CHECKING:
+    from importlib.metadata import EntryPoints
+
 Opener = Callable[[JobDirectory, Settings], Backend]
+
+BUILT_IN_LAB = "pyboinc-lab"
+"""The name of the backend of ``--lab`` where an installed package has a backend named "lab"."""
 
 
 def _open_class(name: str, directory: JobDirectory, settings: Settings) -> Backend:
@@ -40,31 +47,56 @@ _BUILT_IN: dict[str, Opener] = {
 }
 
 
-def find_backend(name: str) -> Opener:
-    """Return the function that opens the backend *name*; raises :class:`ConfigurationError`."""
-    if name in _BUILT_IN:
-        return _BUILT_IN[name]
+def _installed_backends() -> EntryPoints:
     from importlib.metadata import entry_points  # slow to import
 
-    installed = entry_points(group="pyboinc.backends")
+    return entry_points(group="pyboinc.backends")
+
+
+def backend_name(settings: Settings) -> str:
+    """Return the name by which :func:`find_backend` finds the backend that *settings* select."""
+    is_name_taken = settings.lab and "lab" in _installed_backends().names
+    return BUILT_IN_LAB if is_name_taken else settings.backend
+
+
+def find_backend(name: str) -> Opener:
+    """Return the function that opens the backend *name*; raises :class:`ConfigurationError`."""
+    if name in _BUILT_IN and name != "lab":
+        return _BUILT_IN[name]
+    installed = _installed_backends()
     if name in installed.names:
         return partial(_open_third_party, installed[name].load())
+    if name in ("lab", BUILT_IN_LAB):
+        return _BUILT_IN["lab"]
     names = sorted({*_BUILT_IN, *installed.names})
     similar_name = nearest(name, names)
     hint = f"; did you mean {similar_name!r}?" if similar_name else ""
     raise ConfigurationError(f"there is no backend {name!r}{hint} (there is: {', '.join(names)})")
 
 
+class _Adapter:
+    """Adds the attributes *additions* to *backend*, which may be frozen or have ``__slots__``."""
+
+    def __init__(self, backend: Backend, additions: Mapping[str, object]) -> None:
+        vars(self).update(additions)
+        self._backend = backend
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._backend, name)
+
+
 def _open_third_party(opener: Opener, directory: JobDirectory, settings: Settings) -> Backend:
-    """Open a backend, and give it the optional features that it lacks, with their defaults."""
+    """Open a backend, and supply the defaults of the optional features that it lacks."""
     backend = opener(directory, settings)
+    additions = {
+        name: MethodType(default, backend) if callable(default) else default
+        for name, default in vars(Backend).items()
+        if not name.startswith("_") and not hasattr(backend, name)
+    }
     stub = Backend.use_archives
     if hasattr(backend, "use_program") and getattr(type(backend), "use_archives", stub) is stub:
-        vars(backend)["use_archives"] = partial(_call_use_program, backend.use_program, directory)
-    for name, default in vars(Backend).items():
-        if not name.startswith("_") and not hasattr(backend, name):
-            setattr(backend, name, MethodType(default, backend) if callable(default) else default)
-    return backend
+        additions["use_archives"] = partial(_call_use_program, backend.use_program, directory)
+    return cast(Backend, _Adapter(backend, additions)) if additions else backend
 
 
 def _call_use_program(
