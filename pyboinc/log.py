@@ -4,7 +4,8 @@ A failure to write a message (a closed terminal, a broken pipe, a full disk) nev
 program, because finishing its jobs matters more.
 
 Several processes append to the same log file.  Jobs are logged individually only with
-``--verbose``.  Keys, inputs and outputs are never logged.
+``--verbose``.  Keys, inputs, outputs and the program's arguments are never logged, and whatever
+looks like a credential is replaced by ``***``.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ import os
 import sys
 from pathlib import Path
 
+from pyboinc.credentials import redact
 from pyboinc.printed import printable
 
 MAX_LOG_BYTES = 1 << 20
@@ -23,6 +25,13 @@ MAX_LOG_BYTES = 1 << 20
 # affect it, and our lines don't appear in the program's own logs.
 log = logging.Logger("pyboinc", logging.INFO)
 log.addHandler(logging.NullHandler())
+
+_replacements: dict[str, str] = {}
+
+
+def replace_in_log(text: str, replacement: str) -> None:
+    """Write *replacement* to the log file wherever a later message contains *text*."""
+    _replacements[text] = replacement
 
 
 def say(text: str) -> None:
@@ -69,6 +78,9 @@ class _FileHandler(logging.Handler):
     def emit(self, record: logging.LogRecord) -> None:
         """Append a line in a single write, so that lines of several processes don't mix."""
         flags = os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW | os.O_NONBLOCK
+        line = self.format(record)
+        for text in sorted(_replacements, key=len, reverse=True):  # one may contain another
+            line = line.replace(text, _replacements[text])
         try:
             status = os.stat(os.path.dirname(self._path))
             self._directory_status = self._directory_status or status
@@ -79,7 +91,7 @@ class _FileHandler(logging.Handler):
             try:
                 if os.fstat(descriptor).st_size > MAX_LOG_BYTES:
                     os.replace(self._path, f"{self._path}.1")
-                os.write(descriptor, f"{printable(self.format(record))}\n".encode())
+                os.write(descriptor, f"{printable(redact(line))}\n".encode())
             finally:
                 os.close(descriptor)
         except OSError:
@@ -91,7 +103,7 @@ class _StderrHandler(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         if not getattr(record, "said", False):
-            _print(self.format(record))
+            _print(redact(self.format(record)))
 
 
 def start_log(directory: Path, process_name: str, verbose: bool) -> None:

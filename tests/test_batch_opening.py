@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from dataclasses import make_dataclass
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -15,8 +16,9 @@ import scripted_program
 from scripted import Project, names, run
 
 from pyboinc import __version__, config, disk, pyboinc_call
-from pyboinc.backends import Backend
-from pyboinc.backends.finding import _open_third_party, find_backend
+from pyboinc.backends import Backend, finding
+from pyboinc.backends.finding import _open_third_party, backend_name, find_backend
+from pyboinc.cli.stored_master import StoredMaster
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, RunRecord, cleaning
 from pyboinc.master import master_faults
@@ -458,6 +460,45 @@ def test_an_older_backend_that_inherits_is_told_of_new_archives(tmp_path: Path) 
     backend = _open_third_party(lambda *_: Older(), directory, config.load(tmp_path))
     backend.use_archives({"old": "new"})
     assert told == [("app_slave.py", "new")]
+
+
+@pytest.mark.parametrize("option", ["slots", "frozen"])
+def test_immutable_backend_gets_the_optional_features(tmp_path: Path, option: str) -> None:
+    told: list[tuple[str, str]] = []
+    methods = {"use_program": lambda _self, *arguments: told.append(arguments)}
+    options: dict[str, Any] = {option: True}
+    theirs = make_dataclass("Theirs", ["first_errors"], namespace=methods, **options)(["oops"])
+    directory: Any = SimpleNamespace(spool=SimpleNamespace(archives={"app_slave.py": ["old"]}))
+    backend = _open_third_party(lambda *_: theirs, directory, config.load(tmp_path))
+    backend.use_archives({"old": "new"})
+    assert told == [("app_slave.py", "new")]
+    assert (backend.first_errors, backend.judged, backend.left_at_clients()) == (["oops"], False, 0)
+
+
+def test_third_party_backend_named_lab_coexists_with_the_lab(
+    tmp_path: Path, project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """``--backend lab`` selects the package's, ``--lab`` ours, and a batch remembers which."""
+    monkeypatch.setitem(finding._BUILT_IN, "lab", finding._BUILT_IN["scripted"])
+    run(directory, two_calls, ignore, backend="lab", lab=True)
+    assert record(directory).backend == "lab"
+
+    metadata = tmp_path / "installed/campus-1.0.dist-info"
+    metadata.mkdir(parents=True)
+    (metadata / "METADATA").write_text("Metadata-Version: 2.1\nName: campus\nVersion: 1.0\n")
+    (metadata / "entry_points.txt").write_text("[pyboinc.backends]\nlab = campus:Campus\n")
+    source = "class Campus:\n    name = 'campus'\n    def __init__(self, *_): pass\n"
+    (tmp_path / "installed/campus.py").write_text(source)
+    monkeypatch.syspath_prepend(tmp_path / "installed")
+    settings = config.load(directory, argv=["--backend=lab"])
+    theirs: Any = find_backend(backend_name(settings))(JobDirectory(directory), settings)
+    assert theirs.name == "campus"
+
+    run(directory, two_calls, ignore, backend="lab", lab=True)
+    stored = JobDirectory(directory, read_only=True)
+    stored.load()
+    assert find_backend(stored.run_record.backend) is finding._BUILT_IN["lab"]
+    assert " --lab" in StoredMaster(stored, edition=0).command
 
 
 def test_a_backend_that_is_not_there() -> None:

@@ -246,7 +246,7 @@ def test_rerun_of_failed_jobs_after_a_repair(app: Path) -> None:
     assert result.exit_code == 0
     assert result.stdout == (
         "1 job will be done again.  Now type: "
-        f"python {path_from_here(app / 'app_master.py')} --accept-changes\n"
+        f"(cd {path_from_here(app)} && python app_master.py --accept-changes)\n"
         "  (app_slave.py changed)\n"
     )
     assert (app / ".pyboinc" / "previous" / "1" / "1_3.error").exists()
@@ -264,8 +264,8 @@ def test_rerun_of_chosen_jobs(app: Path) -> None:
     """rerun JOB: any job that has an outcome, by index or name, several at once."""
     result = verb("rerun", "0", "--job", "1_4", "--failed", app)
     assert result.exit_code == 0
-    program = path_from_here(app / "app_master.py")
-    assert result.stdout == f"3 jobs will be done again.  Now type: python {program}\n"
+    command = f"(cd {path_from_here(app)} && python app_master.py)"
+    assert result.stdout == f"3 jobs will be done again.  Now type: {command}\n"
     assert sorted(path.name for path in (app / ".pyboinc" / "previous" / "1").iterdir()) == [
         "1_0.out",
         "1_3.error",
@@ -300,7 +300,7 @@ def test_rerun_tells_what_is_still_broken(app: Path) -> None:
     (app / "app_slave.py").write_text("print(")
     result = verb("rerun", "--failed", app)
     assert result.exit_code == 0
-    assert f"python {path_from_here(app / 'app_master.py')}\n  (but first: " in result.stdout
+    assert f"(cd {path_from_here(app)} && python app_master.py)\n  (but first: " in result.stdout
     assert "not valid Python" in result.stdout
 
 

@@ -100,16 +100,16 @@ def test_status_of_an_unfinished_batch_says_how_to_go_on(half: Path) -> None:
     result = verb("status", half)
     assert result.exit_code == 3
     assert "  7 of 8 handled: 6 done, 1 failed, 0 running, 1 queued" in result.stdout
-    assert f"  to go on:     python {path_from_here(half / 'app_master.py')}" in result.stdout
+    assert f"  to go on:     (cd {path_from_here(half)} && python app_master.py)" in result.stdout
 
 
 def test_status_names_the_command_that_a_printed_program_needs(half: Path) -> None:
     """status: a program that imports nothing from pyboinc goes on with pyboinc run."""
-    program = path_from_here(half / "app_master.py")
+    start = f"  to go on:     (cd {path_from_here(half)} &&"
     (half / "app_master.py").write_text("pyboinc_master(make_calls, print)")
-    assert f"  to go on:     pyboinc run {program}" in verb("status", half).stdout
+    assert f"{start} pyboinc run app_master.py)" in verb("status", half).stdout
     (half / "app_master.py").unlink()
-    assert f"  to go on:     python {program}" in verb("status", half).stdout
+    assert f"{start} python app_master.py)" in verb("status", half).stdout
 
 
 def test_status_names_the_backend_that_a_batch_needs(
@@ -117,7 +117,7 @@ def test_status_names_the_backend_that_a_batch_needs(
 ) -> None:
     """status: a master would be refused that takes another one from the environment."""
     monkeypatch.setenv("PYBOINC_BACKEND", "boinc")
-    assert verb("status", half).stdout.endswith("app_master.py --backend local\n")
+    assert verb("status", half).stdout.endswith("app_master.py --backend local)\n")
 
 
 def test_status_of_a_batch_without_jobs(half: Path) -> None:

@@ -2,23 +2,29 @@
 
 from __future__ import annotations
 
+import json
 import re
 import shlex
 import shutil
+import stat
 import sys
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Place, Run
 from variants import swept
 
 from pyboinc.backends import Attempt, Failure
+from pyboinc.cli.stored_master import StoredMaster
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.master.failure_advice import advice_after_failures, suggested_settings
 from pyboinc.master.next_command import (
     RUN_CELL_AGAIN,
+    UNKNOWN_COMMAND,
+    Command,
     command_for_new_batch,
+    directory_suffix,
     with_settings,
 )
 
@@ -281,7 +287,7 @@ def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
     above = Place(above.path.rename(tmp_path / "second"), {})
     run = Place(above / "run", {})
     assert "Now type: python study.py\n" in typed(above, "pyboinc rerun 0 run")[1]
-    assert "to go on:     python ../study.py\n" in typed(run, "pyboinc status")[1]
+    assert "to go on:     (cd .. && python study.py)\n" in typed(run, "pyboinc status")[1]
     if kind == "master":
         record = run / ".pyboinc" / "run.json"
         record.write_text(record.read_text().replace('"../study.py"', '""'))
@@ -296,3 +302,137 @@ def test_a_limit_that_the_program_sets(tmp_path: Path) -> None:
     said = typed(place, "python app_master.py")[1] + typed(place, "pyboinc errors")[1]
     assert re.search(r'memory limit 100 MB reached.*; give memory="\w+" in the program\n', said)
     assert "--memory" not in said
+
+
+WITH_ARGUMENTS = {
+    "master": """
+import sys
+from pyboinc import pyboinc_call, pyboinc_master
+number = int(open(sys.argv[1]).read())
+pyboinc_master(lambda: [pyboinc_call("app_slave.py", n) for n in range(number)], lambda _: None)
+print(ascii(sys.argv[1:]))
+""",
+    "executor": """
+import sys
+from pyboinc import Executor
+def half(number):
+    return number / 2
+if __name__ == "__main__":
+    with Executor(1) as pool:
+        pool.submit(half, int(open(sys.argv[1]).read())).result()
+    print(ascii(sys.argv[1:]))
+""",
+}
+
+ARGUMENTS = ["number", "--password=it's swordfish", "", "$HOME *\n\udcff", "--", "--fresh"]
+
+
+def pasted(place: Place, command: str) -> Run:
+    """Run *command* in a real shell, in which ``python`` is this Python."""
+    script = f'python() {{ {shlex.quote(sys.executable)} "$@"; }}\n{command}'
+    return place.run(command=["bash", "-c", script])
+
+
+def started_from_above(tmp_path: Path, kind: str) -> tuple[Place, Place]:
+    """Run a program with :data:`ARGUMENTS`; return the working directory and the job directory."""
+    files = {"app_master.py": WITH_ARGUMENTS[kind], "app_slave.py": READS.format(which="< 0")}
+    above, job = (
+        Place(tmp_path / "my work", {"number": "3"}),
+        Place(tmp_path / "my work/job", files),
+    )
+    run = above.run(command=[sys.executable, "job/app_master.py", *ARGUMENTS])
+    assert run.code == 0, run.stderr
+    return above, job
+
+
+@pytest.mark.parametrize("kind", WITH_ARGUMENTS)
+def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: str) -> None:
+    """It works from any directory, and only a file with mode 600 holds the arguments."""
+    above, job = started_from_above(tmp_path, kind)
+    if kind == "master":  # the command then needs a flag, which must precede "--"
+        (job / "app_slave.py").write_text(READS.format(which="< -1"))
+    elsewhere = Place(tmp_path)
+    command = re.search("Now type: (.*)", typed(elsewhere, "pyboinc rerun 0 'my work/job'")[1])
+    assert command
+    assert command[1] in typed(elsewhere, "pyboinc status 'my work/job'")[1]
+    if kind == "master":
+        refused = above.run(command=[sys.executable, "job/app_master.py", *ARGUMENTS])
+        assert (refused.code, "swordfish" in refused.stderr) == (4, True)
+        assert "--accept-changes -- --fresh" in command[1]
+    else:
+        assert typed(elsewhere, "pyboinc replay 0 'my work/job'")[0] == 0
+
+    run = pasted(elsewhere, command[1])
+
+    assert (run.code, run.stdout) == (0, f"{ARGUMENTS!a}\n"), run.stderr
+    files = [path for path in job.path.rglob("*") if path.is_file()]
+    modes = {path.name: path.stat().st_mode for path in files if b"swordfish" in path.read_bytes()}
+    assert {name: stat.S_IMODE(mode) for name, mode in modes.items()} == {"invocation": 0o600}
+
+
+def stored_command(job: Place) -> str:
+    directory = JobDirectory(job.path, read_only=True)
+    directory.load()
+    try:
+        return StoredMaster(directory, directory.journal.edition).command
+    finally:
+        directory.close()
+
+
+@pytest.mark.parametrize("kind", WITH_ARGUMENTS)
+def test_no_command_is_printed_without_its_arguments(tmp_path: Path, kind: str) -> None:
+    """They may be another user's, damaged, or never stored; the next run stores them again."""
+    above, job = started_from_above(tmp_path, kind)
+    command, file = stored_command(job), job / ".pyboinc/invocation"
+    file.chmod(0)
+    assert stored_command(job) == UNKNOWN_COMMAND
+    file.unlink()
+    assert stored_command(job) == UNKNOWN_COMMAND
+    if kind == "executor":
+        code, said = typed(job, "pyboinc replay 0")
+        assert (code, "run it once more as usual" in said) == (2, True), said
+    for text in "{", json.dumps({"arguments": ARGUMENTS, "directory": "removed"}):
+        file.write_text(text)
+        assert stored_command(job) == UNKNOWN_COMMAND
+    assert above.run(command=[sys.executable, "job/app_master.py", *ARGUMENTS]).code == 0
+    assert stored_command(job) == command
+
+
+def test_arguments_of_an_earlier_release_are_moved_out_of_the_record(tmp_path: Path) -> None:
+    """An executor's were in run.json, which other users may read."""
+    job = Place(tmp_path)
+    directory = JobDirectory(job.path)
+    directory.lock()
+    origins = {"executor": {"program": "app_master.py", "arguments": ["swordfish"]}}
+    record = RunRecord("token", "local", 1, "app_master.py", origins=origins)
+    (job / ".pyboinc/run.json").write_text(record.to_json())
+    command = stored_command(job)
+    directory.save(record)
+    directory.close()
+    assert "python app_master.py swordfish" in command
+    assert stored_command(job) == command
+    assert "swordfish" not in (job / ".pyboinc/run.json").read_text()
+
+
+def test_names_are_not_mistaken_for_flags_or_lists(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyboinc.master.next_command.initial_directory", lambda: str(tmp_path))
+    assert directory_suffix(tmp_path / "-old") == " ./-old"
+    command = with_settings(Command(["python", "m.py"]), {"include": ["--x", "a,b"]})
+    assert shlex.split(command) == ["python", "m.py", "--include=--x", "--include", "a\\,b"]
+
+
+def test_advice_includes_a_file_with_a_comma(tmp_path: Path) -> None:
+    """The printed commands send that file, and so does ``pyboinc simulate``."""
+    slave = READS.format(which="> 5").replace('"my"', '"Oslo,"')
+    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    (place / "Oslo, table").touch()
+    said = typed(place, "python app_master.py")[1]
+    assert "or --include 'Oslo\\, table')" in said
+    for command in re.findall(r"(?:first|then): (.*)", said):
+        code, said = typed(place, command)
+    assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
+    (place / "pyboinc.toml").write_text('include = ["Oslo, table"]')
+    code, said = typed(place, "pyboinc simulate app_master.py --hosts 5 --seeds 1")
+    assert (code, "without faults: exit code 0" in said) == (0, True), said

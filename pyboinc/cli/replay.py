@@ -179,17 +179,23 @@ def _write_one_call(batch: StoredBatch, job: SpooledCall, slot: Path, pdb: bool)
 
 def _run_program(batch: StoredBatch, job: SpooledCall, slot: Path, job_input: bytes) -> int:
     """Run the user's program until it performs the call in *slot*; return its exit status."""
-    if batch.master.argv is None:
+    if not batch.master.has_file:
         call_text = texts_of_job(job.slave, job_input, None).calls
         raise ConfigurationError(
             f"the program of this job was a notebook, or has no file: call {call_text} there, in a "
             "cell of its own, without the pool"
         )
+    launch = batch.master.launch
+    if launch is None:
+        raise ConfigurationError(
+            f"the arguments or the working directory of {batch.master.name} are not available; run "
+            "it once more as usual, and then replay the job"
+        )
     # The launcher is python or pyboinc, but PATH might resolve it to another installation.
-    launcher, *arguments = batch.master.argv
+    launcher, *arguments = *launch.launcher, *launch.arguments
     python = [sys.executable, "-m", "pyboinc"] if launcher == "pyboinc" else [sys.executable]
     environment = {**os.environ, "PYBOINC_BACKEND": batch.record.backend, SLOT_VARIABLE: str(slot)}
-    status = _run_in_foreground([*python, *arguments], environment)
+    status = _run_in_foreground([*python, *arguments], environment, Path(launch.directory))
     if (slot / FUNCTION_FILE).exists():  # the program removes it on reaching the call
         raise ConfigurationError(
             "the program ended without reaching this call; was it edited, or has its input "

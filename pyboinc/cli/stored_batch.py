@@ -73,6 +73,7 @@ class StoredBatch:
         record = self.record
         recorded = {
             "backend": record.backend,
+            "lab": False,  # the recorded backend says it all
             "seed": record.seed,
             "max_output": record.max_output or None,
         }

@@ -4,11 +4,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from functools import cached_property
+from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc import config
 from pyboinc.backends import Failure
+from pyboinc.backends.finding import BUILT_IN_LAB, backend_name
 from pyboinc.errors import PyboincError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.invocation import Invocation, read_invocation
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.caller import absolute_path
 from pyboinc.master.changed_slaves import find_relevant_slave_changes
@@ -17,10 +22,21 @@ from pyboinc.master.next_command import (
     MASTERS_COMMAND,
     NAMES_WITHOUT_FILE,
     RUN_CELL_AGAIN,
+    UNKNOWN_COMMAND,
+    Command,
+    path_from_here,
     with_settings,
     words_to_run,
 )
-from pyboinc.printed import shell_quote
+from pyboinc.reuse.os_hooks import short_digest
+
+
+class Launch(NamedTuple):
+    """The words that run a program, its arguments, and the absolute directory to run it in."""
+
+    launcher: Sequence[str]
+    arguments: Sequence[str]
+    directory: str
 
 
 class StoredMaster:
@@ -51,23 +67,50 @@ class StoredMaster:
         return not self.name and self._origin.get("program") == ""
 
     @property
-    def argv(self) -> list[str] | None:
-        """The argument list that runs the program, or None if the program has no file."""
-        if not self.name or self.name in NAMES_WITHOUT_FILE:
+    def has_file(self) -> bool:
+        return bool(self.name) and self.name not in NAMES_WITHOUT_FILE
+
+    @cached_property
+    def launch(self) -> Launch | None:
+        """How to run the program as before; None if it has no file, or if that is unknown."""
+        invocation = self._find_invocation() if self.has_file else None
+        if invocation is None:
             return None
-        path = absolute_path(self._directory.path / self.name)
-        return words_to_run(path, self._origin.get("arguments", ()))
+        program = absolute_path(self._directory.path / self.name)
+        start = os.path.realpath(program.parent / invocation.directory)
+        if not os.path.isdir(start):
+            return None
+        return Launch(words_to_run(program, start=start), invocation.arguments, start)
+
+    def _find_invocation(self) -> Invocation | None:
+        """Return the invocation that made the recorded calls, or None if it is unknown."""
+        stored, origin = read_invocation(self._directory.state), self._origin
+        if origin.get("arguments") and not origin.get("has_digests"):  # from an early release
+            return Invocation(tuple(origin["arguments"]))
+        if stored is None:
+            return None
+        if origin.get("has_digests"):
+            return stored if [*map(short_digest, stored.arguments)] == origin["arguments"] else None
+        return None if origin.get("has_arguments") and not stored.arguments else stored
 
     @property
     def command(self) -> str:
         """The shell command that continues the batch or, if there is none, words in its place."""
-        if self.argv is not None:
-            command = shell_quote(*self.argv)
+        command: str
+        if self.launch is not None:
+            launcher, arguments, start = self.launch
+            # The program and its arguments may name files relative to its working directory.
+            directory = path_from_here(Path(start))
+            command = Command(launcher, arguments, (), "" if directory == os.curdir else directory)
+        elif self.has_file:
+            command = UNKNOWN_COMMAND
         else:
             command = RUN_CELL_AGAIN if self.is_notebook else MASTERS_COMMAND
-        settings = dict(self._record.serve_settings)
-        if self._record.backend != config.load(self._directory.path).backend:
-            settings = {"backend": self._record.backend, **settings}
+        settings: dict[str, object] = dict(self._record.serve_settings)
+        backend = self._record.backend
+        if backend != backend_name(config.load(self._directory.path)):
+            location = {"lab": True} if backend == BUILT_IN_LAB else {"backend": backend}
+            settings = {**location, **settings}
         return with_settings(command, settings)
 
     def command_to_continue(self, failures: Sequence[Failure] = ()) -> str:

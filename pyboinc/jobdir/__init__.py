@@ -10,6 +10,7 @@ are its *batch*.  A job's *outcome* is its output or failure report; its *sequen
     .pyboinc/lock          held by the one master that runs here
     .pyboinc/made          which of new/ and old/ PyBOINC created
     .pyboinc/run.json      the settings of this batch: seed, program, limits
+    .pyboinc/invocation    the master's arguments and working directory, for its owner only
     .pyboinc/spool         the calls, with their inputs
     .pyboinc/journal       what is committed, and the order in which outcomes were handled
     .pyboinc/changed_by_handlers  users' files that handlers wrote
@@ -34,10 +35,11 @@ from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
 from pyboinc.jobdir import ownership, previous
 from pyboinc.jobdir.archive_store import ArchiveStore, check_archive
 from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
+from pyboinc.jobdir.invocation import Invocation, read_invocation, write_invocation
 from pyboinc.jobdir.journal import Journal
 from pyboinc.jobdir.outcomes import ERROR, OUTPUT, OutcomeDirectories, OutcomeFile, read_outcome
 from pyboinc.jobdir.quarantine import Quarantine
-from pyboinc.jobdir.run_record import FORMAT, RunRecord, check_format, parse_record
+from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
 from pyboinc.printed import printable
 
@@ -192,7 +194,16 @@ class JobDirectory(OutcomeDirectories):
         self.record = record
         if record.batch is not None:
             self.batches.add(record.batch)
+        self._make_arguments_private(record)
         disk.publish(self.state / "run.json", record.to_json().encode())
+
+    def _make_arguments_private(self, record: RunRecord) -> None:
+        """Move the arguments of an executor's program out of *record*, which others may read."""
+        origin = record.origins.get(EXECUTOR_ORIGIN, {})
+        if arguments := origin.pop("arguments", None):
+            origin["has_arguments"] = True
+            stored = read_invocation(self.state) or Invocation()
+            write_invocation(self.state, stored._replace(arguments=tuple(arguments)))
 
     def write_checkpoint(self) -> None:
         """Write ``pyboinc_checkpoint``, which states that every call so far has a job."""

@@ -19,10 +19,13 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
+from traceback import format_exception_only
 from typing import Any, Protocol
 
 from pyboinc import config
+from pyboinc.app.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
+from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.disk import crash_point
 from pyboinc.errors import Interrupted
 from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning
@@ -39,7 +42,7 @@ from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
-from pyboinc.printed import exit_on_broken_pipe
+from pyboinc.printed import exit_on_broken_pipe, printable_line
 
 OUTCOMES_PER_COMMIT = 64
 WAIT_SECONDS = 0.2
@@ -86,7 +89,8 @@ class Batch:
         self.caller = caller
         self.settings = config.load(path, arguments=arguments, argv=config.original_arguments())
         self.directory = JobDirectory(path)
-        self.calls = Calls(self.directory, self.settings.include)
+        guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs)
+        self.calls = Calls(self.directory, self.settings.include, guard)
         self.display = Display(self.settings)
         self.phase = 0
         """The current phase: 1 during the program's first call of pyboinc_master."""
@@ -102,12 +106,19 @@ class Batch:
         assert self._backend is not None, "the batch is not open"
         return self._backend
 
+    def sends_jobs(self) -> bool:
+        """Whether jobs may run on other computers."""
+        if self.settings.backend != "local":
+            return self.settings.backend != "simulated"
+        return self.settings.is_served or ServerDiscovery(self.directory.path).has_shared_server()
+
     # Beginning and ending a phase.
 
     @contextmanager
     def next_phase(self) -> Iterator[None]:
         """Run the body as the next phase, then release the directory."""
         self.phase += 1
+        self.calls.guard.refresh()
         start_log(self.directory.state, "master", self.settings.verbose)
         log.info("begins phase %d of %s", self.phase, self.caller.program or "a notebook")
         with Interrupts() as self.interrupts:
@@ -121,7 +132,9 @@ class Batch:
                 if self._backend is not None:
                     self._backend.close()
                 cleaning.remove_if_unused(self.directory)
-                log.info("ends phase %d%s", self.phase, f" by {error!r}" if error else "")
+                # Not repr(), whose escapes would hide a command from replace_in_log().
+                cause = "".join(format_exception_only(error)).strip() if error else ""
+                log.info("ends phase %d%s", self.phase, cause and f" by {printable_line(cause)}")
         # A ^C that arrived after the last result must still prevent the next phase.
         if self.interrupts.is_stop_requested:
             raise self._interruption_error()

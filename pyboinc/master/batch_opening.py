@@ -14,7 +14,7 @@ from pathlib import Path
 from pyboinc import __version__
 from pyboinc.app.include_patterns import IncludedFiles
 from pyboinc.backends import Backend
-from pyboinc.backends.finding import find_backend
+from pyboinc.backends.finding import BUILT_IN_LAB, backend_name, find_backend
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, PyboincError
@@ -30,6 +30,7 @@ from pyboinc.master.next_command import (
     command_for_new_batch,
     directory_suffix,
     master_command,
+    save_invocation,
     with_settings,
 )
 from pyboinc.master.progress import Display
@@ -59,7 +60,7 @@ class BatchOpener:
         directory, settings = self.directory, self.settings
         for note in settings.notes:
             self.display.note(note)
-        open_backend = find_backend(settings.backend)
+        open_backend = find_backend(backend_name(settings))
         directory.lock()
         must_discard = fresh and self._load_for_fresh_start()
         if not fresh:
@@ -77,6 +78,9 @@ class BatchOpener:
                 self._update_record_and_slaves()
             else:
                 self._start_batch()
+            # A master with jobs may yet be refused for its arguments, so it saves them later.
+            if self.for_executor or not has_jobs:
+                save_invocation(directory, self.program)
             if not settings.quiet:
                 say(self._banner())
             if has_jobs:
@@ -99,7 +103,7 @@ class BatchOpener:
         """Raise if a new batch could not start, so that the old one is not set aside in vain."""
         path, settings = self.directory.path, self.settings
         IncludedFiles(path.resolve(), settings.include)  # raises if a pattern can't be used
-        open_backend = find_backend(settings.backend)
+        open_backend = find_backend(backend_name(settings))
         with closing(open_backend(JobDirectory(path, read_only=True), settings)) as backend:
             backend.check_settings()
 
@@ -138,7 +142,7 @@ class BatchOpener:
             seed = new_seed() if earlier is None else earlier.seed
         record = RunRecord(
             token=os.urandom(16).hex(),
-            backend=settings.backend,
+            backend=backend_name(settings),
             seed=seed,
             program=relative_program_name(self.program, directory.path),
             limits=settings.limits.asdict(),
@@ -153,10 +157,13 @@ class BatchOpener:
     def _refuse_other_backend_or_copy(self) -> None:
         directory, settings, record = self.directory, self.settings, self.directory.run_record
         command = master_command(directory, self.program)
-        if record.backend != settings.backend:
+        name = backend_name(settings)
+        if (record.backend, name) == ("lab", BUILT_IN_LAB):
+            record.backend = name  # the batch may be older than the package that took the name
+        if record.backend != name:
             raise CheckpointMismatch(
                 f"this batch was started with the backend {record.backend!r}, not with "
-                f"{settings.backend!r}: continue with --backend {record.backend}, "
+                f"{name!r}: continue with --backend {record.backend}, "
                 "or start a new batch with --fresh"
             )
         if not settings.accept_copy:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,11 +17,13 @@ from pyboinc.app.program_modules import package_name_of
 from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits
 from pyboinc.config.program_flags import scan_program_flags
-from pyboinc.config.readers import format_value
+from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.invocation import Invocation, write_invocation
 from pyboinc.jobdir.run_record import RunRecord
+from pyboinc.log import replace_in_log
 from pyboinc.master.caller import (
     absolute_path,
     is_running_program,
@@ -33,6 +35,7 @@ from pyboinc.printed import shell_quote
 
 RUN_CELL_AGAIN = "run the cell again"  # in a notebook or at the interactive prompt
 MASTERS_COMMAND = "the master's command"  # for a program from standard input or -c
+UNKNOWN_COMMAND = "the master's last command (its arguments are not available)"
 NAMES_WITHOUT_FILE = ("<stdin>", "<string>")
 
 SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_clients")
@@ -42,13 +45,62 @@ _LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
 
 
-def path_from_here(path: Path) -> str:
-    """Return the shorter of *path* and its form relative to the initial working directory."""
+class Command(str):
+    """The shell command that runs *launcher*, such as ``python app_master.py``, in *directory*.
+
+    *arguments* are the program's own, and are kept out of the log.  *flags* are PyBOINC's.  Without
+    a *directory* the command runs in the current one.
+    """
+
+    _parts: tuple[Sequence[str], Sequence[str], Sequence[str], str]
+
+    def __new__(
+        cls,
+        launcher: Sequence[str],
+        arguments: Sequence[str] = (),
+        flags: Sequence[str] = (),
+        directory: str = "",
+    ) -> Command:
+        def line(*words: str) -> str:
+            text = shell_quote(*launcher, *words)
+            # A subshell leaves the user where the other printed commands work.
+            return f"(cd {shell_quote(directory)} && {text})" if directory else text
+
+        end = arguments.index("--") if "--" in arguments else len(arguments)  # no flags after it
+        command = super().__new__(cls, line(*arguments[:end], *flags, *arguments[end:]))
+        command._parts = launcher, arguments, flags, directory
+        if arguments:
+            replace_in_log(command, line("...", *flags))
+        return command
+
+    def with_flags(self, more_flags: Iterable[str]) -> Command:
+        launcher, arguments, flags, directory = self._parts
+        return Command(launcher, arguments, [*flags, *more_flags], directory)
+
+
+def initial_directory() -> str:
+    """Return the working directory in which this process was started."""
     # The program may have called chdir since Python joined that directory and argv[0] to __file__.
     program = getattr(sys.modules["__main__"], "__file__", None) or ""
-    typed = os.sep + os.path.normpath(sys.argv[0])
-    start = (program.removesuffix(typed) or os.sep) if program.endswith(typed) else os.getcwd()
-    return min(os.path.relpath(path, start), str(path), key=len)
+    for typed in (os.sep + sys.argv[0], os.sep + os.path.normpath(sys.argv[0])):
+        if program.endswith(typed):
+            return program.removesuffix(typed) or os.sep
+    return os.getcwd()
+
+
+def path_from_here(path: Path, start: str | None = None) -> str:
+    """Return the shorter of *path* and its form relative to *start*, or the initial directory."""
+    name = min(os.path.relpath(path, start or initial_directory()), str(path), key=len)
+    return os.path.join(os.curdir, name) if name.startswith("-") else name  # not a flag
+
+
+def save_invocation(directory: JobDirectory, program: Path | None) -> None:
+    """Store how *program* was started, for the command that ``pyboinc status`` prints."""
+    invocation = Invocation()
+    if program is not None and is_running_program(program.name):
+        start = os.path.relpath(os.path.realpath(initial_directory()), program.parent.resolve())
+        invocation = Invocation(tuple(program_arguments()), start)
+    write_invocation(directory.state, invocation)
 
 
 def master_command(directory: JobDirectory, program: Path | None = None) -> str:
@@ -61,10 +113,9 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
         return MASTERS_COMMAND
     file = absolute_path(directory.path / name)
     if not is_running_program(name):  # this process is a test runner, for example
-        return shell_quote(*words_to_run(file, arguments=(), package=""))
+        return Command(words_to_run(file, package=""))
     package = sys.modules["__main__"].__package__ or ""
-    arguments = [*program_arguments(), *_typed_location_flags()]
-    return shell_quote(*words_to_run(file, arguments, package))
+    return Command(words_to_run(file, package), program_arguments(), _typed_location_flags())
 
 
 def _typed_location_flags() -> list[str]:
@@ -80,8 +131,8 @@ def _typed_location_flags() -> list[str]:
     ]
 
 
-def words_to_run(program: Path, arguments: Iterable[str], package: str | None = None) -> list[str]:
-    """Return the command line that runs *program*, as a list of words.
+def words_to_run(program: Path, package: str | None = None, start: str | None = None) -> list[str]:
+    """Return the words that run *program* from the directory *start*, or else from here.
 
     ``python PROGRAM`` cannot run a module of a package, or a program that does not import pyboinc;
     those need ``pyboinc run PROGRAM``.  *package* is the program's ``__package__``, if known.
@@ -93,7 +144,7 @@ def words_to_run(program: Path, arguments: Iterable[str], package: str | None = 
         source = program.read_bytes()
         if package or (b"pyboinc_master" in source and needs_public_names(source, program)):
             words = ["pyboinc", "run"]
-    return [*words, path_from_here(program), *arguments]
+    return [*words, path_from_here(program, start)]
 
 
 def directory_suffix(directory: Path) -> str:
@@ -107,17 +158,18 @@ def with_settings(command: str, settings: Mapping[str, object]) -> str:
     if command == RUN_CELL_AGAIN:
         keywords = [f"{name}={value!r}" for name, value in settings.items()]
         return f"{RUN_CELL_AGAIN}, with {', '.join(keywords)}" if keywords else RUN_CELL_AGAIN
-    if command == MASTERS_COMMAND and settings:
-        command += ", with"
-    words = [command]
+    flags = []
     for name, value in settings.items():
         flag = BY_NAME[name].flag
         if value is True:
-            words.append(flag)
-        else:
-            values = value if isinstance(value, list) else [value]
-            words += [shell_quote(flag, word) for word in values]
-    return " ".join(words)
+            flags.append(flag)
+            continue
+        for text in map(format_list_item, value) if isinstance(value, list) else [str(value)]:
+            flags += [f"{flag}={text}"] if text.startswith("-") else [flag, text]
+    if isinstance(command, Command):
+        return command.with_flags(flags)
+    separator = ", with " if command in (MASTERS_COMMAND, UNKNOWN_COMMAND) else " "
+    return f"{command}{separator}{shell_quote(*flags)}" if flags else command
 
 
 def command_for_new_batch(command: str, record: RunRecord) -> str:
