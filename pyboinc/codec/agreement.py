@@ -16,7 +16,7 @@ from pyboinc.errors import ConfigurationError
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
-    from typing import Any
+    from typing import Any, Iterable
 
 _INFINITY = float("inf")
 _NUMBER_TYPES = (int, float, complex)
@@ -129,12 +129,22 @@ def _paired_contents(first: Any, second: Any) -> list[tuple[Any, Any]] | None:
     if type(first) is not type(second):
         return None
     a, b = node_without_registry(first), node_without_registry(second)
-    if a.label != b.label or len(a.ordered) != len(b.ordered):
+    if a.label != b.label or len(a.ordered) != len(b.ordered) or len(a.pairs) != len(b.pairs):
         return None
-    a_by_key, b_by_key = dict(a.pairs), dict(b.pairs)
+    a_by_key, b_by_key = _values_by_key(a.pairs), _values_by_key(b.pairs)
     if a_by_key.keys() != b_by_key.keys():
         return None
     return [*zip(a.ordered, b.ordered), *((a_by_key[key], b_by_key[key]) for key in a_by_key)]
+
+
+def _values_by_key(pairs: Iterable[tuple[Any, Any]]) -> dict[Any, list[Any]]:
+    """Group the values of *pairs*; distinct instances with equal attributes share a key."""
+    from pyboinc.codec.equality import key_of
+
+    values: dict[Any, list[Any]] = {}
+    for key, value in pairs:
+        values.setdefault(key_of(key), []).append(value)
+    return values
 
 
 def _to_python_number(item: Any) -> Any:

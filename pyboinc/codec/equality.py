@@ -25,7 +25,7 @@ from struct import pack
 from types import MethodType
 from typing import Any, Hashable, NamedTuple, Sequence
 
-from pyboinc.codec.class_checks import is_result_class
+from pyboinc.codec.class_checks import is_enum, is_result_class
 from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
 from pyboinc.codec.load_context import VALUE_TYPES, describe_error
 from pyboinc.codec.rebuilders import (
@@ -38,6 +38,9 @@ from pyboinc.codec.rebuilders import (
 from pyboinc.codec.registry import OWN_CLASSES, Registry, new_rebuilder
 from pyboinc.errors import RejectedResult
 
+_MAX_KEY_PARTS = 256
+"""`key_of` takes apart at most this many objects; the loader allows a key to hash only 64."""
+
 
 class Node(NamedTuple):
     """One object, prepared for comparison."""
@@ -47,6 +50,24 @@ class Node(NamedTuple):
     ordered: Sequence[Any] = ()
     pairs: Sequence[tuple[Any, Any]] = ()
     """Contents whose order does not matter: (key, value), or (item, None) for a set."""
+
+
+class StandIn:
+    """An object whose class is not available, as the parts that its pickle lists."""
+
+    def __init__(self, class_name: str, args: Sequence[Any] = (), is_member: bool = False) -> None:
+        self.class_name = class_name
+        self.args = args
+        self.is_member = is_member  # of an enum, which is equal only to itself
+        self.state: Any = None
+        self.items: list[Any] = []
+        self.pairs: dict[Any, Any] = {}
+
+    def node(self) -> Node:
+        if self.is_member:
+            return Node((StandIn, id(self)))
+        contents = [*self.args, self.state, self.items]
+        return Node((StandIn, self.class_name), contents, list(self.pairs.items()))
 
 
 def are_equal(first: Any, second: Any, registry: Registry) -> bool:
@@ -87,6 +108,8 @@ def _nodes_by_id(roots: list[Any], registry: Registry) -> dict[int, tuple[Any, N
 def node_of(item: Any, rebuilder: Rebuilder | None) -> Node:
     """Return the node of *item*.  *rebuilder* is what loaded it, if it is of a registered class."""
     cls = type(item)
+    if cls is StandIn:
+        return StandIn.node(item)
     if type(rebuilder) is FunctionRebuilder and id(item) in rebuilder.names:
         return Node(("function", *rebuilder.names[id(item)]))
     if cls is MethodType:
@@ -102,7 +125,8 @@ def node_of(item: Any, rebuilder: Rebuilder | None) -> Node:
         if cls in pandas_reducers():
             function, args = pandas_reducers()[cls](item)
             return Node(("pandas", function.__name__), args)
-    return Node((cls, _leaf_key(item))) if cls in VALUE_TYPES else _container_node(item)
+    is_container = cls in COLLECTIONS or cls in MAPPINGS
+    return _container_node(item) if is_container else Node((cls, _leaf_key(item)))
 
 
 def node_without_registry(item: Any) -> Node:
@@ -120,6 +144,30 @@ def node_without_registry(item: Any) -> Node:
     if rebuilder is None or type(rebuilder) is RefusingRebuilder:
         return Node((cls, _leaf_key(item)))
     return node_of(item, rebuilder)
+
+
+def key_of(value: Hashable) -> Hashable:
+    """Return a key by which *value* is found among the keys or set items of another value.
+
+    Plain values match by ``==``.  Instances match by class and attributes, never by their own
+    ``__eq__``, which a `StandIn` lacks.  A cyclic or very large value is its own key.
+    """
+    parts_left = _MAX_KEY_PARTS
+
+    def visit(item: Any) -> Any:
+        nonlocal parts_left
+        node, cls = node_without_registry(item), type(item)
+        if not node.ordered and not node.pairs:
+            is_plain = isinstance(item, Hashable) and not (cls is StandIn or is_enum(cls))
+            return item if is_plain else node.label
+        parts_left -= len(node.ordered) + len(node.pairs)
+        if parts_left < 0:
+            return None
+        pairs = Counter([(visit(a), visit(b)) for a, b in node.pairs])
+        return node.label, tuple(map(visit, node.ordered)), frozenset(pairs.items())
+
+    key: Hashable = value if type(value) in (str, int) else visit(value)
+    return key if parts_left >= 0 else value
 
 
 def _container_node(item: Any) -> Node:

@@ -1,27 +1,34 @@
 """Compares two outputs of the same job at a lab, which never runs its users' code.
 
-An output may contain instances of the user's classes.  Each instance is decoded as a plain list of
-its class name and its parts.  A custom ``compare`` function runs on the user's computer instead.
+The rules are those of the emulator's :class:`OutputValidator`.  Only the classes differ: the lab
+does not have the user's, and decodes their instances as :class:`StandIn` objects.  What needs more,
+a custom ``compare`` or a library that the lab lacks, is compared on the user's computer.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Hashable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
-from pyboinc import codec, disk
-from pyboinc.app.output_rules import Undecided
+from pyboinc import disk
+from pyboinc.app.output_rules import OutputValidator, Undecided, UserRules
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.backends.lab.door_client import pack
-from pyboinc.codec.agreement import close_to
-from pyboinc.codec.load_context import LoadContext
+from pyboinc.codec.agreement import bitwise, close_to
+from pyboinc.codec.equality import StandIn, key_of
+from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal
 from pyboinc.codec.rebuilders import Rebuilder
-from pyboinc.codec.registry import Registry
+from pyboinc.codec.registry import Registry, result_rebuilder
 from pyboinc.errors import RejectedResult
+from pyboinc.slave.calls import portable_paths
 
 _AGREE, _DIFFER = b"agree", b"differ"
+
+_T = TypeVar("_T")
 
 
 class OutputComparer:
@@ -39,21 +46,17 @@ class OutputComparer:
 
     def __init__(self, rule: str, max_output: int, verdicts: Verdicts) -> None:
         self._rule = rule
-        self._budget = codec.Budget(bytes=max_output)
+        self._max_output = max_output
         self._verdicts = verdicts
 
     def same(self, first: bytes, second: bytes) -> bool:
-        """Return whether two outputs agree.  Undecodable outputs agree only if byte-identical."""
-        if first == second or self._rule == "bitwise":
-            return first == second
+        """Return whether two outputs agree; may raise :class:`Undecided`."""
         if self._rule == OWN_FUNCTION:
-            return self._verdicts.get_or_ask(first, second)
-        tolerances = [float(number) for number in self._rule.split()] or [0.0]
-        try:
-            values = [codec.decode(data, _AnyClass({}), self._budget) for data in (first, second)]
-            return close_to(*tolerances)(*values)
-        except (RejectedResult, TypeError):  # an object used as a key decodes to an unhashable list
-            return False
+            return first == second or self._verdicts.get_or_ask(first, second)
+        classes = _StandInClasses()
+        validator = OutputValidator(classes, self._max_output, _parse_rule(self._rule))
+        agree = validator.same(first, second)
+        return self._verdicts.get_or_ask(first, second) if classes.registry.needs_author else agree
 
     def tolerates_rounding(self) -> bool:
         """Return whether outputs can agree without being exactly equal."""
@@ -68,7 +71,7 @@ class OutputComparer:
 
 
 class Verdicts:
-    """The stored results of a user's own ``compare`` for the batch in *job_directory*.
+    """The stored results of comparisons on the user's computer, for the batch in *job_directory*.
 
     Each pair of outputs gets a *question* file containing both.  The user's program fetches the
     question and sends back its verdict, which replaces that file.
@@ -100,50 +103,84 @@ class Verdicts:
                 disk.remove(question)
 
 
-class _ListOfParts(Rebuilder):
-    """Decodes each instance of one class as a list of the class name and the instance's parts.
-
-    The safe loader builds objects through a :class:`Rebuilder`: one method per pickle operation.
-    Each merely appends its arguments, so ``Point(x=1)`` becomes
-    ``["app:Point", (), {"x": 1}]``.
-    """
-
-    def __init__(self, name: str) -> None:
-        super().__init__(list)
-        self.name = name
-        self.is_safe_key = True  # hashing a list runs no user code: it raises TypeError
-
-    def new(self, args: tuple[Any, ...]) -> list[Any]:
-        return [self.name, args]
-
-    def call(self, context: LoadContext, args: tuple[Any, ...]) -> list[Any]:
-        return self.new(args)
-
-    def fill(self, instance: list[Any], state: Any, context: LoadContext) -> None:
-        context.mark_filled(instance)
-        instance.append(state)
-
-    def extend(self, instance: list[Any], items: Iterable[Any]) -> None:
-        instance.append(list(items))
-
-    def update(self, instance: list[Any], pairs: Iterable[tuple[Any, Any]]) -> None:
-        instance.append(dict(pairs))
-
-    def key_parts(self, instance: Any) -> Sequence[Any]:
-        return ()
-
-    def children(self, instance: list[Any]) -> Sequence[Any]:
-        return instance
+def _parse_rule(rule: str) -> UserRules:
+    if rule == "bitwise":
+        return UserRules(compare=bitwise)
+    return UserRules(compare=close_to(*map(float, rule.split())) if rule else None)
 
 
-class _AnyClass(Registry):
+class _StandInClasses(UserClasses):
+    """Decodes the two outputs of one comparison without importing any of the user's modules."""
+
+    def __init__(self) -> None:
+        super().__init__(Path("/"))
+        self.registry = _StandInRegistry({})
+
+    def call_with_registry(self, action: Callable[[Registry], _T]) -> _T:
+        try:
+            return action(self.registry)
+        except RejectedResult as error:
+            self.registry.needs_author |= isinstance(error.__cause__, NotInstalled)
+            raise
+
+
+class _StandInRegistry(Registry):
     """A registry that accepts any class name without importing the class."""
 
+    needs_author = False
+    """Whether an output holds something that only the user's computer can decode."""
+
     def find_rebuilder(self, module: str, name: str) -> Rebuilder:
-        return _ListOfParts(f"{module}:{name}")
+        # Some pickles get a nested class or an enum's member as an attribute of the user's class.
+        self.needs_author |= module == StandIn.__module__
+        with suppress(Refusal):  # the lab lacks this version of scipy
+            if rebuilder := result_rebuilder(module, name):
+                return rebuilder
+        return _StandInRebuilder(f"{module}:{name}")
 
     def persistent_load(self, name: str) -> Any:
-        return name
+        if portable_paths.is_encoded_path(name):
+            return portable_paths.decode_path(name, "program")
+        return super().persistent_load(name)
 
-    def bound_method(self, instance: Any, name: str) -> Any:
-        return [instance, name]
+
+class _StandInRebuilder(Rebuilder):
+    """Decodes the instances of the class called *name* as :class:`StandIn` objects."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(StandIn)
+        self.name = name
+        self._members: dict[Hashable, StandIn] = {}
+
+    def new(self, args: tuple[Any, ...]) -> StandIn:
+        return StandIn(self.name, args)
+
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> StandIn:
+        """Return the member with this value: of the user's classes, only enums may be called."""
+        context.keys.check_parts(args)
+        key = tuple(map(type, args)), key_of(args)
+        return self._members.setdefault(key, StandIn(self.name, args, is_member=True))
+
+    def fill(self, instance: StandIn, state: Any, context: LoadContext) -> None:
+        context.mark_filled(instance)
+        _unless_member(instance).state = state
+
+    def extend(self, instance: StandIn, items: Iterable[Any]) -> None:
+        _unless_member(instance).items.extend(items)
+
+    def update(self, instance: StandIn, pairs: Iterable[tuple[Any, Any]]) -> None:
+        _unless_member(instance).pairs.update(pairs)
+
+    def children(self, instance: StandIn) -> Sequence[Any]:
+        """Return the contents without the containers of the state, which add no depth."""
+        children = [*instance.args, *instance.items, *instance.pairs, *instance.pairs.values()]
+        state = instance.state
+        for part in state if type(state) in (tuple, list) else [state]:
+            children += [*part, *part.values()] if type(part) is dict else [part]
+        return children
+
+
+def _unless_member(instance: StandIn) -> StandIn:
+    if instance.is_member:
+        raise Refusal("a member of an enum cannot be changed")
+    return instance
