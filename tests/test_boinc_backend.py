@@ -525,8 +525,8 @@ def test_files_lie_where_clients_look_for_them(make: Make) -> None:
     finally:
         os.umask(mask)
     download = side.project.root / "download"
-    name = "pyb_1_0.in"
-    (path,) = download.rglob(name)
+    (path,) = download.rglob("pyb_1_0_*.in")
+    name = path.name
     assert path == side.world.download(name)
     data = path.read_bytes()
     assert path.with_name(f"{name}.md5").read_bytes() == (

@@ -106,3 +106,16 @@ def test_no_web_server_at_all(server: WebServer) -> None:
     server.close()
     bad = [finding for finding in server.findings() if finding.status is Status.FAULT]
     assert len(bad) == 2 and "Connection refused" in bad[0].text
+
+
+@pytest.mark.parametrize("directory", ["", "3f/"])
+def test_listing_of_the_download_directory_is_a_fault(server: WebServer, directory: str) -> None:
+    file = server.root / "download" / directory / "pyboinc_file"
+    file.parent.mkdir(exist_ok=True)
+    file.touch()
+    assert [finding.status for finding in server.findings()] == [Status.OK] * 2
+    server.answers[f"/test/download/{directory}"] = "<h1>Nothing to see</h1>"
+    assert [finding.status for finding in server.findings()] == [Status.OK] * 2
+    server.answers[f"/test/download/{directory}"] = '<a href="pyboinc_file">'
+    (bad,) = [finding for finding in server.findings() if finding.status is Status.FAULT]
+    assert "Options -Indexes" in bad.remedy

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
+from contextlib import suppress
 from html import unescape
 from http.client import HTTPException
+from itertools import chain
 from urllib.request import ProxyHandler, build_opener
 
 from pyboinc.cli.doctor_findings import Finding
@@ -84,6 +86,24 @@ def check_uploads(project: InspectedProject) -> Iterator[Finding]:
         yield Finding.ok("results can be uploaded")
 
 
+def check_download_listing(project: InspectedProject) -> Iterator[Finding]:
+    """Report a web server that lists the download directory, whose file names must be secret."""
+    address = project.options.value("download_url").rstrip("/")
+    folder = project.root / project.options.value("download_dir")
+    # Before the first batch there are only the app's files, at the top.
+    file = next(chain(folder.glob("*/[!.]*"), folder.glob("pyboinc_*")), None)
+    if file is None:
+        return
+    url = "/".join([address, *file.parent.relative_to(folder).parts, ""])
+    with suppress(_RequestFailed):  # a refusal is the right answer
+        if file.name in _send_request(url):
+            yield Finding.fault(
+                f"the web server lists the files in {url}, so anybody can fetch all inputs",
+                f'add "Options -Indexes" to <Directory "{folder}"> in the project\'s '
+                "*.httpd.conf, and reload the web server",
+            )
+
+
 def _send_request(address: str, data: bytes | None = None, expect: str = "") -> str:
     """Return the reply from *address*; raise :class:`_RequestFailed` unless it has *expect*."""
     if not address.startswith(("http://", "https://")):
@@ -101,4 +121,4 @@ def _send_request(address: str, data: bytes | None = None, expect: str = "") -> 
     return reply
 
 
-CHECKS = (check_scheduler, check_uploads)
+CHECKS = (check_scheduler, check_uploads, check_download_listing)

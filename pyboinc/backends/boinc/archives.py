@@ -59,6 +59,7 @@ class Archives:
         script, digest = call.slave, self.replacements.get(call.bundle, call.bundle)
         if (script, digest) not in self._staged_names:
             signed = self._read_or_sign(script, digest)
+            # The hash covers the signature, so even who knows the code can't derive the name.
             name = f"pyb_slave_{sha256(signed).hexdigest()[:32]}.zip"
             with self._lock():
                 self._record_use(name)

@@ -6,11 +6,13 @@ They are in ``<project>/pyboinc/``.  The *assimilator* is the daemon that delive
     failed/7            written by the assimilator: a line for each workunit that has no output
     failed/7.replaced   written by the program: workunits whose outputs must be discarded
     kept/7/             outputs that the assimilator could not deliver to the program
+    archives/7.secret   written by the program: the key from which its inputs' names are derived
 """
 
 from __future__ import annotations
 
 import os
+import secrets
 from collections.abc import Iterable
 from pathlib import Path
 
@@ -19,6 +21,7 @@ from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.staging import write_shared_file
 
 _MAX_READ_BYTES = 1 << 20
+_SECRET_BYTES = 32
 
 
 class BatchFiles:
@@ -28,6 +31,7 @@ class BatchFiles:
         self._registration = root / "batches" / str(batch_id)
         self._failure_log = root / "failed" / str(batch_id)
         self._discard_list = root / "failed" / f"{batch_id}.replaced"
+        self._secret = root / "archives" / f"{batch_id}.secret"
         self.kept_directory = root / "kept" / str(batch_id)
         self._log_position = 0
 
@@ -39,6 +43,17 @@ class BatchFiles:
                 disk.crash_point("register", path.name)
                 write_shared_file(path, data)
                 disk.sync_directory(path.parent)
+
+    def read_or_create_secret(self) -> bytes:
+        """Return the batch's random secret.  A lost or damaged one is replaced."""
+        path = self._secret
+        with disk.wrap_os_errors("write", path):
+            secret = path.read_bytes() if path.exists() else b""
+            if len(secret) != 2 * _SECRET_BYTES or not secret.isalnum():
+                secret = secrets.token_hex(_SECRET_BYTES).encode()
+                disk.crash_point("note secret", path.name)
+                write_shared_file(path, secret)
+        return secret
 
     def read_new_failure_lines(self) -> list[bytes]:
         """Return complete lines of the failure log that were not read before, up to one MiB."""
@@ -68,6 +83,6 @@ class BatchFiles:
             write_shared_file(self._discard_list, "".join(f"{name}\n" for name in names).encode())
 
     def remove(self) -> None:
-        for path in (self._registration, self._failure_log, self._discard_list):
+        for path in (self._registration, self._failure_log, self._discard_list, self._secret):
             disk.remove(path)
         disk.remove_tree(self.kept_directory)

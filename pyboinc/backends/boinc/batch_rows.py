@@ -37,6 +37,7 @@ _ASSIMILATED_SQL = f"assimilate_state={AssimilateState.DONE:d}"
 _SELECT_WORKUNITS = """
     select id, name, canonical_resultid, error_mask,
         substring_index(substring_index(xml_doc, '</name>', 1), '<name>', -1),
+        substring_index(substring_index(xml_doc, '</name>', 2), '<name>', -1),
         substring_index(substring_index(xml_doc, '<md5_cksum>', -1), '</md5_cksum>', 1)
     from workunit"""
 
@@ -96,8 +97,9 @@ class Workunit(NamedTuple):
     error_mask: int
     #: the file name of the archive with the user's code
     archive: str | None = None
+    input_file: str | None = None
     input_md5: str | None = None
-    #: whether the project has deleted the row, so that the two fields above are unknown
+    #: whether the project has deleted the row, so that the three fields above are unknown
     is_purged: bool = False
 
     @property
@@ -200,12 +202,13 @@ class Batch:
         return workunits
 
     def _parse_workunits(self, rows: Iterable[Row]) -> Iterator[Workunit]:
-        for workunit_id, text, canonical_result, error_mask, archive, input_md5 in rows:
+        for workunit_id, text, canonical_result, error_mask, *files in rows:
             name = parse_workunit_name(str(text))
             if name is not None and name.batch == self.id:
+                archive, input_file, input_md5 = map(as_text, files)
                 succeeded = bool(canonical_result)
                 yield Workunit(
-                    workunit_id, name, succeeded, error_mask, as_text(archive), as_text(input_md5)
+                    workunit_id, name, succeeded, error_mask, archive, input_file, input_md5
                 )
 
     def unfinished_ids(self) -> list[int]:

@@ -18,6 +18,7 @@ from collections.abc import Mapping
 from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryFile
+from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.backends.boinc.project import Project
@@ -58,6 +59,13 @@ _TEMPLATE = """\
     </workunit>
 </input_template>
 """
+
+
+class JobFiles(NamedTuple):
+    """The names of a job's staged files, in the order of the template."""
+
+    archive: str
+    input: str
 
 
 def workunit_columns(limits: Limits) -> dict[str, float]:
@@ -105,13 +113,13 @@ def ensure_template(project: Project, limits: Limits) -> str:
 
 
 def run_create_work(
-    project: Project, batch: int, jobs: Mapping[str, str], limits: Limits, lock_directory: Path
+    project: Project, batch: int, jobs: Mapping[str, JobFiles], limits: Limits, lock_directory: Path
 ) -> str | None:
     """Try to create a workunit for each job; return an error message, or None if there was none.
 
-    *jobs* maps workunit names to archives of code.  These, and ``<name>.in``, must be staged.  All
-    jobs share the same *limits*, because old servers allow only one template per run.  Check the
-    database afterwards: create_work exits with 0 after some errors, such as a missing template.
+    *jobs* maps workunit names to their files, which must be staged.  All jobs share the same
+    *limits*, because old servers allow only one template per run.  Check the database afterwards:
+    create_work exits with 0 after some errors, such as a missing template.
     """
     template = ensure_template(project, limits)
     command = [
@@ -123,7 +131,7 @@ def run_create_work(
         *("--priority", str(limits.priority)),
         "--stdin",
     ]
-    lines = "".join(f"--wu_name {name} {archive} {name}.in\n" for name, archive in jobs.items())
+    lines = "".join(f"--wu_name {name} {' '.join(files)}\n" for name, files in jobs.items())
     disk.crash_point("create work", template)
     try:
         status, stderr = _run(command, lines, project.root, lock_directory / _LOCK_FILE_NAME)

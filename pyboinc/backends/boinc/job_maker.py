@@ -4,10 +4,16 @@ The job directory's *spool* is a log with a *call* for each job: its input, its 
 *archive* of its code.  A job's *sequence* is its index in the spool.  Submitting compares the spool
 with the project's database, creates the workunits that are missing, applies changed limits, and
 replaces the workunits that are *outdated* because the user has edited the code.
+
+The project's download directory is public, so the name of an input file contains a keyed hash of
+the workunit's name.  A restarted program derives the same name, and leaves no second copy behind.
+Once the workunit exists, its row says what the file is called.
 """
 
 from __future__ import annotations
 
+import hmac
+import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
@@ -25,7 +31,7 @@ from pyboinc.backends.boinc.batch_rows import (
     parse_workunit_name,
     split_into_pages,
 )
-from pyboinc.backends.boinc.create_work import run_create_work, workunit_columns
+from pyboinc.backends.boinc.create_work import JobFiles, run_create_work, workunit_columns
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.delivery import has_outcome
 from pyboinc.backends.boinc.project import Project
@@ -38,6 +44,8 @@ from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project.states import Outcome, ServerState, ValidateState
 
 _MAX_ROUNDS = 5
+
+_INPUT_NAME_PATTERN = re.compile(r"pyb_[0-9a-f_]+\.in")
 
 _COMPARED_COLUMNS = (
     "priority",
@@ -139,8 +147,8 @@ class JobMaker:
 
     def _restore_input(self, workunit: Workunit, call: SpooledCall) -> None:
         """Stage the workunit's input again if it was lost, as in a power cut."""
-        name = f"{workunit.name}.in"
-        if is_staged(self._project, name, call.size):
+        name = workunit.input_file or ""
+        if not _INPUT_NAME_PATTERN.fullmatch(name) or is_staged(self._project, name, call.size):
             return
         stage_file(self._project, name, self._directory.spool.data(call))
         disk.sync_file_system(self._project.download_folder)
@@ -245,18 +253,26 @@ class JobMaker:
                 if error := run_create_work(project, self._batch.id, jobs, limits, state_directory):
                     yield error
 
-    def _stage_jobs(self, sequences: Sequence[int]) -> dict[Limits, dict[str, str]]:
-        """Stage the jobs' files; return {workunit's name: its archive}, grouped by limits."""
-        spool = self._directory.spool
+    def _stage_jobs(self, sequences: Sequence[int]) -> dict[Limits, dict[str, JobFiles]]:
+        """Stage the jobs' files; return {workunit's name: its files}, grouped by limits."""
+        spool, secret = self._directory.spool, self._files.read_or_create_secret()
         batch_limits = Limits(**self._directory.run_record.limits)
-        jobs: dict[Limits, dict[str, str]] = defaultdict(dict)
+        jobs: dict[Limits, dict[str, JobFiles]] = defaultdict(dict)
         for sequence in sequences:
             call, name = spool.call(sequence), str(self._batch.latest_name(sequence))
             limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
             self._require_quorum(limits.quorum)
-            jobs[limits][name] = self._archives.stage(call)
-            stage_file(self._project, f"{name}.in", spool.data(call))
+            files = JobFiles(self._archives.stage(call), _input_name(secret, name))
+            jobs[limits][name] = files
+            stage_file(self._project, files.input, spool.data(call))
+            # Releases up to 0b6a8a18 used this name, and may have been killed before create_work.
+            unstage_file(self._project, f"{name}.in")
         return jobs
+
+
+def _input_name(secret: bytes, workunit_name: str) -> str:
+    # No dot before the hash: Apache's MultiViews would complete a name from there.
+    return f"{workunit_name}_{hmac.digest(secret, workunit_name.encode(), 'sha256')[:16].hex()}.in"
 
 
 def _column_values(limits: Limits) -> tuple[float, ...]:

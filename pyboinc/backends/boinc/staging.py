@@ -52,9 +52,11 @@ def is_staged(project: Project, name: str, size: int) -> bool:
 
 
 def unstage_file(project: Project, name: str) -> None:
+    """Remove the file *name*, or whatever an interrupted :func:`stage_file` has left of it."""
     path = project.download_path(name)
-    disk.remove(path)
-    disk.remove(Path(f"{path}.md5"))
+    for file in (path, f"{path}.md5", _temporary_name(path)):
+        if os.path.lexists(file):
+            disk.remove(Path(file))
 
 
 def _make_shared_directory(path: Path) -> None:
@@ -74,9 +76,13 @@ def write_shared_file(path: Path, data: bytes) -> None:
 
     The temporary name is fixed, so that a retry overwrites what a killed process left behind.
     """
-    temporary = f"{path.parent}/.{path.name}.tmp"
+    temporary = _temporary_name(path)
     _write_in_place(temporary, data)
     os.rename(temporary, path)
+
+
+def _temporary_name(path: Path) -> str:
+    return f"{path.parent}/.{path.name}.tmp"
 
 
 def _write_in_place(path: str, data: bytes) -> None:

@@ -66,6 +66,7 @@ failed/      For each batch, a line for each failed job, written by bin/pyboinc_
              BATCH.replaced lists workunits with outdated code, whose outputs are discarded.
 kept/        Outputs that could not be delivered; the batch's program collects them from here.
 archives/    For each batch, the archives of job code that it needs in the download directory.
+             BATCH.secret is the key from which the names of its inputs there are derived.
 public_key   The key with which volunteers' computers verify those archives.
 setup.json   The changes that `pyboinc setup` made to this project.
 """
