@@ -3,14 +3,23 @@
 from __future__ import annotations
 
 import signal
+from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
+import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, compute
 from boinc_project.world import World
 from lab_site import LabSite, OfficeComputer, begin
 from masters import Place, finish
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.lab.real_project import RealProject
+
+# BOINC's formula, "ID_" + md5(authenticator + passwd_hash), for user 3 with "key 3" and "hash 3"
+WEAK_KEY = "3_e753df34d05427048b6df35f483eb377"
 
 
 def test_a_laptop_sends_work_to_a_project_elsewhere(tmp_path: Path) -> None:
@@ -28,9 +37,52 @@ def test_a_laptop_sends_work_to_a_project_elsewhere(tmp_path: Path) -> None:
             run = finish(begin(place, ann))
         assert (run.stdout, run.code) == (EXPECTED, 0), run
         computer = OfficeComputer(lab.address, lab.word, 1)
-        computer.ask_lab()
+        reply = computer.ask_lab()
+        assert f"<authenticator>{WEAK_KEY}</authenticator>" in reply
+        assert "key 3" not in reply
         assert computer.works_for == "http://127.0.0.1/test/"
     finally:
         lab.kill(signal.SIGTERM)
         world.close()
         project.close()
+
+
+@pytest.fixture
+def project(tmp_path: Path) -> Iterator[StandIn]:
+    mariadb.require()
+    with closing(StandIn(tmp_path / "project")) as project:
+        yield project
+
+
+def key_for_computers(project: StandIn, lab_directory: Path) -> str:
+    return RealProject(project.root, "ada@example.org", None).account(lab_directory).authenticator
+
+
+def test_office_computers_get_the_weak_key(
+    project: StandIn, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert key_for_computers(project, tmp_path) == WEAK_KEY
+    project.execute("insert ignore into host (userid) values (3)")
+    assert key_for_computers(project, tmp_path) == WEAK_KEY
+    assert capfd.readouterr().err == ""
+
+
+def test_administrator_is_warned_of_computers_with_the_full_key(
+    project: StandIn, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    project.execute("insert ignore into host (userid) values (3)")
+    assert key_for_computers(project, tmp_path) == WEAK_KEY
+    warning = capfd.readouterr().err
+    assert "Replace the key" in warning
+    assert "key 3" not in warning
+
+
+def test_project_that_sends_the_full_key_in_links_is_refused(
+    project: StandIn, tmp_path: Path
+) -> None:
+    links = project.root / "gui_urls.xml"
+    links.write_text("<gui_urls><gui_url><url>a.php?k=<authenticator/></url></gui_url></gui_urls>")
+    with pytest.raises(ConfigurationError, match=r"gui_urls\.xml contains <authenticator/>"):
+        key_for_computers(project, tmp_path)
+    links.write_text(links.read_text().replace("authenticator", "weak_auth"))
+    assert key_for_computers(project, tmp_path) == WEAK_KEY

@@ -99,6 +99,7 @@ TABLES = {
         "email_addr": "varchar(254)",
         "name": "varchar(254)",
         "authenticator": "varchar(254) default 'key'",
+        "passwd_hash": "varchar(254) default 'hash'",
     },
     "user_submit": {"user_id": "integer", "submit_all": "tinyint", "manage_all": "tinyint"},
     "host": {
