@@ -59,6 +59,8 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "fpops": st.floats(1, 1e24),
     "max_output": st.integers(1, 2**40),
     "include": st.lists(st.sampled_from(["a.csv", "data/**/*.txt"]), min_size=1).map(tuple),
+    "send_env": st.lists(st.sampled_from(["RATE", "MODEL_*"]), min_size=1).map(tuple),
+    "allow_credentials": st.lists(st.sampled_from(["fit.py", "TOKEN"]), min_size=1).map(tuple),
     "fresh": st.booleans(),
     "keep_results": st.booleans(),
     "accept_changes": st.booleans(),

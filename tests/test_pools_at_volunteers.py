@@ -269,13 +269,13 @@ if __name__ == "__main__":
 def test_the_user_sees_once_all_that_leaves_the_computer(tmp_path: Path) -> None:
     """Volunteers: files with sizes, variables with what they hold, the environment, packages."""
     place = Place(tmp_path, {"fit.py": TOLD, "prices.csv": "1,2\n"})
-    environ = {"RATE": "5", "TZ": "Asia/Tokyo"}
+    environ = {"RATE": "5", "TZ": "Asia/Tokyo", "PYBOINC_ALLOW_CREDENTIALS": "fit.py,password"}
     first = run(place, "fit.py", "1", **environ)
     assert said(first) == [
         "pyboinc: look() takes this to volunteers' computers, where others can read it:",
         "  files         fit.py (453 bytes), prices.csv (4 bytes)",
-        "  variables     names (ada, bob), password = 'open sesame', table (100 x 3 float64)",
-        "  environment   RATE=5, TZ=Asia/Tokyo",
+        "  variables     names (ada, bob), password (text, 11 characters), table (100 x 3 float64)",
+        "  environment   RATE, TZ",
         "  they need     numpy",
     ]
     row = "(0.0, 2, 11, '1,2\\n', '5')"

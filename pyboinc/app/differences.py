@@ -16,6 +16,7 @@ from typing import Any
 
 from pyboinc.codec import generators
 from pyboinc.codec.class_checks import slots_of
+from pyboinc.credentials import redact
 
 _MAX_VALUE_CHARACTERS = 60
 
@@ -133,6 +134,8 @@ def _parts_of_pandas_object(value: Any) -> dict[str, Any] | None:
 
 def _describe_change(path: str, old: Any, new: Any) -> str:
     old_text, new_text = repr(old), repr(new)
+    if any(redact(text) != text for text in (f"{path} = {old_text}", f"{path} = {new_text}")):
+        return f"{redact(path) or 'it'} holds a credential, and has changed"
     pairs = enumerate(zip_longest(old_text, new_text))
     first_difference = next((position for position, (a, b) in pairs if a != b), 0)
     old_text, new_text = _excerpt(old_text, first_difference), _excerpt(new_text, first_difference)

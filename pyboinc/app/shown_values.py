@@ -10,6 +10,7 @@ Its *slave* (the program that runs on a host) is generated, and named after that
 
 A host may send anything, so an output of another shape is shown like any other value.  Tracebacks
 and printed text are returned verbatim, for JSON; everything else is escaped for a terminal.
+Credentials in an input are replaced by ``***``.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from pyboinc.app.placeholders import (
     format_call,
     format_value,
 )
+from pyboinc.credentials import redact
 from pyboinc.errors import RejectedResult
 from pyboinc.printed import excerpt_line, printable
 from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
@@ -64,7 +66,9 @@ def texts_of_job(slave: str, job_input: bytes, output: bytes | None) -> JobTexts
     if slave.endswith(FUNCTION_SUFFIX):
         with suppress(*_SHAPE_ERRORS):
             return _texts_of_calls(slave, job_input, output)
-    return JobTexts(_text_of_value(job_input), "" if output is None else _text_of_value(output))
+    return JobTexts(
+        redact(_text_of_value(job_input)), "" if output is None else _text_of_value(output)
+    )
 
 
 def tracebacks_in(slave: str, output: bytes) -> dict[int, str]:
@@ -100,7 +104,7 @@ def _texts_of_calls(slave: str, job_input: bytes, output: bytes | None) -> JobTe
     if len(results.returned) > len(calls):
         raise RejectedResult("more results than calls")
     rows = [
-        (_text_of_call(slave, call), _text_of_result(results, index))
+        (redact(_text_of_call(slave, call)), _text_of_result(results, index))
         for index, call in enumerate(calls[:MAX_CALLS])
     ]
     lines = [excerpt_line(" ".join(row).rstrip()) for row in rows]

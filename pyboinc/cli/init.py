@@ -43,6 +43,8 @@ _EXAMPLE_VALUES = {
     "seed": "7",
     "fault": '"crash=0.05,late=0.02"',
     "include": '["table.csv", "data/*.txt"]',
+    "send_env": '["OMP_STACKSIZE", "MODEL_*"]',
+    "allow_credentials": '["read_only_account.txt"]',
     "serve": '"127.0.0.1:8080"',
 }
 

@@ -117,6 +117,8 @@ class Settings:
     fpops: float
     max_output: int
     include: tuple[str, ...]
+    send_env: tuple[str, ...]
+    allow_credentials: tuple[str, ...]
     fresh: bool
     keep_results: bool
     accept_changes: bool

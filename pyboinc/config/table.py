@@ -266,6 +266,24 @@ SETTINGS: tuple[Setting, ...] = (
         multiple=True,
         default_text="none",
     ),
+    Setting(
+        "send_env",
+        readers.file_names,
+        default=(),
+        help="environment variables to send with a pool's function: names or patterns",
+        metavar="NAME",
+        multiple=True,
+        default_text="those that the function reads by name",
+    ),
+    Setting(
+        "allow_credentials",
+        readers.file_names,
+        default=(),
+        help="the files, variables and functions whose credentials may be sent to other computers",
+        metavar="NAME",
+        multiple=True,
+        default_text="none",
+    ),
     # What to do with the jobs of earlier runs.
     _switch("fresh", "set the jobs of earlier runs aside and start over", in_file=False),
     _switch(

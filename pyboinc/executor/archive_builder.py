@@ -24,7 +24,15 @@ from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
 from pyboinc.printed import shorten_list
-from pyboinc.reuse.call_reads import ARGUMENTS, first_change, state_of, without_written
+from pyboinc.reuse.call_reads import (
+    ARGUMENTS,
+    INHERITED_PREFIX,
+    VARIABLE_PREFIX,
+    first_change,
+    state_of,
+    without_written,
+)
+from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE as FILES_LEFT_WARNING
 from pyboinc.worker.processes import LINUX
@@ -76,6 +84,11 @@ class ArchiveBuilder:
         if sample and not problem and self.settings.backend != "simulated":
             _, problem = self._compare(archive, self._run_locally(sample), sample)
         if problem:
+            if INHERITED_PREFIX + ALL_VARIABLES in needs.reads:
+                problem += (
+                    "\nIt starts a program or copies the environment, which is not sent: name the "
+                    "variables that it needs with --send-env"
+                )
             raise ConfigurationError(f"nothing was sent to {self._destination}: {problem}")
         notes = *archive.bundle.notes, *self._notes(trials)
         archive.bundle = replace(archive.bundle, notes=notes)
@@ -87,8 +100,13 @@ class ArchiveBuilder:
         has_changed = first_change(needs.reads, self.function.program.job_directory, {})
         if has_changed or self._included_files() != needs.included_files:
             return None
+        # An earlier release packed the whole environment for a call that started a subprocess.
+        has_whole_environment = VARIABLE_PREFIX + ALL_VARIABLES in needs.reads
+        if has_whole_environment or self._named_variables() != needs.named_variables:
+            return None
         # The archive's pickles include these settings, so they are needed for the comparison too.
         self.function.add_package_settings(stored.manifest["package_settings"])
+        self.store.guard.check(packing.find_credentials(self.function, needs))
         revision = self.function.definitions_revision
         bundle = packing.load_bundle(self.function, stored.path)
         return VolunteerArchive(self.function, revision, needs, bundle) if bundle else None
@@ -133,14 +151,19 @@ class ArchiveBuilder:
         paths = IncludedFiles(root, self.settings.include).files
         return [program.recorded_name(str(path)) for path in paths]
 
+    def _named_variables(self) -> list[str]:
+        return packing.variables_matching(self.settings.send_env)
+
     def _pack(self, needs: Needs, shared_values: Mapping[str, bytes]) -> VolunteerArchive:
         """Pack the needed files as they are now, and allow the function's classes in outputs."""
         revision = self.function.definitions_revision  # first: the program may add more meanwhile
         included = self._included_files()
-        names = [*needs.reads, *included]
+        variables = self._named_variables()
+        names = [*needs.reads, *included, *(VARIABLE_PREFIX + name for name in variables)]
         current = {name: state_of(name, self.function.program.job_directory) for name in names}
         self.store.classes.add_installed(self.function.classes())
-        needs = replace(needs, reads=current, included_files=included)
+        needs = replace(needs, reads=current, included_files=included, named_variables=variables)
+        self.store.guard.check(packing.find_credentials(self.function, needs))
         bundle = packing.pack_bundle(self.function, needs, shared_values, self._destination)
         return VolunteerArchive(self.function, revision, needs, bundle)
 
@@ -154,7 +177,8 @@ class ArchiveBuilder:
         self, archive: VolunteerArchive, local: Trial, calls: Sequence[VolunteerCall]
     ) -> tuple[TrialPair, str | None]:
         """Run *calls* in the sandbox; return both trials, and a description of any problem."""
-        sandboxed = self.launcher.run_in_sandbox(archive.bundle, archive.encode_input(calls))
+        job_input = archive.encode_input(calls, self.store.guard)
+        sandboxed = self.launcher.run_in_sandbox(archive.bundle, job_input)
         trials = TrialPair(self.function.name, local, sandboxed)
         problem = trials.describe_difference()
         if problem:
@@ -169,6 +193,9 @@ class ArchiveBuilder:
 
     def _notes(self, trials: TrialPair) -> Iterator[str]:
         name, local, sandboxed = trials
+        for pattern in self.settings.send_env:
+            if not packing.variables_matching([pattern]):
+                yield f"send_env names {pattern}, but no such environment variable is set"
         if local.was_cut_short or not sandboxed.output.results:
             yield f"a call of {name}() takes long, so only its beginning was tried here"
         if any(record.printed != ("", "") for record in local.output.records):

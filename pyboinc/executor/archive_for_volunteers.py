@@ -10,9 +10,11 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Collection, Iterable, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import asdict, dataclass, field, replace
+from fnmatch import fnmatchcase
 from hashlib import sha256
+from itertools import islice
 from pathlib import Path
 from textwrap import TextWrapper, shorten
 from types import ModuleType
@@ -21,16 +23,18 @@ from zipfile import ZipFile
 
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
+from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, Finding
 from pyboinc.app.job_files import check_size
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.config.limits import format_size
+from pyboinc.credentials import environment, hide_environment, kind_of_named_value, redact
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.master.caller import program_arguments
-from pyboinc.printed import shorten_list
-from pyboinc.reuse.call_reads import Reads, state_of
+from pyboinc.printed import shell_quote, shorten_list
+from pyboinc.reuse.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
@@ -62,6 +66,8 @@ class Needs:
     """Whether each call is sent with the files that its arguments name."""
     sends_arguments: bool = False
     """Whether the program's command-line arguments are sent, because results depend on them."""
+    named_variables: list[str] = field(default_factory=list)
+    """The environment variables that the setting ``send_env`` names."""
 
 
 @dataclass
@@ -78,7 +84,7 @@ class VolunteerArchive:
         is_current = self.revision == self.function.definitions_revision
         return is_current and shared_values <= self.bundle.parts
 
-    def encode_input(self, calls: Sequence[VolunteerCall]) -> bytes:
+    def encode_input(self, calls: Sequence[VolunteerCall], guard: CredentialGuard) -> bytes:
         """Return the input of a job: the *calls*, and whatever they need that the archive lacks."""
         attachments = {
             name: value.data
@@ -86,7 +92,10 @@ class VolunteerArchive:
             for name, value in call.large_values.items()
             if name not in self.bundle.parts
         }
-        return encode_job_input(self.function.name, calls, attachments | self._files_for(calls))
+        files = self._files_for(calls)
+        guard.check(_credentials_in_files(files))
+        attachments |= {FILE_PREFIX + name: content for name, content in files.items()}
+        return encode_job_input(self.function.name, calls, attachments)
 
     def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, bytes]:
         """Return the files that *calls* name, plus any that changed since the archive was built."""
@@ -100,7 +109,7 @@ class VolunteerArchive:
         for name in names:
             path = Path(directory, name)
             if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
-                files[FILE_PREFIX + relative_name(str(path), directory)] = path.read_bytes()
+                files[relative_name(str(path), directory)] = path.read_bytes()
         return files
 
 
@@ -120,8 +129,8 @@ def pack_bundle(
     sections = {
         "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
         "variables": _describe_variables(function.sent_variables()),
-        "arguments": [" ".join(manifest["arguments"])],
-        "environment": [f"{name}={value}" for name, value in manifest["environment"].items()],
+        "arguments": [redact(shell_quote(*manifest["arguments"]))],
+        "environment": list(manifest["environment"]),
         "each call": ["the files that it names"] if needs.sends_named_files else [],
         "they need": function.packages(),
     }
@@ -142,6 +151,38 @@ def pack_bundle(
         members[_SHARED_PREFIX + name] = content
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
     return _bundle(function, uncompressed_zip(members), shared_values, summary, *notes)
+
+
+def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[Finding]:
+    """Yield the credentials that the archive for *function* would contain."""
+    data_files, _ = _read_data_files(function, needs)
+    yield from _credentials_in_files(function.program.sources | data_files)
+    yield from function.credentials_in_variables()
+    search = CredentialSearch()
+    for name, value in _environment(needs).items():
+        yield from search.in_value(name, f"the environment variable {name}", value, name)
+    if needs.sends_arguments:
+        command_line = shell_quote(*program_arguments())
+        yield from search.in_value("argv", "the program's command line", command_line)
+
+
+def _credentials_in_files(files: Mapping[str, bytes]) -> Iterator[Finding]:
+    search = CredentialSearch()
+    for name in sorted(files):
+        yield from search.in_file(name, files[name])
+
+
+def variables_matching(patterns: Sequence[str]) -> list[str]:
+    """Return the names of the environment variables that match one of the *patterns*."""
+    return sorted(
+        name for name in environment() if any(fnmatchcase(name, each) for each in patterns)
+    )
+
+
+def _environment(needs: Needs) -> dict[str, str]:
+    names = variables_read_by_name(needs.reads)
+    variables = {name: os.environ[name] for name in names if name in os.environ}
+    return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
 
 
 def load_bundle(function: FunctionForVolunteers, path: Path) -> Bundle | None:
@@ -177,12 +218,10 @@ def _manifest(
     function: FunctionForVolunteers, needs: Needs, data_files: Iterable[str]
 ) -> dict[str, Any]:
     program = function.program
-    variable_names = [name[1:] for name in needs.reads if name.startswith("$")]
-    environment = {name: os.environ[name] for name in variable_names if name in os.environ}
     return program.manifest() | {
         "name": function.name,
         "arguments": program_arguments() if needs.sends_arguments else [],
-        "environment": environment | {"TZ": os.environ.get("TZ") or _time_zone()},
+        "environment": _environment(needs),
         "generator_states": dict(function.live.runner.random_streams.digests),
         "needs": asdict(needs),  # only for later runs, which may reuse the archive
         "package_settings": list(function.package_settings),
@@ -242,18 +281,19 @@ def _describe_variables(values: Mapping[tuple[str, str], Any]) -> list[str]:
         if isinstance(value, ModuleType) or getattr(value, "__name__", "") == name:
             continue  # code is listed with the files
         full_name = name if module == "__main__" else f"{module}.{name}"
-        descriptions.append(full_name + _describe_value(value))
+        descriptions.append(full_name + _describe_value(name, value))
     return descriptions
 
 
-def _describe_value(value: Any) -> str:
+def _describe_value(name: str, value: Any) -> str:
     if isinstance(value, int) and abs(value) >= 10**_MAX_CHARACTERS_SHOWN:
         return f" (int, {value.bit_length():,} bits)"
     if value is None or isinstance(value, int | float | complex):
         return f" = {value!r}"
     if isinstance(value, str):
         is_short = len(value) <= _MAX_CHARACTERS_SHOWN
-        return f" = {value!r}" if is_short else f" (text, {len(value):,} characters)"
+        is_shown = is_short and not _is_private(name, value)
+        return f" = {value!r}" if is_shown else f" (text, {len(value):,} characters)"
     if hasattr(value, "columns") and hasattr(value, "index"):  # a table
         return f" ({len(value):,} rows: {_shorten(value.columns)})"
     shape = getattr(value, "shape", None)
@@ -269,5 +309,12 @@ def _describe_value(value: Any) -> str:
     return f" ({type(value).__name__}: {_shorten(vars(value))})"
 
 
+def _is_private(name: str, text: str) -> bool:
+    """Whether *text* is a credential, or has the value of an environment variable."""
+    return bool(kind_of_named_value(name, text)) or hide_environment(repr(text)) != repr(text)
+
+
 def _shorten(names: Iterable[Any]) -> str:
-    return shorten(", ".join(map(str, names)), 60, placeholder=" ...") or "empty"
+    return (
+        shorten(redact(", ".join(map(str, islice(names, 60)))), 60, placeholder=" ...") or "empty"
+    )

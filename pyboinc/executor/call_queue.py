@@ -106,7 +106,7 @@ class VolunteerCallQueue(CallQueue):
         """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
         job_calls = cast("Sequence[VolunteerCall]", calls)
         archive = self._archive_for(job_calls)
-        return archive.bundle, archive.encode_input(job_calls)
+        return archive.bundle, archive.encode_input(job_calls, self._builder.store.guard)
 
     def time_calls(self) -> None:
         self._archive_for([self._waiting_calls[0]])
@@ -116,6 +116,7 @@ class VolunteerCallQueue(CallQueue):
     def _archive_for(self, calls: Sequence[VolunteerCall]) -> VolunteerArchive:
         if self._refusal:
             raise self._refusal
+        self._builder.store.guard.check([*self._builder.function.credentials_in_calls.values()])
         needed = self._shared_values(calls, MAX_ARCHIVE_BYTES)
         for archive in self._archives:
             if archive.can_serve(needed.keys()):

@@ -7,18 +7,21 @@ call is encoded twice, for volunteers and for a local fork, so that a test can c
 
 from __future__ import annotations
 
+import inspect
 import os
 import posixpath
 import sys
 from collections import Counter
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import zip_longest
 from pathlib import Path
 from threading import Lock
 from types import ModuleType
 from typing import Any
 
+from pyboinc.app.credential_guard import CredentialSearch, Finding
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
@@ -132,6 +135,13 @@ class FunctionForVolunteers(FunctionSnapshot):
         """Variables of installed packages that the program has changed."""
         self._plain_function, _, _ = split_callable(live.runner.function)
         self._result_classes: list[type] = []
+        self.searches_arguments = False
+        """Whether calls are searched for credentials, as they must be if they are sent."""
+        self.credentials_in_calls: dict[str, Finding] = {}
+        """By place.  They are found when a call is encoded: the program may change it later."""
+        self._search = CredentialSearch()
+        self._parameters = _positional_parameters(self._plain_function)
+        self._variables_of_definitions: dict[VariableName, Any] = {}
         self.pickled_variables, self.unsent_variables = pickle_with_variables(
             (self._plain_function, live.runner.initializer), live.dependencies, str(live.directory)
         )
@@ -152,6 +162,27 @@ class FunctionForVolunteers(FunctionSnapshot):
         variables = self.live.dependencies.variables
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
+
+    def credentials_in_variables(self) -> Iterator[Finding]:
+        """Yield the credentials in the pickles of the variables and definitions."""
+        search = CredentialSearch()
+        found: list[Finding] = []
+        variables = self.sent_variables() | self._variables_of_definitions
+        for (module, name), value in variables.items():
+            full_name = name if module == "__main__" else f"{module}.{name}"
+            found += search.in_value(full_name, f"the variable {full_name}", value, name)
+        place = f"the definition of {self.name}()"
+        definitions = [*self.encoder.definitions.copy().values()]
+        definitions += self._plain_function, self.live.runner.initializer
+        found += search.in_value(self.name, place, definitions)
+        yield from found
+        known = [finding.secret for finding in found if finding.secret]  # these may be allowed
+        for data in (self.pickled_variables, self.pickled_definitions):
+            for finding in search.in_pickle(self.name, place, data):
+                if not any(
+                    secret in finding.secret or finding.secret in secret for secret in known
+                ):
+                    yield finding
 
     def add_package_settings(self, names: Iterable[VariableName]) -> bool:
         """Also send these variables of installed packages; return whether any of them is new."""
@@ -175,6 +206,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         # A different function object with the same code, such as a closure, is sent with the call.
         variant = None if plain_function is self._plain_function else plain_function
         self.encoder.forget_objects()
+        self._search.forget_objects()
         local_calls = super().encode_calls(function, arguments)
         calls: list[Call] = []
         for local_call, (positional, keywords) in zip(local_calls, arguments, strict=True):
@@ -189,6 +221,8 @@ class FunctionForVolunteers(FunctionSnapshot):
         positional, _ = arguments
         if _NUMBER_TYPES.issuperset(map(type, positional)) and positional == local.content:
             return call  # a tuple of numbers needs no encoding, neither locally nor for volunteers
+        if self.searches_arguments:
+            self._search_arguments(arguments)
         try:
             generators = generators_in(arguments) if local.needs_reseeding else []
             states = list(map(state_digest, generators))
@@ -198,6 +232,15 @@ class FunctionForVolunteers(FunctionSnapshot):
             if not call.future.done():
                 call.future.set_exception(error)
         return call
+
+    def _search_arguments(self, arguments: Arguments) -> None:
+        positional, keywords = arguments
+        names = self._parameters[: len(positional)]
+        named = [*zip_longest(names, positional, fillvalue=""), *keywords.items()]
+        for number, (name, value) in enumerate(named, 1):
+            place = f"the argument {name or number} of {self.name}()"
+            for finding in self._search.in_value(self.name, place, value, name):
+                self.credentials_in_calls.setdefault(place, finding)
 
     def _update_definitions(self) -> None:
         """Pickle the definitions now, not when they are needed: the program may change them."""
@@ -214,7 +257,18 @@ class FunctionForVolunteers(FunctionSnapshot):
                 for cls in dict.fromkeys(self.classes())
                 if not (is_users_module(cls.__module__) or is_result_class(cls))
             ]
-            self.pickled_definitions, _ = pickle_with_variables(
+            self.pickled_definitions, unsent = pickle_with_variables(
                 (definitions, installed_classes), dependencies, self.program.job_directory
             )
+            self._variables_of_definitions = {
+                name: value for name, value in dependencies.variables.items() if name not in unsent
+            }
             self.definitions_revision = revision  # set last: the pickle has at least this many
+
+
+def _positional_parameters(function: Any) -> list[str]:
+    try:
+        parameters = inspect.signature(function).parameters.values()
+    except (TypeError, ValueError):  # a callable object, or a built-in function
+        return []
+    return [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]

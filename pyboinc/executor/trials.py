@@ -18,6 +18,7 @@ from pyboinc import codec
 from pyboinc.app.bundle import Bundle
 from pyboinc.backends.local import choose_isolation
 from pyboinc.config import Settings
+from pyboinc.credentials import hide_environment, redact
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
 from pyboinc.executor.call_encoder import LoadedClassRegistry
 from pyboinc.executor.function_snapshot import FunctionSnapshot
@@ -80,7 +81,7 @@ class TrialPair(NamedTuple):
         if isinstance(error, EncodeError):
             return str(error)
         if error and error.__cause__:
-            traceback_text = error.__cause__.args[0].rstrip()
+            traceback_text = redact(error.__cause__.args[0].rstrip())
             return f"{self.name}() fails there{self._likely_cause()}\n{traceback_text}"
         here = _result_text(self.local.output, position)
         there = _result_text(self.remote.output, position)
@@ -115,7 +116,7 @@ def _are_equal(first: Any, second: Any) -> bool:
 def _result_text(output: JobOutput, position: int) -> str:
     value = output.result_or_error(position)
     try:
-        return excerpt(value if position in output.exceptions else repr(value))
+        return excerpt(hide_environment(value if position in output.exceptions else repr(value)))
     except Exception:  # noqa: BLE001  # the user's __repr__ failed, or an int is too long to print
         return f"another {type(value).__name__}"
 
@@ -169,7 +170,7 @@ class TrialLauncher:
     def _read_trial(self, slot: str, ended: EndedInstance) -> Trial:
         if ended.reason == "time limit":
             return Trial(JobOutput(), {}, ended.elapsed, "")
-        stderr = read_stderr(slot).rstrip()
+        stderr = redact(read_stderr(slot).rstrip())
         if ended.exit_status:
             cause = f"{ended.reason} reached" if ended.reason else stderr
             raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")

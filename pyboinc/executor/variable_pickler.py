@@ -25,6 +25,7 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from pyboinc import codec
+from pyboinc.app.credential_guard import is_copy_of_environment
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, closure_of, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
@@ -58,7 +59,8 @@ def pickle_with_variables(
     """Pickle *value* together with the variables among its *dependencies*.
 
     Also return the names of unpicklable variables, which keep the values that importing the script
-    gives them.  If *job_directory* is given, paths are encoded relative to it.
+    gives them.  If *job_directory* is given, the pickle is for another computer: paths are encoded
+    relative to it, and a copy of the environment counts as unpicklable.
     """
 
     def dumps(item: Any) -> bytes:
@@ -73,11 +75,15 @@ def pickle_with_variables(
             return False
         return True
 
-    variables = dependencies.variables
+    variables = {
+        name: item
+        for name, item in dependencies.variables.items()
+        if not (job_directory and is_copy_of_environment(item))
+    }
     with suppress(Exception):  # usually all can be pickled; an error in *value* recurs below
-        return dumps((value, variables)), set()
+        return dumps((value, variables)), dependencies.variables.keys() - variables.keys()
     picklable = {name: item for name, item in variables.items() if can_pickle(item)}
-    return dumps((value, picklable)), variables.keys() - picklable.keys()
+    return dumps((value, picklable)), dependencies.variables.keys() - picklable.keys()
 
 
 def is_users_path(text: str) -> bool:
@@ -135,6 +141,8 @@ class _Pickler(pickle.Pickler):
             except codec.EncodeError:
                 return NotImplemented
             return by_value.decode_array, (data,)
+        if value is os.environ:  # each process has its own
+            return getattr, (os, "environ")
         if isinstance(value, CodeType):
             return _reduce_code(value)
         if isinstance(value, classmethod | staticmethod):

@@ -14,6 +14,7 @@ from hashlib import sha256
 from typing import Any, NamedTuple
 
 from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
+from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.config.limits import read_limits
 from pyboinc.errors import RejectedResult, ReplayMismatch
@@ -31,12 +32,22 @@ def current_calls() -> Calls | None:
 
 
 class Calls:
-    """Encodes and records this run's calls; *include* names extra files for their slaves."""
+    """Encodes and records this run's calls; *include* names extra files for their slaves.
 
-    def __init__(self, directory: JobDirectory, include: tuple[str, ...]) -> None:
+    *guard* checks slaves and inputs for credentials; without one, nothing is checked.
+    """
+
+    def __init__(
+        self,
+        directory: JobDirectory,
+        include: tuple[str, ...],
+        guard: CredentialGuard | None = None,
+    ) -> None:
+        self.guard = guard or CredentialGuard()
+        self._search = CredentialSearch()
         self._directory = directory
         self.classes = UserClasses(directory.path)
-        self.archives = SlaveArchives(directory, self.classes, include)
+        self.archives = SlaveArchives(directory, self.classes, include, self.guard)
         self._replay = CallReplay(directory, self.classes, unordered_end=0)
         self.position = 0
         """The index of the next call.  If such a call is already recorded, it must be repeated."""
@@ -69,6 +80,10 @@ class Calls:
         if self._show_count is not None:
             self._show_count(self.position)
         data = self.classes.encode(value, f"the input of call {self.position}")
+        if self.guard.is_active:
+            self._search.forget_objects()  # the program may have changed them since the last call
+            place = f"the input of call {self.position}"
+            self.guard.check(self._search.in_value("input", place, value))
         self.archives.preload_for_input(data)
         spool, call_jobs = self._directory.spool, self._directory.program
         if self.position < len(call_jobs):

@@ -22,6 +22,7 @@ from typing import Any, NamedTuple
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.attempts import INCONCLUSIVE
 from pyboinc.backends.causes import LIMIT_REACHED, ErrorKinds
+from pyboinc.credentials import redact
 from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
 
 _MAX_LINES_SHOWN = 30
@@ -96,7 +97,7 @@ def own_frames(stderr: str) -> list[Frame]:
 
 def _explaining_stderr(failure: Failure) -> str:
     """Return the slave's stderr, or "" for a cancelled job, where it explains nothing."""
-    return "" if failure.cancelled else failure.stderr
+    return "" if failure.cancelled else redact(failure.stderr)
 
 
 def _summary(failure: Failure) -> str:
@@ -106,7 +107,7 @@ def _summary(failure: Failure) -> str:
     the project's verdict.  That verdict alone says little, so the last attempt's ending is added.
     """
     if failure.cancelled or failure.stderr.strip():
-        return failure.cause
+        return redact(failure.cause)
     ending = _last_ending(failure)
     adds_something = ending and ending not in failure.reason
     return f"{failure.reason}; last: {ending}" if adds_something else failure.cause

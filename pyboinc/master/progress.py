@@ -26,6 +26,7 @@ from pyboinc.backends.pace import (
     span_text,
 )
 from pyboinc.config import Settings
+from pyboinc.credentials import redact
 from pyboinc.log import log, silence_stderr
 from pyboinc.printed import excerpt_line, printable
 
@@ -153,7 +154,7 @@ class Display:
             if len(self._causes_shown) < MAX_CAUSES_SHOWN and self._causes_shown.is_new(cause):
                 instance, is_given_up = name.removesuffix(GIVEN_UP), name.endswith(GIVEN_UP)
                 consequence = "its job is given up" if is_given_up else "it is tried again"
-                self.note(f"first error: {excerpt_line(cause)} ({instance}; {consequence})")
+                self.note(f"first error: {excerpt_line(redact(cause))} ({instance}; {consequence})")
         errors.clear()
 
     def close(self) -> None:

@@ -6,11 +6,14 @@ lists the modules to *preload*: those that workers import once, before they star
 
 from __future__ import annotations
 
+import io
 import os
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from zipfile import ZipFile
 
 from pyboinc.app.bundle import Bundle, pack
+from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, Finding
 from pyboinc.app.output_rules import load_user_rules
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.jobdir import JobDirectory
@@ -24,14 +27,20 @@ class SlaveArchives:
     """The archives of this run.  *include* names extra files to send with each slave.
 
     The classes in each archive are added to *classes*, and so may occur in inputs and outputs.
+    No archive is stored that *guard* refuses.
     """
 
     def __init__(
-        self, directory: JobDirectory, classes: UserClasses, include: tuple[str, ...]
+        self,
+        directory: JobDirectory,
+        classes: UserClasses,
+        include: tuple[str, ...],
+        guard: CredentialGuard,
     ) -> None:
         self.include = include
         self._directory = directory
         self._classes = classes
+        self._guard = guard
         self._slaves: dict[str, Bundle] = {}  # by each spelling of the name: "a.py", "./a.py"
         self._functions: dict[str, Bundle] = {}
         self._warnings: list[str] = []
@@ -43,6 +52,7 @@ class SlaveArchives:
         if isinstance(slave, str | os.PathLike) and slave in self._slaves:
             return self._slaves[slave]
         archive = pack(self._directory.path, slave, self.include)
+        self._guard.check(_credentials_in(archive))
         if not self._slaves:  # report faulty validation rules before any job is created
             load_user_rules(self._directory.path)
         self._directory.archives.add(archive.digest, archive.data, archive.external)
@@ -102,3 +112,10 @@ class SlaveArchives:
         record.packages = self.local_packages() | record.packages
         record.preload = list(dict.fromkeys([*record.preload, *self.preload()]))
         self._directory.save(record)
+
+
+def _credentials_in(archive: Bundle) -> Iterator[Finding]:
+    search = CredentialSearch()
+    with ZipFile(io.BytesIO(archive.data)) as files:
+        for name in archive.members:
+            yield from search.in_file(name, files.read(name))

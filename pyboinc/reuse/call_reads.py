@@ -9,6 +9,7 @@ a name, which is also fit for messages, to a *state*.  A prefix tells what kind 
     "the link latest":  "it leads to 7"  the target of a symbolic link
     "written plot.png": "there"          a file that the call created, which must still exist
     "$RATE":            "fcde2b2e"       an environment variable; only a digest is stored
+    "$ inherited RATE": "fcde2b2e"       one that was only passed to a subprocess, copied or listed
 """
 
 from __future__ import annotations
@@ -27,7 +28,8 @@ PATTERN_PREFIX = "the files "
 LINK_PREFIX = "the link "
 CREATED_PREFIX = "written "
 VARIABLE_PREFIX = "$"
-_PREFIXES = (PATTERN_PREFIX, LINK_PREFIX, CREATED_PREFIX, VARIABLE_PREFIX)
+INHERITED_PREFIX = "$ inherited "
+_PREFIXES = (PATTERN_PREFIX, LINK_PREFIX, CREATED_PREFIX, INHERITED_PREFIX, VARIABLE_PREFIX)
 
 ARGUMENTS = "$ the program's arguments"
 WORKING_DIRECTORY = "$ the working directory"
@@ -51,7 +53,7 @@ def state_of(name: str, job_directory: str) -> str:
     if name == WORKING_DIRECTORY:
         return short_digest(os.path.relpath(os.getcwd(), job_directory))
     prefix = next(filter(name.startswith, _PREFIXES), "")
-    if prefix == VARIABLE_PREFIX:
+    if prefix in (VARIABLE_PREFIX, INHERITED_PREFIX):
         return variable_digest(name.removeprefix(prefix))
     path = os.path.join(job_directory, name.removeprefix(prefix))
     if prefix == CREATED_PREFIX:
@@ -85,7 +87,16 @@ def without_written(reads: Reads) -> Reads:
     }
 
 
+def variables_read_by_name(reads: Reads) -> list[str]:
+    """Return the environment variables that the call itself asked for."""
+    others = (INHERITED_PREFIX, ARGUMENTS, WORKING_DIRECTORY)
+    names = [name for name in reads if not name.startswith(others)]
+    return [name[1:] for name in names if name.startswith(VARIABLE_PREFIX)]
+
+
 def describe_change(name: str) -> str:
+    if name.startswith(INHERITED_PREFIX):
+        name = VARIABLE_PREFIX + name.removeprefix(INHERITED_PREFIX)
     if name == ARGUMENTS:
         return "the program's arguments were changed"
     if name == WORKING_DIRECTORY:

@@ -54,12 +54,13 @@ class CallRecorder(Recorder):
         self._listener = Listener(self)
         # Taken now, because a call may change the working directory.
         self._initial_directory = state_of(call_reads.WORKING_DIRECTORY, self._root)
-        # These four describe the current call; when it ends, each path gets its entry in `_reads`.
+        # These five describe the current call; when it ends, each path gets its entry in `_reads`.
         # `written` outlasts the call, because the files that it wrote are still there for the next.
         self._started_at = time.time_ns()
         self._reads: Reads = {}
         self._changed_paths: dict[str, None] = {}  # an ordered set
         self._watched_paths: dict[str, object] = {}  # read or changed?  The old signature tells
+        self._listed_variables: set[str] = set()  # not looked up since the call listed them
 
     def install(self) -> None:
         """Start recording, for the rest of this process's life."""
@@ -78,13 +79,22 @@ class CallRecorder(Recorder):
 
     def on_read(self, kind: ReadKind, name: str) -> None:
         if kind is ReadKind.ENVIRONMENT:
-            self._add_read(call_reads.VARIABLE_PREFIX + name)
+            self._on_variable(name)
         elif kind is ReadKind.LINK_TARGET:
             self._add_read(call_reads.LINK_PREFIX + name.removeprefix(self._root))
         elif kind is ReadKind.MATCHES:
             self._add_read(self._name_of_pattern(name.removeprefix(self._root)))
         else:
             self._add_read(self._name_of(name))
+
+    def _on_variable(self, name: str) -> None:
+        """Record a variable.  Its first lookup after a listing is taken to be part of a copy."""
+        if name == os_hooks.ALL_VARIABLES:
+            self._listed_variables = {name, *os_hooks.all_variable_names()}
+        is_copied = name in self._listed_variables
+        self._listed_variables.discard(name)
+        prefix = call_reads.INHERITED_PREFIX if is_copied else call_reads.VARIABLE_PREFIX
+        self._add_read(prefix + name)
 
     def _name_of_pattern(self, pattern: str) -> str:
         path = _GLOB_ESCAPE_PATTERN.sub(r"\1", pattern)
@@ -137,9 +147,11 @@ class CallRecorder(Recorder):
         self.watch_arguments(os.path.join(os.fsdecode(cwd or ""), word) for word in words)
         if cwd is None:  # the subprocess inherits the working directory
             self.on_relative_path(os.getcwd())
-        if environment is None:  # the subprocess inherits all variables
+        if (
+            environment is None or environment is os.environ
+        ):  # the subprocess inherits all variables
             for name in (os_hooks.ALL_VARIABLES, *os_hooks.variable_names()):
-                self.on_read(ReadKind.ENVIRONMENT, name)
+                self._add_read(call_reads.INHERITED_PREFIX + name)
 
     # After a call.
 
@@ -159,6 +171,7 @@ class CallRecorder(Recorder):
                 self._add_changed_file(path)
         reads = self._reads
         self._reads, self._changed_paths, self._watched_paths = {}, {}, {}
+        self._listed_variables = set()
         self._started_at = time.time_ns()
         return reads
 

@@ -145,10 +145,14 @@ def standard_input_progress() -> int:
     return 0
 
 
+def all_variable_names() -> list[str]:
+    """Return the names of all environment variables, without reporting a read."""
+    return [*map(os.fsdecode, dict.keys(cast("Any", os.environ)._data))]
+
+
 def variable_names() -> list[str]:
     """Return the names of the environment variables that matter, without reporting a read."""
-    names = map(os.fsdecode, dict.keys(cast("Any", os.environ)._data))
-    return sorted(name for name in names if not _is_ignored(name, is_iterating=True))
+    return sorted(name for name in all_variable_names() if not _is_ignored(name, is_iterating=True))
 
 
 def variable_digest(name: str) -> str:

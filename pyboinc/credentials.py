@@ -1,0 +1,267 @@
+"""Recognizes credentials in text, so that they are neither sent nor logged.
+
+Some credentials are evident from their *form*: a private key, a provider's token, a URL with a
+password.  Others are recognized by a *name* together with a value that fits it: nearly any value of
+``password``, but only a random-looking one of ``token``, which is also a term of text processing.
+Randomness alone counts for nothing, because hashes and DNA sequences look random too.
+
+Every rule starts from a fixed word, so text without one, such as numeric data, is searched quickly.
+The time is linear in the length of the text, because some text comes from untrusted computers.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from functools import lru_cache
+from typing import NamedTuple
+
+HIDDEN = "***"
+
+PRIVATE_KEY_PATTERN = (
+    r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY(?: BLOCK)?-----"
+    r"(?:\s|\\[nr]|[\"']|[A-Za-z-]{1,30}: .{0,200}+){0,200}+"
+    r"(?P<secret>[A-Za-z0-9+/]{40}[A-Za-z0-9+/=\s\\]{0,20000})"
+)
+
+_TOKEN = "an access token"
+_PASSWORD = "a password"
+
+# Patterns are strings, compiled on first use: every program imports this module through the log.
+_FORMS: tuple[tuple[str, tuple[str, ...], str], ...] = (
+    # What it is, the fixed words with which it starts, and its pattern.
+    ("a private key", ("-----BEGIN ",), PRIVATE_KEY_PATTERN),
+    ("a password in a URL", ("://",), r"://[^\s/:@\"']{0,99}:(?P<secret>[^\s/\"'\0-\x1f]{1,200})@"),
+    (
+        "an Authorization header",
+        ("Bearer ", "Basic "),
+        r"\w+ (?P<secret>(?=[\w.~+/-]{0,99}(?:\d|=|[a-z][A-Z]{2}))[\w.~+/-]{16,2000}=?=?)",
+    ),
+    (
+        _TOKEN,
+        ("gh", "github_pat_", "glpat-", "hf_", "sk-", "sk_live_", "xox", "pypi-", "AIza", "eyJ"),
+        r"""(?ax) (?<![A-Za-z0-9+/_-]) (?=[\w-]{0,99}[A-Z0-9]) (?P<secret>
+            gh[pousr]_[A-Za-z0-9]{30,255} | github_pat_\w{30,255} | glpat-[\w-]{20,255}
+          | hf_[A-Za-z0-9]{30,255} | sk-(?:[a-z0-9]{2,8}-){0,2}\w{20}[\w-]{0,255}
+          | sk_live_\w{16,255} | xox[abeprs]-\d[\w-]{16,255} | pypi-AgE[\w-]{40,999}
+          | AIza[\w-]{35} | eyJ[\w-]{8,999}\.eyJ[\w-]{8,9999}\.[\w-]{8,999})""",
+    ),
+    # The digit tells an AWS key from a peptide.
+    (_TOKEN, ("AKIA", "ASIA"), r"\b(?=[A-Z]{4,19}\d)(?P<secret>[A-Z2-7]{20})\b"),
+    (_TOKEN, ("hooks.slack.com/",), r"[\w.]+/services/(?P<secret>T\w{6,20}/B\w{6,20}/\w{16,99})"),
+    (
+        _PASSWORD,
+        ("machine ",),
+        r"machine \S{1,99}\s+login \S{1,99}\s+password (?P<secret>\S{1,200})",
+    ),
+    (
+        _PASSWORD,
+        ("auth=", "auth = ", "BasicAuth(", "DigestAuth(", ".login("),
+        (
+            r"""[\w. =]{5,11}\(\s*(?:"[^"\n]{1,99}"|'[^'\n]{1,99}'|\w{1,99}),\s*"""
+            r"""["'](?P<secret>[^"'\n]{4,200})["']\s*\)"""
+        ),
+    ),
+)
+
+_WORDS_IN_NAMES = ("pass", "pwd", "secret", "token", "key", "auth", "credential")
+
+# These are matched against a name in the form "db_password".
+_PASSWORD_NAME = (
+    r"(pass_?(word|wd|phrase)|(^|_)(db|sql|mysql|pg|ftp|smtp|mail|user|admin)_?(pass|pwd))$"
+)
+_TOKEN_NAME = (
+    r"((^|_)((api|access|auth|secret|private|client|account|app|bearer|refresh)_?"
+    r"(key|token|secret))|^(http_|proxy_)?authorization)$"
+)
+_AMBIGUOUS_NAME = (
+    r"(^pass$|(^|_)(password|passwd|pwd|secret|token|api_?key|auth|authenticator|credentials?))"
+    r"(?!.*_(hash|digest|sha|md|ids?|name|file|path|dir|url|type|pattern|model|format)(_|$))(_|$)"
+)
+
+_PLACEHOLDER = r"""(?xi)
+    [<\[{%$].*[>\]}s] | .*(\{\w*\}|\$[{(]|%\(|%s).* | \$[A-Z_]+ | (.)\2* | .*(:|\.\.\.)\s* | \W*
+  | (~|\.\.?)?/[\w./-]* | [\w./-]+\.(txt|json|ya?ml|toml|pem|key|py) | (?-i:[A-Z]+(_[A-Z]+)+)
+  | none | null | true | false | required | optional | str(ing)? | bytes | pass | pwd
+  | (your|insert|enter)[\W_].* | change_?me | ([a-z]+[\W_]+)*(pass(word|wd)|token|key)([\W_][a-z]*)*
+"""
+"""Matches what stands in for a credential: a template, a prompt, a path, or a description."""
+
+_QUOTED = r"""[bruBRU]?(?P<quote>"{3}|'{3}|["'])(?P<secret>[^\n]{0,2000}?)(?P=quote)"""
+_BARE = r"(?P<secret>[^\s\"'`;&,()<>\[\]{}\\\0-\x1f\x7f-\xff]{1,500}+)(?![(\[])"
+
+# What may follow a name: `= "x"`, `": "x"`, `"] = "x"` or `: str = "x"`.
+_OPERATOR = r"(?:(?::[\w |\[\]]{1,30}=|:?=|==|<-)\s{0,99}+\(?\s{0,99}+|:[ \t]{0,99})"
+_LITERAL = r"""(?:["']\]?)?[ \t]{0,40}""" + _OPERATOR + _QUOTED
+_NEXT_ARGUMENT = r"""["'],\s{0,99}(?:default=)?""" + _QUOTED
+_BEFORE_NEXT_ARGUMENT = r"""(?:(?:getenv|environ\.get|environ\.setdefault)\(\s*["']|["']--)$"""
+_ELEMENT = r">(?P<secret>[^<\n]{1,200})</"
+_CONNECTION_STRING = r"(?i)\b(uid|user|user id|server|host|dsn|driver|dbname|database)="
+
+_MAX_CONTEXT = 200
+_MIN_RANDOM_LENGTH = 8
+
+
+class Credential(NamedTuple):
+    """A credential at ``text[start:end]``; *kind* is a phrase such as "a password"."""
+
+    start: int
+    end: int
+    kind: str
+
+
+def find_credentials(text: str, *, is_python: bool = False) -> list[Credential]:
+    """Return the credentials in *text*, in order.  In Python, an unquoted word is not a value."""
+    found = [*_find_by_form(text), *_find_by_name(text, is_python)]
+    return sorted(found, key=lambda credential: credential.start)
+
+
+def redact(text: str) -> str:
+    """Return *text* with each credential replaced by ``***``."""
+    for value in credentials_in_environment().values():
+        text = text.replace(value, HIDDEN)
+    parts: list[str] = []
+    position = 0
+    for start, end, _ in find_credentials(text):
+        if start >= position:
+            parts += text[position:start], HIDDEN
+        position = max(position, end)
+    return "".join(parts) + text[position:]
+
+
+def hide_environment(text: str) -> str:
+    """Return *text* redacted, and with ``$NAME`` in place of an environment variable's value.
+
+    A value of up to three characters is replaced only if it is quoted: it may be any number.
+    """
+    names = {value: name for name, value in environment().items() if value}
+    patterns = [
+        rf"(?<!\w){re.escape(value)}(?!\w)"
+        if len(value) > 3
+        else rf"""(?<=["']){re.escape(value)}(?=(?:\\n)?["'])"""
+        for value in sorted(names, key=len, reverse=True)
+        if value in text
+    ]
+    if patterns:
+        text = re.sub("|".join(patterns), lambda match: f"${names[match[0]]}", text)
+    return redact(text)
+
+
+def environment() -> dict[str, str]:
+    """Return a copy of ``os.environ``, unseen by the hooks that record the program's reads."""
+    variables = getattr(os.environ, "_data", os.environ)
+    return {os.fsdecode(name): os.fsdecode(value) for name, value in list(variables.items())}
+
+
+def credentials_in_environment() -> dict[str, str]:
+    """Return the variables that are credentials, and unlikely to occur in a text by chance."""
+    return {
+        name: value
+        for name, value in environment().items()
+        if len(value) >= _MIN_RANDOM_LENGTH
+        and not (value.isalpha() and value.islower())
+        and kind_of_named_value(name, value)
+    }
+
+
+def kind_of_named_value(name: str, value: str) -> str | None:
+    """Return the kind of credential that *value* is if it is called *name*, or None."""
+    name = _normalize(name)
+    if not name or "public" in name or not 4 <= len(value) <= 2000 or _is_placeholder(value):
+        return None
+    if re.search(_PASSWORD_NAME, name):
+        is_sentence = value.count(" ") > 3 and not name.endswith("phrase")
+        return None if is_sentence else _PASSWORD
+    if re.search(_TOKEN_NAME, name):
+        is_token = re.fullmatch(r"(?i)((bearer|basic|token|apikey) )?\S{8,}", value)
+        return _TOKEN if is_token else None
+    if re.search(_AMBIGUOUS_NAME, name) and _looks_random(value):
+        return _PASSWORD if "pass" in name or "pwd" in name else _TOKEN
+    is_mixed = all(re.search(characters, value) for characters in ("[a-z]", "[A-Z]", "[0-9]"))
+    is_key = re.search("(^|_)key$", name)
+    return _TOKEN if is_key and is_mixed and re.fullmatch("[A-Za-z0-9]{24,}", value) else None
+
+
+@lru_cache(maxsize=1024)
+def _normalize(name: str) -> str:
+    """Return "db_password" for ``dbPassword2``; nothing for a name that no rule can match."""
+    if not any(word in name.lower() for word in _WORDS_IN_NAMES):
+        return ""
+    return "_".join(re.findall("[A-Z]+(?![a-z])|[A-Z]?[a-z]+", name)).lower()
+
+
+def _is_placeholder(value: str) -> bool:
+    return len(value) <= _MAX_CONTEXT and re.fullmatch(_PLACEHOLDER, value) is not None
+
+
+def _looks_random(value: str) -> bool:
+    if len(value) < _MIN_RANDOM_LENGTH or not re.fullmatch(r"[\w.~+/=:!@#$%^&*-]+", value):
+        return False
+    if re.fullmatch(r"[\d.eE+:-]+", value):  # a number or a time
+        return False
+    case_changes = len(re.findall("[a-z][A-Z]", value))
+    return bool(re.search(r"\d", value) and re.search("[A-Za-z]", value)) or case_changes > 4
+
+
+def _positions(word: str, text: str) -> Iterator[int]:
+    position = text.find(word)
+    while position >= 0:
+        yield position
+        position = text.find(word, position + len(word))
+
+
+def _find_by_form(text: str) -> Iterator[Credential]:
+    for kind, words, pattern in _FORMS:
+        for word in words:
+            for position in _positions(word, text) if word in text else ():
+                match = re.compile(pattern).match(text, position)
+                if match and not _is_placeholder(match["secret"]):
+                    yield Credential(*match.span("secret"), kind)
+
+
+def _find_by_name(text: str, is_python: bool) -> Iterator[Credential]:
+    lower = text.replace("\u0130", "I").lower()  # the only letter whose lower case is longer
+    for word in _WORDS_IN_NAMES:
+        for position in _positions(word, lower) if word in lower else ():
+            rest = re.compile(r"""[\w-]{1,60}+(?=[ \t]{0,40}[=:<]|["'>]| \S)""").match(
+                text, position
+            )
+            if rest and (credential := _credential_after(text, position, rest.end(), is_python)):
+                yield credential
+
+
+def _credential_after(text: str, inside: int, end: int, is_python: bool) -> Credential | None:
+    """Return the credential that follows the name which includes *inside* and stops at *end*."""
+    line = text[max(0, inside - _MAX_CONTEXT) : inside].rpartition("\n")[2]
+    before = line.rstrip("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_")
+    if flag := re.search(r"(?<![\w-])--[\w-]*$", line) if "--" in line else None:
+        before = line[: flag.start() + 2]
+    elif before.endswith("-"):  # as in X-Api-Key
+        before = before[:-1].rstrip("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ-")
+    name = line[len(before) :] + text[inside:end]
+    patterns = [_LITERAL]
+    if text.startswith(",", end + 1) and re.search(_BEFORE_NEXT_ARGUMENT, before):
+        patterns.append(_NEXT_ARGUMENT)
+    if before.endswith("<"):
+        patterns.append(_ELEMENT)
+    is_in_string = before.count('"') % 2 or before.count("'") % 2
+    if before.endswith("--"):
+        patterns.append(f"(?:=| (?=\\S*\\d))['\"]?{_BARE}")
+    elif not is_python and before.strip() in ("", "-", "export", "set"):  # a line of settings
+        patterns.append(rf"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?{_BARE}(?=[ \t\r]*(#|$|\n))")
+    if is_in_string or not is_python:
+        if name.lower() == "pwd" and re.search(_CONNECTION_STRING, before + text[end : end + 99]):
+            name = "password"  # elsewhere it is the working directory
+            patterns.append(r"=\{(?P<secret>[^}\n]*[^\w}\n][^}\n]*)\}")
+        patterns += f"={_BARE}", f": (?:Bearer|Basic|[Tt]oken) {_BARE}"
+    for pattern in patterns:
+        match = re.compile(pattern).match(text, end)
+        if match is None:
+            continue
+        quote = match.groupdict().get("quote")
+        if quote and (before + text[end : match.start("quote")]).count(quote) % 2:
+            continue  # the quote ends a string, as in print("password: ", word, "!")
+        if kind := kind_of_named_value(name, match["secret"]):
+            return Credential(*match.span("secret"), kind)
+    return None

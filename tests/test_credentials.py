@@ -1,0 +1,344 @@
+"""Credentials are recognized, and are neither sent to other computers nor shown.
+
+All credentials here are made up.  Tokens are assembled, so that no scanner reports this file.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import namedtuple
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from zipfile import ZipFile
+
+import numpy as np
+import pandas as pd
+import pytest
+from masters import Place, Run
+from test_pools_at_volunteers import run, said
+
+from pyboinc import codec
+from pyboinc.app.credential_guard import (
+    MAX_BYTES_SEARCHED,
+    CredentialGuard,
+    CredentialSearch,
+    Finding,
+)
+from pyboinc.app.differences import describe_difference
+from pyboinc.app.shown_values import texts_of_job
+from pyboinc.credentials import find_credentials, hide_environment, redact
+from pyboinc.errors import ConfigurationError
+
+SECRET = "made-up-word-123"
+RANDOM = "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7cF0hL3nR6"
+URL = f"postgresql://ada:{SECRET}@db.example.org/runs"
+
+PYTHON_WITH_CREDENTIALS = [
+    'DB_PASSWORD = "@"',
+    "dbPassword: str = '@'",
+    'PASSWORD = (\n    "@"\n)',
+    '# password = "@"',
+    'connect(user="ada", passwd="@")',
+    'settings["api_key"] = "@"',
+    'headers = {"X-Api-Key": "@"}',
+    'headers = {"Authorization": "Token @"}',
+    'header = "Authorization: Bearer @"',
+    'value = "Bearer @"',
+    'token = "@"',
+    'TOKEN_GITLAB = "@"',
+    'os.environ.get("API_TOKEN", "@")',
+    'parser.add_argument("--password", default="@")',
+    'run(["mysql", "--password=@"])',
+    'odbc = "DRIVER={SQL Server};SERVER=db;UID=ada;PWD=@;"',
+    'odbc = "DSN=runs;Pwd={@}"',
+    'dsn = "host=db user=ada password=@"',
+    'url = "https://example.org/data?format=csv&api_key=@"',
+    'get(url, auth=("ada", "@"))',
+    'ftp.login("ada", "@")',
+]
+OTHER_TEXT_WITH_CREDENTIALS = [
+    "password: @",
+    "[db]\npassword = @  # ours",
+    "export API_TOKEN=@",
+    '{"client_secret": "@"}',
+    "<password>@</password>",
+    "machine example.org login ada password @",
+    "solve --api-key @",
+    URL,
+]
+TOKENS = [
+    *(prefix + RANDOM for prefix in ("ghp_", "hf_", "glpat-", "sk-proj-", "AIza", "xoxb-1")),
+    "AKIA" + "B2C3D4E5F6G7H2J3",
+    f"eyJ{RANDOM}.eyJ{RANDOM}.{RANDOM}",
+    f"-----BEGIN RSA {'PRIVATE'} KEY-----\n{RANDOM * 2}\n",
+]
+HARMLESS_PYTHON = [
+    'low_pass = "butter"',
+    'second_pass = "lanczos3"',
+    'tokenizer = "bert-base-uncased-v2"',
+    'token = "hello"; pad_token = "[PAD]"; eos_token = "<|endoftext|>"',
+    'token_pattern = "word2vec_style"',
+    f'sha256 = "{"9f86d081" * 8}"; cache_key = "{"9f86d081" * 4}"',
+    f'password_hash = "{"9f86d081" * 4}"',
+    f'sequence = "{"GATTACA" * 20}"; peptide = "AKIAGLVKESTRWYHMNPQD"',
+    "password = getpass()",
+    'print("password: ", word, "!"); dsn = "password=" + word + " host=db"',
+    'class Password:\n    """Checks logins."""',
+    "connect(password=password2, token=args.token1)",
+    'password = getpass("Password: ")',
+    'password = os.environ["DB_PASSWORD"]',
+    'password = ""; api_key = "<your key>"; API_KEY = "YOUR_API_KEY"',
+    'url = f"postgresql://{user}:{password}@db/runs"',
+    'url = "https://example.org:8080/people/ada@example.org"',
+    'headers = {"Authorization": f"Bearer {token}"}',
+    'columns = ["user", "password", "created_2024"]',
+    'labels = {"password": "The word with which a user logs in"}',
+    'pwd = "/home/ada/run1"; password_file = "secret1.txt"',
+    'key = "temperature_2m"; author = "Lovelace1843"; secret = "alpha"',
+    "# Basic characterization of the sample",
+]
+
+
+@pytest.mark.parametrize("template", PYTHON_WITH_CREDENTIALS + OTHER_TEXT_WITH_CREDENTIALS)
+def test_credential_is_found_and_redacted(template: str) -> None:
+    text = template if template == URL else template.replace("@", SECRET)
+    assert find_credentials(text, is_python=template in PYTHON_WITH_CREDENTIALS)
+    assert SECRET not in redact(text)
+
+
+@pytest.mark.parametrize("token", TOKENS, ids=range(len(TOKENS)))
+def test_token_is_found_under_any_name(token: str) -> None:
+    assert find_credentials(f'x = """{token}"""', is_python=True)
+
+
+@pytest.mark.parametrize("source", HARMLESS_PYTHON)
+def test_harmless_source_passes(source: str) -> None:
+    assert find_credentials(source, is_python=True) == []
+
+
+@dataclass(slots=True)
+class Account:
+    password: str
+
+    def log_in(self) -> None:
+        """Do nothing; only the bound instance matters."""
+
+
+def closure_over(password: str) -> Any:
+    return lambda: password
+
+
+def found_in(value: Any) -> list[str]:
+    return [finding.kind for finding in CredentialSearch().in_value("x", "x", value)]
+
+
+def test_credentials_are_found_inside_values() -> None:
+    values = [
+        [{"db": {"password": "swordfish"}}],
+        {"auth": ("", "swordfish")},
+        {URL: 1},
+        URL.encode(),
+        Account("swordfish"),
+        Account("swordfish").log_in,
+        SimpleNamespace(api_key=RANDOM),
+        namedtuple("Login", "user password")("ada", "swordfish"),
+        partial(print, password="swordfish"),
+        closure_over("swordfish"),
+        np.array([URL]),
+        pd.DataFrame({"n": [1], "password": ["swordfish"]}),
+        {"env": dict(os.environ)},
+    ]
+    assert [value for value in values if not found_in(value)] == []
+
+
+def test_harmless_values_pass() -> None:
+    cycle: list[Any] = ["token", "password", "swordfish"]
+    cycle.append(cycle)
+    assert found_in([cycle, np.zeros(9), np.float64(1), [1.0] * 9, os, os.environ, Account]) == []
+
+
+def test_value_of_a_secret_variable_is_found_under_any_name(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setenv("MY_API_TOKEN", SECRET)
+    monkeypatch.setenv("MODE", "ab")
+    assert found_in({"k": f"use {SECRET}"}) == ["the value of $MY_API_TOKEN"]
+    assert redact(f"use {SECRET}") == "use ***"
+    assert hide_environment("ab 'ab'") == "ab '$MODE'"
+
+
+def test_files_are_searched_up_to_a_limit_but_python_whole() -> None:
+    def places(name: str, content: bytes) -> list[str]:
+        return [finding.place for finding in CredentialSearch().in_file(name, content)]
+
+    late = b"\n" * MAX_BYTES_SEARCHED + URL.encode()
+    assert places("a.py", late) == [f"a.py, line {MAX_BYTES_SEARCHED + 1}"]
+    assert places("a.csv", late) == []
+    assert places("a.ini", f"\n{URL}".encode("utf-16")) == ["a.ini, line 2"]
+    assert places("a.bin", b"\xff" + URL.encode()) == ["a.bin, line 1"]
+
+
+def test_allowing_one_place_allows_no_other() -> None:
+    findings = [Finding(name, name, "a password") for name in ("a.py", "b.py")]
+    with pytest.raises(ConfigurationError, match=r"--allow-credentials b.py$"):
+        CredentialGuard(["./a.py"], lambda: True).check(findings)
+
+
+def test_shown_inputs_and_differences_hide_credentials() -> None:
+    shown = texts_of_job("app_slave.py", codec.encode({"password": SECRET, "n": 1}), None)
+    assert shown.input == "{'password': '***', 'n': 1}"
+    difference = describe_difference({"password": SECRET}, {"password": "other"}, "input")
+    assert difference == "input['password'] holds a credential, and has changed"
+
+
+def assert_secret_is_kept(place: Place, ran: Run) -> None:
+    """Check the output, and every file that PyBOINC has stored, archives included."""
+    assert SECRET not in ran.stdout + ran.stderr
+    for path in filter(Path.is_file, (place / ".pyboinc").rglob("*")):
+        assert SECRET.encode() not in path.read_bytes(), path
+
+
+def archived(place: Place) -> bytes:
+    contents = []
+    for path in (place / ".pyboinc/bundles").glob("*.zip"):
+        with ZipFile(path) as archive:
+            contents += map(archive.read, archive.namelist())
+    return b"".join(contents)
+
+
+EVERYWHERE = f"""
+import os, sys
+from pyboinc import Executor
+
+key = os.environ["MY_API_TOKEN"]
+
+def fetch(number):
+    return len(key + os.environ["MY_API_TOKEN"] + open("db.ini").read() + sys.argv[1])
+
+def store():
+    return dict(password="{SECRET}")
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(*pool.map(fetch, range(2)))
+"""
+
+
+def test_pool_sends_no_credential_unless_allowed(tmp_path: Path) -> None:
+    place = Place(tmp_path, {"fit.py": EVERYWHERE, "db.ini": f"[db]\nurl = {URL}\n"})
+    command, names = ("fit.py", f"--password={SECRET}"), "db.ini,fit.py,key,MY_API_TOKEN,argv"
+    refused = run(place, *command, code=2, MY_API_TOKEN=SECRET)
+    places = [line.strip().partition(" holds ")[0] for line in said(refused) if " holds " in line]
+    assert places == [
+        "db.ini, line 2",
+        "fit.py, line 11",
+        "the variable key",
+        "the environment variable MY_API_TOKEN",
+        "the program's command line",
+    ]
+    assert f"--allow-credentials {names}\n" in refused.stderr
+    assert SECRET.encode() not in archived(place)
+
+    allowed = run(place, *command, f"--allow-credentials={names}", MY_API_TOKEN=SECRET)
+    assert len(allowed.stdout.split()) == 2
+    assert SECRET not in refused.stderr + allowed.stderr + (place / ".pyboinc/log").read_text()
+
+
+ARGUMENTS = """
+import os
+from pyboinc import Executor
+
+def fetch(number, password):
+    return number
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(*pool.map(fetch, range(3), ["", "", os.environ["WORD"]]))
+"""
+
+
+def test_credential_in_the_last_call_stops_all_calls(tmp_path: Path) -> None:
+    place = Place(tmp_path, {"fit.py": ARGUMENTS})
+    refused = run(place, "fit.py", code=2, WORD=SECRET)
+    assert "the argument password of fetch() holds a password" in refused.stderr
+    assert "takes this to" not in refused.stderr
+    assert_secret_is_kept(place, refused)
+
+
+SUBPROCESS = """
+import os, subprocess
+from os import environ
+from pyboinc import Executor
+
+COPY = os.environ.copy()
+
+def solve(number):
+    subprocess.run(["true"])
+    subprocess.run(["true"], env=COPY)
+    subprocess.run(["true"], env=dict(environ))
+    subprocess.run(["true"], env={name: environ[name] for name in sorted(environ)})
+    return environ["RATE"], subprocess.check_output("echo $SOLVER_MODE", shell=True, text=True)
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(*pool.map(solve, [1]))
+"""
+
+
+def test_subprocess_gets_only_variables_that_are_read_or_named(tmp_path: Path) -> None:
+    place = Place(tmp_path, {"fit.py": SUBPROCESS})
+    environ = {"RATE": "5", "SOLVER_MODE": "implicit", "UNRELATED": SECRET}
+    refused = run(place, "fit.py", code=2, **environ)
+    assert "--send-env" in refused.stderr
+    assert "implicit" not in refused.stderr
+
+    ran = run(place, "fit.py", "--send-env=SOLVER_*,ABSENT", **environ)
+    assert ran.stdout == "('5', 'implicit\\n')\n"
+    assert "  environment   RATE, SOLVER_MODE, TZ" in said(ran)
+    assert "send_env names ABSENT, but" in ran.stderr
+    assert "implicit" not in ran.stderr + (place / ".pyboinc/log").read_text()
+    assert_secret_is_kept(place, ran)
+
+
+MASTER = """
+import os
+from pyboinc import pyboinc_call, pyboinc_master
+
+pyboinc_master(lambda: pyboinc_call("app_slave.py", {"url": os.environ["WORD"]}), print)
+"""
+SLAVE = """
+from pyboinc import pyboinc_get_input, pyboinc_return_output
+
+pyboinc_return_output(len(pyboinc_get_input()))
+"""
+
+
+@pytest.mark.parametrize(
+    ("line", "word", "where"),
+    [(f"URL = {URL!r}", "", "app_slave.py, line 1"), ("", URL, "the input of call 0")],
+    ids=["slave", "input"],
+)
+def test_master_sends_no_credential_but_runs_locally(
+    tmp_path: Path, line: str, word: str, where: str
+) -> None:
+    place = Place(tmp_path, {"app_master.py": MASTER, "app_slave.py": line + SLAVE})
+    refused = run(place, "app_master.py", code=2, WORD=word)
+    assert f"{where} holds a password in a URL" in refused.stderr
+    assert_secret_is_kept(place, refused)
+
+    environ = {"PYBOINC_BACKEND": "local", "WORD": word}
+    local = place.run(command=[sys.executable, "app_master.py"], environ=environ)
+    assert (local.code, local.stdout.split()[0]) == (0, "1"), local
+
+
+def test_failure_report_and_log_hide_credentials(tmp_path: Path) -> None:
+    slave = f"raise ConnectionError({URL!r})"
+    place = Place(tmp_path, {"app_master.py": MASTER, "app_slave.py": slave})
+    environ = {"PYBOINC_BACKEND": "local", "WORD": "", "PYBOINC_MAX_ERRORS": "1"}
+    failed = place.run(command=[sys.executable, "app_master.py", "--verbose"], environ=environ)
+    assert "postgresql://ada:***@db.example.org" in failed.stderr
+    assert SECRET not in failed.stderr + (place / ".pyboinc/log").read_text()
