@@ -110,7 +110,8 @@ class LabSite:
     It takes Pythons from *path*/mirror.  Without that folder, computers use their own.
     """
 
-    def __init__(self, path: Path, *flags: str, makes_keys: bool = False) -> None:
+    def __init__(self, path: Path, *flags: str, makes_keys: bool = False, **environ: str) -> None:
+        self.environ = environ
         self.place = Place(path / "lab")
         if not makes_keys:
             put_keys(self.place.path)
@@ -132,7 +133,7 @@ class LabSite:
 
     def type(self, *words: str) -> Process:
         """Type a command of the administrator's."""
-        environ = {"UV_PYTHON_INSTALL_MIRROR": str(self.mirror)}
+        environ = {"UV_PYTHON_INSTALL_MIRROR": str(self.mirror), **self.environ}
         return self.place.start(".", *words, environ=environ, command=LAB)
 
     def kill(self, number: int = signal.SIGKILL) -> Run:

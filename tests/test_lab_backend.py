@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 import ssl
 import threading
 from collections.abc import Iterator
@@ -117,3 +118,20 @@ def test_a_lab_can_store_nothing_but_outcomes(tmp_path: Path) -> None:
     with pytest.raises(BackendError, match=r"invalid name '\.\./1_0\.out'"):
         Inbox(JobDirectory(tmp_path)).receive([("../1_0.out", 1)], b"x")
     assert not (tmp_path / "1_0.out").exists()
+
+
+def test_oversized_request_is_an_error_even_if_the_lab_hangs_up() -> None:
+    """A master that took the broken connection for an outage would resend it for ever."""
+
+    def refuse() -> None:
+        with listener.accept()[0] as connection:
+            connection.recv(1000)
+            connection.sendall(b"HTTP/1.1 413 Too Large\r\nContent-Length: 0\r\n\r\n")
+
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        thread = threading.Thread(target=refuse)
+        thread.start()
+        lab = JoinedLab(f"http://127.0.0.1:{listener.getsockname()[1]}/", "key")
+        with pytest.raises(BackendError, match="too large"):
+            DoorClient(lab, "me").request("/", {}, bytes(30_000_000))
+        thread.join()

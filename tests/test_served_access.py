@@ -11,7 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from served_site import Site
 
-from pyboinc.backends.served.access_control import Audience, Route
+from pyboinc.backends.served.routes import Audience, Route
 
 FROM_OTHERS = {
     "a name that leads to this computer": ["Host: evil.example"],
@@ -94,7 +94,8 @@ def test_a_link_leads_to_the_page_and_no_further(site: Site) -> None:
     link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"]
     for route, request in requests(site):
         status, _ = site.ask(request, *link)
-        allowed = route.audience is Audience.ANYBODY and route.methods != ("POST",)
+        is_page = route.audience in (Audience.ANYBODY, Audience.VISITORS)
+        allowed = is_page and route.methods != ("POST",)
         assert (status != 403) == allowed, request
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import resource
 import select
 import socket
@@ -22,6 +23,7 @@ from pyboinc.backends.served import (
     connections,
     transfers,
     upload_handler,
+    wrong_passwords,
 )
 
 FEW = 8
@@ -241,3 +243,25 @@ def test_half_of_the_free_disk_is_for_uploads(tmp_path: Path) -> None:
     free = status.f_bavail * status.f_frsize
     assert upload_handler.has_room(str(tmp_path), free // 4)
     assert not upload_handler.has_room(str(tmp_path), free)
+
+
+def test_upload_limit_does_not_shrink(bench: ServedBench, monkeypatch: pytest.MonkeyPatch) -> None:
+    """An output that was allowed earlier must get BOINC's permanent error rather than a 413."""
+    before = bench.project.max_upload
+    monkeypatch.setattr("served_bench.MAX_OUTPUT", before // 2)
+    bench.reopen()
+    assert (bench.emulator.max_output, bench.project.max_upload) == (before // 2, before)
+
+
+# ---------------------------------------------------------------- passwords
+
+
+def test_wrong_passwords_are_logged(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(wrong_passwords, "DELAY_SECONDS", 0.0)
+    for route, digit in (("create", "5"), ("lookup", "5"), ("lookup", "6"), ("create", "6")):
+        site.ask(f"GET {site.path}{route}_account.php?email_addr=a%40b.c&passwd_hash={digit * 32}")
+    site.ask(f"POST {site.path}login", body=b"key=guess")
+    logged = re.findall("wrong (.*) from 127.0.0.1", capsys.readouterr().err)
+    assert logged == ["account password", "account password", "account key"]

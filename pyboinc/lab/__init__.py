@@ -17,6 +17,7 @@ computers run BOINC clients.  *Masters* (users' main programs) submit batches of
     real_project.py       a real BOINC project as an alternative to those projects
     standby.py            answers BOINC clients while a killed lab is down
     overview.py           the page with people, programs and computers
+    withdrawal.py         revokes a person's keys and cancels their jobs
     access_keys.py        the office password, invitation keys, and the administrator's key
 
     DIR/lab.json                    the office password and the administrator's key

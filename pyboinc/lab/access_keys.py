@@ -23,6 +23,7 @@ OFFICE = "office"
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,39}", re.ASCII)
 _MAX_BYTES = 1_000_000
+_SECRET_BYTES = 16
 
 
 class KeyOwner(NamedTuple):
@@ -36,18 +37,49 @@ class KeyOwner(NamedTuple):
 
 
 class AccessKeys:
-    """The credentials of the lab in the directory *path*, generated on first use."""
+    """The credentials of the lab in the directory *path*, generated on first use.
+
+    Nothing is cached, so a running lab sees at once what another process has changed.
+    """
 
     def __init__(self, path: Path) -> None:
-        file, self._invited_file = path / "lab.json", path / "people.json"
-        contents = _read(file)
-        if not contents:
-            contents = {"format": 1, "word": secrets.token_hex(4), "key": secrets.token_hex(16)}
-            _write(file, contents)
-        if contents.get("format") != 1:
-            raise ConfigurationError(f"{file} was written by a newer PyBOINC; upgrade this one")
-        self.office_password = str(contents["word"])
-        self.administrator_key = str(contents["key"])
+        self._file, self._invited_file = path / "lab.json", path / "people.json"
+        if not _read(self._file):
+            self._update(format=1, word=_new_secret(), key=_new_secret(), is_new=True)
+        if _read(self._file).get("format") != 1:
+            raise ConfigurationError(
+                f"{self._file} was written by a newer PyBOINC; upgrade this one"
+            )
+
+    @property
+    def office_password(self) -> str:
+        return str(_read(self._file)["word"])
+
+    @property
+    def administrator_key(self) -> str:
+        return str(_read(self._file)["key"])
+
+    @property
+    def has_weak_office_password(self) -> bool:
+        """Whether the password is a short one, as earlier versions generated."""
+        return len(self.office_password) < _SECRET_BYTES
+
+    @property
+    def is_new(self) -> bool:
+        """Whether the office password and the administrator's key have yet to be shown."""
+        return bool(_read(self._file).get("is_new"))
+
+    def mark_shown(self) -> None:
+        self._update(is_new=False)
+
+    def replace_office_password(self) -> None:
+        self._update(word=_new_secret())
+
+    def replace_administrator_key(self) -> None:
+        self._update(key=_new_secret())
+
+    def _update(self, **changes: object) -> None:
+        _write(self._file, {**_read(self._file), **changes})
 
     def is_office_login(self, name: str, password_hash: str) -> bool:
         """Return whether a BOINC client sent the office's login name and password."""
@@ -59,11 +91,13 @@ class AccessKeys:
         if same_secret(key, self.administrator_key):
             return KeyOwner("administrator", is_administrator=True)
         digest = _digest(key)
-        invited = _read(self._invited_file)  # not cached: another process may add invitations
-        for name, digests in invited.items():
+        for name, digests in _read(self._invited_file).items():
             if any(same_secret(digest, known) for known in digests):
                 return KeyOwner(name)
         return None
+
+    def is_invited(self, name: str) -> bool:
+        return name in _read(self._invited_file)
 
     def invite(self, name: str) -> str:
         """Create and return a new key for the person *name*.  Earlier keys stay valid."""
@@ -71,7 +105,7 @@ class AccessKeys:
             raise ConfigurationError(
                 f"{name!r} is not a valid name; use up to 40 letters, digits, '.', '-' and '_'"
             )
-        key = secrets.token_hex(16)
+        key = _new_secret()
         invited = _read(self._invited_file)
         _write(self._invited_file, {**invited, name: [*invited.get(name, ()), _digest(key)]})
         return key
@@ -82,6 +116,10 @@ class AccessKeys:
             known = ", ".join(sorted(invited)) or "nobody"
             raise ConfigurationError(f"there is no invitation for {name!r} (invited: {known})")
         _write(self._invited_file, invited)
+
+
+def _new_secret() -> str:
+    return secrets.token_hex(_SECRET_BYTES)
 
 
 def _write(path: Path, contents: dict[str, Any]) -> None:

@@ -28,6 +28,8 @@ from pyboinc.backends.served.tag_scanner import (
 REPEAT_SECONDS = 10
 """The polling interval of clients, and so the longest wait for a new program's first computer."""
 
+MAX_REQUEST_BYTES = 1_000_000
+
 _MAX_CORES = 10_000
 
 _IDLE_MINUTES = 3
@@ -43,7 +45,8 @@ _PROJECT_TAGS = ("url", "attached_via_acct_mgr", "in_progress_dur", "not_started
 
 REFUSAL = (
     "<acct_mgr_reply>\n<error_num>-206</error_num>\n"  # BOINC's ERR_BAD_PASSWD
-    "<error_msg>Wrong name or password; ask the lab's administrator.</error_msg>\n"
+    "<error_msg>Wrong name or password. Ask the lab's administrator for the current password, "
+    "and attach this computer again.</error_msg>\n"
     "</acct_mgr_reply>\n"
 )
 """The reply to a client that sent a wrong login."""

@@ -9,17 +9,18 @@ import asyncio
 import re
 import time
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
-from pyboinc import config
+from pyboinc import config, disk
 from pyboinc.app.versions import built_platforms, bundled_modules, versions_in
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.served.attaching import ProjectAccess
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedRequest
 from pyboinc.jobdir import JobDirectory
-from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.lab_batch import LabBatch, cancellation_file
 from pyboinc.lab.project_process import Forker, ProjectBackend
 from pyboinc.lab.real_project import RealProject
 from pyboinc.log import log
@@ -39,9 +40,17 @@ class BatchManager:
     """The batches of the lab whose directory is *path* and whose public address is *url*.
 
     New batches go to *real_project* if it is given; otherwise each gets a project of its own.
+    Jobs are cancelled if *is_invited* returns False for the name of their person.
     """
 
-    def __init__(self, path: Path, url: str, real_project: RealProject | None) -> None:
+    def __init__(
+        self,
+        path: Path,
+        url: str,
+        real_project: RealProject | None,
+        is_invited: Callable[[str], bool] = lambda person: True,
+    ) -> None:
+        self._is_invited = is_invited
         self._path = path
         self._url = url
         self._real_project = real_project
@@ -92,6 +101,10 @@ class BatchManager:
                 raise ConfigurationError(
                     "this batch is at a real BOINC project; restart the lab with --project DIR"
                 )
+            project = {"project_dir": str(self._real_project.directory)}
+            if directory.run_record.project != project:  # for `--withdraw` while the lab is stopped
+                directory.run_record.project = project
+                directory.save(directory.run_record)
             return find_backend("boinc")(directory, self._real_project.settings(directory.path))
         apps = directory.path / "apps"
         if not apps.is_symlink():
@@ -112,6 +125,7 @@ class BatchManager:
             batch = self.get_or_create(path.parent.name, path.name)
             if batch.retired_url is None:
                 await self._attempt(batch, batch.open)
+        await self._poll()  # cancels withdrawn people's jobs before any computer can fetch one
         self.ready.set()
         while True:
             if (current := versions_in(self._app_directory)) != versions:
@@ -124,13 +138,20 @@ class BatchManager:
 
     async def _poll(self) -> None:
         for batch in self.open_batches():
-            await self._attempt(batch, batch.poll)
+            await self._attempt(batch, partial(self._poll_batch, batch))
             if batch.backend is not None and batch.idle_seconds > _IDLE_SECONDS:
                 await self._attempt(batch, batch.retire)
         for batch, retry_time in list(self._retry_times.items()):
             if time.monotonic() > retry_time:
                 del self._retry_times[batch]
                 await self._attempt(batch, batch.open)
+
+    def _poll_batch(self, batch: LabBatch) -> None:
+        batch.poll()
+        # `--withdraw` requests this too, but misses jobs that were being submitted at that moment.
+        if batch.counts.total and not batch.is_finished and not self._is_invited(batch.person):
+            disk.publish(cancellation_file(batch.directory.path), b"")
+            batch.poll()
 
     async def _attempt(self, batch: LabBatch, method: Callable[[], object]) -> None:
         """Call a *method* of *batch*.  On failure, close the batch and open it again later."""

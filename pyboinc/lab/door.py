@@ -19,12 +19,16 @@ from __future__ import annotations
 import asyncio
 import time
 from collections.abc import Mapping
+from tempfile import TemporaryFile
 from typing import Any
 
 from aiohttp import web
 
 from pyboinc.backends.lab import PROTOCOL
 from pyboinc.backends.lab.door_client import pack, unpack
+from pyboinc.backends.served.routes import Audience, Route
+from pyboinc.backends.served.transfers import Transfers
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
 from pyboinc.errors import (
     BackendError,
     ConfigurationError,
@@ -42,6 +46,10 @@ from pyboinc.log import log
 _POLL_SECONDS = 0.25
 _MAX_LONG_POLL_SECONDS = 30.0
 
+_MAX_GREETING_BYTES = 10_000
+_MAX_COMMAND_BYTES = 64_000_000  # room for the numbers of millions of jobs
+_MAX_DATA_BYTES = 1 << 30  # for an archive, or a single large input
+
 _METADATA_FIELDS = ("computer", "process", "program", "folder", "compare")
 """The fields of a "begin" request that are stored as :attr:`LabBatch.metadata`."""
 
@@ -51,17 +59,51 @@ _Fields = Mapping[str, Any]
 class MasterApi:
     """Handles masters' requests.  They quote *add_package_command* if a package is missing."""
 
-    def __init__(self, keys: AccessKeys, batches: BatchManager, add_package_command: str) -> None:
+    def __init__(
+        self,
+        keys: AccessKeys,
+        batches: BatchManager,
+        add_package_command: str,
+        transfers: Transfers,
+        wrong_passwords: WrongPasswords,
+    ) -> None:
+        self._transfers = transfers
+        self._wrong_passwords = wrong_passwords
         self._keys = keys
         self._batches = batches
         self._add_package_command = add_package_command
         self._sessions: dict[LabBatch, MasterSession] = {}
 
-    async def handle(self, request: web.Request) -> web.Response:
+    def routes(self, path: str) -> list[Route]:
+        limits = {
+            "door/": _MAX_GREETING_BYTES,
+            "door/{token}/{action:archive|calls}": _MAX_DATA_BYTES,
+            "door/{token}/{action}": _MAX_COMMAND_BYTES,
+        }
+        return [
+            Route(("POST",), path + name, self._handle, Audience.SUBMITTERS, limit)
+            for name, limit in limits.items()
+        ]
+
+    async def authenticate(self, request: web.Request) -> str:
+        """Return the invited person who sent *request*, or respond with 401."""
+        key = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        owner = self._keys.owner_of(key)
+        if owner is not None and not owner.is_administrator:
+            return owner.name
+        if key and owner is None:
+            await self._wrong_passwords.log_and_delay(request, "invitation key")
+        error = ConfigurationError(
+            "the lab does not know your key, or has withdrawn it; ask its administrator for a "
+            "`pyboinc join ...` command"
+        )
+        raise web.HTTPUnauthorized(text=_pack_error(error).decode())
+
+    async def _handle(self, request: web.Request) -> web.Response:
         """Handle a request to ``door/``.  Errors are serialised for the master to re-raise."""
         try:
-            person = self._authenticate(request)
-            fields, data = unpack(await request.read())
+            fields, data = unpack(await self._read_body(request))
+            person = await self.authenticate(request)  # again: it may be withdrawn by now
             if fields.get("protocol", PROTOCOL) > PROTOCOL:
                 raise ConfigurationError(
                     "the lab has an older PyBOINC than this program; ask its administrator to "
@@ -81,15 +123,15 @@ class MasterApi:
             return _error_response(BackendError(f"the lab rejected a request: {error!r}"), 400)
         return web.Response(body=body, content_type="application/octet-stream")
 
-    def _authenticate(self, request: web.Request) -> str:
-        key = request.headers.get("Authorization", "").removeprefix("Bearer ")
-        owner = self._keys.owner_of(key)
-        if owner is None or owner.is_administrator:
-            raise ConfigurationError(
-                "the lab does not know your key, or has withdrawn it; ask its administrator for a "
-                "`pyboinc join ...` command"
-            )
-        return owner.name
+    async def _read_body(self, request: web.Request) -> bytes:
+        chunks = self._transfers.read_chunks(request)
+        if request.content_length is not None:
+            return b"".join([chunk async for chunk in chunks])
+        with TemporaryFile() as file:  # it may turn out to be too large, so keep it out of memory
+            async for chunk in chunks:
+                file.write(chunk)
+            file.seek(0)
+            return file.read()
 
     async def _dispatch(
         self, request: web.Request, batch: LabBatch, fields: _Fields, data: bytes
@@ -147,5 +189,8 @@ class MasterApi:
 
 
 def _error_response(error: PyboincError, status: int) -> web.Response:
-    body = pack({"kind": type(error).__name__, "message": str(error)})
-    return web.Response(body=body, status=status)
+    return web.Response(body=_pack_error(error), status=status)
+
+
+def _pack_error(error: PyboincError) -> bytes:
+    return pack({"kind": type(error).__name__, "message": str(error)})

@@ -29,6 +29,11 @@ from pyboinc.lab.project_process import ProjectBackend
 _T = TypeVar("_T")
 
 
+def cancellation_file(path: Path) -> Path:
+    """Return the file that, while it exists, asks the lab to cancel the batch in *path*."""
+    return path / ".pyboinc" / "withdrawn"
+
+
 class LabBatch:
     """The batch in the directory *path*, which ends in ``people/PERSON/TOKEN``."""
 
@@ -70,6 +75,7 @@ class LabBatch:
     def open(self) -> Backend:
         """Open the batch unless it is open, and return its backend."""
         if self.backend is not None:
+            self._cancel_if_requested(self.backend)
             return self.backend
         if not self.metadata:
             raise BackendError("this batch has not been started at the lab")
@@ -97,7 +103,14 @@ class LabBatch:
             backend.submit(0, len(directory.spool))
         if self.metadata.get("is_started"):
             backend.start()
+        self._cancel_if_requested(backend)
         return backend
+
+    def _cancel_if_requested(self, backend: Backend) -> None:
+        request = cancellation_file(self.directory.path)
+        if request.exists():
+            backend.cancel()
+            disk.remove(request)
 
     def release_jobs(self) -> None:
         """Let the backend send out the jobs, now and whenever the batch is opened again."""
@@ -108,6 +121,7 @@ class LabBatch:
         """Update the job counts, and restart the project's process if it has died."""
         if self.backend is None:
             return
+        self._cancel_if_requested(self.backend)
         self.backend.wait(0.0)
         self.counts = self.backend.counts()
         self._rate.observe(time.monotonic(), self.counts.done + self.counts.failed)
@@ -137,6 +151,12 @@ class LabBatch:
         """The URLs and key of the batch's own project; None if it has none, or that is starting."""
         backend = self.backend  # read once, because another thread may close the batch
         return backend.access if isinstance(backend, ProjectBackend) else None
+
+    @property
+    def reader_key(self) -> str:
+        """The key that shows the batch at its own project; empty if it has none."""
+        backend = self.backend
+        return backend.reader_key if isinstance(backend, ProjectBackend) else ""
 
     @property
     def is_finished(self) -> bool:

@@ -16,7 +16,10 @@ from aiohttp import web
 
 from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.access_control import key_of, set_key_cookie
-from pyboinc.backends.served.pages import SECURITY_HEADERS
+from pyboinc.backends.served.pages import MAX_LOGIN_FORM_BYTES, SECURITY_HEADERS
+from pyboinc.backends.served.routes import Audience, Route
+from pyboinc.backends.served.transfers import Transfers
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
 from pyboinc.lab.assignment import ComputerAssigner
 from pyboinc.lab.batch_manager import BatchManager
@@ -59,18 +62,29 @@ class StatusPage:
     """Serves the status page and its login form.  Browsers find them at *public_path*."""
 
     def __init__(
-        self, keys: AccessKeys, batches: BatchManager, assigner: ComputerAssigner, public_path: str
+        self,
+        keys: AccessKeys,
+        batches: BatchManager,
+        assigner: ComputerAssigner,
+        public_path: str,
+        transfers: Transfers,
+        wrong_passwords: WrongPasswords,
     ) -> None:
+        self._transfers = transfers
+        self._wrong_passwords = wrong_passwords
         self._public_path = public_path
         self._keys = keys
         self._batches = batches
         self._assigner = assigner
         self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
 
-    def add_routes(self, app: web.Application, path: str) -> None:
-        app.router.add_get(path, self._page)
-        app.router.add_get(f"{path}page.css", self._send_style)
-        app.router.add_post(f"{path}login", self._log_in)
+    def routes(self, path: str) -> list[Route]:
+        get, anybody = ("GET", "HEAD"), Audience.ANYBODY
+        return [
+            Route(get, path, self._page, anybody),  # without a key, it is the login form
+            Route(get, f"{path}page.css", self._send_style, anybody),
+            Route(("POST",), f"{path}login", self._log_in, anybody, MAX_LOGIN_FORM_BYTES),
+        ]
 
     def viewer(self, request: web.Request) -> KeyOwner | None:
         """Return who sent *request*, or None if it carries no valid key."""
@@ -80,9 +94,12 @@ class StatusPage:
         return web.Response(body=self._style, content_type="text/css", headers=SECURITY_HEADERS)
 
     async def _log_in(self, request: web.Request) -> web.Response:
-        form = parse_qs((await request.read()).decode(errors="replace"))
+        async with self._transfers.read_body(request) as body:
+            form = parse_qs(body.decode(errors="replace"))
         key = form.get("key", [""])[0]
         if self._keys.owner_of(key) is None:
+            if key:
+                await self._wrong_passwords.log_and_delay(request, "key")
             return self._login_form("That key is not valid for this lab.", status=403)
         response = web.Response(status=303, headers={"Location": self._public_path})
         set_key_cookie(request, response, _COOKIE, key, self._public_path)

@@ -7,6 +7,7 @@ this computer only; BOINC clients reach it through the lab's web server.
 from __future__ import annotations
 
 import os
+import secrets
 import select
 import threading
 from dataclasses import asdict, replace
@@ -38,10 +39,12 @@ class ProjectBackend(ServedBackend):
         self._forker = forker
         self._lab_url = lab_url
         self._comparison = comparison
+        self.reader_key = secrets.token_hex(16)
+        """The key that shows the batch.  It is sent to the project alone, and never stored."""
 
     def options(self) -> ProjectOptions:
         options = asdict(replace(super().options(), public_url=self._lab_url))
-        return ProjectOptions(**options, comparison=self._comparison)
+        return ProjectOptions(**options, comparison=self._comparison, reader_key=self.reader_key)
 
     def _start_process(self, server_end: socket) -> ServerProcess:
         return self._forker.start(self.options().as_json(), server_end)

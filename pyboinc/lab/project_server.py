@@ -12,7 +12,7 @@ import os
 import signal
 import sys
 import traceback
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import NoReturn
 
 from pyboinc.backends.local.server import run_server
@@ -29,6 +29,7 @@ class ProjectOptions(ServedOptions):
     """The options of a project at a lab; *comparison* is for :class:`OutputComparer`."""
 
     comparison: str = ""
+    reader_key: str = field(kw_only=True, repr=False)  # only the lab's main process knows it
 
 
 class ProjectServer(ServedServer):
@@ -46,6 +47,10 @@ class ProjectServer(ServedServer):
         assert isinstance(self._options, ProjectOptions)
         verdicts = Verdicts(self._directory)
         return OutputComparer(self._options.comparison, self._options.max_output, verdicts)
+
+    def _reader_key(self) -> str:
+        assert isinstance(self._options, ProjectOptions)
+        return self._options.reader_key
 
     def _start_services(self) -> None:
         # Copies of all Pythons would take hundreds of megabytes for each batch.

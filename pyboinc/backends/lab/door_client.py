@@ -15,7 +15,7 @@ import select
 import ssl
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from http import HTTPStatus
 from http.client import HTTPConnection, HTTPException, HTTPResponse, HTTPSConnection
 from typing import Any, NamedTuple
@@ -120,6 +120,11 @@ class DoorClient:
             message, explanation = None, f"HTTP status {status}"
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             raise LabUnreachable(self._url, explanation)
+        if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
+            raise BackendError(
+                f"the lab at {self._url}, or a proxy in front of it, refuses a request as too "
+                "large; make the job's input or its files smaller"
+            )
         if message is None:
             raise BackendError(f"{self._url} is not a PyBOINC lab: it answers with {explanation}")
         if self._has_reported_outage:
@@ -148,7 +153,10 @@ class _Exchange:
         connect = HTTPSConnection if address.scheme == "https" else HTTPConnection
         self._connection = connect(address.hostname or "", address.port, timeout=_TIMEOUT_SECONDS)
         with self._translating_errors():
-            self._connection.request("POST", f"{address.path}door{path}", body, http_headers)
+            self._connection.connect()
+            # The lab may refuse a request and hang up before all is sent; its response says why.
+            with suppress(BrokenPipeError, ConnectionResetError):
+                self._connection.request("POST", f"{address.path}door{path}", body, http_headers)
         self._response = HTTPResponse(self._connection.sock, method="POST")
         self.deadline = time.monotonic() + _TIMEOUT_SECONDS
 

@@ -9,47 +9,54 @@ still reject requests made by foreign web pages open in a local browser.  Three 
 
 If other computers can reach the project, people and BOINC clients need an account key.  Clients
 also need a certificate for each upload, and the secret URL of each input.
+
+A lab's project has a *reader key*.  There, an account key only computes: everything that BOINC
+clients don't need takes the reader key, on this computer too.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from dataclasses import dataclass
-from enum import Enum, auto
 from urllib.parse import urlsplit
 
 from aiohttp import web
 
 from pyboinc.backends.served.addresses import is_loopback
-from pyboinc.backends.served.connections import Handler
+from pyboinc.backends.served.keys import same_secret
+from pyboinc.backends.served.routes import Audience
 from pyboinc.backends.served.served_project import ServedProject
 
 COOKIE = "pyboinc_key"
 _MAX_AGE = 10**7  # seconds, almost four months
 
 
-class Audience(Enum):
-    """The people or programs that may use a route."""
-
-    CLIENTS = auto()  # BOINC clients and their tools; each handler checks their credentials itself
-    ANYBODY = auto()  # even via a link from another site, since the route reveals nothing
-    READERS = auto()  # people who may see the batch
-
-
-@dataclass(frozen=True, slots=True)
-class Route:
-    """A URL path with its HTTP *methods*, its handler and its audience."""
-
-    methods: tuple[str, ...]
-    path: str
-    handler: Handler
-    audience: Audience
+async def guard(project: ServedProject, request: web.Request, audience: Audience) -> None:
+    """Raise 401 or 403 unless the sender of *request* belongs to *audience*."""
+    if project.is_private:
+        _refuse_cross_site_request(request, audience, project.url)
+    if not _is_allowed(project, key_of(request, COOKIE), audience):
+        needed = "the key of the program's owner" if project.reader_key else "an account key"
+        raise web.HTTPUnauthorized(text=f"{needed} is required\n")
 
 
-def add_routes(app: web.Application, project: ServedProject, routes: Iterable[Route]) -> None:
-    for route in routes:
-        for method in route.methods:
-            app.router.add_route(method, route.path, _guard_handler(project, route))
+def _is_allowed(project: ServedProject, key: str, audience: Audience) -> bool:
+    match audience:
+        case Audience.ANYBODY | Audience.CLIENTS:
+            return True
+        case Audience.VOLUNTEERS:
+            return not project.reader_key  # a lab gives its computers their account
+        case Audience.VISITORS:
+            return not project.reader_key or may_read(project, key)
+        case Audience.READERS:
+            return (project.is_private and not project.reader_key) or may_read(project, key)
+        case _:
+            return False
+
+
+def may_read(project: ServedProject, key: str) -> bool:
+    """Return whether *key* shows the batch, with its inputs and outputs."""
+    if project.reader_key:
+        return same_secret(key, project.reader_key)
+    return project.registry.is_valid_key(key)
 
 
 def key_of(request: web.Request, cookie: str) -> str:
@@ -68,19 +75,6 @@ def set_key_cookie(
     )
 
 
-def _guard_handler(project: ServedProject, route: Route) -> Handler:
-    needs_key = route.audience is Audience.READERS
-
-    async def guarded_handler(request: web.Request) -> web.StreamResponse:
-        if project.is_private:
-            _refuse_cross_site_request(request, route.audience, project.url)
-        elif needs_key and not project.registry.is_valid_key(key_of(request, COOKIE)):
-            raise web.HTTPUnauthorized(text="an account key is required\n")
-        return await route.handler(request)
-
-    return guarded_handler
-
-
 def _refuse_cross_site_request(request: web.Request, audience: Audience, url: str) -> None:
     """Raise 403 if *request* comes from a web page other than the project's own at *url*."""
     public_origin = url.removesuffix(urlsplit(url).path)  # a proxy may have rewritten Host
@@ -90,7 +84,7 @@ def _refuse_cross_site_request(request: web.Request, audience: Audience, url: st
     origin = request.headers.get("Origin")
     site = request.headers.get("Sec-Fetch-Site", "none")
     follows_link = (
-        audience is Audience.ANYBODY
+        audience in (Audience.ANYBODY, Audience.VISITORS)
         and request.method != "POST"
         and request.headers.get("Sec-Fetch-Mode") == "navigate"
     )

@@ -14,23 +14,24 @@ The last three report errors with HTTP status 200 and a BOINC error number in th
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from functools import partial
 
 from aiohttp import web
 
-from pyboinc.backends.served.access_control import Audience, Route
 from pyboinc.backends.served.accounts_and_hosts import Registry
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
+from pyboinc.backends.served.routes import Audience, Route
 from pyboinc.backends.served.scheduler_reply import Reply, block, tag, write_reply
 from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, parse_request
 from pyboinc.backends.served.scheduler_rpc import Scheduler
 from pyboinc.backends.served.served_project import ServedProject
-from pyboinc.backends.served.tag_scanner import clean_line
+from pyboinc.backends.served.tag_scanner import clean_line, first_contents
 from pyboinc.backends.served.transfers import FilePart, Transfers
-from pyboinc.backends.served.upload_handler import UploadHandler
+from pyboinc.backends.served.upload_handler import MAX_OVERHEAD, UploadHandler
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
 from pyboinc.errors import RejectedRequest
 
 _USUAL_PLATFORMS = (
@@ -59,27 +60,30 @@ class ClientRoutes:
         dispatcher: Dispatcher,
         calls: ProjectThreadCalls,
         transfers: Transfers,
+        wrong_passwords: WrongPasswords,
     ) -> None:
         self._project = project
         self._run_in_project = calls.run
         self._transfers = transfers
+        self._wrong_passwords = wrong_passwords
         self._uploads = UploadHandler(project, calls)
         self._scheduler = Scheduler(project, self._uploads.incoming, dispatcher)
 
     def routes(self, path: str) -> list[Route]:
         get, post, clients = ("GET",), ("POST",), Audience.CLIENTS
+        max_upload = self._project.max_upload + MAX_OVERHEAD
         return [
-            Route(post, f"{path}cgi", self._answer_scheduler_request, clients),
-            Route(post, f"{path}file_upload_handler", self._take_upload, clients),
+            Route(post, f"{path}cgi", self._answer_scheduler_request, clients, MAX_REQUEST_SIZE),
+            Route(post, f"{path}file_upload_handler", self._take_upload, clients, max_upload),
             Route(get, path + "download/{name}", self._download, clients),
             Route(get, path + "download/{secret}/{name}", self._download_input, clients),
             Route(get, f"{path}get_project_config.php", self._send_configuration, clients),
-            Route(get, f"{path}lookup_account.php", self._look_up_account, clients),
-            Route(get, f"{path}create_account.php", self._create_account, clients),
+            Route(get, f"{path}lookup_account.php", self._look_up_account, Audience.VOLUNTEERS),
+            Route(get, f"{path}create_account.php", self._create_account, Audience.VOLUNTEERS),
         ]
 
     async def _answer_scheduler_request(self, request: web.Request) -> web.StreamResponse:
-        async with self._transfers.read_body(request, MAX_REQUEST_SIZE) as body:
+        async with self._transfers.read_body(request, self._has_account_key) as body:
             try:
                 parsed = parse_request(body)
             except RejectedRequest as refusal:
@@ -88,6 +92,10 @@ class ClientRoutes:
             else:
                 reply = await self._run_in_project(lambda: self._scheduler.answer(parsed))
         return web.Response(body=write_reply(reply), content_type="text/xml")
+
+    def _has_account_key(self, beginning: bytes) -> bool:
+        fields = first_contents(beginning.decode("utf-8", "replace"), ("authenticator",))
+        return self._project.registry.is_valid_key(clean_line(fields.get("authenticator")))
 
     async def _take_upload(self, request: web.Request) -> web.StreamResponse:
         answer = await self._uploads.receive(self._transfers.read_chunks(request))
@@ -112,11 +120,17 @@ class ClientRoutes:
 
     async def _look_up_account(self, request: web.Request) -> web.StreamResponse:
         action = partial(look_up_account, self._project.registry, request.query)
-        return _xml_response(await self._run_in_project(action))
+        return await self._answer_login(request, action)
 
     async def _create_account(self, request: web.Request) -> web.StreamResponse:
         action = partial(create_account, self._project, request.query)
-        return _xml_response(await self._run_in_project(action))
+        return await self._answer_login(request, action)
+
+    async def _answer_login(self, request: web.Request, action: Callable[[], str]) -> web.Response:
+        reply = await self._run_in_project(action)
+        if first_contents(reply, ("error_num",)).get("error_num") == str(_BAD_PASSWORD):
+            await self._wrong_passwords.log_and_delay(request, "account password")
+        return _xml_response(reply)
 
 
 def _xml_response(text: str) -> web.Response:

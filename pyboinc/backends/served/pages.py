@@ -23,14 +23,16 @@ from urllib.parse import parse_qs
 
 from aiohttp import web
 
-from pyboinc.backends.served.access_control import COOKIE, Audience, Route, set_key_cookie
+from pyboinc.backends.served.access_control import COOKIE, guard, may_read, set_key_cookie
 from pyboinc.backends.served.page_jobs import JobQueries, JobState
 from pyboinc.backends.served.page_overview import Overview
+from pyboinc.backends.served.routes import Audience, Route
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
 
 _JOBS_PER_PAGE = 50
-_MAX_LOGIN_FORM_BYTES = 1000
+MAX_LOGIN_FORM_BYTES = 1000
 
 _CONTENT_POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
@@ -48,30 +50,38 @@ _CONTENT_TYPES = {"page.js": "text/javascript", "page.css": "text/css"}
 class Pages:
     """The request handlers for browsers."""
 
-    def __init__(self, project: ServedProject, transfers: Transfers) -> None:
+    def __init__(
+        self, project: ServedProject, transfers: Transfers, wrong_passwords: WrongPasswords
+    ) -> None:
         self.jobs = JobQueries(project.directory, project.emulator.batch)
         self.overview = Overview(self.jobs)
         self._project = project
         self._transfers = transfers
+        self._wrong_passwords = wrong_passwords
         self._query_lock = asyncio.Lock()
         static = files("pyboinc.backends.served") / "static"
         self._files = {name: (static / name).read_text("utf-8") for name in _CONTENT_TYPES}
         self._template = (static / "index.html").read_text("utf-8")
 
     def routes(self, path: str) -> list[Route]:
-        methods, anybody, readers = ("GET", "HEAD"), Audience.ANYBODY, Audience.READERS
+        methods, visitors, readers = ("GET", "HEAD"), Audience.VISITORS, Audience.READERS
         sequence = "{sequence:[0-9]{1,12}}"
         return [
-            Route(methods, path, self._get_page, anybody),
-            Route(methods, f"{path}jobs/{sequence}", self._get_page, anybody),
-            *(Route(methods, f"{path}{name}", self._get_file, anybody) for name in _CONTENT_TYPES),
-            Route(("POST",), f"{path}login", self._log_in, anybody),
+            Route(methods, path, self._get_front_page, Audience.ANYBODY),
+            Route(methods, f"{path}jobs/{sequence}", self._get_page, visitors),
+            *(Route(methods, f"{path}{name}", self._get_file, visitors) for name in _CONTENT_TYPES),
+            Route(("POST",), f"{path}login", self._log_in, visitors, MAX_LOGIN_FORM_BYTES),
             Route(methods, f"{path}api/batch", self._get_batch, readers),
             Route(methods, f"{path}api/jobs", self._get_jobs, readers),
             Route(methods, f"{path}api/jobs/{sequence}", self._get_job, readers),
         ]
 
     # The HTML holds no secrets.  BOINC clients read it too, to find the scheduler's URL.
+
+    async def _get_front_page(self, request: web.Request) -> web.Response:
+        if "text/html" in request.headers.get("Accept", ""):  # a browser, which needs the assets
+            await guard(self._project, request, Audience.VISITORS)
+        return await self._get_page(request)
 
     async def _get_page(self, request: web.Request) -> web.Response:
         path = escape(self._project.public_path)
@@ -112,10 +122,12 @@ class Pages:
         )
 
     async def _log_in(self, request: web.Request) -> web.Response:
-        async with self._transfers.read_body(request, _MAX_LOGIN_FORM_BYTES) as body:
+        async with self._transfers.read_body(request) as body:
             form = parse_qs(body.decode(errors="replace"))
         key = form.get("key", [""])[0]
-        if not self._project.registry.is_valid_key(key):
+        if not may_read(self._project, key):
+            if key:
+                await self._wrong_passwords.log_and_delay(request, "account key")
             raise web.HTTPForbidden(text="this is not an account key of the project\n")
         response = web.json_response({}, headers=SECURITY_HEADERS)
         set_key_cookie(request, response, COOKIE, key, self._project.public_path)

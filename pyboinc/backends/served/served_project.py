@@ -98,8 +98,10 @@ class ServedProject:
         address: Address,
         app: str = "pyboinc",
         signing_key: Path | None = None,
+        reader_key: str = "",
     ) -> None:
         self.emulator = emulator
+        self.reader_key = reader_key  # if there is one, account keys don't show the batch
         self.directory = directory
         self._spool = spool  # holds the inputs
         local = directory / ".pyboinc" / "local"
@@ -119,6 +121,11 @@ class ServedProject:
         self.is_private = address.is_private
         since = emulator.store.served_value("secrets_since", repr(emulator.now()))
         self._secret_urls_since = float(since)
+        # Clients may hold tasks from a run with a higher limit, and retry a 413 for months.
+        earlier_limit = int(emulator.store.served_value("max_upload", "0"))
+        self.max_upload = max(emulator.max_output, earlier_limit)
+        sql = "replace into served values ('max_upload', ?)"
+        emulator.store.execute(sql, (str(self.max_upload),))
 
         # If all clients are on this computer, they can use this Python with its packages.
         python = sys.executable if self.is_private else None

@@ -56,7 +56,13 @@ class ServedServer(Server):
         address = Address(options.host, port, options.public_url, certificate is not None)
         signing_key = Path(options.signing_key) if options.signing_key else None
         self._project = project = ServedProject(
-            self._emulator, self._directory, self._spool, address, options.app, signing_key
+            self._emulator,
+            self._directory,
+            self._spool,
+            address,
+            options.app,
+            signing_key,
+            self._reader_key(),
         )
         access = self._open_accounts()
         self._expire_overdue()
@@ -69,6 +75,10 @@ class ServedServer(Server):
         log.info("serving BOINC clients at %s", project.url)
         if self._master is not None:
             self._master.send({"serving": access.to_message()})
+
+    def _reader_key(self) -> str:
+        """Return the only key that shows the batch; empty if account keys do."""
+        return ""
 
     def _listen(self) -> socket.socket:
         port_file = self._directory / ".pyboinc" / "local" / "address"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -12,9 +12,11 @@ from aiohttp import web
 
 from pyboinc.backends.served import connections
 from pyboinc.backends.served.connections import Connections, service_unavailable
+from pyboinc.backends.served.routes import too_large
 
 MAX_HELD_BYTES = 100_000_000  # of all request bodies in memory together
 ALWAYS_ACCEPTED_BYTES = 100_000  # requests up to this size, which most are, may exceed that
+MAX_BYTES_WITHOUT_KEY = 100_000  # of a body that has to begin with its sender's key
 _CHUNK_SIZE = 1 << 18
 
 
@@ -35,32 +37,45 @@ class Transfers:
         self._bytes_in_memory = 0
 
     async def read_chunks(self, request: web.Request) -> AsyncIterator[bytes]:
-        """Yield the chunks of the body; raises ``TimeoutError`` if the client falls silent."""
+        """Yield the chunks of the body, and respond with 413 once it exceeds its route's limit.
+
+        Raises ``TimeoutError`` if the client falls silent.
+        """
+        size = 0
         while True:
             with self._connections.waiting_for_client(request):
                 async with asyncio.timeout(connections.MAX_SILENCE_SECONDS):
                     chunk = await request.content.readany()
             if not chunk:
                 return
+            size += len(chunk)
+            if size > request.client_max_size:
+                raise too_large(request.client_max_size)
             yield chunk
 
     @asynccontextmanager
-    async def read_body(self, request: web.Request, max_size: int) -> AsyncIterator[bytes]:
+    async def read_body(
+        self, request: web.Request, has_key: Callable[[bytes], bool] | None = None
+    ) -> AsyncIterator[bytes]:
         """Yield the whole body, and count it against the memory budget during the context.
 
-        Responds with 413 above *max_size* bytes, and with 503 if a large body exceeds the budget.
+        BOINC's protocols put the key into the body.  For those, *has_key* examines the beginning of
+        a large body before the rest is read; if it returns False, the response is 413.  It is 503
+        if a large body exceeds the budget.
         """
         chunks: list[bytes] = []
         size = 0
         try:
             async for chunk in self.read_chunks(request):
+                chunks.append(chunk)
                 size += len(chunk)
                 self._bytes_in_memory += len(chunk)
-                if size > max_size:
-                    raise web.HTTPRequestEntityTooLarge(max_size, size)
+                if has_key is not None and size > MAX_BYTES_WITHOUT_KEY:
+                    if not has_key(b"".join(chunks)[:MAX_BYTES_WITHOUT_KEY]):
+                        raise too_large(MAX_BYTES_WITHOUT_KEY)
+                    has_key = None
                 if self._bytes_in_memory > MAX_HELD_BYTES and size > ALWAYS_ACCEPTED_BYTES:
                     raise service_unavailable()
-                chunks.append(chunk)
             yield b"".join(chunks)
         finally:
             self._bytes_in_memory -= size

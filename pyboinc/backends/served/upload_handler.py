@@ -35,6 +35,7 @@ from pyboinc.project import ServerState
 MAX_HEADER_SIZE = 16_384
 _OUTPUT_NAME_PATTERN = re.compile("[0-9]{1,9}_[0-9]{1,12}_[0-9]{1,9}" + OUTPUT_SUFFIX, re.ASCII)
 _DATA_TAG = b"<data>\n"
+MAX_OVERHEAD = MAX_HEADER_SIZE + len(_DATA_TAG)  # the bytes of a request besides its file
 _HEADER_ELEMENTS = ("name", "xml_signature", "max_nbytes", "nbytes", "md5_cksum", "offset")
 
 # The statuses of a reply.

@@ -3,7 +3,7 @@
 It runs ``aiohttp`` in a separate thread with its own event loop.  A request passes through
 
     connections.py        limits on connections and time
-    access_control.py     permission to use the path
+    routes.py             the audience of its route (access_control.py), and the size of its body
 
 and is then answered by one of
 
@@ -18,19 +18,22 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from functools import partial
 from socket import socket
 
 from aiohttp import web
 
-from pyboinc.backends.served.access_control import Audience, Route, add_routes
+from pyboinc.backends.served.access_control import guard
 from pyboinc.backends.served.certificate import Certificate
 from pyboinc.backends.served.client_routes import ClientRoutes
 from pyboinc.backends.served.connections import Connections
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.pages import Pages
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
+from pyboinc.backends.served.routes import Audience, Route, add_routes
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
 
 
 class WebServer:
@@ -46,14 +49,15 @@ class WebServer:
         self._project = project
         self._connections = Connections(certificate)
         transfers = Transfers(self._connections)
-        client_routes = ClientRoutes(project, dispatcher, calls, transfers)
-        self.pages = Pages(project, transfers)
+        wrong_passwords = WrongPasswords(self._connections)
+        client_routes = ClientRoutes(project, dispatcher, calls, transfers, wrong_passwords)
+        self.pages = Pages(project, transfers, wrong_passwords)
         self.app = web.Application()
         self.routes = [Route(("GET",), "/", self._redirect_to_project, Audience.ANYBODY)]
         # A proxy may forward the full path, or strip its own prefix.
         for path in sorted({project.path, project.public_path}):
             self.routes += client_routes.routes(path) + self.pages.routes(path)
-        add_routes(self.app, project, self.routes)
+        add_routes(self.app, self.routes, partial(guard, project))
         self._stopping = asyncio.Event()
         self._loop = asyncio.new_event_loop()
         self._thread: threading.Thread | None = None

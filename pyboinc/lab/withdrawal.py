@@ -1,0 +1,42 @@
+"""Revokes a person's keys and has their jobs cancelled, from outside the lab's process.
+
+The request is a file in each batch's directory.  It waits there for a lab that is stopped, even if
+the person is invited again meanwhile.  :class:`LabBatch` cancels the jobs and removes the file.
+"""
+
+from __future__ import annotations
+
+import json
+import time
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.jobdir import locks
+from pyboinc.lab.access_keys import AccessKeys
+from pyboinc.lab.lab_batch import cancellation_file
+
+_WAIT_SECONDS = 15.0
+_POLL_SECONDS = 0.05
+
+
+def withdraw(lab: Path, person: str) -> list[Path]:
+    """Withdraw *person* from the *lab*; return the batches that it has not cancelled yet."""
+    AccessKeys(lab).withdraw(person)
+    metadata_files = sorted((lab / "people" / person).glob("*/.pyboinc/about.json"))
+    pending = [file.parents[1] for file in metadata_files if not _is_retired(file)]
+    for path in pending:
+        disk.publish(cancellation_file(path), b"")
+    deadline = time.monotonic() + _WAIT_SECONDS
+    while pending and _is_running(lab) and time.monotonic() < deadline:
+        time.sleep(_POLL_SECONDS)
+        pending = [path for path in pending if cancellation_file(path).exists()]
+    return pending
+
+
+def _is_running(lab: Path) -> bool:
+    return locks.lock_holder(lab / "keys" / "lock") is not None
+
+
+def _is_retired(metadata_file: Path) -> bool:
+    """Return whether the lab has closed a batch, which it does only when no job is unfinished."""
+    return bool(json.loads(metadata_file.read_bytes()).get("is_over"))

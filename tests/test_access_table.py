@@ -1,0 +1,278 @@
+"""Every route of a lab and of a served project, against every kind of key and none.
+
+The servers are real processes, and report their routes through ``route_hook``.  Nothing here knows
+which process serves a route, so the table holds however a lab is built.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import signal
+from collections.abc import Iterator, Mapping
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from hashlib import md5
+from http.client import HTTPConnection
+from pathlib import Path
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+import pytest
+from fake_client import FakeClient
+from lab_site import ALONE, REQUEST, LabSite, OfficeComputer, begin, program
+from served_masters import Address, address_of, pause, place_of
+from test_lab import key_of, kill
+from test_served_public_url import free_port
+
+from pyboinc.lab.access_keys import AccessKeys
+
+LAB_KEYS = {"none", "wrong", "office", "account", "owner", "other", "withdrawn", "administrator"}
+SERVED_KEYS = {"none", "wrong", "account"}
+
+ALL = LAB_KEYS
+NOBODY: set[str] = set()
+ACCOUNT = {"account"}  # the key with which a computer asks a project for jobs
+READERS = {"owner", "administrator"}
+INVITED = {"owner", "other"}
+MEMBERS = INVITED | READERS
+
+FORM = "key={key}"
+PERSON = f"?email_addr=a%40b.c&passwd_hash={'5' * 32}"
+SCHEDULER = "<scheduler_request>\n<authenticator>{key}</authenticator>\n</scheduler_request>\n"
+UPLOAD = "<file_upload><name>1_0_0_r0</name><xml_signature>{key}</xml_signature>\n<data>\n"
+NEW_CALLS = f"/door/{'0' * 32}/calls"
+COMMAND = '{{"what": "counts", "arguments": []}}\n'
+
+
+class Row(NamedTuple):
+    """A request, and the keys for which it is granted; None if a server lacks the route."""
+
+    route: str
+    at_lab: set[str] | None
+    at_served: set[str] | None  # one that other computers can reach
+    path: str = ""  # if the route has placeholders
+    body: str = ""
+    limit: int = 0
+    proof: str = ""  # in a granted response; without one, the status decides
+
+
+# In routes, P/ is a project's path.  A row for GET covers HEAD.
+TABLE = [
+    Row("GET /", ALL, NOBODY),
+    Row("GET /", MEMBERS, NOBODY, proof="app_master.py"),
+    Row("GET /page.css", ALL, None),
+    Row("POST /login", MEMBERS, None, body=FORM, limit=1000),
+    Row("POST /rpc.php", {"office"}, None, body="{login}", limit=10**6, proof="<signing_key>"),
+    Row("POST /door/", INVITED, None, body=COMMAND, limit=10**4),
+    Row(
+        "POST /door/{token}/{action}", {"owner"}, None, "/door/{token}/look-up", COMMAND, 64 * 10**6
+    ),
+    # This batch does not exist, so an invited person is told that a field is missing.
+    Row("POST /door/{token}/{action}", INVITED, None, NEW_CALLS, COMMAND, 1 << 30, "KeyError"),
+    Row("* /{project}/{rest}", NOBODY, None, "P/unknown"),
+    Row("GET P/", ALL, ALL),
+    Row("GET P/get_project_config.php", ALL, ALL),
+    Row("GET P/lookup_account.php", NOBODY, ALL, f"P/lookup_account.php{PERSON}"),
+    Row("GET P/create_account.php", NOBODY, NOBODY, f"P/create_account.php{PERSON}", proof="<auth"),
+    Row("POST P/cgi", ACCOUNT, ACCOUNT, body=SCHEDULER, limit=10**7, proof="<hostid>"),
+    # No key replaces the certificate of an upload, or the secret in the URL of a download.
+    Row("POST P/file_upload_handler", NOBODY, NOBODY, "", UPLOAD, 64_016_391, "<status>0<"),
+    Row("GET P/download/{name}", ALL, ALL, "{archive}"),
+    Row("GET P/download/{name}", NOBODY, NOBODY, "P/download/1_0.in"),
+    Row("GET P/download/{secret}/{name}", ALL, ALL, "{input}"),
+    Row("GET P/download/{secret}/{name}", NOBODY, NOBODY, "P/download/{key}0/1_0.in"),
+    Row("GET P/page.js", READERS, ALL),
+    Row("GET P/page.css", READERS, ALL),
+    Row("GET P/jobs/{sequence}", READERS, ALL, "P/jobs/0"),
+    Row("POST P/login", NOBODY, ACCOUNT, body=FORM, limit=1000),
+    Row("GET P/api/batch", READERS, ACCOUNT),
+    Row("GET P/api/jobs", READERS, ACCOUNT),
+    Row("GET P/api/jobs/{sequence}", READERS, ACCOUNT, "P/api/jobs/0"),
+]
+
+
+@dataclass
+class Server:
+    """A running server with one batch, and the *values* of the table's placeholders."""
+
+    rows: list[tuple[Row, set[str]]]
+    port: int
+    keys: Mapping[str, str]
+    values: Mapping[str, str]
+    routes_file: Path
+
+    def request(self, row: Row, who: str) -> tuple[str, str, bytes]:
+        """Return the method, the path and the body of a row."""
+        key = self.keys[who]
+        password = md5(f"{key}office".encode()).hexdigest() if key else ""
+        login = REQUEST.format(name="office", password=password, cpid="1", domain="a", projects="")
+        values = {**self.values, "key": key, "login": login}
+        method, route = row.route.replace("*", "GET").split()
+        path = re.sub("^P/", values["project"], row.path or route).format_map(values)
+        return method, path, row.body.format_map(values).encode()
+
+    def send(
+        self, method: str, path: str, body: object, headers: Mapping[str, str]
+    ) -> tuple[int, str]:
+        with closing(HTTPConnection("127.0.0.1", self.port, timeout=60)) as connection:
+            connection.request(method, path, body or None, dict(headers))
+            response = connection.getresponse()
+            return response.status, response.read().decode("latin-1")
+
+    def bearer(self, who: str) -> dict[str, str]:
+        return {"Authorization": f"Bearer {self.keys[who]}"} if self.keys[who] else {}
+
+    def is_granted(self, row: Row, who: str) -> bool:
+        """Present the key of *who* in every way at once."""
+        key = self.keys[who]
+        headers = {**self.bearer(who), "Cookie": f"pyboinc_lab={key}; pyboinc_key={key}"}
+        status, text = self.send(*self.request(row, who), headers)
+        assert status < 500, (row, who, text)
+        return row.proof in text if row.proof else status < 400
+
+
+def _values(project_url: str, client: FakeClient) -> dict[str, str]:
+    files = next(iter(client.tasks.values())).files
+    urls = {"project": project_url, "archive": files["slave.zip"], "input": files["in"]}
+    return {name: urlsplit(url).path for name, url in urls.items()}
+
+
+@contextmanager
+def _lab(path: Path, environ: dict[str, str]) -> Iterator[Server]:
+    lab = LabSite(path, **environ)
+    people = {name: lab.invite(name) for name in ("owner", "other", "withdrawn")}
+    AccessKeys(lab.place.path).withdraw("withdrawn")
+    master = begin(program(path / "job", 4), people["owner"])
+    try:
+        computer = OfficeComputer(lab.address, lab.word, 1)
+        while not computer.works_for or not computer.projects[computer.works_for].tasks:
+            assert pause(master), master.communicate()
+            computer.ask_lab()
+            for client in computer.projects.values():
+                client.ask()
+        client = computer.projects[computer.works_for]
+        keys = {name: key_of(person) for name, person in people.items()}
+        keys |= {"none": "", "wrong": "0" * 32, "office": lab.word, "administrator": lab.key}
+        (batch,) = (lab.place / "people/owner").iterdir()
+        yield Server(
+            [(row, row.at_lab) for row in TABLE if row.at_lab is not None],
+            urlsplit(lab.address.url).port,
+            keys | {"account": client.key},
+            _values(computer.works_for, client) | {"token": batch.name},
+            path / "routes",
+        )
+    finally:
+        kill(master)
+        lab.kill(signal.SIGTERM)
+
+
+@contextmanager
+def _served_project(path: Path, environ: dict[str, str]) -> Iterator[Server]:
+    place, port = place_of(path / "job", 4), free_port()
+    flags = f"--serve=127.0.0.1:{port}", "--public-url=http://project.test/"
+    master = place.start(*flags, environ=environ, command=ALONE)
+    try:
+        public = address_of(place, master)
+        address = Address(f"http://127.0.0.1:{port}{urlsplit(public.url).path}", public.keys)
+        client = FakeClient(address.keys[0], address.post)
+        while not client.tasks:
+            assert pause(master), master.communicate()
+            client.ask()
+        yield Server(
+            [(row, row.at_served & SERVED_KEYS) for row in TABLE if row.at_served is not None],
+            port,
+            {"none": "", "wrong": "0" * 32, "account": client.key},
+            _values(address.url, client),
+            path / "routes",
+        )
+    finally:
+        os.kill(master.pid, signal.SIGINT)
+        master.communicate()
+
+
+@pytest.fixture(scope="module", params=[_lab, _served_project], ids=["lab", "served"])
+def server(
+    request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
+) -> Iterator[Server]:
+    path = tmp_path_factory.mktemp("access")
+    hooks = [str(Path(__file__).with_name("route_hook")), os.environ.get("PYTHONPATH")]
+    environ = {
+        "PYTHONPATH": os.pathsep.join(filter(None, hooks)),
+        "PYBOINC_TEST_ROUTES": str(path / "routes"),
+    }
+    with request.param(path, environ) as running:
+        yield running
+
+
+def test_every_route_has_a_row(server: Server) -> None:
+    recorded = server.routes_file.read_text().replace(server.values["project"], "P/")
+    routes = set(recorded.replace("HEAD ", "GET ").splitlines())
+    assert routes == {row.route for row, _ in server.rows}
+
+
+def test_each_key_is_granted_only_its_routes(server: Server) -> None:
+    with ThreadPoolExecutor(32) as threads:  # wrong passwords are refused slowly
+        answers = [
+            {who: threads.submit(server.is_granted, row, who) for who in server.keys}
+            for row, _ in server.rows
+        ]
+    granted = [
+        (row, {who for who, answer in by_key.items() if answer.result()})
+        for (row, _), by_key in zip(server.rows, answers, strict=True)
+    ]
+    assert granted == server.rows
+
+
+SPELLINGS = [
+    f"{start}{up}"
+    for start in ("download/", "cgi/", "file_upload_handler/", "/", "download/a/../")
+    for up in ("../", "%2e%2e/", ".%2E/", "..%2f", "%252e%252e/", "..\\", "..%5c", "..;/", ".././/")
+] + ["", "/", "./", "%2f", "?/../", "download#/../"]
+
+
+def test_no_spelling_of_a_path_shows_a_job(server: Server) -> None:
+    project = server.values["project"]
+    (readers,) = (keys for row, keys in server.rows if row.route == "GET P/api/jobs/{sequence}")
+    paths = [f"{project}{spelling}api/jobs/0" for spelling in SPELLINGS]
+    paths += [f"{start}{project}api/jobs/0" for start in ("/", "/page.css/..", "http://127.0.0.1")]
+    shown_to = {
+        who
+        for who in server.keys
+        for path in paths
+        if '"input"' in server.send("GET", path, None, server.bearer(who))[1]
+    }
+    assert shown_to == readers
+
+
+def test_oversized_body_is_refused_before_it_is_sent(server: Server) -> None:
+    """Only the headers are sent, so a server that waited for the body would never answer."""
+    for row, allowed in server.rows:
+        for who in {"none", *sorted(allowed)[:1]}:
+            method, path, _ = server.request(row, who)
+            headers = {**server.bearer(who), "Content-Length": str(row.limit + 1)}
+            status, _ = server.send(method, path, None, headers)
+            assert status in ((413,) if who in allowed else (401, 404, 413)), (row, who)
+
+
+def test_chunked_body_is_refused_at_the_limit(server: Server) -> None:
+    """The body never ends, so a server that waited for its end would never answer."""
+    for row, allowed in server.rows:
+        if allowed and row.limit <= 10**7:
+            who = min(allowed)
+            assert _send_unfinished(server, row, who, row.limit + 1) == 413, row
+
+
+def test_large_body_without_a_key_is_refused_early(server: Server) -> None:
+    for row, _ in server.rows:
+        if row.limit > 10**5:  # an upload's protocol reports a wrong certificate with status 200
+            expected = (200,) if row.body == UPLOAD else (401, 413)
+            assert _send_unfinished(server, row, "none", 10**5 + 1) in expected, row
+
+
+def _send_unfinished(server: Server, row: Row, who: str, size: int) -> int:
+    """Send the row's body, padded to *size*, as the first of many chunks; return the status."""
+    method, path, body = server.request(row, who)
+    headers = {**server.bearer(who), "Transfer-Encoding": "chunked"}
+    return server.send(method, path, b"%x\r\n%s\r\n" % (size, body.ljust(size)), headers)[0]

@@ -1,0 +1,199 @@
+"""A lab's keys: how they are shown, guessed, replaced and withdrawn."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, closing
+from hashlib import md5
+from http.client import HTTPConnection
+from pathlib import Path
+from unittest.mock import MagicMock, Mock
+from urllib.parse import urlsplit
+
+import pytest
+from boinc_project import mariadb
+from boinc_project.place import StandIn
+from cli_apps import verb
+from fake_client import FakeClient
+from lab_site import REQUEST, LabSite, OfficeComputer, begin, program
+from served_masters import pause, square
+from test_lab import key_of, kill
+
+from pyboinc.backends.served import wrong_passwords
+from pyboinc.lab.access_keys import AccessKeys
+from pyboinc.project import ErrorMask
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Iterator[LabSite]:
+    site = LabSite(tmp_path)
+    yield site
+    if site.process.poll() is None:
+        site.kill(signal.SIGTERM)
+
+
+def stop(lab: LabSite) -> str:
+    """Stop the lab once it serves; return all that it has printed."""
+    lab.address.get("")
+    run = lab.kill(signal.SIGTERM)
+    return run.stdout + run.stderr
+
+
+def client_with_tasks(lab: LabSite, path: Path, person: str) -> FakeClient:
+    """Submit 40 jobs for *person*; return a client that holds some of them."""
+    environ = lab.invite(person)
+    master = begin(program(path / person, 40), environ)
+    key = {"Authorization": f"Bearer {key_of(environ)}"}
+    computer = OfficeComputer(lab.address, lab.word, 1)
+    while not (
+        links := re.findall('href="/(pyboinc_\\w+/)"', lab.address.get("", key)[1].decode())
+    ):
+        assert pause(master), master.communicate()
+    url = lab.address.url + links[0]
+    while url not in computer.projects or not computer.projects[url].tasks:
+        assert pause(master), master.communicate()
+        computer.ask_lab()
+        if url in computer.projects:
+            computer.projects[url].ask()
+    kill(master)
+    return computer.projects[url]
+
+
+def is_administrator(lab: LabSite, key: str) -> bool:
+    return b"at work" in lab.address.get("", {"Cookie": f"pyboinc_lab={key}"})[1]
+
+
+def is_office_password(lab: LabSite, password: str) -> bool:
+    return "<signing_key>" in OfficeComputer(lab.address, password, 2).ask_lab()
+
+
+def test_secrets_are_printed_once_or_on_request(lab: LabSite) -> None:
+    first = stop(lab)
+    lab.start()
+    second, requested = stop(lab), verb("lab", lab.place.path, "--show-keys").stdout
+    for secret in (lab.word, lab.key):
+        assert len(secret) == 32
+        assert [secret in text for text in (first, second, requested)] == [True, False, True]
+    assert "--show-keys" in second
+
+
+def test_lab_with_a_short_password_opens_and_warns(tmp_path: Path) -> None:
+    (tmp_path / "lab").mkdir()
+    stored = {"format": 1, "word": "0123abcd", "key": "f" * 32}
+    (tmp_path / "lab/lab.json").write_text(json.dumps(stored))
+    lab = LabSite(tmp_path)
+    try:
+        assert is_office_password(lab, "0123abcd") and is_administrator(lab, "f" * 32)
+    finally:
+        printed = stop(lab)
+    assert "--new-office-password" in printed
+    assert "0123abcd" not in printed and "f" * 32 not in printed
+
+
+def test_replaced_secrets_take_effect_in_a_running_lab(lab: LabSite, tmp_path: Path) -> None:
+    client, keys = client_with_tasks(lab, tmp_path, "ann"), AccessKeys(lab.place.path)
+    printed = verb("lab", lab.place.path, "--new-admin-key").stdout
+    assert keys.administrator_key in printed and keys.office_password == lab.word
+    assert [is_administrator(lab, key) for key in (lab.key, keys.administrator_key)] == [
+        False,
+        True,
+    ]
+
+    printed = verb("lab", lab.place.path, "--new-office-password").stdout
+    assert keys.office_password in printed and keys.administrator_key not in printed
+    assert "attach this computer again" in OfficeComputer(lab.address, lab.word, 1).ask_lab()
+    assert is_office_password(lab, keys.office_password)
+    task = min(client.tasks)
+    client.finish(task, square(0))
+    assert "<result_ack>" in client.ask(), "a computer with the old password still reports"
+
+
+def test_wrong_passwords_do_not_lock_out_the_office(lab: LabSite) -> None:
+    """More guesses wait than the lab has connections, all from the office's own address."""
+    lab.address.get("")
+    guess = md5(b"guessoffice").hexdigest()
+    body = REQUEST.format(name="office", password=guess, cpid="1", domain="a", projects="")
+    with ExitStack() as stack:
+        for _ in range(400):
+            guesser = stack.enter_context(closing(HTTPConnection(urlsplit(lab.address.url).netloc)))
+            guesser.request("POST", "/rpc.php", body)
+        assert is_office_password(lab, lab.word)
+        assert b"Wrong name or password" in guesser.getresponse().read()
+    printed = stop(lab)
+    assert printed.count("wrong office password from 127.0.0.1") == 10
+    assert guess not in printed
+
+
+def test_wrong_password_is_delayed_and_logging_resumes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    clock, delays = Mock(return_value=0.0), []
+
+    async def sleep(seconds: float) -> None:
+        delays.append(seconds)
+
+    monkeypatch.setattr(wrong_passwords, "time", Mock(monotonic=clock))
+    monkeypatch.setattr(wrong_passwords, "asyncio", Mock(sleep=sleep))
+    failures = wrong_passwords.WrongPasswords(MagicMock())
+    for clock.return_value in [0.0] * 20 + [60.0]:
+        asyncio.run(failures.log_and_delay(Mock(remote="127.0.0.1"), "key"))
+    lines = capsys.readouterr().err.splitlines()
+    assert delays == [wrong_passwords.DELAY_SECONDS] * 21
+    assert (len(lines), lines[-1].endswith(": 21)")) == (11, True)
+
+
+def assert_cancelled(client: FakeClient) -> None:
+    held = set(client.tasks)
+    reply = client.ask(seconds=1000.0)
+    assert reply.count("<result_abort>") == len(held)
+    assert "<workunit>" not in reply
+
+
+def test_withdraw_cancels_only_that_persons_jobs(lab: LabSite, tmp_path: Path) -> None:
+    anns, bobs = (client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob"))
+    assert "jobs of ann are cancelled" in verb("lab", lab.place.path, "--withdraw", "ann").stdout
+    assert_cancelled(anns)
+    assert "<result_abort>" not in bobs.ask()
+
+
+def test_withdraw_cancels_jobs_when_a_stopped_lab_starts(lab: LabSite, tmp_path: Path) -> None:
+    """A new invitation does not save them.  Neither does a withdrawal that only revoked keys."""
+    clients = [client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob")]
+    stop(lab)
+    assert "The lab is stopped" in verb("lab", lab.place.path, "--withdraw", "ann").stdout
+    keys = AccessKeys(lab.place.path)
+    keys.invite("ann")
+    keys.withdraw("bob")
+    lab.start()
+    for client in clients:
+        assert_cancelled(client)
+
+
+@pytest.mark.parametrize("is_running", [True, False], ids=["running", "stopped"])
+def test_withdraw_cancels_jobs_at_a_real_project(tmp_path: Path, is_running: bool) -> None:
+    mariadb.require()
+    with closing(StandIn(tmp_path / "project")) as project:
+        flags = f"--project={project.root}", f"--signing-key={project.key}"
+        lab = LabSite(tmp_path, *flags, "--batch-user=ada@example.org")
+        try:
+            place = program(tmp_path / "job", 4)
+            master = begin(place, lab.invite("ann"))
+            while len(project.workunits()) < 4 or not (place / "pyboinc_checkpoint").exists():
+                assert pause(master), master.communicate()
+            kill(master)
+            if not is_running:
+                stop(lab)
+            result = verb("lab", lab.place.path, "--withdraw", "ann")
+            masks = [mask for (mask,) in project.select("select error_mask from workunit")]
+            assert masks == [ErrorMask.CANCELLED] * 4, result.output
+            if not is_running:
+                lab.start()
+                lab.address.get("pyboinc_0/")  # answered once the lab has resumed its batches
+            assert not list(lab.place.path.glob("people/ann/*/.pyboinc/withdrawn"))
+        finally:
+            if lab.process.poll() is None:
+                stop(lab)
