@@ -44,8 +44,7 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-# Executor is left out, because a star import would shadow concurrent.futures.Executor.
-__all__ = [name for name in MODULE_BY_NAME if name != "Executor"]
+__all__ = list(MODULE_BY_NAME)
 
 
 def __getattr__(name: str) -> Any:

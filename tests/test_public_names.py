@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import subprocess
 import sys
@@ -21,8 +22,8 @@ def test_the_list_of_public_names_is_sorted() -> None:
 
 
 def test_the_list_of_public_names_is_complete() -> None:
-    """Public names: each one exists, and a star import takes those that are ours alone."""
-    assert {*pyboinc.__all__, "Executor"} == set(MODULE_BY_NAME)
+    """Public names: each one exists, and is in ``__all__``."""
+    assert set(pyboinc.__all__) == set(MODULE_BY_NAME)
     for name in MODULE_BY_NAME:
         assert getattr(pyboinc, name) is not None
     assert dir(pyboinc) == sorted(MODULE_BY_NAME)
@@ -62,6 +63,24 @@ def test_import_pyboinc_loads_nothing_but_itself() -> None:
     assert ours == ["pyboinc", "pyboinc.in_slave", "pyboinc.public_names"]
     foreign = {name.split(".")[0] for name in loaded} - sys.stdlib_module_names - {"pyboinc"}
     assert foreign == set()
+
+
+def test_star_import_in_a_slave_loads_no_pool(tmp_path: Path) -> None:
+    """Public names: a slave's ``Executor`` is a stub, which costs no import and explains itself."""
+    program = (
+        "import sys; from pyboinc import *; "
+        "print([name for name in sys.modules if 'executor' in name or 'concurrent' in name]); "
+        "Executor()"
+    )
+    run = subprocess.run(
+        [sys.executable, "-I", "-c", program],
+        env={**os.environ, pyboinc.IN_SLOT: str(tmp_path)},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    assert run.stdout == "[]\n"
+    assert "Executor is for a master program, and was called in a slave" in run.stderr
 
 
 INTERRUPTED = """
