@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import json
 import tarfile
 from pathlib import Path
+from typing import Any
 
 DATA = Path(__file__).parent / "data/released"
 COMMITS = sorted(path.name for path in DATA.iterdir())
@@ -11,6 +13,9 @@ COMMITS = sorted(path.name for path in DATA.iterdir())
 FIRST = "320ff60"
 LATER = [commit for commit in COMMITS if commit != FIRST]
 """Those that kept how calls were made, and that had pools and quorums of different hosts."""
+
+WITH_LABS = [commit for commit in COMMITS if (DATA / commit / "lab.tar.gz").exists()]
+"""Those that had labs.  Their routes, classes and pools' files are recorded, too."""
 
 MADE_IN = b"/tmp/pyboinc-released/work"
 """The directory in which ``make.py`` had it."""
@@ -29,6 +34,28 @@ def unpack(commit: str, name: str, place: Path) -> Path:
         archive.extraction_filter = lambda member, _: member
         archive.extractall(place)
     for path in (place / name).rglob("*"):
-        if path.is_file() and MADE_IN in (data := path.read_bytes()):
+        if path.is_symlink():
+            target = bytes(path.readlink()).replace(MADE_IN, bytes(place))
+            path.unlink()
+            path.symlink_to(target.decode())
+        elif path.is_file() and MADE_IN in (data := path.read_bytes()):
             path.write_bytes(data.replace(MADE_IN, bytes(place)))
     return place / name
+
+
+def recorded(commit: str, name: str) -> Any:
+    """Return the contents of the JSON file *name* of a release."""
+    return json.loads((DATA / commit / name).read_text())
+
+
+def missing(earlier: Any, now: Any, path: str = "") -> list[str]:
+    """Return what of *earlier* is not in *now*, or is something else there."""
+    if isinstance(earlier, dict) and isinstance(now, dict):
+        return [
+            lost
+            for name in earlier
+            for lost in missing(earlier[name], now.get(name, "nothing"), f"{path}.{name}")
+        ]
+    if isinstance(earlier, list) and isinstance(now, list):
+        return missing(earlier[0], now[0] if now else "nothing", f"{path}[]") if earlier else []
+    return [] if earlier == now else [f"{path}: {now}, was {earlier}"]

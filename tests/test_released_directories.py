@@ -16,7 +16,7 @@ from subprocess import CompletedProcess
 import pytest
 from cli_apps import python, typed
 from masters import Place
-from released_data import COMMITS, FIRST, LATER, unpack
+from released_data import COMMITS, FIRST, LATER, WITH_LABS, unpack
 from served_masters import serve, stop
 
 SQUARES = "The answer is 506\n"
@@ -208,7 +208,42 @@ def test_what_no_run_could_make_again_stays(commit: str, name: str, tmp_path: Pa
     assert released.new_runs() == []
 
 
-@of_later_ones
+@pytest.mark.parametrize("commit", WITH_LABS)
+@pytest.mark.parametrize("name", ["pool", "pool_with_files"])
+def test_finished_pool_is_not_recomputed(commit: str, name: str, tmp_path: Path) -> None:
+    """Released: results, and files that calls wrote, keep their random texts."""
+    released = Released(commit, name, tmp_path)
+    assert ended(released.run(script="measure.py")) == (0, released.printed())
+
+
+@pytest.mark.parametrize("commit", WITH_LABS)
+def test_pool_restores_deleted_files(commit: str, tmp_path: Path) -> None:
+    """Released: the files that calls wrote come back from the stored results."""
+    released = Released(commit, "pool_with_files", tmp_path)
+    for number in range(4):
+        (released.path / f"sample_{number}.txt").unlink()
+    assert ended(released.run(script="measure.py")) == (0, released.printed())
+
+
+@pytest.mark.parametrize("commit", WITH_LABS)
+def test_pool_recomputes_after_its_input_file_changed(commit: str, tmp_path: Path) -> None:
+    """Released: a stored result still depends on the file that its call read."""
+    released = Released(commit, "pool_with_files", tmp_path)
+    (released.path / "factor.txt").write_text("5")
+    code, printed = ended(released.run(script="measure.py"))
+    assert (code, printed.split()[::2]) == (0, ["0", "5", "10", "15"])
+
+
+@pytest.mark.parametrize("commit", WITH_LABS)
+def test_killed_pool_resumes(commit: str, tmp_path: Path) -> None:
+    """Released: results from before the kill are reused, and the others are computed."""
+    released = Released(commit, "pool_killed", tmp_path)
+    code, printed = ended(released.run(script="measure.py"))
+    assert (code, printed.split()[::2]) == (0, [str(number**2) for number in range(10)])
+    assert printed.splitlines()[:4] == released.printed().splitlines()
+
+
+@pytest.mark.parametrize("commit", ["b2cf6ef9"])
 def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
     """Released: a line says, once, that a pool computes its earlier results anew."""
     released = Released(commit, "pool", tmp_path)

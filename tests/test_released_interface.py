@@ -19,7 +19,7 @@ import pytest
 from cli_apps import python, verb
 from click.core import ParameterSource
 from released.read_interface import PLAN, structure
-from released_data import COMMITS, DATA, unpack
+from released_data import COMMITS, WITH_LABS, missing, recorded, unpack
 
 from pyboinc import config, errors
 from pyboinc.backends import Attempt, Counts, Failure, Job
@@ -68,13 +68,23 @@ SETTINGS = {
 """A value of each released setting, as a user writes it."""
 
 
+LAB = "lab"
+"""The setting that chooses a backend itself, so that it cannot be given along with the others."""
+
 VERBS_VALUES = {
+    "url": "https://lab.example.org/",
     "--apps": "/",
+    "--hours": "19-7",
     "--output-limit": "1000000",
     "--passphrase-file": __file__,
     "--platform": "x86_64-pc-linux-gnu",
     "--project": "/",
     "--public-key": __file__,
+    "--public-url": "https://lab.example.org/",
+    "--serve": "127.0.0.1:0",
+    "--signing-key": __file__,
+    "--tls-certificate": __file__,
+    "--tls-key": __file__,
     "--validator": "script",
 }
 """What the flags of verbs take that take no number."""
@@ -83,7 +93,13 @@ VERBS_VALUES = {
 @pytest.fixture(params=COMMITS)
 def interface(request: pytest.FixtureRequest) -> Any:
     """What a release let others say."""
-    return json.loads((DATA / request.param / "interface.json").read_text())
+    return recorded(request.param, "interface.json")
+
+
+@pytest.fixture
+def settings(interface: Any) -> Any:
+    """The settings of a release that can be given together."""
+    return {name: each for name, each in interface["settings"].items() if name != LAB}
 
 
 # ---------------------------------------------------------------- settings, and a backend
@@ -120,10 +136,9 @@ def check(given: Mapping[str, Any], origins: Mapping[str, str]) -> None:
     assert {name: given[name] for name in origins} == expected
 
 
-def test_flags(interface: Any, tmp_path: Path) -> None:
+def test_flags(settings: Any, tmp_path: Path) -> None:
     """Released: every flag of a master program, and a backend of somebody else's."""
     theirs = Theirs(tmp_path / "job")
-    settings = interface["settings"]
     flags = [
         each["flag"] if each["is_flag"] else f"{each['flag']}={SETTINGS[name]}"
         for name, each in settings.items()
@@ -132,30 +147,45 @@ def test_flags(interface: Any, tmp_path: Path) -> None:
     check(theirs.settings(*flags), origins)
 
 
-def test_arguments(interface: Any, tmp_path: Path) -> None:
+def test_arguments(settings: Any, tmp_path: Path) -> None:
     """Released: every setting as an argument of pyboinc_master."""
     theirs = Theirs(tmp_path / "job")
-    arguments = json.dumps({name: SETTINGS[name] for name in interface["settings"]})
+    arguments = json.dumps({name: SETTINGS[name] for name in settings})
     given = theirs.settings(ARGUMENTS=arguments)
-    check(given, dict.fromkeys(interface["settings"], "argument"))
+    check(given, dict.fromkeys(settings, "argument"))
 
 
-def test_variables(interface: Any, tmp_path: Path) -> None:
+def test_variables(settings: Any, tmp_path: Path) -> None:
     """Released: every variable of the environment, also where there are two for a setting."""
     theirs = Theirs(tmp_path / "job")
     for which in (0, -1):
-        origins = {name: each["variables"][which] for name, each in interface["settings"].items()}
+        origins = {name: each["variables"][which] for name, each in settings.items()}
         given = theirs.settings(**{variable: SETTINGS[name] for name, variable in origins.items()})
         check(given, origins)
 
 
-def test_the_file(interface: Any, tmp_path: Path) -> None:
+def test_the_file(settings: Any, tmp_path: Path) -> None:
     """Released: every key of pyboinc.toml."""
     theirs = Theirs(tmp_path / "job")
-    names = [name for name, each in interface["settings"].items() if each["in_file"]]
+    names = [name for name, each in settings.items() if each["in_file"]]
     lines = [f"{name} = {json.dumps(SETTINGS[name])}\n" for name in names]
     (theirs.path / "pyboinc.toml").write_text("".join(lines))
     check(theirs.settings(), dict.fromkeys(names, "pyboinc.toml"))
+
+
+@pytest.mark.parametrize("commit", WITH_LABS)
+def test_lab_setting_chooses_the_lab(commit: str, tmp_path: Path) -> None:
+    """Released: ``lab`` as a flag, an argument, a variable and a key of pyboinc.toml."""
+    setting = recorded(commit, "interface.json")["settings"][LAB]
+    (variable,) = setting["variables"]
+    loaded = [
+        config.load(tmp_path, argv=[setting["flag"]], environ={}),
+        config.load(tmp_path, arguments={LAB: True}, environ={}),
+        config.load(tmp_path, environ={variable: "true"}),
+    ]
+    (tmp_path / "pyboinc.toml").write_text(f"{LAB} = true\n")
+    loaded.append(config.load(tmp_path, environ={}))
+    assert [each.lab for each in loaded] == [True] * 4
 
 
 # ---------------------------------------------------------------- verbs
@@ -165,7 +195,8 @@ def test_verbs_and_their_flags(interface: Any, tmp_path: Path) -> None:
     """Released: every verb understands its flags, in each spelling, and its arguments."""
     for name, parameters in interface["verbs"].items():
         flags = [flag for each in parameters if not each["argument"] for flag in written(each)]
-        places = [str(tmp_path) for each in parameters if each["argument"]]
+        arguments = [each["names"][0] for each in parameters if each["argument"]]
+        places = [VERBS_VALUES.get(each, str(tmp_path)) for each in arguments]
         command = import_module(f"pyboinc.cli.{name}").command
         context = command.make_context(name, [*flags, *places])
         sources = {
@@ -194,19 +225,6 @@ def test_data_for_programs(interface: Any, tmp_path: Path) -> None:
     }
     for name, keys in interface["json"].items():
         assert missing(keys, structure(json.loads(verb(*commands[name]).stdout))) == [], name
-
-
-def missing(earlier: Any, now: Any, path: str = "") -> list[str]:
-    """Return what of *earlier* is not in *now*, or is something else there."""
-    if isinstance(earlier, dict) and isinstance(now, dict):
-        return [
-            lost
-            for name in earlier
-            for lost in missing(earlier[name], now.get(name, "nothing"), f"{path}.{name}")
-        ]
-    if isinstance(earlier, list) and isinstance(now, list):
-        return missing(earlier[0], now[0] if now else "nothing", f"{path}[]") if earlier else []
-    return [] if earlier == now else [f"{path}: {now}, was {earlier}"]
 
 
 def test_plans(interface: Any) -> None:
@@ -243,10 +261,16 @@ def test_arguments_by_name(interface: Any) -> None:
 
 def unknown(function: Any, arguments: list[str]) -> list[str]:
     """Return those of *arguments* that *function* does not take any more in that order."""
-    plain = [each for each in arguments if not each.startswith("*")]
-    found = inspect.signature(function).bind(**dict.fromkeys(plain)).arguments
+    signature = inspect.signature(function)
+    plain = [each.partition("=")[0] for each in arguments if not each.startswith("*")]
+    parameters = signature.parameters.values()
+    unnamed = [each.name for each in parameters if each.kind is each.POSITIONAL_ONLY]
+    named = dict.fromkeys(each for each in plain if each not in unnamed)
+    found = signature.bind(*[None for _ in unnamed], **named).arguments
     bound = [each for name, others in found.items() for each in others or [name]]  # **others
-    return [each for each, now in zip(plain, bound, strict=False) if each != now]
+    stars = {str(each).count("*", 0, 2) for each in parameters}
+    lost = [each for each in arguments if each.startswith("*") and each.count("*") not in stars]
+    return lost + [each for each, now in zip(plain, bound, strict=False) if each != now]
 
 
 def test_faults(interface: Any, tmp_path: Path) -> None:
@@ -269,15 +293,68 @@ def test_what_handlers_and_backends_are_given(interface: Any, tmp_path: Path) ->
         "Settings": config.load(path, environ={}),
     }
     for name, value in given.items():
-        for member, arguments in interface["members"][name].items():
-            assert hasattr(value, member), (name, member)
-            if arguments is not None:
-                method = getattr(value, member)
-                # That of a class has self before them.
-                bound = partial(method, None) if isinstance(value, type) else method
-                assert unknown(bound, arguments) == []
+        check_members(value, interface["members"][name])
     assert [each for each in interface["job_directory"] if not hasattr(directory, each)] == []
     directory.close()
+
+
+def check_members(value: Any, members: Mapping[str, list[str] | None]) -> None:
+    """Check that a class or an object has these *members*, and its methods their arguments."""
+    for member, arguments in members.items():
+        assert hasattr(value, member), (value, member)
+        if arguments is not None:
+            method = getattr(value, member)
+            # That of a class has self before them.
+            bound = partial(method, None) if isinstance(value, type) else method
+            assert unknown(bound, arguments) == [], (value, member)
+
+
+@pytest.mark.parametrize("commit", WITH_LABS)
+def test_pool_and_joblib_backend_keep_their_signatures(commit: str) -> None:
+    """Released: the import paths, constructor arguments and methods of both classes."""
+    classes = recorded(commit, "interface.json")["classes"]
+    assert classes.keys() >= {"pyboinc.Executor", "pyboinc.joblib_backend.PyboincBackend"}
+    for path, released in classes.items():
+        module, _, name = path.rpartition(".")
+        kind = getattr(import_module(module), name)
+        assert unknown(kind, released["arguments"]) == [], path
+        check_members(kind, released["members"])
+
+
+PLUGIN_TEST = """
+import json
+import pytest
+
+@pytest.mark.pyboinc_seeds(2)
+def test_marker(pyboinc_seed):
+    assert pyboinc_seed in (5, 6)
+
+def test_members(pyboinc_project, pyboinc_simulate):
+    released = json.load(open("released.json"))
+    project = pyboinc_project
+    assert project.add(program="app/app_master.py") == project.path / "app_master.py"
+    run = project.run("app_master.py", "--workers=1")
+    keywords = dict(hosts=3, master_crashes=0, crash_at=(), every_crash_point=False, arguments=())
+    assert set(keywords) >= set(released["simulate_keywords"])
+    simulated = pyboinc_simulate(program="app/app_master.py", seed=3, failure_rate=0.1, **keywords)
+    assert run.stdout == simulated.stdout == "The answer is 506\\n"
+    assert (run.exit_code, simulated.exit_code, simulated.jobs, project.seed) == (0, 0, 12, 5)
+    for kind, value in dict(project=project, project_run=run, simulated=simulated).items():
+        assert [name for name in released[kind] if not hasattr(value, name)] == []
+"""
+
+
+@pytest.mark.parametrize("commit", WITH_LABS)
+def test_pytest_plugin_runs_a_released_test(commit: str, tmp_path: Path) -> None:
+    """Released: the marker, the flag, the fixtures' arguments and the members of their results."""
+    plugin = recorded(commit, "interface.json")["pytest"]
+    assert (plugin["markers"], plugin["flags"]) == (["pyboinc_seeds(number)"], ["--pyboinc-seed"])
+    shutil.copytree(THEIR_BACKEND.parent / "lab", tmp_path / "app")
+    (tmp_path / "released.json").write_text(json.dumps(plugin))
+    (tmp_path / "test_program.py").write_text(PLUGIN_TEST)
+    flags = ("--strict-markers", "--pyboinc-seed=5", f"--basetemp={tmp_path / 'temporary'}")
+    run = python("-m", "pytest", *flags, cwd=tmp_path)
+    assert "3 passed" in run.stdout, run.stdout
 
 
 def test_fixtures(interface: Any, request: pytest.FixtureRequest) -> None:
@@ -320,5 +397,7 @@ def test_a_star_import_takes_no_other_names(interface: Any) -> None:
     """Released: `from pyboinc import *` leaves the names alone that a program had of its own."""
     names: dict[str, Any] = {}
     exec("from pyboinc import *", names)
-    others = names.keys() - {"__builtins__", *interface["names"]}
+    assert names.keys() >= set(interface["names"])
+    # Executor is the one name that a star import has gained.
+    others = names.keys() - {"__builtins__", "Executor", *interface["names"]}
     assert {name for name in others if not name.startswith("pyboinc_")} == set()

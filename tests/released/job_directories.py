@@ -11,6 +11,7 @@ import fcntl
 import json
 import shutil
 import signal
+import subprocess
 from pathlib import Path
 
 from make import HERE, PYTHON, SOURCE, WORK, pack, run
@@ -46,6 +47,11 @@ def make(data: Path) -> None:
     done_twice(data, begin("drawn", "drawn"))
     done_twice(data, begin("skipping", "skipping"))
     done_twice(data, Path(shutil.copytree(PROGRAMS / "pool", WORK / "pool")), "measure.py")
+    if not (SOURCE / "pyboinc/lab").exists():
+        return  # b2cf6ef9, whose pools stored results that later versions recompute
+    files = shutil.copytree(PROGRAMS / "pool_files", WORK / "pool_with_files")
+    done_twice(data, Path(files), "measure.py")
+    killed_pool(data)
 
 
 def finished(data: Path) -> None:
@@ -108,6 +114,17 @@ def done_twice(data: Path, place: Path, script: str = "app_master.py") -> None:
     if first != second:
         raise SystemExit(f"the second run of {place.name} printed something else")
     (place / "printed.txt").write_text(second)
+    keep(data, place)
+
+
+def killed_pool(data: Path) -> None:
+    """A pool that was killed after it had printed four of its ten results."""
+    place = Path(shutil.copytree(PROGRAMS / "pool_slow", WORK / "pool_killed"))
+    command = (PYTHON, "-B", "measure.py", "--workers=1", "--quiet")
+    with subprocess.Popen(command, cwd=place, stdout=subprocess.PIPE, text=True) as script:
+        printed = [script.stdout.readline() for _ in range(4)]
+        script.kill()
+    (place / "printed.txt").write_text("".join(printed))
     keep(data, place)
 
 

@@ -43,16 +43,26 @@ def main(commit: str) -> None:
     try:
         run(sys.executable, "-m", "venv", SCRATCH / "env")
         # Editable: slaves of 320ff60 find numpy only so.
-        wanted = ("--editable", f"{SOURCE}[boinc,simulate,serve]", "pytest")
+        wanted = ("--editable", f"{SOURCE}[boinc,simulate,serve]", "pytest", "joblib")
         run(PYTHON, "-m", "pip", "install", "--quiet", *wanted)
         data.mkdir(parents=True, exist_ok=True)
         job_directories.make(data)
         interface = run(PYTHON, HERE / "read_interface.py", WORK / "failed")
         (data / "interface.json").write_text(interface)
         volunteers_and_projects.make(data)
+        if (SOURCE / "pyboinc/lab").exists():
+            record_labs(data)
     finally:
         run("git", "-C", checkout, "worktree", "remove", "--force", SOURCE)
         shutil.rmtree(SCRATCH)
+
+
+def record_labs(data: Path) -> None:
+    """Write what ``labs.py`` records into *data*."""
+    run(PYTHON, HERE / "labs.py", SOURCE / "tests", WORK)
+    pack(data / "lab.tar.gz", WORK / "lab")
+    for name in ("routes.json", "door.json"):
+        shutil.copyfile(WORK / name, data / name)
 
 
 def run(

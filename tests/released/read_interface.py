@@ -11,10 +11,13 @@ from __future__ import annotations
 import inspect
 import json
 import re
+import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import fields
+from functools import partial
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -50,13 +53,16 @@ OBJECTS = (Attempt, Backend, Counts, Failure, Job, Settings)
 MODULES = ("pyboinc.codec", "pyboinc.project")
 """Modules whose public names are for everybody."""
 
+CONSTRUCTED = ("pyboinc.Executor", "pyboinc.joblib_backend.PyboincBackend")
+"""Classes that programs construct."""
+
 PLAN = ("simulate", "--jobs=5", "--hosts=5", "--seeds=1", "--processes=1", "--json")
 
 
 def main(directory: str) -> None:
     """Print it."""
     interface = {
-        "names": pyboinc.__all__,
+        "names": public_names(),
         "arguments": {name: arguments(function) for name, function in functions()},
         "limits": list(LIMIT_READERS),
         "settings": {setting.name: describe_setting(setting) for setting in SETTINGS},
@@ -71,6 +77,8 @@ def main(directory: str) -> None:
             if inspect.isclass(kind) and issubclass(kind, errors.PyboincError)
         },
         "fixtures": [name for name in vars(pytest_plugin) if name.startswith("pyboinc_")],
+        "pytest": describe_plugin(),
+        "classes": classes(),
         "policies": policies(),
         "hosts": list(presets.HOSTS),
         "json": {
@@ -81,6 +89,46 @@ def main(directory: str) -> None:
         },
     }
     print(json.dumps(interface, indent=1))
+
+
+def public_names() -> list[str]:
+    """Return what can be imported from ``pyboinc``; ``Executor`` was not always in ``__all__``."""
+    return sorted({*pyboinc.__all__, *filter(partial(hasattr, pyboinc), ["Executor"])})
+
+
+def classes() -> dict[str, Any]:
+    """Return the arguments and members of the classes that programs construct, by import path."""
+    found = {}
+    for path in CONSTRUCTED:
+        module, _, name = path.rpartition(".")
+        if find_spec(module) and (kind := getattr(import_module(module), name, None)):
+            inherited = {each for base in kind.__bases__ for each in dir(base)} - vars(kind).keys()
+            own = {each: value for each, value in members(kind).items() if each not in inherited}
+            found[path] = {"arguments": arguments(kind), "members": own}
+    return found
+
+
+def describe_plugin() -> dict[str, Any]:
+    """Return the pytest plugin's markers and flags, and what its fixtures take and return."""
+    if not hasattr(pytest_plugin, "ProgramRun"):
+        return {}  # the older releases, of which the fixtures' names are recorded
+    from pyboinc_simulator.campaign.for_pytest import Simulated, Simulations
+
+    def pytest_output(flag: str) -> str:
+        command = [sys.executable, "-m", "pytest", flag]
+        return subprocess.run(command, capture_output=True, text=True, check=True).stdout
+
+    project = pytest_plugin.EmulatedProject(Path(), 1, None)
+    attributes = dict.fromkeys(name for name in vars(project) if not name.startswith("_"))
+    simulate = inspect.signature(Simulations.__call__).parameters.values()
+    return {
+        "markers": re.findall(r"@pytest\.mark\.(pyboinc\w*\(.*?\))", pytest_output("--markers")),
+        "flags": re.findall(r"--pyboinc[\w-]*", pytest_output("--help")),
+        "project": attributes | members(type(project)),
+        "project_run": members(pytest_plugin.ProgramRun),
+        "simulate_keywords": [each.name for each in simulate if each.kind is each.KEYWORD_ONLY],
+        "simulated": members(Simulated),
+    }
 
 
 def functions() -> Iterator[tuple[str, Any]]:

@@ -1,0 +1,33 @@
+"""Loaded by each Python that ``labs.py`` starts: hides the computer's name, and logs requests."""
+
+import base64
+import json
+import os
+
+_system = os.uname()
+os.uname = lambda: os.uname_result((_system.sysname, "laptop", *_system[2:]))
+
+if "RELEASED_DOOR_LOG" in os.environ:
+    from pyboinc.backends.lab import door_client
+
+    class LoggedExchange(door_client._Exchange):
+        """A request to a lab that is logged with its response; a cancelled long poll is not."""
+
+        def __init__(self, url, path, headers, body):
+            super().__init__(url, path, headers, body)
+            fields, data = door_client.unpack(body)
+            self._request = {
+                "path": f"door{path}",
+                "headers": {name: headers[name] for name in headers if name != "Authorization"},
+                "fields": fields,
+                "data": base64.b64encode(data).decode(),
+            }
+
+        def read_response(self):
+            status, body = super().read_response()
+            response = {"status": status, "reply": door_client.unpack(body).fields}
+            with open(os.environ["RELEASED_DOOR_LOG"], "a") as log:
+                print(json.dumps(self._request | response), file=log)
+            return status, body
+
+    door_client._Exchange = LoggedExchange

@@ -1,0 +1,235 @@
+"""A released lab's directory, HTTP routes and protocol work with today's code.
+
+``released/labs.py`` recorded them.  The tests use only commands and HTTP requests, so they do not
+depend on how a lab is built.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import signal
+import sys
+import time
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager
+from functools import partial
+from hashlib import md5
+from pathlib import Path
+from typing import Any
+
+import pytest
+from cli_apps import python, typed
+from fake_client import FakeClient, Task
+from lab_site import REQUEST, LabSite, OfficeComputer
+from masters import PATIENCE
+from released.http_answers import answer_to, client_values, send
+from released.read_interface import structure
+from released_data import WITH_LABS, missing, recorded, unpack
+from served_masters import Address, address_of, pause, place_of, square, stop
+from starter import Process
+
+from pyboinc import codec
+
+pytestmark = pytest.mark.parametrize("commit", WITH_LABS)
+
+ANSWER = "The answer is 506\n"
+
+
+def wait_until(condition: Callable[[], object], server: Process) -> None:
+    """Return once *condition* holds; fail if the *server* ends or hangs."""
+    deadline = time.monotonic() + PATIENCE / 2
+    while not condition():
+        assert pause(server), server.communicate()
+        assert time.monotonic() < deadline
+
+
+@contextmanager
+def lab_in(path: Path) -> Iterator[LabSite]:
+    """Serve the lab *path*/lab in this context."""
+    site = LabSite(path)
+    try:
+        yield site
+    finally:
+        site.kill(signal.SIGTERM)
+
+
+class ReleasedLab:
+    """A released lab that today's code serves, with what its people and its computer hold."""
+
+    def __init__(self, site: LabSite) -> None:
+        self.site = site
+        self.url = site.address.url
+        self.path = site.place.path.parent
+        text = (self.path / "held.json").read_text()
+        held = json.loads(text.replace(json.loads(text)["lab"], self.url))  # the port may differ
+        self.keys: dict[str, str] = held["keys"]
+        self.office_password: str = held["office_password"]
+        self.project_url: str = held["project"]
+        tasks = {name: Task(**task) for name, task in held["client"].pop("tasks").items()}
+        post = Address(self.project_url, ()).post
+        self.client = FakeClient(post=post, cpus=2, tasks=tasks, **held["client"])
+        # The status is 503 while the batch is being opened.
+        wait_until(lambda: send("GET", self.project_url, {}).status != 503, site.process)
+
+    def join(self, name: str) -> int:
+        """Run ``pyboinc join`` with the key of *name*, and return its exit code."""
+        home = str(self.path / name)
+        run = typed("join", self.url, self.keys[name], cwd=self.path, XDG_CONFIG_HOME=home)
+        return run.returncode
+
+
+@pytest.fixture
+def lab(commit: str, tmp_path: Path) -> Iterator[ReleasedLab]:
+    with lab_in(unpack(commit, "lab", tmp_path)) as site:
+        yield ReleasedLab(site)
+
+
+def test_unfinished_batch_finishes(lab: ReleasedLab) -> None:
+    """Released: jobs that were handled, undelivered, running or queued are each computed once."""
+    held = {int(name.split("_")[1]) for name in lab.client.tasks}
+    for name, task in lab.client.tasks.items():
+        number = codec.decode(send("GET", task.files["in"], {}).body, codec.Registry({}))
+        lab.client.finish(name, square(number))
+    lab.client.ask(seconds=0.0)
+    assert lab.client.reports == []
+
+    assert lab.join("ada") == 0
+    with lab.site.office(1) as (computer,):
+        home = str(lab.path / "ada")
+        run = python("app_master.py", "--lab", cwd=lab.path / "job", XDG_CONFIG_HOME=home)
+    assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
+    queued = set(range(3, 12)) - held
+    assert held
+    assert computer.done.total() == len(queued) > 0
+
+
+def test_keys_keep_their_rights(lab: ReleasedLab) -> None:
+    """Released: people's and the administrator's keys, the office password; no withdrawn key."""
+    assert [lab.join(name) for name in ("ada", "bob", "withdrawn")] == [0, 0, 2]
+    job = f"{lab.project_url}api/jobs/0"
+    readers = [
+        name
+        for name, key in lab.keys.items()
+        if send("GET", job, {"Authorization": f"Bearer {key}"}).status == 200
+    ]
+    assert readers == ["ada", "administrator"]
+    assert "<error" not in OfficeComputer(lab.site.address, lab.office_password, 1).ask_lab()
+
+
+# ---------------------------------------------------------------- routes
+
+
+def changed_answers(requests: list[Any], values: Mapping[str, str]) -> list[str]:
+    """Send the recorded *requests*, and return what their answers have lost."""
+    return [
+        f"{request['method']} {request['url']} {request.get('headers', '')}: {lost}"
+        for request in requests
+        for lost in lost_from(request["answer"], answer_to(request, values))
+    ]
+
+
+def lost_from(earlier: Any, now: Any) -> list[str]:
+    """Like ``missing``, but a value may be null in either: a rate is, until it is measured."""
+    lost = missing(earlier, now)
+    return [each for each in lost if "NoneType" not in each or ": nothing, " in each]
+
+
+def test_lab_routes_answer(commit: str, lab: ReleasedLab) -> None:
+    """Released: each route of a lab answers with its status, type, JSON keys and XML elements."""
+    password = md5(f"{lab.office_password}office".encode()).hexdigest()
+    manager_request = REQUEST.format(
+        name="office", password=password, cpid="f" * 32, domain="office", projects=""
+    )
+    ask = partial(lab.site.address.post, "rpc.php", manager_request.encode())
+    wait_until(lambda: b"<account>" in ask(), lab.site.process)  # it has counted the queued jobs
+    values = client_values(lab.client, lab.project_url) | lab.keys
+    values |= {"lab": lab.url, "manager_request": manager_request}
+    assert changed_answers(recorded(commit, "routes.json")["lab"], values) == []
+
+
+def test_served_project_routes_answer(commit: str, tmp_path: Path) -> None:
+    """Released: each route of a served project does, too."""
+    place = place_of(tmp_path / "job", 12)
+    master = place.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
+    try:
+        address = address_of(place, master)
+        client = FakeClient(address.keys[0], address.post, cpus=2)
+        wait_until(lambda: client.ask() and client.tasks, master)
+        client.finish(next(iter(client.tasks)), square(0), elapsed=3600.0)
+        wait_until(lambda: client.ask() and list(place.path.glob("*/1_0.out")), master)
+        values = client_values(client, address.url)
+        values |= {"server": address.url.rsplit("/", 2)[0] + "/", "reading_key": client.key}
+        assert changed_answers(recorded(commit, "routes.json")["served"], values) == []
+    finally:
+        stop(master)
+        place.wait_for_processes()
+
+
+# ---------------------------------------------------------------- the protocol of masters
+
+
+class RecordedMaster:
+    """Repeats a released master's requests, and checks that it would understand the replies."""
+
+    def __init__(self, site: LabSite, key: str) -> None:
+        self._site = site
+        self._key = key
+        self._batch = "1"
+        self.outcomes: dict[str, bytes] = {}
+        """The files received, by their names without the batch, as in ``3.out``."""
+
+    def repeat(self, exchange: Mapping[str, Any]) -> None:
+        """Send one request; poll for news until the outcomes of the recorded reply have come."""
+        earlier = exchange["reply"]
+        awaited = {name.partition("_")[2] for name, _ in earlier.get("outcomes", ())}
+        replies = []
+
+        def has_outcomes() -> bool:
+            replies.append(self._send(exchange))
+            return awaited <= self.outcomes.keys()
+
+        wait_until(has_outcomes, self._site.process)
+        reply = replies[-1]
+        self._batch = str(reply.get("batch", self._batch))
+        assert lost_from(structure(earlier), structure(reply)) == [], exchange
+        for name in earlier.keys() & {"bytes", "checksum", "archives"}:
+            assert reply[name] == earlier[name], exchange
+        # The master passes these on as arguments, so it fails on further ones.
+        if "counts" in earlier:
+            assert len(reply["counts"]) == len(earlier["counts"])
+        match exchange["fields"]:
+            case {"what": "counts"} | {"command": "cancel"}:
+                assert reply["answer"] == earlier["answer"]
+            case {"what": "describe"} if earlier["answer"]:  # else the job may have started since
+                assert list(map(set, reply["answer"])) == list(map(set, earlier["answer"]))
+
+    def _send(self, exchange: Mapping[str, Any]) -> Any:
+        fields = exchange["fields"] | ({"seconds": 0} if "seconds" in exchange["fields"] else {})
+        line = re.sub(r'"1_(?=\d)', f'"{self._batch}_', json.dumps(fields))
+        body = f"{line}\n".encode() + base64.b64decode(exchange["data"])
+        headers = {**exchange["headers"], "Authorization": f"Bearer {self._key}"}
+        response = send("POST", self._site.address.url + exchange["path"], headers, body)
+        assert response.status == exchange["status"], (exchange, response.body)
+        head, _, data = response.body.partition(b"\n")
+        reply = json.loads(head)
+        for name, size in reply.get("outcomes", ()):
+            self.outcomes[name.partition("_")[2]], data = data[:size], data[size:]
+        return reply
+
+
+def test_lab_speaks_protocol_1(commit: str, tmp_path: Path) -> None:
+    """Released: a master's batch is interrupted, queried, cancelled, rerun and finished."""
+    conversation = recorded(commit, "door.json")
+    with lab_in(tmp_path) as site:
+        home = Path(site.invite("ada")["XDG_CONFIG_HOME"])
+        master = RecordedMaster(site, json.loads((home / "pyboinc/lab.json").read_text())["key"])
+        for exchange in conversation["without_computers"]:
+            master.repeat(exchange)
+        assert master.outcomes.keys() == {f"{number}.error" for number in range(12)}
+        master.outcomes.clear()
+        with site.office(1):
+            for exchange in conversation["with_computers"]:
+                master.repeat(exchange)
+    assert master.outcomes == {f"{number}.out": square(number) for number in range(12)}
