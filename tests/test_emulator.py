@@ -539,16 +539,6 @@ def test_a_failure_without_a_reason(bench: Bench) -> None:
 # ---------------------------------------------------------------- the database
 
 
-def test_a_database_of_another_version(tmp_path: Path) -> None:
-    """Database: one that another version wrote is left alone."""
-    Store(tmp_path / "db").close()
-    with sqlite3.connect(tmp_path / "db") as database:
-        database.execute("update project set version = 99")
-    database.close()
-    with pytest.raises(DirectoryDamaged, match="written by another version of PyBOINC \\(99,"):
-        Store(tmp_path / "db")
-
-
 def test_a_database_that_is_none(tmp_path: Path) -> None:
     """Database: a damaged file is named, and so is one that can not be opened."""
     (tmp_path / "db").write_bytes(b"nonsense" * 1000)

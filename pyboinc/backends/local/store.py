@@ -2,7 +2,7 @@
 
 The server *stages* changes in memory, and :meth:`Store.commit` writes them in one transaction,
 which costs one fsync however many rows it has.  Queries see only committed rows.  Write-ahead
-logging lets other processes read while the server writes.
+logging lets other processes read while the server writes.  :mod:`.schema` has the tables.
 """
 
 from __future__ import annotations
@@ -10,13 +10,14 @@ from __future__ import annotations
 import os
 import sqlite3
 from collections.abc import Container, Hashable, Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from dataclasses import fields
 from itertools import count
 from operator import attrgetter
 from pathlib import Path
 from typing import Any
 
+from pyboinc.backends.local import schema
 from pyboinc.backends.local.records import (
     DisregardedCounts,
     InstanceExecution,
@@ -28,8 +29,6 @@ from pyboinc.backends.local.records import (
 from pyboinc.errors import BackendError, DirectoryDamaged
 from pyboinc.project import AssimilateState, Outcome, Result, ServerState, ValidateState, Workunit
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
-
-SCHEMA_VERSION = 2
 
 IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
 """The SQL condition for a workunit ``w`` that has neither succeeded nor failed."""
@@ -46,30 +45,6 @@ _workunit_values, _detail_values = attrgetter(*_WORKUNIT_COLUMNS), attrgetter(*_
 _result_values, _execution_values = attrgetter(*_RESULT_COLUMNS), attrgetter(*_EXECUTION_COLUMNS)
 _SELECT_WORKUNITS = f"select {', '.join(_WORKUNIT_ROW)} from workunit"
 _SELECT_RESULTS = f"select {', '.join(_RESULT_ROW)} from result"
-_TYPED_COLUMNS = {"id": "id integer primary key", "name": "name text"}
-
-_SCHEMA = f"""
-pragma journal_mode = wal;
-pragma synchronous = full;
-create table if not exists project (version integer, clock real);
-create table if not exists batch (id integer primary key autoincrement, token text unique);
-create table if not exists workunit (
-    {", ".join(_TYPED_COLUMNS.get(name, name) for name in _WORKUNIT_ROW)}
-);
-create table if not exists result (
-    {", ".join(_RESULT_ROW)}, primary key (workunit, instance)
-) without rowid;
--- Messages that running instances have sent.
-create table if not exists trickle (
-    workunit, instance, time, variety, text, primary key (workunit, instance, time)
-) without rowid;
--- The digest of each replaced code archive (called), and of its replacement (runs).
-create table if not exists replaced (called text primary key, runs text);
--- The DisregardedCounts of jobs that were rerun.
-create table if not exists again (workunit integer primary key, errors integer, results integer);
--- What a project that serves BOINC clients must remember across restarts.
-create table if not exists served (name text primary key, value);
-"""
 
 
 def upsert(table: str, columns: Sequence[str]) -> str:
@@ -79,7 +54,10 @@ def upsert(table: str, columns: Sequence[str]) -> str:
 
 
 class Store:
-    """A connection to the project's database file."""
+    """A connection to the project's database file, which is migrated if its schema is older.
+
+    With *read_only*, the file is left unchanged: an older one is read through a migrated copy.
+    """
 
     def __init__(self, path: Path, read_only: bool = False) -> None:
         self.path = path
@@ -90,19 +68,37 @@ class Store:
             try:
                 self._database = _connect(path, read_only)
                 on_error.callback(self.close)
+                is_outdated = self._checked_version() < schema.latest_version()
                 if not read_only:
-                    self._database.executescript(_SCHEMA)
-                    if not self.execute("select * from project"):
-                        self.execute("insert into project values (?, 0)", (SCHEMA_VERSION,))
-                (version,) = self._database.execute("select version from project").fetchone()
+                    self._database.execute("pragma journal_mode = wal")
+                    self._database.execute("pragma synchronous = full")
+                elif is_outdated:
+                    self._switch_to_copy()
+                if is_outdated:
+                    schema.migrate(self._database)
+                    self._checked_version()  # a newer PyBOINC may have migrated it first
+                if read_only:
+                    self._database.execute("pragma query_only = on")
             except sqlite3.Error as error:
                 raise self._wrap_error(error) from error
-            if version != SCHEMA_VERSION:
-                raise DirectoryDamaged(
-                    f"{path} was written by another version of PyBOINC ({version}, this one knows "
-                    f"{SCHEMA_VERSION}); use that version, or remove the batch with pyboinc clean"
-                )
             on_error.pop_all()
+
+    def _checked_version(self) -> int:
+        """Return the database's schema version; raise if it is newer than this code."""
+        version = schema.version_of(self._database)
+        if version > schema.latest_version():
+            raise DirectoryDamaged(
+                f"{self.path} was written by a newer version of PyBOINC (schema {version}; this "
+                f"one reads up to {schema.latest_version()}); upgrade PyBOINC and run the same "
+                "command"
+            )
+        return version
+
+    def _switch_to_copy(self) -> None:
+        """Use a temporary copy of the database, which SQLite deletes when it is closed."""
+        with closing(self._database) as original:
+            self._database = sqlite3.connect("", isolation_level=None)
+            original.backup(self._database)
 
     def close(self) -> None:
         self._database.close()
@@ -139,7 +135,7 @@ class Store:
             ((last_id,),) = self.execute("select coalesce(max(id), 0) from batch")
             free_ids = (number for number in count(last_id + 1) if number not in taken_ids)
             new_id = next(free_ids) if earlier_id is None else earlier_id
-            self.execute("insert into batch values (?, ?)", (new_id, token))
+            self.execute("insert into batch (id, token) values (?, ?)", (new_id, token))
         ((batch_id,),) = self.execute(query, (token,))
         return int(batch_id)
 
@@ -188,7 +184,7 @@ class Store:
 
     def served_value(self, name: str, default: str) -> str:
         """Return a value that a served project keeps; the first call stores *default* at once."""
-        self.execute("insert or ignore into served values (?, ?)", (name, default))
+        self.execute("insert or ignore into served (name, value) values (?, ?)", (name, default))
         ((value,),) = self.execute("select value from served where name = ?", (name,))
         return str(value)
 
@@ -203,7 +199,7 @@ class Store:
         return DisregardedCounts(*rows[0]) if rows else DisregardedCounts()
 
     def stage_disregarded_counts(self, job_id: int, counts: DisregardedCounts) -> None:
-        sql = "insert or replace into again values (?, ?, ?)"
+        sql = upsert("again", ("workunit", "errors", "results"))
         self.stage_statement(("disregarded", job_id), sql, (job_id, *counts))
 
     def archive_replacements(self) -> dict[str, str]:
@@ -213,7 +209,7 @@ class Store:
     def stage_archive_replacements(self, replacements: Mapping[str, str]) -> None:
         self.stage_statement("clear replacements", "delete from replaced")
         for digests in replacements.items():
-            self.stage_statement(digests, "insert into replaced values (?, ?)", digests)
+            self.stage_statement(digests, upsert("replaced", ("called", "runs")), digests)
 
     # Queries about jobs.
 

@@ -20,7 +20,10 @@ from pyboinc.slave import MAX_TRICKLE_BYTES, TRICKLE_UP
 
 MAX_TRICKLES = 20  # for each instance; the most recent ones are kept
 _MAX_FILE_SIZE = 8 * MAX_TRICKLE_BYTES  # leaves room for XML escapes
-_UPSERT_TRICKLE = "insert or replace into trickle values (?, ?, ?, ?, ?)"
+_UPSERT_TRICKLE = (
+    "insert or replace into trickle (workunit, instance, time, variety, text) "
+    "values (?, ?, ?, ?, ?)"
+)
 _DELETE_OLD_TRICKLES = (
     "delete from trickle where workunit = ? and instance = ? and time not in ("
     "select time from trickle where workunit = ? and instance = ? "

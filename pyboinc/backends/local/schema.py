@@ -1,0 +1,93 @@
+"""The tables of a project's SQLite database, and the migrations between their versions.
+
+The emulator, a served project and each batch of a lab keep their rows in such a database.  A new
+one is built by the same migrations that upgrade an old one, so the two cannot differ.
+
+To change the schema, add an entry with the next number to :data:`MIGRATIONS`.  Never edit an entry:
+users' databases have already run it.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+
+_HOST_COLUMNS_3 = "account, cpid, rpc_seqno, last_rpc, cpus, system, platform, version"
+
+MIGRATIONS: dict[int, tuple[str, ...]] = {
+    # The oldest released version.  Its tables were created one by one, so a kill may have left
+    # some of them.
+    2: (
+        "create table if not exists project (version integer, clock real)",
+        "insert into project (version, clock) values (2, 0)",
+        """create table if not exists batch (
+            id integer primary key autoincrement, token text unique
+        )""",
+        # A Workunit, then its WorkunitDetails.
+        """create table if not exists workunit (
+            id integer primary key, name text, batch, priority, delay_bound, min_quorum,
+            target_nresults, max_error_results, max_total_results, max_success_results,
+            need_validate, canonical_instance, transition_time, error_mask, assimilate_state,
+            file_delete_state,
+            sequence, slave, bundle, offset, size, crc32, memory, disk, fpops
+        )""",
+        # A Result, then its InstanceExecution.
+        """create table if not exists result (
+            workunit, instance, server_state, outcome, client_state, validate_state, exit_status,
+            host, sent_time, report_deadline, received_time, file_delete_state, output, credited,
+            slot, signal, elapsed, stderr, python, platform,
+            primary key (workunit, instance)
+        ) without rowid""",
+    ),
+    # A database of version 2 has any subset of these, depending on its release and its use.
+    3: (
+        # Messages that running instances have sent.
+        """create table if not exists trickle (
+            workunit, instance, time, variety, text, primary key (workunit, instance, time)
+        ) without rowid""",
+        # The digest of each replaced code archive (called), and of its replacement (runs).
+        "create table if not exists replaced (called text primary key, runs text)",
+        # The DisregardedCounts of jobs that were rerun.
+        """create table if not exists again (
+            workunit integer primary key, errors integer, results integer
+        )""",
+        # What a project that serves BOINC clients must remember across restarts.
+        "create table if not exists served (name text primary key, value)",
+        """create table if not exists account (
+            id integer primary key, key, name, email, password, client, created
+        )""",
+        f"create table if not exists host (id integer primary key, {_HOST_COLUMNS_3})",
+        # The first release had further columns, which nothing reads.  They are dropped so that a
+        # later migration can use their names.
+        "alter table host rename to old_host",
+        f"create table host (id integer primary key, {_HOST_COLUMNS_3})",
+        f"insert into host select id, {_HOST_COLUMNS_3} from old_host",
+        "drop table old_host",
+    ),
+}
+"""The statements that bring a database to each version, from the version before it."""
+
+
+def latest_version() -> int:
+    return max(MIGRATIONS)
+
+
+def version_of(database: sqlite3.Connection) -> int:
+    """Return the schema version of *database*; 0 if it is new."""
+    if not database.execute("select 1 from sqlite_master where name = 'project'").fetchall():
+        return 0
+    rows = database.execute("select version from project").fetchall()
+    version = rows[0][0] if rows else 0
+    if not isinstance(version, int) or (rows and version < min(MIGRATIONS)):
+        raise sqlite3.DatabaseError(f"no release of PyBOINC has the schema version {version!r}")
+    return version
+
+
+def migrate(database: sqlite3.Connection) -> None:
+    """Run the migrations that *database* lacks, in one transaction: a kill leaves it as it was."""
+    with database:  # commits, or rolls back
+        database.execute("begin immediate")
+        stored = version_of(database)  # under the lock: another process may have migrated it
+        for version in range(max(stored + 1, min(MIGRATIONS)), latest_version() + 1):
+            for statement in MIGRATIONS[version]:
+                database.execute(statement)
+            database.execute("update project set version = ?", (version,))
