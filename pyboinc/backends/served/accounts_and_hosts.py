@@ -87,12 +87,8 @@ class Registry:
         self._accounts_by_key = {account.key: account for account in self.accounts.values()}
 
     def _load(self, table: str, columns: list[str]) -> list[Any]:
-        """Return the rows of *table*, creating it if necessary; its first column is the ID."""
-        others = ", ".join(columns[1:])
-        self._store.execute(
-            f"create table if not exists {table} (id integer primary key, {others})"
-        )
-        return self._store.execute(f"select id, {others} from {table}")
+        """Return the rows of *table*; its first column is the ID."""
+        return self._store.execute(f"select id, {', '.join(columns[1:])} from {table}")
 
     def _delete_row(self, table: str, row_id: int) -> None:
         self._store.stage_statement((table, row_id), f"delete from {table} where id = ?", (row_id,))
