@@ -28,6 +28,15 @@ PRIVATE_KEY_PATTERN = (
 _TOKEN = "an access token"
 _PASSWORD = "a password"
 
+# Between two words of a command, which is a string or a list of strings.
+_GAP = r"""["', =]{1,9}"""
+_SAME_COMMAND = r"[^\n;|&]{0,300}?"
+_ARGUMENT = r"""(?P<secret>[^\s"']{4,200})"""
+
+_NETRC_GAP = r"(?:\s|\\[nt]){1,99}+"
+_NETRC_WORD = r"""[^\s\\"']{1,200}+"""
+_NETRC_LOGIN = f"{_NETRC_GAP}login{_NETRC_GAP}{_NETRC_WORD}"
+
 # Patterns are strings, compiled on first use: every program imports this module through the log.
 _FORMS: tuple[tuple[str, tuple[str, ...], str], ...] = (
     # What it is, the fixed words with which it starts, and its pattern.
@@ -36,7 +45,10 @@ _FORMS: tuple[tuple[str, tuple[str, ...], str], ...] = (
     (
         "an Authorization header",
         ("Bearer ", "Basic "),
-        r"\w+ (?P<secret>(?=[\w.~+/-]{0,99}(?:\d|=|[a-z][A-Z]{2}))[\w.~+/-]{16,2000}=?=?)",
+        (
+            r"(?!Basic [A-Za-z0-9+/]{0,99}[_-])"  # Basic takes only Base64
+            r"\w+ (?P<secret>(?=[\w.~+/-]{0,99}(?:\d|=|[a-z][A-Z]{2}))[\w.~+/-]{16,2000}=?=?)"
+        ),
     ),
     (
         _TOKEN,
@@ -52,12 +64,28 @@ _FORMS: tuple[tuple[str, tuple[str, ...], str], ...] = (
     (_TOKEN, ("hooks.slack.com/",), r"[\w.]+/services/(?P<secret>T\w{6,20}/B\w{6,20}/\w{16,99})"),
     (
         _PASSWORD,
-        ("machine ",),
-        r"machine \S{1,99}\s+login \S{1,99}\s+password (?P<secret>\S{1,200})",
+        ("machine ", "default"),
+        (
+            # A login, or a dot in the host's name, tells an entry of .netrc from prose.
+            rf"(?:default|machine (?P<dot>(?=[\w-]{{1,99}}\.\w))?{_NETRC_WORD})"
+            rf"(?P<login>{_NETRC_LOGIN})?{_NETRC_GAP}password{_NETRC_GAP}"
+            rf"(?P<secret>{_NETRC_WORD})(?(login)|(?(dot)|{_NETRC_LOGIN}))"
+        ),
     ),
     (
         _PASSWORD,
-        ("auth=", "auth = ", "BasicAuth(", "DigestAuth(", ".login("),
+        ("curl",),
+        rf"""curl\b{_SAME_COMMAND}["' ](?:-u|--user){_GAP}[^\s:"']{{1,99}}:{_ARGUMENT}""",
+    ),
+    (
+        _PASSWORD,
+        ("mysql", "mariadb"),
+        rf"""\w{{5,15}}["' ]{_SAME_COMMAND}(?<=["' ])-p{_ARGUMENT}""",
+    ),
+    (_PASSWORD, ("sshpass",), f"sshpass{_GAP}-p(?:{_GAP})?{_ARGUMENT}"),
+    (
+        _PASSWORD,
+        ("auth=", "auth = ", "AUTH=", "AUTH = ", "BasicAuth(", "DigestAuth(", ".login("),
         (
             r"""[\w. =]{5,11}\(\s*(?:"[^"\n]{1,99}"|'[^'\n]{1,99}'|\w{1,99}),\s*"""
             r"""["'](?P<secret>[^"'\n]{4,200})["']\s*\)"""
@@ -96,7 +124,12 @@ _OPERATOR = r"(?:(?::[\w |\[\]]{1,30}=|:?=|==|<-)\s{0,99}+\(?\s{0,99}+|:[ \t]{0,
 _LITERAL = r"""(?:["']\]?)?[ \t]{0,40}""" + _OPERATOR + _QUOTED
 _NEXT_ARGUMENT = r"""["'],\s{0,99}(?:default=)?""" + _QUOTED
 _BEFORE_NEXT_ARGUMENT = r"""(?:(?:getenv|environ\.get|environ\.setdefault)\(\s*["']|["']--)$"""
+_SECOND_OF_PAIR = (  # a digit tells the value from a second name
+    r"""["'], ?(?P<quote>["'])(?P<secret>(?=[^"'\n]{0,200}\d)[^"'\n]{1,200})(?P=quote)\)"""
+)
 _ELEMENT = r">(?P<secret>[^<\n]{1,200})</"
+_BEFORE_SETTING = r"|-|export|set|[\w.-]+\."
+_SETTING = rf"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?{_BARE}(?=[ \t\r]*(#|$|\n| ;))"
 _CONNECTION_STRING = r"(?i)\b(uid|user|user id|server|host|dsn|driver|dbname|database)="
 
 _MAX_CONTEXT = 200
@@ -198,7 +231,7 @@ def _is_placeholder(value: str) -> bool:
 def _looks_random(value: str) -> bool:
     if len(value) < _MIN_RANDOM_LENGTH or not re.fullmatch(r"[\w.~+/=:!@#$%^&*-]+", value):
         return False
-    if re.fullmatch(r"[\d.eE+:-]+", value):  # a number or a time
+    if re.fullmatch(r"[\d.eETZ+:-]+", value):  # a number or a time
         return False
     case_changes = len(re.findall("[a-z][A-Z]", value))
     return bool(re.search(r"\d", value) and re.search("[A-Za-z]", value)) or case_changes > 4
@@ -243,13 +276,17 @@ def _credential_after(text: str, inside: int, end: int, is_python: bool) -> Cred
     patterns = [_LITERAL]
     if text.startswith(",", end + 1) and re.search(_BEFORE_NEXT_ARGUMENT, before):
         patterns.append(_NEXT_ARGUMENT)
+    if before.endswith(('("', "('")):
+        patterns.append(_SECOND_OF_PAIR)
+    if re.search(r"""["' ](-H|--header)["', =]{1,9}$""", before):
+        patterns.append(f": ?{_BARE}(?=[\"'])")
     if before.endswith("<"):
         patterns.append(_ELEMENT)
     is_in_string = before.count('"') % 2 or before.count("'") % 2
     if before.endswith("--"):
         patterns.append(f"(?:=| (?=\\S*\\d))['\"]?{_BARE}")
-    elif not is_python and before.strip() in ("", "-", "export", "set"):  # a line of settings
-        patterns.append(rf"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?{_BARE}(?=[ \t\r]*(#|$|\n))")
+    elif not is_python and re.fullmatch(_BEFORE_SETTING, before.strip()):
+        patterns.append(_SETTING)
     if is_in_string or not is_python:
         if name.lower() == "pwd" and re.search(_CONNECTION_STRING, before + text[end : end + 99]):
             name = "password"  # elsewhere it is the working directory

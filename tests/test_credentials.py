@@ -59,6 +59,17 @@ PYTHON_WITH_CREDENTIALS = [
     'url = "https://example.org/data?format=csv&api_key=@"',
     'get(url, auth=("ada", "@"))',
     'ftp.login("ada", "@")',
+    'AUTH = ("ada", "@")',
+    'AUTH=("ada", "@")',
+    'request.add_header("Authorization", "Token @")',
+    'headers = [("X-Api-Key", "@")]',
+    'settings.get("password", "@")',
+    'netrc = "machine example.org\\nlogin ada\\npassword @\\n"',
+    'system("curl -s -u ada:@ https://example.org")',
+    'run(["curl", "--user", "ada:@", url])',
+    """system("curl -H 'X-Api-Key: @' https://example.org")""",
+    'system("mysql -u ada -p@ runs")',
+    'run(["sshpass", "-p", "@", "scp", source, target])',
 ]
 OTHER_TEXT_WITH_CREDENTIALS = [
     "password: @",
@@ -67,6 +78,10 @@ OTHER_TEXT_WITH_CREDENTIALS = [
     '{"client_secret": "@"}',
     "<password>@</password>",
     "machine example.org login ada password @",
+    "machine example password @ login ada",
+    "machine example.org\n  password @",
+    "default login ada password @",
+    "db.password = @ ; ours",
     "solve --api-key @",
     URL,
 ]
@@ -100,6 +115,13 @@ HARMLESS_PYTHON = [
     'pwd = "/home/ada/run1"; password_file = "secret1.txt"',
     'key = "temperature_2m"; author = "Lovelace1843"; secret = "alpha"',
     "# Basic characterization of the sample",
+    "# Basic Metropolis-Hastings2 sampler",
+    "# a machine learning password study",
+    'orbit = {"pass": "2024-01-01T10:00Z"}',
+    'fields = ("password", "username")',
+    'system("curl -O $URL; docker run -u 1000:1000 image")',
+    'system(f"curl -u {user}:{password} {url}"); system("curl -u ada:$PASSWORD x")',
+    'system("mysql -u ada -p runs --port=3306 && mkdir -pv out")',
 ]
 
 
@@ -342,3 +364,6 @@ def test_failure_report_and_log_hide_credentials(tmp_path: Path) -> None:
     failed = place.run(command=[sys.executable, "app_master.py", "--verbose"], environ=environ)
     assert "postgresql://ada:***@db.example.org" in failed.stderr
     assert SECRET not in failed.stderr + (place / ".pyboinc/log").read_text()
+    report = place.run(command=[sys.executable, "-m", "pyboinc", "errors", "--json"]).stdout
+    assert "postgresql://ada:***@db.example.org" in report
+    assert SECRET not in report

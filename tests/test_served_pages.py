@@ -147,6 +147,15 @@ def test_a_job_is_told_with_its_attempts_and_their_stderr(site: Site) -> None:
     assert all(HOSTILE in one["stderr"] for one in job["instances"])
 
 
+def test_pages_hide_credentials_in_failures(site: Site) -> None:
+    stderr = "Traceback\nOSError: postgresql://ada:made-up-123@db/runs"
+    site.bench.emulator.store.execute("update result set stderr = ?", (stderr,))
+
+    for shown in map(json.dumps, (site.now(), site.json("jobs"), site.json("jobs/1"))):
+        assert "ada:***@db" in shown
+        assert "made-up-123" not in shown
+
+
 def test_a_long_list_comes_in_pieces(site: Site) -> None:
     """Pages: any number of jobs can be looked through, a bounded number at a time."""
     first = site.json("jobs?most=2")

@@ -217,6 +217,7 @@ def describe_failures(
 def cause_as_data(cause: Cause, directory_suffix: str = "") -> Mapping[str, Any]:
     """Return one cause as ``pyboinc errors --json`` prints it (docs/command_line.md)."""
     first = cause.failures[0]
+    stderr = redact(first.stderr)
     attempts = [attempt for failure in cause.failures for attempt in failure.attempts]
     return {
         "cause": cause.text,
@@ -225,8 +226,8 @@ def cause_as_data(cause: Cause, directory_suffix: str = "") -> Mapping[str, Any]
         "jobs": cause.jobs,
         "reason": first.reason,
         "error_mask": first.error_mask,
-        "frames": [frame._asdict() for frame in reversed(own_frames(first.stderr))],
-        "stderr": first.stderr,
+        "frames": [frame._asdict() for frame in reversed(own_frames(stderr))],
+        "stderr": stderr,
         "hosts": sorted({attempt.host for attempt in attempts}),
         "platforms": sorted({attempt.platform for attempt in attempts} - {""}),
         "pythons": sorted({attempt.python for attempt in attempts} - {""}),

@@ -33,6 +33,7 @@ from pyboinc.backends.local.attempts_from_rows import (
 from pyboinc.backends.local.records import StoredJob
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import IS_UNFINISHED, Store
+from pyboinc.credentials import redact
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import OUTPUT, read_outcome
 from pyboinc.jobdir.ownership import MAX_RECORD_BYTES
@@ -155,7 +156,7 @@ class JobQueries:
             "name": job.workunit.name,
             "slave": program_name(job.details.slave, self._directory),
             "state": state,
-            "reason": failure_of(job).cause if state is JobState.FAILED else "",
+            "reason": redact(failure_of(job).cause) if state is JobState.FAILED else "",
             "attempts": len(instances),
             "host": _main_host(instances),
         }
@@ -192,4 +193,4 @@ def _describe_instance(instance: Attempt, job_trickles: Sequence[trickles.Trickl
         for trickle in job_trickles
         if trickle.instance == instance.instance
     ]
-    return asdict(instance) | {"trickles": own_trickles}
+    return asdict(instance) | {"stderr": redact(instance.stderr), "trickles": own_trickles}

@@ -17,6 +17,7 @@ from pyboinc.backends.local.store import Store
 from pyboinc.backends.pace import time_left
 from pyboinc.backends.served.accounts_and_hosts import HOST_PREFIX
 from pyboinc.backends.served.page_jobs import JobQueries, JobState, Json
+from pyboinc.credentials import redact
 from pyboinc.project import Outcome, ServerState
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
@@ -177,7 +178,7 @@ def _errors_by_cause(store: Store, batch: int) -> list[Json]:
 
 def _cause(outcome: int, status: int, by_signal: bool, stderr: str) -> str:
     if line := cause_of_end(stderr, status, by_signal):
-        return line[:_MAX_CAUSE_LENGTH]
+        return redact(line)[:_MAX_CAUSE_LENGTH]
     if outcome == Outcome.NO_REPLY:
         return "no reply before the deadline"
     if outcome == Outcome.VALIDATE_ERROR:
