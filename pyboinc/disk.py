@@ -208,7 +208,7 @@ def _temporary_for(path: Path) -> Path:
 def _mode_for_new_file(path: Path) -> int:
     """Return the mode of a new file: files in ``.pyboinc`` are private, as inputs may be secret.
 
-    ``run.json`` is an exception: it holds only digests, and a project's validator must read it.
+    ``run.json`` is left to its writer, because a real project's validator must read it.
     """
     return 0o600 if ".pyboinc" in path.parts[:-1] and path.name != "run.json" else 0o666
 

@@ -52,6 +52,18 @@ def record(**more: object) -> RunRecord:
     return RunRecord(**{**fields, **more})  # type: ignore[arg-type]  # as a test says
 
 
+@pytest.mark.parametrize("backend", ["local", "lab", "boinc"])
+def test_run_record_is_private_unless_a_validator_reads_it(
+    directory: JobDirectory, backend: str
+) -> None:
+    """A weak password could be guessed from the digests of arguments, variables and files."""
+    path = directory.state / "run.json"
+    path.chmod(0o644)  # as the releases left it
+    directory.save(record(batch="1", backend=backend))
+    mode = directory.checkpoint.stat().st_mode & 0o777 if backend == "boinc" else 0o600
+    assert path.stat().st_mode & 0o777 == mode
+
+
 def put(directory: Path, *names: str) -> None:
     for name in names:
         (directory / name).write_text(name)

@@ -195,7 +195,10 @@ class JobDirectory(OutcomeDirectories):
         if record.batch is not None:
             self.batches.add(record.batch)
         self._make_arguments_private(record)
-        disk.publish(self.state / "run.json", record.to_json().encode())
+        # Weak passwords can be guessed from the record's digests.  The only other user who needs
+        # to read it is a real project's validator.
+        is_private = record.backend != "boinc"
+        disk.publish(self.state / "run.json", record.to_json().encode(), private=is_private)
 
     def _make_arguments_private(self, record: RunRecord) -> None:
         """Move the arguments of an executor's program out of *record*, which others may read."""
