@@ -25,6 +25,12 @@ _ALLOWED_BLANKS = (
 _UNUSUAL_CHARACTER_PATTERN = re.compile(r"[^ -~\n\t]")
 
 
+class Remark(str):
+    """A note to the user that only informs; any other note about a program is a warning."""
+
+    __slots__ = ()
+
+
 def printable(text: str) -> str:
     """Return *text* with escapes for characters that could deceive a reader or a terminal."""
     return _UNUSUAL_CHARACTER_PATTERN.sub(_escape_if_unsafe, text)

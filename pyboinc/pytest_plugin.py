@@ -26,7 +26,7 @@ from typing import TYPE_CHECKING, Any
 import pytest
 
 if TYPE_CHECKING:
-    from pyboinc_simulator.campaign.for_pytest import Simulated, Simulations
+    from pyboinc_simulator.checks.for_pytest import Simulated, Simulations
 
 _REPEAT_COMMANDS = pytest.StashKey[list[str]]()
 _SEEDS_MARK = "pyboinc_seeds"
@@ -141,7 +141,7 @@ def pyboinc_project(
 @pytest.fixture(scope="session")
 def _simulations() -> Iterator[Simulations]:
     """The simulator, shared by the whole test session because it is slow to start."""
-    from pyboinc_simulator.campaign.for_pytest import Simulations
+    from pyboinc_simulator.checks.for_pytest import Simulations
 
     simulations = Simulations()
     yield simulations
@@ -162,7 +162,7 @@ def pyboinc_simulate(
     """
 
     def simulate(program: str | os.PathLike[str], **flags: Any) -> Simulated:
-        from pyboinc_simulator.campaign.for_pytest import SimulationMismatch
+        from pyboinc_simulator.checks.for_pytest import SimulationMismatch
 
         from pyboinc.errors import PyboincError
 

@@ -36,6 +36,14 @@ def decode_or_describe(data: bytes) -> Any:
         return _Placeholder(f"<{len(data):,} bytes, which only the program itself can read>")
 
 
+def attributes_of(value: object) -> dict[str, Any] | None:
+    """Return the parts of a decoded instance of a user's class by name; None for other values."""
+    if not isinstance(value, _Placeholder) or value.args is None:
+        return None
+    positional, fields = value.parts()
+    return {**{str(index): part for index, part in enumerate(positional)}, **fields} or None
+
+
 def format_value(value: object) -> str:
     """Return ``repr(value)``, with NumPy's numbers as ``0.5`` and not ``np.float64(0.5)``."""
     numpy = sys.modules.get("numpy")  # decoding has imported it if the value needs it
@@ -97,6 +105,10 @@ class _Placeholder(Rebuilder):
                 return str(full_name).rpartition(":")[2]
             case "partial", _, (function, tuple(arguments), dict() | None as keywords, _):
                 return format_call("partial", (function, *arguments), keywords or {})
+        return format_call(self.name, *self.parts())
+
+    def parts(self) -> tuple[list[Any], dict[str, Any]]:
+        """Return the values that have no name, and the attributes."""
         positional = [*(self.args or ()), *self.contents]
         fields: dict[str, Any] = {}
         states = self.state if type(self.state) is tuple else (self.state,)  # (__dict__, slots)
@@ -105,7 +117,7 @@ class _Placeholder(Rebuilder):
                 fields.update(state)
             elif type(state) is list:
                 positional += state
-        return format_call(self.name, positional, fields)
+        return positional, fields
 
 
 class _PlaceholderRegistry(Registry):

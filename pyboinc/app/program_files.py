@@ -27,7 +27,7 @@ from pyboinc.app.send_policy import (
 )
 from pyboinc.app.user_classes import TYPES_FILE
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import pluralize, printable_line, shorten_list
+from pyboinc.printed import Remark, pluralize, printable_line, shorten_list
 from pyboinc.slave.files_left import STAYS_THERE
 
 _SHELL_SHEBANG_PATTERN = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
@@ -170,7 +170,7 @@ class ProgramFiles:
         if self.referenced_files:
             size = sum(len(self.files.contents[name]) for name in self.referenced_files)
             names = _format_names(self.referenced_files)
-            self.notes.append(f"{self.name} is sent with {names} ({size:,} bytes)")
+            self.notes.append(Remark(f"{self.name} is sent with {names} ({size:,} bytes)"))
 
 
 def _format_names(names: Iterable[str]) -> str:

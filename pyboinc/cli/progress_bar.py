@@ -12,12 +12,12 @@ SHOWN_AFTER_SECONDS = 1.0
 
 
 @contextmanager
-def progress_bar(total: int, unit: str) -> Iterator[Callable[..., None]]:
+def progress_bar(total: int, unit: str, is_shown: bool = True) -> Iterator[Callable[..., None]]:
     """Show the progress of parallel tasks towards *total* units, if stderr is a terminal.
 
     Yields ``show(task, done, remark="")``, by which a task reports how many units it has done.
     """
-    if not sys.stderr.isatty():
+    if not (is_shown and sys.stderr.isatty()):
         yield lambda *report: None
         return
     from rich.console import Console

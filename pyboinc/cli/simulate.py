@@ -47,6 +47,13 @@ _COMMON_FLAGS = (
 )
 
 PROGRAM_FLAGS = (
+    _option("--select CHECKS...", "Run only these checks, as in order,checkpoint."),
+    _option("--ignore CHECKS...", "Leave these checks out."),
+    click.Option(["--strict/--no-strict"], default=None, help="Exit with code 1 on warnings, too."),
+    _option("--scenario EVENTS...", 'Run only this, as in "job 3 fails"; stops at a breakpoint().'),
+    _option("--keep DIR", "Keep the files of every run in DIR.", ANY_PATH),
+    _option("--time-budget SECONDS", "For all checks. Default: 30, or the baseline's own time."),
+    _option("--timeout SECONDS", "Give up on a job or a silent program after this. Default: 120."),
     *settings_options("failure_rate", "fault", "memory", "disk", "max_output", "include"),
     *settings_options("workers", "isolation"),
     _option("--master-crashes K", "Kill the program K times, at random steps.", _COUNT),
@@ -113,11 +120,12 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
 
     Time is simulated, too: weeks pass in seconds.
 
-    With a program: does it survive volunteers whose computers fail?  It is run in a copy of its
-    directory, once without faults, then with those that you ask for.  It must print and write the
-    same; if not, you see the difference and how to repeat it, and the exit code is 1.  ARGUMENTS
-    after `--` are passed on to the program.  A step is one change that it makes to its job
-    directory or to the project.
+    With a program: does it survive volunteers?  It is run in a copy of its directory, once without
+    faults, then in the experiments of these checks: baseline, limits, order, master-restart,
+    checkpoint, determinism, failed-job, validation, portability, and faults (those that you ask
+    for).  Each finding comes with its cause and a command that repeats it.  The exit code is 1 if
+    there is an error.  ARGUMENTS after `--` are passed on to the program.  A step is one change
+    that it makes to its job directory or to the project.
 
     Without a program: how long will a batch take, and what do a quorum and a deadline cost?
     """

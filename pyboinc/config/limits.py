@@ -129,7 +129,7 @@ def format_size(number: float) -> str:
     return f"{rounded / 1000**power:.10g} {_UNITS_OF_SIZE[power]}"
 
 
-def _format_duration(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration with a unit: "7 days" for 604800."""
     unit_seconds, unit = _time_unit(seconds)
     rounded = float(f"{seconds / unit_seconds:.4g}")
@@ -172,7 +172,7 @@ def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool =
     """
     is_time = name == "delay_bound"
     format_amount, enlarge = (
-        (_format_duration, _longer_time) if is_time else (format_size, _larger_size)
+        (format_duration, _longer_time) if is_time else (format_size, _larger_size)
     )
     limit_text, used_text = format_amount(limit), format_amount(used)
     usage = f" (it used {used_text})" if used > limit and used_text != limit_text else ""
@@ -184,6 +184,6 @@ def deadline_message(delay_bound: float, host_count: int, in_program: bool = Fal
     """Return a line about a job whose hosts all missed the deadline: "no answer within ..."."""
     hosts_text = "its host" if host_count == 1 else f"any of its {host_count} hosts"
     return (
-        f"no answer within {_format_duration(delay_bound)} from {hosts_text}; if it takes that "
+        f"no answer within {format_duration(delay_bound)} from {hosts_text}; if it takes that "
         f"long, give {_how_to_set('delay_bound', _longer_time(delay_bound), in_program)}"
     )

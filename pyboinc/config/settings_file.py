@@ -27,6 +27,7 @@ _CONFIG_FILE_PATTERN = re.compile(
 _TOOL_TABLE_PATTERN = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
 
 _NAMES_IN_LIMITS = (*limits.LIMIT_READERS, "max_output")
+_NAMES_IN_SIMULATE = ("select", "ignore", "strict", "time_budget", "timeout")
 
 
 def find_settings_file(directory: Path) -> tuple[Path, list[str]]:
@@ -76,22 +77,32 @@ def _files_in_current_directory(job_directory: Path) -> list[str]:
 
 def settings_from_file(path: Path) -> dict[str, GivenValue]:
     """Return the settings in the file *path*, or an empty dictionary if it does not exist."""
-    try:
-        data = path.read_bytes()
-    except FileNotFoundError:
-        return {}
-    except OSError as error:
-        raise ConfigurationError(
-            f"{path} cannot be read: {error.strerror}; fix that and run the command again"
-        ) from None
     settings: dict[str, GivenValue] = {}
-    for name, value, location in _entries(parse_toml(data, path), path):
+    for name, value, location in _entries(_read_document(path), path):
         _check_name(name, location, settings)
         is_path = BY_NAME[name].read in (readers.file, readers.directory)
         if is_path and isinstance(value, str):
             value = path.parent / Path(value).expanduser()  # relative to the file
         settings[name] = GivenValue(value, path.name, location)
     return settings
+
+
+def simulate_table(directory: Path) -> tuple[dict[str, object], Path]:
+    """Return the table ``[simulate]`` of the settings file in *directory*, and that file."""
+    path, _ = find_settings_file(directory)
+    table = _read_document(path).get("simulate", {})
+    return _check_table(path, "simulate", table, _NAMES_IN_SIMULATE), path
+
+
+def _read_document(path: Path) -> Mapping[str, object]:
+    try:
+        return parse_toml(path.read_bytes(), path)
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise ConfigurationError(
+            f"{path} cannot be read: {error.strerror}; fix that and run the command again"
+        ) from None
 
 
 def _entries(document: Mapping[str, object], path: Path) -> Iterator[tuple[str, object, str]]:
@@ -102,7 +113,7 @@ def _entries(document: Mapping[str, object], path: Path) -> Iterator[tuple[str, 
                 yield name, limit, f"{name} in [limits] in {path}"
         elif key == "faults":  # the table form of the setting "fault"
             yield "fault", _check_table(path, key, value, FaultKind), f"[faults] in {path}"
-        else:
+        elif key != "simulate":  # which only `pyboinc simulate` reads
             yield key, value, f"{key} in {path}"
 
 
@@ -125,6 +136,8 @@ def _check_name(name: str, location: str, settings: Mapping[str, GivenValue]) ->
     if name in BY_NAME and name not in possible:
         flag = BY_NAME[name].flag
         raise ConfigurationError(f"{location}: this is for one run only; use {flag} instead")
+    if name in _NAMES_IN_SIMULATE:
+        raise ConfigurationError(f"{location}: this belongs below the line [simulate]")
     if name not in possible:
         raise ConfigurationError(
             f"{location}: there is no such setting; "

@@ -23,7 +23,7 @@ from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
-from pyboinc.printed import shorten_list
+from pyboinc.printed import Remark, shorten_list
 from pyboinc.reuse.call_reads import (
     ARGUMENTS,
     INHERITED_PREFIX,
@@ -197,9 +197,9 @@ class ArchiveBuilder:
             if not packing.variables_matching([pattern]):
                 yield f"send_env names {pattern}, but no such environment variable is set"
         if local.was_cut_short or not sandboxed.output.results:
-            yield f"a call of {name}() takes long, so only its beginning was tried here"
+            yield Remark(f"a call of {name}() takes long, so only its beginning was tried here")
         if any(record.printed != ("", "") for record in local.output.records):
-            yield f"what {name}() prints on other computers is shown by: pyboinc output JOB"
+            yield Remark(f"what {name}() prints on other computers is shown by: pyboinc output JOB")
         for line in sandboxed.stderr.splitlines():
             if FILES_LEFT_WARNING in line:
                 yield f"{name}() {line}"

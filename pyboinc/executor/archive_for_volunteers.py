@@ -33,7 +33,7 @@ from pyboinc.credentials import environment, hide_environment, kind_of_named_val
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.master.caller import program_arguments
-from pyboinc.printed import shell_quote, shorten_list
+from pyboinc.printed import Remark, shell_quote, shorten_list
 from pyboinc.reuse.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
@@ -150,7 +150,7 @@ def pack_bundle(
     for name, content in shared_values.items():
         members[_SHARED_PREFIX + name] = content
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
-    return _bundle(function, uncompressed_zip(members), shared_values, summary, *notes)
+    return _bundle(function, uncompressed_zip(members), shared_values, Remark(summary), *notes)
 
 
 def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[Finding]:

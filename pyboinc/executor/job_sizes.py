@@ -95,6 +95,8 @@ class JobSizes:
         return self._estimates_work and waiting >= self._MIN_CALLS_FOR_TIMING
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
+        if self._settings.backend == "simulated":  # real time must not decide anything there
+            return min(max(1, waiting // self._MIN_CALLS_FOR_TIMING), _MAX_CALLS)
         is_lab = self._settings.backend == "lab"
         target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE

@@ -42,7 +42,7 @@ from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
-from pyboinc.printed import exit_on_broken_pipe, printable_line
+from pyboinc.printed import Remark, exit_on_broken_pipe, printable_line
 
 OUTCOMES_PER_COMMIT = 64
 WAIT_SECONDS = 0.2
@@ -338,3 +338,9 @@ class Batch:
         if note not in self._notes_shown:
             self._notes_shown.add(note)
             self.tell(note)
+
+    def warn_once(self, note: str) -> None:
+        """Tell *note*, which points to a likely mistake; a simulation makes it a finding."""
+        if note not in self._notes_shown and not isinstance(note, Remark):
+            sys.audit("pyboinc.warning", note)
+        self.tell_once(note)

@@ -16,6 +16,7 @@ from pyboinc.codec.agreement import bitwise
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
+from pyboinc.printed import Remark
 
 _INVALID_NAME_PATTERN = re.compile(
     r'.*[<>:"|?*\x00-\x1f].*|.*[. ]|(con|nul|aux|prn|com[1-9]|lpt[1-9])(\..*)?',
@@ -30,7 +31,7 @@ def notes_on_jobs(
     if calls.position:
         yield from calls.archives.take_warnings()
     else:
-        yield "make_calls made no calls: there is nothing to do"
+        yield Remark("make_calls made no calls: there is nothing to do")
     # A slave receives neither arguments nor environment, so it would silently use its defaults.
     for archive in calls.archives.of_slaves():
         program, *modules = _source_texts(archive)

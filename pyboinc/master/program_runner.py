@@ -11,7 +11,7 @@ import builtins
 import importlib
 import signal
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import NoReturn
@@ -29,10 +29,16 @@ _LAUNCHER_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
 """File name prefixes of the frames that launch a program, which its tracebacks omit."""
 
 
-def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> None:
+def run(
+    program: Path,
+    arguments: Sequence[str],
+    flags: Sequence[str] = (),
+    prepare: Callable[[], object] = lambda: None,
+) -> None:
     """Run *program* in this process as ``__main__``, and exit as ``python`` would.
 
-    *flags* are PyBOINC settings, and are hidden from the program.
+    *flags* are PyBOINC settings, and are hidden from the program.  *prepare* is called when
+    ``__main__`` is the program's module, before its first line.
     """
     config.flags_of_run[:] = flags
     program = spelt_as_on_disk(program)
@@ -52,6 +58,7 @@ def run(program: Path, arguments: Sequence[str], flags: Sequence[str] = ()) -> N
         sys.path.insert(1, str(top_level))
     config.strip_flags_from_argv()
     needs_names = needs_public_names(source, path)
+    prepare()
     try:
         if needs_names:
             _add_public_names(main, path.parent)

@@ -112,13 +112,13 @@ class Validator:
         self.classes.add(modules)
 
     @cached_property
-    def _user_rules(self) -> UserRules:
+    def rules(self) -> UserRules:
         return load_user_rules(self.job_directory)
 
     def refusal(self, data: bytes) -> str | None:
         """Return why an output is not valid; None if it is."""
-        validator = OutputValidator(self.classes, self.max_output, self._user_rules)
-        if self._user_rules.validate is None:
+        validator = OutputValidator(self.classes, self.max_output, self.rules)
+        if self.rules.validate is None:
             return validator.refusal(data)
         try:
             return self._call_isolated(lambda: validator.refusal(data) or "") or None
@@ -126,8 +126,8 @@ class Validator:
             return _log_failure("validate", reason)
 
     def same(self, output: bytes, other: bytes) -> bool:
-        validator = OutputValidator(self.classes, self.max_output, self._user_rules)
-        compare = self._user_rules.compare
+        validator = OutputValidator(self.classes, self.max_output, self.rules)
+        compare = self.rules.compare
         if output == other or compare in (None, bitwise) or isinstance(compare, CloseTo):
             return validator.same(output, other)  # none of the user's code runs
         try:
@@ -141,7 +141,7 @@ class Validator:
 
     def tolerates_rounding(self) -> bool:
         """Return whether outputs can agree without being bit-for-bit identical."""
-        return self._user_rules.compare not in (None, bitwise)
+        return self.rules.compare not in (None, bitwise)
 
 
 def _log_failure(function_name: str, reason: NoAnswer) -> str:

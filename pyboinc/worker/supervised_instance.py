@@ -52,7 +52,8 @@ class SupervisedInstance:
         elapsed = self.run_time()
         by_signal = os.WIFSIGNALED(wait_status)
         status = os.WTERMSIG(wait_status) if by_signal else os.WEXITSTATUS(wait_status)
-        self.reason = self.reason or self._check_usage(max_rss * _MAXRSS_UNIT - shared_memory)
+        peak = max_rss * _MAXRSS_UNIT - shared_memory
+        self.reason = self.reason or self._check_usage(peak)
         if self.reason is None:
             output_size = self.slot.output_size()
             if output_size is None and status == 0:
@@ -63,7 +64,7 @@ class SupervisedInstance:
             elif output_size is not None and output_size > self.request.max_output:
                 self._blame_output(output_size)
         self.slot.stderr.close()
-        return self.request.name, status, by_signal, self.reason, elapsed, self._bytes_used
+        return self.request.name, status, by_signal, self.reason, elapsed, self._bytes_used, peak
 
     def report_cancellation(self, reason: str) -> tuple[object, ...]:
         return self.request.name, int(signal.SIGKILL), True, reason, 0.0

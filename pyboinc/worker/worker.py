@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import signal
 import subprocess
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
@@ -37,7 +37,8 @@ class EndedInstance:
     If a signal killed it, ``signal`` is true and ``exit_status`` is the signal number.  If the
     worker ended it, ``reason`` is "time limit", "memory limit", "disk limit", "output too big",
     "stderr flood", "killed" or "worker died"; "taken back" means that it never started.  If it
-    exceeded a memory or disk limit, ``used`` is the number of bytes it used.
+    exceeded a memory or disk limit, ``used`` is the number of bytes it used.  ``peak_memory``
+    is in bytes too.
     """
 
     name: str
@@ -46,6 +47,7 @@ class EndedInstance:
     reason: str | None
     elapsed: float
     used: int = 0
+    peak_memory: int = 0
 
 
 class Worker:
@@ -54,7 +56,8 @@ class Worker:
     With *isolation* "fork", each slave is forked from a server that has imported the *preload*
     modules; with "spawn", it is a new interpreter.  If those modules start threads, forking is
     unsafe, and the ``isolation`` attribute changes to "spawn".  Slaves can import only the files in
-    their archive, not those in *job_directory*, even if it is on PYTHONPATH.
+    their archive, not those in *job_directory*, even if it is on PYTHONPATH.  *variables* are added
+    to their environment.
 
     Call :meth:`reports` when :meth:`fileno` is readable.  ``is_ready`` becomes true once the worker
     can start slaves.
@@ -63,7 +66,11 @@ class Worker:
     """
 
     def __init__(
-        self, isolation: Isolation = "fork", preload: Sequence[str] = (), job_directory: str = ""
+        self,
+        isolation: Isolation = "fork",
+        preload: Sequence[str] = (),
+        job_directory: str = "",
+        variables: Mapping[str, str] | None = None,
     ) -> None:
         self.isolation: Isolation = isolation
         self.is_ready = False
@@ -80,7 +87,7 @@ class Worker:
                     stdin=subprocess.DEVNULL,
                     stdout=subprocess.DEVNULL,
                     pass_fds=[keeper_end.fileno()],
-                    env=processes.slave_environment(job_directory),
+                    env={**processes.slave_environment(job_directory), **(variables or {})},
                 )
         except BackendError:
             self._channel.close()

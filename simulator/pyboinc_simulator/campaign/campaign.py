@@ -1,57 +1,79 @@
-"""Runs a user's *master* (the program that submits jobs) in virtual time, with and without faults.
+"""Runs a user's *master* (the program that submits jobs) in virtual time, again and again.
 
-A :class:`Campaign` is a series of runs of one program.  :meth:`Campaign.fault_free_run` uses a
-single computer that never fails.  :meth:`Campaign.run` uses simulated volunteers with seeded
-faults, and kills and restarts the master at given points.  A correct program produces the same
-output in both.
+A :class:`Campaign` is a series of runs of one program.  :meth:`Campaign.run_scenario` uses a
+computer that never fails, and does what a scenario says.  :meth:`Campaign.run` uses simulated
+volunteers with seeded faults.  Every run has a fresh copy of the program at the same path, so that
+paths in the inputs of jobs are the same, and so is the cached output.
 """
 
 from __future__ import annotations
 
 import os
+import re
 import shutil
 import signal
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence, Set
+import tempfile
+import time
+from collections.abc import Callable, Collection, Iterator, Sequence, Set
 from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
+from pyboinc import removal
+from pyboinc.app.user_classes import UserClasses
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
+from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.worker import Isolation
+from pyboinc_simulator.answers.compare import Answer
+from pyboinc_simulator.answers.files_written import WrittenFile, files_written, read_stamps
 from pyboinc_simulator.campaign.copied_program import Program, copy_tree
-from pyboinc_simulator.campaign.files_written import WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.kill_points import KillPoint, StepCount, downtime
+from pyboinc_simulator.campaign.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
-from pyboinc_simulator.campaign.program_job import JobState
+from pyboinc_simulator.campaign.master_report import FileUse
+from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
+from pyboinc_simulator.campaign.simulated_master import Start
 from pyboinc_simulator.campaign.simulated_project import Project
-from pyboinc_simulator.campaign.simulated_run import Call, MasterExit, Run, describe_changed_call
+from pyboinc_simulator.campaign.simulated_run import Call, MasterExit, Run
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
-from pyboinc_simulator.campaign.write_guard import link_if_large
+from pyboinc_simulator.campaign.watchdog import Watchdog
+from pyboinc_simulator.probes.write_guard import link_if_large
 
 MAX_KILLS = 1_000
 """The most times that the fault ``master_killed`` may occur in one run."""
 
+TEMPORARY = "$TMPDIR"
+"""How the name of a file in a run's temporary directory begins."""
+
+_OTHER_ENTROPY = 1_000_001  # beyond the number of any restart
+
 
 class Campaign:
-    """Runs one program many times.  A job that several runs have in common is computed once."""
+    """Runs one program many times.  A job that several runs have in common is computed once.
+
+    If ``keep`` is set, the directory of each run is copied there when the run ends.
+    """
 
     def __init__(
         self, program: Program, workers: int, isolation: Isolation, max_output: int
     ) -> None:
-        self._program = program
+        self.program = program
+        self.keep: Path | None = None
+        self.watchdog = Watchdog()
         self._max_output = max_output
-        self._run_count = 0
-        self._fault_free: Run | None = None
+        self._baseline: Run | None = None
         self._scratch_directory = ScratchDirectory(program.size())
         self._directory = self._scratch_directory.path  # each fork gets its own
         self._pristine_copy = self._directory / "program"
         preload = program.modules_to_preload() if isolation == "fork" else ()
         self._fork_servers = [ForkServer(hash_seed, preload) for hash_seed in HASH_SEEDS]
-        self._slaves = Slaves(self._directory / "slaves", workers, isolation, max_output)
+        self.slaves = Slaves(self._directory / "slaves", workers, isolation, max_output)
+        self.slaves.protect(program.path.parent, self._directory)
+        self.slaves.watchdog = self.watchdog
+        self.slaves.on_probe = lambda directory: self._keep_copy(directory / "slot", "job")
         try:
             for server in self._fork_servers:
                 server.connect()
@@ -60,95 +82,183 @@ class Campaign:
             self.close()
             raise
 
-    def fault_free_run(self, seed: int) -> Run:
-        """Return the fault-free run.  It is performed once, with the first *seed* given."""
-        if self._fault_free is None:
-            self._fault_free = self.run(OneFastComputer(), FaultPlan(seed=seed), first_server=0)
-        return self._fault_free
+    def baseline(self) -> Run:
+        """Return the run in which nothing happens; it is performed once."""
+        if self._baseline is None:
+            self._baseline = self._run(
+                OneFastComputer(), FaultPlan(), Scenario(), title="baseline", is_baseline=True
+            )
+        return self._baseline
 
-    def repeat_fault_free_run(self, seed: int) -> Run:
-        """Repeat the fault-free run with a different hash seed."""
-        return self.run(OneFastComputer(), FaultPlan(seed=seed))
+    def run_scenario(self, scenario: Scenario, undone: Collection[str] = ()) -> Run:
+        """Run the program as *scenario* says.  Before each restart, restore the files *undone*."""
+        title = str(scenario) or "baseline repeated"
+        kill_points = kill_points_of(scenario)
+        return self._run(
+            OneFastComputer(), FaultPlan(), scenario, kill_points, title, undone=undone
+        )
+
+    def run_locally(self) -> Run:
+        """Run the program on the local backend, where a pool's calls see the user's files."""
+        return self._run(OneFastComputer(), FaultPlan(), Scenario(), (), "locally", backend="local")
 
     def run(
         self,
         volunteers: Volunteers,
         faults: FaultPlan,
         kill_points: Sequence[KillPoint] = (),
-        first_server: int = 1,
         on_start: Callable[[int], object] = lambda starts: None,
     ) -> Run:
         """Run the program against *volunteers*, killing the master once at each of *kill_points*.
 
-        Masters are forked alternately from two servers with different hash seeds.  The fault-free
-        run begins with server 0, so other runs begin with server 1 unless *first_server* is given.
         *on_start* receives each master's number as it starts.
         """
-        project = Project(self._slaves, faults, volunteers, self._max_output)
-        with self._copied_program() as directory:
+        return self._run(volunteers, faults, None, kill_points, f"seed {faults.seed}", on_start)
+
+    def _run(
+        self,
+        volunteers: Volunteers,
+        faults: FaultPlan,
+        scenario: Scenario | None,
+        kill_points: Sequence[KillPoint] = (),
+        title: str = "",
+        on_start: Callable[[int], object] = lambda starts: None,
+        *,
+        undone: Collection[str] = (),
+        backend: str = "simulated",
+        is_baseline: bool = False,
+    ) -> Run:
+        began = time.monotonic()
+        self.watchdog.begin_run()
+        project = Project(self.slaves, faults, volunteers, self._max_output, scenario)
+        first_entropy = _OTHER_ENTROPY if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
+        with self._copied_program(title, is_baseline) as directory:
             stamps_before = read_stamps(directory)
-            master_exits: list[MasterExit] = []
-            while not master_exits or _was_killed(master_exits[-1], faults):
-                kills = len(master_exits)
+            exits: list[MasterExit] = []
+            while not exits or _was_killed(exits[-1], faults):
+                kills = len(exits)
                 if kills:
-                    project.pass_time(downtime(faults.seed, kills - 1))
+                    project.pass_downtime(downtime(faults.seed, kills - 1))
+                    self._restore(undone, directory)
                 if kills > len(kill_points) + MAX_KILLS:
                     raise ConfigurationError(
                         f"the master was killed {kills} times and has still not finished; "
                         "give master_killed a lower probability"
                     )
                 on_start(kills + 1)
-                kill_point = kill_points[kills] if kills < len(kill_points) else None
-                server = self._fork_servers[(first_server + kills) % 2]
-                master = Master(self._program, server, directory, _master_flags(faults), kill_point)
-                master_exits.append(_run_master(master, project))
+                # Like a real restart, each start has other entropy and another hash seed.
+                entropy = first_entropy + kills
+                start = Start(
+                    flags=_master_flags(faults, backend),
+                    kill_point=tuple(kill_points[kills]) if kills < len(kill_points) else None,
+                    entropy=entropy,
+                    temporary_directory=str(self._directory / "tmp"),
+                    counts_steps=backend == "simulated",
+                )
+                server = self._fork_servers[entropy % 2]
+                master = Master(self.program, server, directory, start, self.slaves.debugger)
+                exits.append(_run_master(master, project))
             if project.last_error is not None:
                 raise project.last_error
-            return self._summarise(project, master_exits, files_written(directory, stamps_before))
+            answer = _answer_of(exits, files_written(directory, stamps_before))
+            return self._summarise(project, exits, answer, directory, time.monotonic() - began)
 
     def _summarise(
-        self, project: Project, master_exits: Sequence[MasterExit], files: Mapping[str, WrittenFile]
+        self,
+        project: Project,
+        exits: Sequence[MasterExit],
+        answer: Answer,
+        directory: Path,
+        seconds: float,
     ) -> Run:
-        calls = tuple(
-            Call(job.call.slave, job.call.limits, job.distinct_job.input) for job in project.jobs
+        calls = (
+            Call(job.distinct_job, job.limits, "fpops" in job.call.limits) for job in project.jobs
         )
-        changed_call = None
-        # The order of an executor's calls, and their grouping into jobs, may vary.
-        if self._fault_free is not None and calls and not project.uses_executor:
-            changed_call = describe_changed_call(
-                self._fault_free.calls, calls, project.jobs_at_first_wait, project.classes
-            )
+        files_used: dict[str, FileUse] = {}
+        for ended in reversed(exits):
+            for path, fields in ended.report.files_used.items():
+                name, use = self._name_of(Path(path), directory), FileUse(*fields)
+                is_read = use.is_read or files_used.get(name, use).is_read
+                files_used[name] = use._replace(is_read=is_read)
         return Run(
-            master_exits=tuple(master_exits),
+            master_exits=tuple(exits),
+            answer=answer,
             time=project.world.now,
-            calls=calls,
+            seconds=seconds,
+            calls=tuple(calls),
             retries=sum(batch.retries for batch in project.batches.values()),
-            failed=project.count_jobs(JobState.FAILED),
-            wrong=sum(job.is_wrong and job.state is JobState.DONE for job in project.jobs),
+            arrivals=tuple(project.arrivals),
+            failures=project.failures,
+            wrong=tuple(project.wrong_jobs()),
+            faults=project.faults_struck,
+            files_used=files_used,
             contacted_project=project.was_contacted,
-            changed_call=changed_call,
+            uses_executor=project.uses_executor,
             trace=tuple(project.trace),
-            files=files,
         )
 
+    def _name_of(self, path: Path, directory: Path) -> str:
+        if path.is_relative_to(self._directory / "tmp"):
+            return f"{TEMPORARY}/{path.relative_to(self._directory / 'tmp')}"
+        is_in_copy = path.is_relative_to(self._directory / "run")
+        return os.path.relpath(path, directory) if is_in_copy else str(path)
+
+    def _restore(self, names: Collection[str], directory: Path) -> None:
+        """Put the files *names* back as they were before the run; leave those outside it alone."""
+        for name in names:
+            if name.startswith(TEMPORARY):
+                (self._directory / f"tmp{name.removeprefix(TEMPORARY)}").unlink(missing_ok=True)
+            elif not os.path.isabs(name) and not (directory / name).is_dir():
+                (directory / name).unlink(missing_ok=True)
+                if (original := self._pristine_copy / self._program_in_copy / name).is_file():
+                    (directory / name).parent.mkdir(parents=True, exist_ok=True)
+                    shutil.copy2(original, directory / name)
+
     @contextmanager
-    def _copied_program(self) -> Iterator[Path]:
-        self._run_count += 1
-        new_copy = self._directory / f"run-{self._run_count}"
+    def _copied_program(self, title: str, is_baseline: bool) -> Iterator[Path]:
+        copy, temporary = self._directory / "run", self._directory / "tmp"
         try:
-            copy_tree(self._pristine_copy, new_copy, link_if_large)
-            program_directory = new_copy / self._program_in_copy
-            with _temporary_modules(program_directory):
-                yield program_directory
+            temporary.mkdir()
+            copy_tree(self._pristine_copy, copy, link_if_large)
+            with _temporary_modules(copy / self._program_in_copy):
+                yield copy / self._program_in_copy
         finally:
-            shutil.rmtree(new_copy, ignore_errors=True)
+            self._keep_copy(copy, title)
+            if is_baseline and copy.exists():
+                copy.rename(self._directory / "baseline")
+            for path in filter(Path.exists, (copy, temporary)):
+                removal.remove(str(path))
+
+    def _keep_copy(self, directory: Path, title: str) -> None:
+        """Copy *directory* into a new one in ``keep``, if that is set."""
+        if self.keep is not None and directory.exists():
+            prefix = re.sub(r"\W+", "-", title)[:80]
+            target = tempfile.mkdtemp(prefix=f"{prefix}.", dir=self.keep)
+            shutil.copytree(
+                directory, target, symlinks=True, ignore=_special_files, dirs_exist_ok=True
+            )
+
+    @contextmanager
+    def after_baseline(self) -> Iterator[Validator]:
+        """Put the files that the baseline left at their paths; yield the program's validator."""
+        copy, stored = self._directory / "run", self._directory / "baseline"
+        stored.rename(copy)
+        try:
+            directory = copy / self._program_in_copy
+            with _temporary_modules(directory):
+                validator = Validator(directory, UserClasses(directory), self._max_output)
+                validator.add(self.slaves.modules)
+                yield validator
+        finally:
+            copy.rename(stored)
 
     @contextmanager
     def in_a_fork(self) -> Iterator[None]:
         """Give a forked child its own directory for good, and helper processes until exit."""
         self._directory = self._directory / str(os.getpid())
         self._directory.mkdir()
-        self._slaves.after_fork(self._directory)
+        self.watchdog.on_poll = lambda: None
+        self.slaves.after_fork(self._directory)
         for server in self._fork_servers:
             server.after_fork()
         try:
@@ -160,43 +270,55 @@ class Campaign:
         """Stop the fork servers and workers that this process started."""
         for server in self._fork_servers:
             server.close()
-        self._slaves.close()
+        self.slaves.close()
 
     def close(self) -> None:
         self._end_processes()
         self._scratch_directory.close()
 
 
+def _special_files(directory: str, names: list[str]) -> list[str]:
+    paths = {name: Path(directory, name) for name in names}
+    return [name for name, path in paths.items() if path.is_socket() or path.is_fifo()]
+
+
 def _run_master(master: Master, project: Project) -> MasterExit:
     project.add_to_trace("master started")
     try:
-        last_message = project.serve(master.channel)
-        code, stdout, stderr = master.wait()
+        ended = master.wait(project.serve(master.channel, master.locate))
     except BaseException:
         master.kill()
         raise
-    killed_before = last_message.killed_before
-    end = f"killed before {killed_before}" if killed_before else f"ended: {code}"
+    killed_before = ended.report.killed_before
+    end = f"killed before {killed_before}" if killed_before else f"ended: {ended.exit_code}"
     project.add_to_trace(f"master {end}")
-    steps = tuple(StepCount(*step) for step in last_message.steps)
-    return MasterExit(code, stdout, stderr, killed_before, steps, tuple(last_message.files_outside))
+    return ended
+
+
+def _answer_of(exits: Sequence[MasterExit], files: dict[str, WrittenFile]) -> Answer:
+    *killed, last = exits
+    earlier = tuple(killed[-1].stdout.splitlines()) if killed else None
+    return Answer(tuple(last.stdout.splitlines()), files, last.progress_lines, earlier)
 
 
 def _was_killed(master_exit: MasterExit, faults: FaultPlan) -> bool:
     """Whether the master was killed by the simulation, or by the fault ``master_killed``."""
-    may_be_killed = bool(master_exit.killed_before) or FaultKind.MASTER_KILLED in faults.kinds
+    may_be_killed = (
+        bool(master_exit.report.killed_before) or FaultKind.MASTER_KILLED in faults.kinds
+    )
     return master_exit.exit_code == -signal.SIGKILL and may_be_killed
 
 
-def _master_flags(faults: FaultPlan) -> list[str]:
+def _master_flags(faults: FaultPlan, backend: str) -> list[str]:
     """Return the master's flags.  ``master_killed`` is the only fault that it injects itself."""
     kinds = faults.probabilities.keys() & {FaultKind.MASTER_KILLED}
     master_faults = {kind: faults.probabilities[kind] for kind in kinds}
     return [
-        "--backend=simulated",
+        f"--backend={backend}",
         f"--seed={faults.seed}",
         "--failure-rate=0",
         f"--fault={format_faults(master_faults)}",
+        "--quiet",  # what remains on stderr is the program's own, or an error
     ]
 
 

@@ -3,8 +3,9 @@
     python -m pyboinc_simulator.campaign.fork_server MODULE ...
 
 It imports the modules, then forks one master for each ``StartRequest`` on its standard input, a
-socket.  A request carries three descriptors: stdout, stderr and the channel to the simulated
-project.  The server replies with the master's PID, and later with its exit code.
+socket.  A request carries descriptors: stdout, stderr, a file for the master's stack, the channel
+to the simulated project, and perhaps two for a debugger.  The server replies with the master's PID,
+and later with its exit code.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from pyboinc.log import say
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, channel_to_parent
 from pyboinc_simulator.campaign.simulated_master import StartRequest, run_master
+from pyboinc_simulator.probes.debugger import stop_at_breakpoints
 
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """Setting these to 1 stops numerical libraries from starting threads on import."""
@@ -35,6 +37,8 @@ def _preload(modules: Sequence[str]) -> None:
     for name in ("pyboinc.master.functions", "pyboinc.backends.simulated", *modules):
         with suppress(Exception):  # the program's own import will report the error
             importlib.import_module(name)
+    if "numpy" in sys.modules:
+        importlib.import_module("numpy.random")  # each master seeds it
     for name in added:  # restore the user's environment
         del os.environ[name]
 
@@ -46,7 +50,7 @@ def _serve(requests: Channel) -> tuple[StartRequest, list[int]] | None:
     and finally None in the server.
     """
     while True:
-        message, descriptors = requests.wait_for_message_with(3)
+        message, descriptors = requests.wait_for_message_with(6)
         if message is None:
             return None
         pid = os.fork()
@@ -62,7 +66,8 @@ def _serve(requests: Channel) -> tuple[StartRequest, list[int]] | None:
 
 def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
     """Set up this fork's standard streams, directory and environment; return its channel."""
-    stdout, stderr, channel = descriptors
+    stdout, stderr, _, channel, *debugger = descriptors
+    stop_at_breakpoints(debugger or None)
     gc.enable()
     for descriptor, standard in ((stdout, 1), (stderr, 2)):
         os.dup2(descriptor, standard)
@@ -70,8 +75,6 @@ def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
     os.chdir(request.directory)
     os.environ["PWD"] = request.directory
     os.environ[SOCKET_VARIABLE] = str(channel)
-    if "numpy.random" in sys.modules:
-        sys.modules["numpy.random"].seed()  # reseed, as Python does for `random` after a fork
     return Channel(socket.socket(fileno=os.dup(channel)))
 
 
@@ -88,7 +91,7 @@ def main(modules: Sequence[str]) -> None:
     sys.dont_write_bytecode = True  # the user's modules are in a copy that will be removed
     if forked := _serve(requests):
         request, descriptors = forked
-        run_master(request, _become_master(request, descriptors))
+        run_master(request, _become_master(request, descriptors), descriptors[2])
 
 
 if __name__ == "__main__":

@@ -8,16 +8,22 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Container, Iterable
+from contextlib import suppress
 from hashlib import sha256
 from signal import SIGKILL, SIGSEGV
 from typing import NamedTuple
 
 from pyboinc.backends.causes import FirstErrors, last_line
+from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
 from pyboinc.faults import ACCOMPANYING_KINDS, FaultKind, FaultPlan
 from pyboinc.faults.garbage import choose_variant
+from pyboinc.typed.spelling import suggest_name
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
-from pyboinc_simulator.campaign.slaves import DistinctJob, SlaveExit, Slaves
+from pyboinc_simulator.campaign.altered_outputs import alter, far_off, not_a_number, numbers_in
+from pyboinc_simulator.campaign.scenario import Kind, Scenario
+from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
+from pyboinc_simulator.probes.probe import Probe
 from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, Task, TaskFate
 from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
 
@@ -36,8 +42,8 @@ _OUTPUT_FAULTS = frozenset({FaultKind.WRONG, FaultKind.GARBAGE, FaultKind.LOST_U
 class InstanceEnd(NamedTuple):
     """How one instance will end: the faults that affect it, its output and its exit.
 
-    *label* identifies the output.  Outputs that agree share a label, and the fault-free output is
-    labelled ``RIGHT_OUTPUT``.  The label is None if no valid output arrives.
+    Outputs that agree share a *label*, and that of the fault-free output is ``RIGHT_OUTPUT``.  The
+    label is None if no valid output arrives.  *output* is None if it is the fault-free one itself.
     """
 
     faults: tuple[FaultKind, ...]
@@ -46,6 +52,7 @@ class InstanceEnd(NamedTuple):
     by_signal: bool = False
     upload_failed: bool = False
     stderr: str = ""
+    output: bytes | None = None
 
     @property
     def event(self) -> int:
@@ -64,7 +71,10 @@ class InstanceEnd(NamedTuple):
 class InstanceRunner:
     """Determines how instances end, by drawing their faults and running their slaves."""
 
-    def __init__(self, slaves: Slaves, faults: FaultPlan, validator: Validator) -> None:
+    def __init__(
+        self, slaves: Slaves, faults: FaultPlan, validator: Validator, scenario: Scenario
+    ) -> None:
+        self._scenario = scenario
         self.validator = validator
         self.first_errors = FirstErrors()
         """The real (not injected) errors, for the master's progress display."""
@@ -72,9 +82,72 @@ class InstanceRunner:
         self._faults = faults
         self._wrong_outputs: defaultdict[DistinctJob, dict[str, bytes]] = defaultdict(dict)
 
-    def run(self, job: DistinctJob, name: str, sequence: int, instance: int) -> InstanceEnd:
-        """Return how *instance* of the job with this *name* and *sequence* (number) ends."""
-        faults = self._faults.draw(sequence, instance)
+    def run(
+        self, job: DistinctJob, name: str, number: int, sequence: int, instance: int
+    ) -> InstanceEnd:
+        """Return how *instance* of a job ends.
+
+        The job has its *number* in the run, by which a scenario names it, and its *sequence* in
+        its batch, from which faults are drawn.
+        """
+        if not self._scenario.events:
+            return self._run(job, name, sequence, instance, self._faults.draw(sequence, instance))
+        if (probe := self._scenario.probe_of(number)) is not None:
+            return self._run_probe(job, name, probe)
+        end = self._run(job, name, sequence, instance, self._scripted_faults(number, instance))
+        return self._alter(job, number, instance, end) if end.label == RIGHT_OUTPUT else end
+
+    def _scripted_faults(self, number: int, instance: int) -> tuple[FaultKind, ...]:
+        """Return the faults of a scenario; a job's events apply to its instances in turn."""
+        scenario = self._scenario
+        if scenario.find(Kind.FAILS, job=number):
+            return (FaultKind.ERROR,)
+        if scenario.find(Kind.OTHER_HOSTS) and (number % 2, instance) == (0, 0):
+            return (FaultKind.CRASH,)
+        events = scenario.find(Kind.FAULT, Kind.WRONG, job=number)[instance : instance + 1]
+        return tuple(FaultKind(event.name or FaultKind.WRONG) for event in events)
+
+    def _run_probe(self, job: DistinctJob, name: str, probe: Probe) -> InstanceEnd:
+        result = self._slaves.probe(job, probe)
+        end = InstanceEnd((), stderr=result.stderr)
+        if result.output is not None:
+            return self._with_output(job, end, result.output)
+        self._record_error(name, result.stderr)
+        code = result.exit_code or 1
+        return end._replace(exit_status=abs(code), by_signal=code < 0)
+
+    def _alter(self, job: DistinctJob, number: int, instance: int, end: InstanceEnd) -> InstanceEnd:
+        """Change numbers in the output of the first instance, or of all if all jobs are wrong."""
+        classes, right = self.validator.classes, self.output(job, end)
+        if self._scenario.find(Kind.ALL_WRONG):  # on purpose, no validator sees these
+            with suppress(EncodeError, RejectedResult):
+                altered = alter(classes.decode(right), far_off)
+                return end._replace(output=classes.encode(altered, "output"))
+        events = self._scenario.find(Kind.NAN, Kind.FAR_OFF, job=number)
+        if instance or not events:
+            return end
+        output = classes.decode(right)
+        for event in events:
+            if event.name not in (names := dict(numbers_in(output))):
+                raise ConfigurationError(f'"{event}": {suggest_name(event.name, names)}')
+            output = alter(output, not_a_number if event.kind is Kind.NAN else far_off, event.name)
+        end = end._replace(faults=(FaultKind.WRONG,), label=None)
+        return self._with_output(job, end, classes.encode(output, "output"))
+
+    def _with_output(self, job: DistinctJob, end: InstanceEnd, output: bytes) -> InstanceEnd:
+        """Return *end* with an *output* that may not be the fault-free one."""
+        if refusal := self.validator.refusal(output):
+            return end._replace(stderr=f"{end.stderr}its output is not valid: {refusal}\n")
+        return end._replace(label=self._label(job, output), output=output)
+
+    def _run(
+        self,
+        job: DistinctJob,
+        name: str,
+        sequence: int,
+        instance: int,
+        faults: tuple[FaultKind, ...],
+    ) -> InstanceEnd:
         salt = self._faults.salt(sequence, instance)  # random bits that vary a fault's effect
         if FaultKind.CRASH in faults:
             signal = int(SIGSEGV if salt & 1 else SIGKILL)  # as in worker/slave_faults.py
@@ -106,19 +179,19 @@ class InstanceRunner:
             return end
         if FaultKind.LOST_UPLOAD in faults or slave_exit.output_file is None:
             return end
-        if refusal := self._slaves.check_output(variant, self.validator.refusal):
+        if variant is not job:
+            return self._with_output(job, end, self._slaves.read_output(slave_exit))
+        if refusal := self._slaves.check_output(job, self.validator.refusal):
             end = end._replace(stderr=f"{end.stderr}its output is not valid: {refusal}\n")
-            if variant is job:
-                self._record_error(f"{name}_{instance}", end.stderr)
+            self._record_error(f"{name}_{instance}", end.stderr)
             return end
-        return end._replace(label=RIGHT_OUTPUT if variant is job else self._label(job, slave_exit))
+        return end._replace(label=RIGHT_OUTPUT)
 
-    def _label(self, job: DistinctJob, falsified: SlaveExit) -> str:
-        """Return the label of a *falsified* output, shared by all outputs that agree with it."""
-        output = self._slaves.read_output(falsified)
-        has_right_output = self._slaves.exit_of(job).output_file is not None
-        if has_right_output and self.validator.same(output, self.output(job, RIGHT_OUTPUT)):
-            return RIGHT_OUTPUT  # the fault found nothing to change, or changed too little
+    def _label(self, job: DistinctJob, output: bytes) -> str:
+        """Return the label of *output*, shared by all outputs that agree with it."""
+        right = self._slaves.exit_of(job)
+        if right.output_file and self.validator.same(output, self._slaves.read_output(right)):
+            return RIGHT_OUTPUT  # nothing was changed, or too little for the user's `compare`
         for label, other in self._wrong_outputs[job].items():
             if self.validator.same(output, other):
                 return label
@@ -126,10 +199,16 @@ class InstanceRunner:
         self._wrong_outputs[job][label] = output
         return label
 
-    def output(self, job: DistinctJob, label: str) -> bytes:
-        if label == RIGHT_OUTPUT:
+    def output(self, job: DistinctJob, end: InstanceEnd) -> bytes:
+        """Return what the instance has sent.  An output that is accepted need not be right."""
+        if end.output is None:
             return self._slaves.read_output(self._slaves.exit_of(job))
-        return self._wrong_outputs[job][label]
+        return end.output
+
+    def is_wrong(self, job: DistinctJob, end: InstanceEnd) -> bool:
+        if end.output is None or self._slaves.exit_of(job).output_file is None:
+            return end.output is not None
+        return end.output != self.output(job, end._replace(output=None))
 
     def _record_error(self, instance_name: str, stderr: str) -> None:
         self.first_errors.note(instance_name, last_line(stderr) or "failed without a word")

@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from typing import NamedTuple
 
 from pyboinc.faults.draws import uniforms
+from pyboinc_simulator.campaign.scenario import KILL_KINDS, Kind, Scenario
 
 
 class StepCount(NamedTuple):
@@ -43,6 +44,19 @@ _STEPS_TO_START_UP = 20
 
 _STEPS_NOT_REPEATED = ("remove", "make directory", "make calls")
 """The steps that only the first master of a run takes."""
+
+
+def kill_points_of(scenario: Scenario) -> list[KillPoint]:
+    """Return the kill point of each successive master.  A replayed result counts as handled."""
+    points = []
+    for event in scenario.find(*KILL_KINDS):
+        if event.kind is Kind.KILLED_AT_END:
+            points.append(KillPoint(1, END_STEP))
+        else:
+            points.append(
+                KillPoint(event.number, "handled") if event.number else KillPoint(1, "handle")
+            )
+    return points
 
 
 def choose_kill_points(seed: int, kills: int, steps: Sequence[StepCount]) -> list[KillPoint]:

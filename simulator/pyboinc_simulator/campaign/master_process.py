@@ -9,7 +9,10 @@ set order, so a simulation uses two servers with different hash seeds.
 from __future__ import annotations
 
 import os
+import re
 import signal
+import tempfile
+import time
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -21,11 +24,14 @@ from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 from pyboinc_simulator.campaign.copied_program import Program
-from pyboinc_simulator.campaign.kill_points import KillPoint
-from pyboinc_simulator.campaign.simulated_master import StartRequest
+from pyboinc_simulator.campaign.master_report import MasterReport
+from pyboinc_simulator.campaign.simulated_master import STACK_SIGNAL, Start, StartRequest
+from pyboinc_simulator.campaign.simulated_run import MasterExit
 
 HASH_SEEDS = 1606055788, 3734457297
 """Two arbitrary values of PYTHONHASHSEED; they are fixed, so that runs can be repeated."""
+
+_STACK_SECONDS = 0.1  # for a master to write its stack
 
 
 class ForkServer:
@@ -58,7 +64,7 @@ class ForkServer:
         return self._running[1]
 
     def start_master(self, request: StartRequest, descriptors: Sequence[int]) -> int:
-        """Start a master with *descriptors* as its stdout, stderr and channel; return its PID."""
+        """Start a master with the *descriptors* that ``fork_server.py`` lists; return its PID."""
         self.connect().send(tuple(request), descriptors=descriptors)
         return self.receive_number()
 
@@ -90,7 +96,8 @@ class ForkServer:
 class Master:
     """One process running *program* in *directory*, a copy of the user's directory.
 
-    Its stdout and stderr go to files beside *directory*.  It is killed at *kill_point*, if given.
+    Its stdout and stderr go to files beside *directory*.  A ``breakpoint()`` reads and writes on
+    the descriptors *debugger*, if they are given.
     """
 
     def __init__(
@@ -98,38 +105,52 @@ class Master:
         program: Program,
         server: ForkServer,
         directory: Path,
-        flags: Sequence[str],
-        kill_point: KillPoint | None,
+        start: Start,
+        debugger: Sequence[int] | None = None,
     ) -> None:
         self._server = server
         self._copy, self._original = str(directory), str(program.path.parent)
         # The files are closed in wait() or kill().
-        self._files = [(directory.parent / name).open("w+b") for name in ("stdout", "stderr")]
+        self._files: list[IO[bytes]] = [
+            *((directory.parent / name).open("w+b") for name in ("stdout", "stderr")),
+            tempfile.TemporaryFile(dir=directory.parent),  # noqa: SIM115
+        ]
+        start = start._replace(flags=[*program.flags, *start.flags])
         request = StartRequest(
-            program=program.path.name,
-            arguments=program.arguments,
-            flags=[*program.flags, *flags],
-            directory=self._copy,
-            original=self._original,
-            kill_point=tuple(kill_point) if kill_point else None,
+            program.path.name, program.arguments, self._copy, self._original, tuple(start)
         )
         self.channel, child_channel = open_channel()
         with child_channel:
             descriptors = [*(file.fileno() for file in self._files), child_channel.fileno()]
-            self._process_id = server.start_master(request, descriptors)
+            self._process_id = server.start_master(request, [*descriptors, *(debugger or ())])
         self._has_ended = False
 
-    def wait(self) -> tuple[int, str, str]:
-        """Wait for the process to end; return its exit code (-N for signal N), stdout and stderr.
+    def locate(self) -> str:
+        """Return the line of the program that is running now; "" if it can't be found out."""
+        with suppress(ProcessLookupError):
+            os.kill(self._process_id, STACK_SIGNAL)
+        time.sleep(_STACK_SECONDS)
+        self._files[2].seek(0)
+        stack = self._files[2].read().decode("utf-8", "replace")
+        self._files[2].seek(0)
+        self._files[2].truncate()
+        match = re.search(rf'File "{re.escape(self._copy)}/(.*)", line (\d+)', stack)
+        return f"{match[1]}:{match[2]}" if match else ""
+
+    def wait(self, report: MasterReport) -> MasterExit:
+        """Wait for the process, which has sent its *report*, to end.
 
         Paths into the temporary copy are rewritten to point to the user's directory.
         """
         code = self._server.receive_number()
         self._has_ended = True
         self.channel.end()
-        stdout, stderr = map(_read_text, self._files)
-        copy, original = self._copy, self._original
-        return code, stdout.replace(copy, original), stderr.replace(copy, original)
+        stdout, stderr, _ = map(_read_all, self._files)
+        progress_lines = len(self._decode(stdout[: report.progress_bytes]).splitlines())
+        return MasterExit(code, self._decode(stdout), self._decode(stderr), report, progress_lines)
+
+    def _decode(self, data: bytes) -> str:
+        return data.decode("utf-8", "replace").replace(self._copy, self._original)
 
     def kill(self) -> None:
         """Kill the process, unless :meth:`wait` has already reaped it."""
@@ -143,7 +164,7 @@ class Master:
             file.close()
 
 
-def _read_text(file: IO[bytes]) -> str:
+def _read_all(file: IO[bytes]) -> bytes:
     with file:
         file.seek(0)
-        return file.read().decode("utf-8", "replace")
+        return file.read()

@@ -2,30 +2,35 @@
 
 A *step* is an operation that ``disk.crash_point()`` announces, or a call of ``pyboinc_call``.  A
 master that never reaches its kill point is killed just before it exits.  Either way it first sends
-the simulator a last message, which lists the steps it took.  A channel carries only built-in types,
+the simulator a report, which lists the steps it took.  A channel carries only built-in types,
 so messages and the records in them are sent as plain tuples.
 """
 
 from __future__ import annotations
 
+import faulthandler
 import os
 import re
 import signal
 import sys
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
+from threading import current_thread, main_thread
 from typing import Any, NamedTuple
 
 from pyboinc import disk
 from pyboinc.errors import ConfigurationError
 from pyboinc.master.calls import Calls
 from pyboinc.master.program_runner import run
+from pyboinc.reuse.random_states import restore_initial_random_states
 from pyboinc.worker.channel import Channel
+from pyboinc_simulator.campaign.entropy import fix_entropy
 from pyboinc_simulator.campaign.kill_points import END_STEP, KillPoint
+from pyboinc_simulator.campaign.master_report import MasterObserver
 from pyboinc_simulator.campaign.original_tree import OriginalTreeFinder
-from pyboinc_simulator.campaign.write_guard import WriteGuard
+from pyboinc_simulator.probes.write_guard import WriteGuard
 
 _JOB_SPECIFIC_PATTERN = re.compile(
     r"[0-9]+_[0-9]+(?=\.(out|error)|$)"  # a job's name
@@ -35,7 +40,21 @@ _JOB_SPECIFIC_PATTERN = re.compile(
 """Matches the job-specific parts of names, which are masked so that similar steps count as one."""
 
 LAST_MESSAGE = "last message"
-"""The kind of request with which a master sends its :class:`LastMessage`."""
+"""The kind of request with which a master sends its ``MasterReport``."""
+
+STACK_SIGNAL = signal.SIGUSR2
+"""Makes a master write its stack to its fourth descriptor."""
+
+
+class Start(NamedTuple):
+    """What is particular to one start of a master."""
+
+    flags: Sequence[str] = ()
+    kill_point: Sequence[Any] | None = None
+    """The fields of a ``KillPoint``."""
+    entropy: int = 0
+    temporary_directory: str | None = None
+    counts_steps: bool = True
 
 
 class StartRequest(NamedTuple):
@@ -43,37 +62,47 @@ class StartRequest(NamedTuple):
 
     program: str
     arguments: Sequence[str]
-    flags: Sequence[str]
     directory: str
     original: str
-    kill_point: Sequence[Any] | None
-    """The fields of a ``KillPoint``."""
+    start: Sequence[Any]
+    """The fields of a :class:`Start`."""
 
 
-class LastMessage(NamedTuple):
-    """A master's final report.  The defaults apply if it died without sending one."""
-
-    killed_before: str | None = None
-    """The step before which the simulation kills the master."""
-    steps: Sequence[tuple[str, str, int]] = ()
-    """The fields of a ``StepCount`` for each kind of step that the master reached."""
-    files_outside: Sequence[str] = ()
-    """The files that the master opened for writing outside its directory."""
-
-
-def run_master(request: StartRequest, channel: Channel) -> None:
+def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -> None:
     """Run the requested program.  This installs process-wide hooks, so call it only once."""
-    guard = WriteGuard(request.directory, request.original)
-    kill_point = KillPoint(*request.kill_point) if request.kill_point else None
-    steps = _StepCounter(kill_point, channel, guard.files_outside)
-    disk.before_step = steps.count
-    _make_calls_steps()
+    start, observer = Start(*request.start), MasterObserver()
+    scratch = Path(request.directory).parent
+    if start.temporary_directory is not None:
+        os.environ["TMPDIR"], scratch = (
+            start.temporary_directory,
+            Path(start.temporary_directory).parent,
+        )
+        if "tempfile" in sys.modules:
+            vars(sys.modules["tempfile"])["tempdir"] = None
+    guard = WriteGuard(str(scratch), request.original)
+
+    def send_report(killed_before: str | None, steps: list[tuple[str, str, int]]) -> None:
+        channel.send([LAST_MESSAGE, *observer.report(killed_before, steps, guard.files_outside)])
+
+    kill_point = KillPoint(*start.kill_point) if start.kill_point else None
+    steps = _StepCounter(kill_point, send_report, observer.mark_progress)
+    if start.counts_steps:
+        disk.before_step = steps.count
+        _make_calls_steps()
+    faulthandler.register(STACK_SIGNAL, stack_descriptor)
+    fix_entropy(start.entropy)
     sys.addaudithook(guard.on_audit_event)
+    sys.addaudithook(observer.on_audit_event)
     sys.meta_path.append(OriginalTreeFinder(request.directory, request.original))
     try:
-        run(Path(request.program), request.arguments, request.flags)
+        # The fork server has imported PyBOINC, so the program's own import does not do this.
+        run(Path(request.program), request.arguments, start.flags, restore_initial_random_states)
         if executor_sessions := sys.modules.get("pyboinc.executor.session"):
             executor_sessions.finish_all()  # Python would also wait for their threads at exit
+    except SystemExit as exit_:
+        if exit_.code and exit_.__context__ is not None:
+            observer.note_crash(exit_.__context__)
+        raise
     finally:
         sys.stdout.flush()
         steps.end()
@@ -94,11 +123,14 @@ class _StepCounter:
     """Counts the steps of the master in the current directory, and kills it at *kill_point*."""
 
     def __init__(
-        self, kill_point: KillPoint | None, channel: Channel, files_outside: Iterable[str]
+        self,
+        kill_point: KillPoint | None,
+        send_report: Callable[[str | None, list[tuple[str, str, int]]], None],
+        mark_progress: Callable[[], None],
     ) -> None:
         self._kill_point = kill_point
-        self._channel = channel
-        self._files_outside = files_outside
+        self._send_report = send_report
+        self._mark_progress = mark_progress
         self._root = os.path.join(os.path.realpath(os.curdir), "")
         self._counts: Counter[tuple[str, str]] = Counter()
         self._matches = 0  # the steps so far that match the kill point's patterns
@@ -112,6 +144,9 @@ class _StepCounter:
                 "must not touch; omit directory=... when the program is simulated"
             )
         self._counts[step, _JOB_SPECIFIC_PATTERN.sub("*", subject)] += 1
+        # A pool's result is printed by another thread, at any time after its handling has begun.
+        if step == ("handled" if current_thread() is main_thread() else "handle"):
+            self._mark_progress()
         if (point := self._kill_point) is not None:
             if fnmatchcase(step, point.step) and fnmatchcase(subject, point.subject):
                 self._matches += 1
@@ -130,6 +165,4 @@ class _StepCounter:
         os.kill(os.getpid(), signal.SIGKILL)
 
     def _send_last_message(self, killed_before: str | None) -> None:
-        steps = [(*kind, times) for kind, times in self._counts.items()]
-        message = LastMessage(killed_before, steps, list(self._files_outside))
-        self._channel.send([LAST_MESSAGE, *message])
+        self._send_report(killed_before, [(*kind, times) for kind, times in self._counts.items()])

@@ -13,7 +13,9 @@ handler and gives its arguments::
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
 from dataclasses import asdict, astuple
 from itertools import count
@@ -23,7 +25,7 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.app.bundle import FUNCTION_SUFFIX
 from pyboinc.app.user_classes import UserClasses
-from pyboinc.backends import failure_to_bytes
+from pyboinc.backends import Failure, failure_to_bytes
 from pyboinc.backends.local.attempts_from_rows import attempts_of, failure_of
 from pyboinc.backends.local.hosts import check_quorum
 from pyboinc.config.limits import Limits
@@ -35,15 +37,19 @@ from pyboinc.jobdir import ownership
 from pyboinc.jobdir.spool import SpooledCall, read_calls, read_input
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import Validator
+from pyboinc_simulator.campaign.delivery_order import DeliveryOrder
 from pyboinc_simulator.campaign.instance_ends import InstanceRunner
+from pyboinc_simulator.campaign.master_report import MasterReport
 from pyboinc_simulator.campaign.program_job import Batch, JobState, ProgramJob, SentInstance
-from pyboinc_simulator.campaign.simulated_master import LAST_MESSAGE, LastMessage
+from pyboinc_simulator.campaign.scenario import Kind, Scenario
+from pyboinc_simulator.campaign.simulated_master import LAST_MESSAGE
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
+from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, NoEnd
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.jobs_and_tasks import Task, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate
-from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
+from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import JobOutcome, World
 
 MAX_PAUSE_SECONDS = 3600.0
@@ -52,9 +58,20 @@ MAX_PAUSE_SECONDS = 3600.0
 OUTAGE_SECONDS = 4 * 3600.0
 """The duration of a server outage, during which no work is sent."""
 
+_REAL_PAUSE_SECONDS = 1.1
+"""Long enough to change every time and duration that a program prints to the second."""
+
+_OTHER_HOST_COUNT = 7
+
+_MAX_FAILURES_OF_A_JOB = 100
+"""A program that submits a failed job again this often is taken to do that for ever."""
+
 
 class Project:
-    """The project of one run, shared by its successive masters.  *volunteers* compute the jobs."""
+    """The project of one run, shared by its successive masters.  *volunteers* compute the jobs.
+
+    With a *scenario*, outcomes are held back and delivered in its order, whatever the hosts do.
+    """
 
     # Set by the first request, "directory".
     _directory: Path
@@ -62,17 +79,29 @@ class Project:
     _runner: InstanceRunner
 
     def __init__(
-        self, slaves: Slaves, faults: FaultPlan, volunteers: Volunteers, max_output: int
+        self,
+        slaves: Slaves,
+        faults: FaultPlan,
+        volunteers: Volunteers,
+        max_output: int,
+        scenario: Scenario | None = None,
     ) -> None:
         self.was_contacted = False
         self.jobs: list[ProgramJob] = []
         """The jobs of all batches.  The engine identifies a job by its index in this list."""
-        self.jobs_at_first_wait = 0
+        self.arrivals: list[int] = []
+        """The jobs whose outcomes were delivered, in that order."""
+        self.failures: dict[int, Failure] = {}
+        self.faults_struck: Counter[str] = Counter()
         self.last_error: PyboincError | None = None
         self.trace: list[str] = []
         hosts = Population(volunteers.groups, faults.seed)
         self.world = World(hosts, volunteers.policies, choose_fate=self._choose_fate)
         self.world.server.on_task_event = self._record_report
+        self._scenario = scenario or Scenario()
+        self._order = None if scenario is None else DeliveryOrder[JobOutcome](scenario)
+        self._has_other_hosts = bool(self._scenario.find(Kind.OTHER_HOSTS))
+        self._failure_counts: Counter[DistinctJob] = Counter()
         self._slaves = slaves
         self._faults = faults
         self._host_count = volunteers.number
@@ -92,8 +121,13 @@ class Project:
     def count_jobs(self, state: JobState) -> int:
         return sum(batch.states[state] for batch in self.batches.values())
 
-    def serve(self, master: Channel) -> LastMessage:
-        """Answer one master until it has ended; return its last message."""
+    def wrong_jobs(self) -> Iterator[int]:
+        for number, job in enumerate(self.jobs):
+            if job.is_wrong and job.state is JobState.DONE:
+                yield number
+
+    def serve(self, master: Channel, locate: Callable[[], str] = str) -> MasterReport:
+        """Answer one master until it has ended; *locate* tells at which line it is."""
         handlers: dict[str, Callable[..., Any]] = {
             "directory": self._set_directory,
             "batch": self._open_batch,
@@ -106,28 +140,36 @@ class Project:
             "withdraw": self._cancel,
             "cancel": self._cancel,
         }
-        last_message = LastMessage()
-        while (message := master.wait_for_message()) is not None:
+        report = MasterReport()
+        while (message := self._next_message(master, locate)) is not None:
             kind, *arguments = message
             if kind == LAST_MESSAGE:
-                last_message = LastMessage(*arguments)
+                report = MasterReport(*arguments)
                 continue
             try:
                 answer = handlers[kind](*arguments)
+            except NoEnd:
+                raise
             except PyboincError as error:
                 self.last_error = error
                 master.send({"refused": str(error), "kind": type(error).__name__})
                 continue
             counts, errors = astuple(self._batch.counts()), self._runner.first_errors.take()
             master.send({"answer": answer, "counts": counts, "errors": errors})
-        return last_message
+        return report
+
+    def _next_message(self, master: Channel, locate: Callable[[], str]) -> Any:
+        silent_since = time.monotonic()
+        while not master.wait(POLL_SECONDS):
+            self._slaves.watchdog.master_is_silent(time.monotonic() - silent_since, locate)
+        return master.wait_for_message()
 
     def _set_directory(self, path: str) -> None:
         self._directory = Path(path)
         if not self.was_contacted:
             self.classes = UserClasses(self._directory)
             validator = Validator(self._directory, self.classes, self._max_output)
-            self._runner = InstanceRunner(self._slaves, self._faults, validator)
+            self._runner = InstanceRunner(self._slaves, self._faults, validator, self._scenario)
             self.was_contacted = True
 
     def _open_batch(self, token: str) -> int:
@@ -152,6 +194,7 @@ class Project:
         The *spool* is the master's log of calls.  A restarted master submits its calls again.
         """
         self._runner.validator.add(modules)
+        self._slaves.modules.update(modules)
         self._slaves.prepare_workers(preload)
         batch_limits = Limits(**limits)
         with closing(ReadOnlyLog(self._directory / ".pyboinc" / "spool")) as spool:
@@ -163,6 +206,7 @@ class Project:
                 ):
                     check_quorum(job_limits.quorum, self._host_count)
                     self._create_job(call, self._start_slave(spool, call, job_limits), job_limits)
+        self._slaves.watchdog.jobs_were_submitted(len(self.jobs), is_late=bool(self.arrivals))
 
     def _start_slave(self, spool: ReadOnlyLog, call: SpooledCall, limits: Limits) -> DistinctJob:
         """Start computing *call*, with a copy of its code archive that all runs share."""
@@ -186,10 +230,14 @@ class Project:
     def _choose_fate(self, task: Task) -> TaskFate:
         """Decide how an instance will end, at the moment it is sent to a host."""
         job, instance = self.jobs[task.job.sequence], task.instance
-        host = f"host-{task.host.number + 1}"
+        shift = 1 + task.job.sequence % _OTHER_HOST_COUNT if self._has_other_hosts else 0
+        host = f"host-{task.host.number + 1 + shift}"
         if instance >= job.limits.quorum:
             job.batch.retries += 1
-        end = self._runner.run(job.distinct_job, job.name, job.call.sequence, instance)
+        end = self._runner.run(
+            job.distinct_job, job.name, task.job.sequence, job.call.sequence, instance
+        )
+        self.faults_struck.update(end.faults)
         job.sent_instances[instance] = SentInstance(host, end, self.world.now)
         words = [f"sent {job.name}_{instance} to {host}", *end.faults]
         if end.exit_status:
@@ -204,15 +252,31 @@ class Project:
         sent = self.jobs[task.job.sequence].sent_instances[task.instance]
         sent.reported_at = min(sent.reported_at, self.world.now)  # its report may come twice
         if self._faults.strikes(FaultKind.SERVER_OUTAGE, "report", next(self._report_numbers)):
+            self.faults_struck[FaultKind.SERVER_OUTAGE] += 1
             self.world.server.outage_until = self.world.now + OUTAGE_SECONDS
 
     def _wait(self) -> None:
         """Advance time to the next outcome, plus a random delay until the master notices it."""
-        counts = self._batch.counts()
-        self.jobs_at_first_wait = self.jobs_at_first_wait or counts.total
-        if not counts.queued:
+        if not self._batch.counts().queued:
             return
-        outcomes = self.world.run_until_outcome()
+        if self._order is not None:
+            self._deliver_in_order(self._order)
+            return
+        self._deliver(self._next_outcomes())
+        pause_draw, length_draw, *_ = uniforms(self._faults.seed, "pause", next(self._wait_numbers))
+        self._pass_time(0.0 if pause_draw < 0.5 else MAX_PAUSE_SECONDS * length_draw**3)
+
+    def _deliver_in_order(self, order: DeliveryOrder[JobOutcome]) -> None:
+        while self.count_jobs(JobState.UNFINISHED) > len(order):
+            for outcome in self._next_outcomes():
+                if self.jobs[outcome.job.sequence].state is not JobState.REPLACED:
+                    order.hold(outcome.job.sequence, outcome)
+        if self._has_other_hosts and not self.arrivals:
+            time.sleep(_REAL_PAUSE_SECONDS)
+        self._deliver(order.release())
+
+    def _next_outcomes(self) -> list[JobOutcome]:
+        counts, outcomes = self._batch.counts(), self.world.run_until_outcome()
         if not outcomes:
             raise BackendError(
                 f"after {self.world.now / DAY:.0f} days of virtual time nothing happens any "
@@ -220,11 +284,14 @@ class Project:
                 "can do them within their delay bound; give hosts that stay longer or "
                 "are faster, or a longer --delay-bound"
             )
-        self._deliver(outcomes)
-        pause_draw, length_draw, *_ = uniforms(self._faults.seed, "pause", next(self._wait_numbers))
-        self.pass_time(0.0 if pause_draw < 0.5 else MAX_PAUSE_SECONDS * length_draw**3)
+        return outcomes
 
-    def pass_time(self, seconds: float) -> None:
+    def pass_downtime(self, seconds: float) -> None:
+        """Let *seconds* pass without a master; a scenario's outcomes wait for the next one."""
+        if self._order is None:
+            self._pass_time(seconds)
+
+    def _pass_time(self, seconds: float) -> None:
         """Advance virtual time by up to *seconds*, delivering outcomes as they arrive."""
         end = self.world.now + seconds
         while self.count_jobs(JobState.UNFINISHED) and self.world.now < end:
@@ -239,17 +306,33 @@ class Project:
             job, accepted = self.jobs[outcome.job.sequence], outcome.instance
             if job.state is JobState.REPLACED:
                 continue
+            self.arrivals.append(outcome.job.sequence)
+            self.failures.pop(outcome.job.sequence, None)
             if accepted is None:
                 job.set_state(JobState.FAILED)
                 self.add_to_trace(f"decided {job.name} given up")
-                data = failure_to_bytes(failure_of(job.database_rows()))
+                data = failure_to_bytes(self._record_failure(outcome.job.sequence))
             else:
                 job.set_state(JobState.DONE)
                 self.add_to_trace(f"decided {job.name} {accepted}")
-                label = job.sent_instances[accepted].end.label or ""
-                job.is_wrong = label != RIGHT_OUTPUT
-                data = self._runner.output(job.distinct_job, label)
+                end = job.sent_instances[accepted].end
+                job.is_wrong = self._runner.is_wrong(job.distinct_job, end)
+                data = self._runner.output(job.distinct_job, end)
             disk.publish(self._outcome_file(job, "new"), data)
+
+    def _record_failure(self, number: int) -> Failure:
+        job = self.jobs[number]
+        failure = failure_of(job.database_rows())
+        if not failure.cancelled:
+            self.failures[number] = failure
+            self._failure_counts[job.distinct_job] += 1
+        if self._failure_counts[job.distinct_job] > _MAX_FAILURES_OF_A_JOB:
+            raise NoEnd(
+                f"the program has submitted the same job {_MAX_FAILURES_OF_A_JOB} times, and it "
+                f"failed each time: {failure.cause}",
+                "Fix that, and let the program give up on a job after a few attempts",
+            )
+        return failure
 
     def _outcome_file(self, job: ProgramJob, subdirectory: str) -> Path:
         suffix = "error" if job.state is JobState.FAILED else "out"

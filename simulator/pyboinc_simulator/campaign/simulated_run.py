@@ -2,61 +2,79 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from typing import NamedTuple
 
-from pyboinc.app.differences import describe_difference
-from pyboinc.app.user_classes import UserClasses
-from pyboinc_simulator.campaign.files_written import WrittenFile
+from pyboinc.backends import Failure
+from pyboinc.config.limits import Limits
+from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.campaign.kill_points import StepCount
+from pyboinc_simulator.campaign.master_report import Crash, FileUse, MasterReport
+from pyboinc_simulator.campaign.slaves import DistinctJob
 
 
-@dataclass(frozen=True)
-class Call:
-    """One job submission: the *slave* (the script to run), its limits and its encoded input."""
+class Call(NamedTuple):
+    """One job: what it computes, its limits, and whether the user has said how large it is."""
 
-    slave: str
-    limits: Mapping[str, Any]
-    input: bytes
+    job: DistinctJob
+    limits: Limits
+    has_size: bool = False
 
 
 @dataclass(frozen=True)
 class MasterExit:
-    """How one master process ended: its exit code (-N for signal N) and its output.
+    """How one master process ended: its exit code (-N for signal N), output and report.
 
-    ``steps`` counts the points it passed at which it could have been killed, and ``killed_before``
-    names the one at which it was, if any.  ``files_outside`` lists the files it opened for writing
-    outside its directory.
+    The first ``progress_lines`` of ``stdout`` were printed before the last result was handled.
     """
 
     exit_code: int
     stdout: str
     stderr: str
-    killed_before: str | None = None
-    steps: tuple[StepCount, ...] = ()
-    files_outside: tuple[str, ...] = ()
+    report: MasterReport = field(default_factory=MasterReport)
+    progress_lines: int = 0
+
+    @property
+    def steps(self) -> list[StepCount]:
+        """The points that it passed at which it could have been killed."""
+        return [StepCount(*step) for step in self.report.steps]
+
+    @property
+    def results_handled(self) -> int:
+        return sum(count.times for count in self.steps if count.step == "handled")
+
+    @property
+    def crash(self) -> Crash | None:
+        return Crash(*self.report.crash) if self.report.crash else None
 
 
 @dataclass(frozen=True)
 class Run:
     """The result of one run.  All master processes except the last were killed.
 
-    ``time`` is its duration in virtual seconds.  ``failed`` and ``wrong`` count the jobs that
-    failed or whose accepted output is wrong.  ``changed_call`` describes the first call to differ
-    from the fault-free run.  ``trace`` has a line per event.  ``files`` are those that it wrote.
+    ``time`` is its duration in virtual seconds, and ``seconds`` in real ones.  Jobs are indices in
+    ``calls``: ``arrivals`` has them in the order of their outcomes, ``failures`` has those that
+    failed for good, and ``wrong`` those whose accepted output is wrong.  ``faults`` counts what
+    struck instances.  ``files_used`` has the names under which ``answer`` has files.  ``trace``
+    has a line per event.
     """
 
     master_exits: tuple[MasterExit, ...]
-    time: float
-    calls: tuple[Call, ...]
-    retries: int
-    failed: int
-    wrong: int = 0
+    answer: Answer = field(default_factory=Answer)
+    time: float = 0.0
+    seconds: float = 0.0
+    calls: tuple[Call, ...] = ()
+    retries: int = 0
+    arrivals: tuple[int, ...] = ()
+    failures: Mapping[int, Failure] = field(default_factory=dict)
+    wrong: tuple[int, ...] = ()
+    faults: Counter[str] = field(default_factory=Counter)
+    files_used: Mapping[str, FileUse] = field(default_factory=dict)
     contacted_project: bool = True
-    changed_call: str | None = None
+    uses_executor: bool = False
     trace: tuple[str, ...] = ()
-    files: Mapping[str, WrittenFile] = field(default_factory=dict)
 
     @property
     def last_exit(self) -> MasterExit:
@@ -65,33 +83,10 @@ class Run:
     @property
     def kill_steps(self) -> list[str]:
         """The step at which each earlier master process was killed."""
-        return [master_exit.killed_before or "" for master_exit in self.master_exits[:-1]]
+        return [ended.report.killed_before or "" for ended in self.master_exits[:-1]]
 
-
-def describe_changed_call(
-    fault_free: Sequence[Call], calls: Sequence[Call], initial_calls: int, classes: UserClasses
-) -> str | None:
-    """Describe the first of *calls* that differs from *fault_free*: the likely cause of a mismatch.
-
-    The first *initial_calls* were made before any result arrived.  *classes* decodes inputs.
-    """
-    for number, (expected, actual) in enumerate(zip(fault_free, calls, strict=False)):
-        if change := _describe_change(expected, actual, classes):
-            advice = (
-                "make_calls must make the same calls in every run: does it read the clock, random "
-                "numbers or the order of a set?"
-                if number < initial_calls
-                else "calls that handle_result makes may depend on results, not on their order"
-            )
-            return f"call {number} has changed since the run without faults: {change}. {advice}"
-    return None
-
-
-def _describe_change(expected: Call, actual: Call, classes: UserClasses) -> str | None:
-    if (expected.slave, expected.limits) != (actual.slave, actual.limits):
-        limits = f" with {dict(expected.limits)}" if expected.limits else ""
-        return f"it called {expected.slave}{limits} then"
-    if expected.input == actual.input or classes.same(expected.input, actual.input):
-        return None
-    inputs = classes.decode(expected.input), classes.decode(actual.input)
-    return describe_difference(*inputs, "input") or "its input is different"
+    @property
+    def files_outside(self) -> list[str]:
+        """The files that the program wrote outside its directory, without hidden ones."""
+        names = {name for ended in self.master_exits for name in ended.report.files_outside}
+        return sorted(name for name in names if "/." not in name and not name.startswith("/dev/"))

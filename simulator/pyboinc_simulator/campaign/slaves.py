@@ -10,10 +10,13 @@ from __future__ import annotations
 import os
 import select
 import shutil
+import sys
+import tempfile
 import time
 from collections import Counter, OrderedDict
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, replace
 from itertools import count
 from pathlib import Path
 from typing import NamedTuple
@@ -22,9 +25,16 @@ from pyboinc import disk, removal
 from pyboinc.backends.local.end_report import exit_status, stderr_to_store
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.jobdir import check_archive
+from pyboinc.slave import FRACTION_DONE
+from pyboinc.slave.emulated_instance import SEED_RECORDS
+from pyboinc.worker import processes
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Isolation, Worker
+from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, Watchdog
+from pyboinc_simulator.probes.launcher import HASH_SEED, ProbedJob, ProbeResult
+from pyboinc_simulator.probes.probe import Probe
+from pyboinc_simulator.probes.slave_setup import ORIGINAL_VARIABLE, SCRATCH_VARIABLE
 
 _MAX_JOBS_PER_WORKER = 8
 """The most jobs assigned to one worker process at a time.  It runs them sequentially."""
@@ -34,6 +44,14 @@ _BUSY_SECONDS_BEFORE_NEW_WORKER = 0.3
 
 _MAX_DEATHS_PER_SLAVE = 3
 """How many workers may die under one script before its jobs count as failed."""
+
+_JOBS_THAT_RECORD_SEEDS = 4
+
+_ALWAYS_THERE = {"pyboinc", *sys.stdlib_module_names}
+
+_PROBE_SLOWDOWN = 20
+_PROBE_START_SECONDS = 20.0
+"""A probe hangs if it takes this long, beyond that many times the job's own time."""
 
 
 class DistinctJob(NamedTuple):
@@ -58,6 +76,7 @@ class SlaveExit:
     """How a slave ended: with an output, or with an exit status.
 
     If ``by_signal`` is true, the exit status is the number of the signal that killed the slave.
+    ``seconds`` is its duration, and ``memory`` its peak in bytes.
     """
 
     output_file: str | None
@@ -65,7 +84,10 @@ class SlaveExit:
     by_signal: bool = False
     output_too_big: bool = False
     reached_time_limit: bool = False
+    reached_limit: bool = False
     stderr: str = ""
+    seconds: float = 0.0
+    memory: int = 0
 
 
 class _Assignment(NamedTuple):
@@ -75,11 +97,26 @@ class _Assignment(NamedTuple):
 
 
 class Slaves:
-    """Runs each distinct job once, in *directory*, using up to *workers* processes."""
+    """Runs each distinct job once, in *directory*, using up to *workers* processes.
+
+    While ``debugger`` has two descriptors, a ``breakpoint()`` in a probe reads and writes on them.
+    ``on_probe`` receives the directory of each probe that has ended.
+    """
 
     def __init__(
         self, directory: Path, workers: int, isolation: Isolation, max_output: int
     ) -> None:
+        self.watchdog = Watchdog()
+        self.debugger: tuple[int, int] | None = None
+        self.on_probe: Callable[[Path], object] = lambda directory: None
+        self.modules: set[str] = set()
+        """The user's modules whose classes may occur in outputs."""
+        self.packages: set[str] = set()
+        """The installed packages that slaves import."""
+        self._users_directory = ""
+        self._environment = {"PYTHONHASHSEED": str(HASH_SEED), "PYTHONBREAKPOINT": "0"}
+        self._probes: dict[tuple[DistinctJob, Probe], ProbeResult] = {}
+        self._last_report_at: dict[Worker, float] = {}
         self._directory = directory
         self._max_workers = workers
         self._isolation: Isolation = isolation
@@ -91,10 +128,21 @@ class Slaves:
         self._worker_deaths: Counter[str] = Counter()  # by the slave that the worker ran
         self._workers: list[Worker] = []
         self._next_worker_at = 0.0
-        self._preload: list[str] = []
+        self._preload = ["pyboinc_simulator.probes.preload"]
         self._archives = directory / "archives"
         self._archives.mkdir(parents=True, exist_ok=True)
         self._make_directories()
+        self.seeds_file = directory / f"{SEED_RECORDS}.complete"
+        """Where the first slaves list their random seeds; it exists once they have ended."""
+        (directory / SEED_RECORDS).touch()
+
+    def protect(self, users_directory: Path, scratch: Path) -> None:
+        """Keep slaves from changing *users_directory*, apart from *scratch*, which may be in it."""
+        self._users_directory = str(users_directory)
+        self._environment |= {
+            ORIGINAL_VARIABLE: str(users_directory),
+            SCRATCH_VARIABLE: str(scratch),
+        }
 
     def _make_directories(self) -> None:
         for name in ("slots", "outputs"):
@@ -104,14 +152,18 @@ class Slaves:
         """Ensure that a worker exists, preloading the modules in *preload*.  Does not block."""
         missing = [name for name in preload if name not in self._preload]
         self._preload = [*self._preload, *missing]
+        self.packages |= {name.partition(".")[0] for name in missing} - _ALWAYS_THERE
         if missing and not self._running:
             self._close_workers()
         if not self._workers:
             self._add_worker()
 
     def _add_worker(self) -> None:
-        self._workers.append(Worker(self._isolation, self._preload))
+        self._workers.append(self._new_worker())
         self._next_worker_at = time.monotonic() + _BUSY_SECONDS_BEFORE_NEW_WORKER
+
+    def _new_worker(self) -> Worker:
+        return Worker(self._isolation, self._preload, variables=self._environment)
 
     def keep_archive(self, path: Path) -> str:
         """Copy a slave's archive to the cache shared by all runs, and return its path there."""
@@ -135,6 +187,30 @@ class Slaves:
         while job not in self._exits:
             self._collect_reports()
         return self._exits[job]
+
+    def probe(self, job: DistinctJob, probe: Probe) -> ProbeResult:
+        """Run *job* in an interpreter of its own, as *probe* says.  The result is cached."""
+        if (job, probe) not in self._probes:
+            timeout = _PROBE_START_SECONDS + _PROBE_SLOWDOWN * self.exit_of(job).seconds
+            probed = ProbedJob(
+                *(job.archive, job.slave, job.input, self._max_output, self._users_directory),
+                environment=processes.slave_environment() | self._environment,
+                timeout=None if self.debugger else timeout,
+                debugger=self.debugger,
+            )
+            directory = Path(tempfile.mkdtemp(prefix="probe", dir=self._directory))
+            try:
+                self._probes[job, probe] = probed.run(probe, directory)
+                self.on_probe(directory)
+            finally:
+                removal.remove(str(directory))
+            self.watchdog.on_poll()
+        return self._probes[job, probe]
+
+    def finish_seed_records(self) -> None:
+        """Stop recording seeds, which slows jobs down, and publish ``seeds_file``."""
+        with suppress(FileNotFoundError):
+            (self._directory / SEED_RECORDS).rename(self.seeds_file)
 
     def read_output(self, slave_exit: SlaveExit) -> bytes:
         assert slave_exit.output_file is not None
@@ -168,13 +244,17 @@ class Slaves:
         slot = next(name for name in map(str, count()) if name not in self._running)
         directory = str(self._directory / "slots" / slot)
         request = RunRequest(slot, directory, max_output=self._max_output, **job._asdict())
+        if all(running.worker is not worker for running in self._running.values()):
+            self._last_report_at[worker] = time.monotonic()
         self._running[request.name] = _Assignment(job, request, worker)
         worker.start(request)
 
     def _collect_reports(self) -> None:
         """Block until a worker reports, process the reports, and replace dead workers."""
-        ready, _, _ = select.select(self._workers, [], [])
+        ready, _, _ = select.select(self._workers, [], [], POLL_SECONDS)
+        self._watch_running_jobs(ready)
         for worker in ready:
+            self._last_report_at[worker] = time.monotonic()
             stderr_of_last = ""
             for report in worker.reports():
                 if report.reason == "worker died":
@@ -183,8 +263,18 @@ class Slaves:
             if not worker.alive():
                 worker.close()
                 worker.check_system(stderr_of_last)
-                self._workers[self._workers.index(worker)] = Worker(self._isolation, self._preload)
+                self._workers[self._workers.index(worker)] = self._new_worker()
         self._send_queued()
+
+    def _watch_running_jobs(self, ready: Sequence[Worker]) -> None:
+        for worker in self._workers:
+            seconds = time.monotonic() - self._last_report_at.get(worker, 0.0)
+            if worker not in ready and seconds > POLL_SECONDS:
+                sent = (one.request for one in self._running.values() if one.worker is worker)
+                if (request := next(sent, None)) is not None:  # it runs them in this order
+                    self.watchdog.job_is_running(
+                        request.slave, seconds, _fraction_done(request.slot)
+                    )
 
     def _handle_report(self, report: EndedInstance) -> None:
         job, request, _ = self._running.pop(report.name)
@@ -201,7 +291,11 @@ class Slaves:
         if must_run_again:
             self._requeue(job)
         else:
-            self._exits[job] = self._slave_exit(request, report)
+            ended = self._slave_exit(request, report)
+            self._exits[job] = replace(ended, seconds=report.elapsed, memory=report.peak_memory)
+            self.watchdog.jobs_are_left(len(self._exits), len(self._queue) + len(self._running))
+            if len(self._exits) == _JOBS_THAT_RECORD_SEEDS:
+                self.finish_seed_records()
 
     def _requeue(self, job: DistinctJob) -> None:
         self._queue[job] = None
@@ -214,10 +308,16 @@ class Slaves:
             raise BackendError(f"cannot create a working directory for slaves: {reason}")
         stderr = stderr_to_store(request, report)
         if reason == "output too big":
-            return SlaveExit(None, 0, output_too_big=True, stderr=stderr)
+            return SlaveExit(None, 0, output_too_big=True, reached_limit=True, stderr=stderr)
         if reason is not None:
             is_late = reason == "time limit"
-            return SlaveExit(None, exit_status(reason), reached_time_limit=is_late, stderr=stderr)
+            return SlaveExit(
+                None,
+                exit_status(reason),
+                reached_time_limit=is_late,
+                reached_limit=True,
+                stderr=stderr,
+            )
         if report.exit_status:
             return SlaveExit(None, report.exit_status, report.signal, stderr=stderr)
         return SlaveExit(self._keep_output(request), 0, stderr=stderr)
@@ -250,3 +350,11 @@ class Slaves:
         self._close_workers()
         for path in (self._directory / "slots").iterdir():
             removal.remove(str(path))
+
+
+def _fraction_done(slot: str) -> float:
+    """Return what the job in *slot* has last reported of its progress; 0 if nothing."""
+    try:
+        return float(Path(slot, FRACTION_DONE).read_text().split()[0])
+    except (OSError, ValueError, IndexError):
+        return 0.0

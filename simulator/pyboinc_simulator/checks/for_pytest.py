@@ -13,13 +13,10 @@ from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import suggest_name
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.check import (
-    SIMULATION_SETTINGS,
-    Check,
-    Options,
-    make_campaign,
-    settings_for,
-)
+from pyboinc_simulator.checks.options import SIMULATION_SETTINGS, Options, make_campaign
+from pyboinc_simulator.checks.read_options import read_options
+from pyboinc_simulator.checks.report_text import finding_lines
+from pyboinc_simulator.checks.session import run_checks
 from pyboinc_simulator.volunteers.availability import DAY
 
 DEFAULT_HOSTS = 50
@@ -76,12 +73,11 @@ class Simulations:
         Raises :class:`SimulationMismatch` if a run differs from the fault-free run.
         """
         flags = config.as_argv(_read_settings(settings))
-        options = Options(
-            program=program,
-            settings=settings_for(program, flags),
+        options = read_options(
+            program,
+            [str(word) for word in _as_list(arguments)],
+            flags,
             hosts=[str(group) for group in _as_list(hosts) or [DEFAULT_HOSTS]],
-            flags=flags,
-            arguments=tuple(str(word) for word in _as_list(arguments)),
             seed=_read("seed", BY_NAME["seed"].read, seed),
             master_crashes=_read("master_crashes", whole_number(0, MAX_COUNT), master_crashes),
             crash_at=tuple(
@@ -89,21 +85,22 @@ class Simulations:
             ),
             every_crash_point=every_crash_point,
         )
-        check = Check(options, self._campaign_for(options))
-        for verdict in check.verdicts(check.cases()):  # there is at least one
-            if verdict.differences:
-                raise SimulationMismatch("\n".join([f"{verdict}:", *verdict.explain()]))
+        report = run_checks(options, self._campaign_for(options))
+        if report.failing:
+            texts = ("\n".join(finding_lines(report, finding)) for finding in report.failing)
+            raise SimulationMismatch("\n\n".join(texts))
+        verdict = report.verdicts[-1]
         run = verdict.run
         return Simulated(
             stdout=run.last_exit.stdout,
             exit_code=run.last_exit.exit_code,
             days=run.time / DAY,
             jobs=len(run.calls),
-            failed=run.failed,
+            failed=len(run.failures),
             retries=run.retries,
             killed_before=tuple(run.kill_steps),
-            repeat=verdict.repeat_command,
-            not_compared=verdict.comparison.not_compared,
+            repeat=options.command(verdict.case.flags()),
+            not_compared=verdict.not_compared,
         )
 
     def _campaign_for(self, options: Options) -> Campaign:

@@ -1,6 +1,6 @@
 """Keeps a simulated program from changing the user's files, by means of Python's audit events.
 
-The program runs in a copy of its directory, inside a scratch directory that belongs to this run.
+The program runs in a copy of its directory, inside a scratch directory of the simulation.
 
 * It may write anywhere in the scratch directory.  Large files there are hard links that all runs
   share, so they are copied before the first write.
@@ -30,10 +30,10 @@ def link_if_large(source: str, target: str) -> None:
 
 
 class WriteGuard:
-    """An audit hook for a program that runs in a *copy* of the user's *original* directory."""
+    """An audit hook for a program that runs in *scratch*, not in its *original* directory."""
 
-    def __init__(self, copy: str, original: str) -> None:
-        self._scratch = Path(copy).resolve().parent
+    def __init__(self, scratch: str, original: str) -> None:
+        self._scratch = Path(scratch).resolve()
         self._original = Path(original).resolve()
         self.files_outside: dict[str, None] = {}
         """The absolute paths of the files written elsewhere, as an ordered set."""

@@ -1,31 +1,22 @@
-"""Reads the files that a simulated program has written, so that two runs can be compared.
-
-The raw bytes of SQLite databases, archives and compressed files depend on when and how they were
-written, so such files are unpacked and compared by content.
-"""
+"""Finds and reads the files that a simulated program has written."""
 
 from __future__ import annotations
 
-import gzip
 import os
 import sqlite3
 import stat
-import zipfile
-import zlib
 from collections.abc import Iterator, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import dataclass
-from hashlib import file_digest, sha256
-from io import BytesIO
+from hashlib import sha256
 from pathlib import Path
 
 from pyboinc.jobdir import ownership
 
-MAX_STORED_BYTES = 4 << 20
-"""Contents up to this size are kept in memory, so that a difference can be shown."""
+MAX_STORED_BYTES = 8 << 20
+"""Files up to this size are kept in memory, so that their contents can be compared and shown."""
 
-MAX_UNPACKED_BYTES = 64 << 20
-"""The size limit for unpacking, applied to both the file and its unpacked content."""
+_MAX_LINE_BYTES = 1 << 20
 
 Stamps = Mapping[str, tuple[int, int]]
 """The size and modification time (ns) of each file, by name."""
@@ -33,7 +24,7 @@ Stamps = Mapping[str, tuple[int, int]]
 
 @dataclass(frozen=True)
 class WrittenFile:
-    """A file's final state: the SHA-256 and size of its content, and the content if small."""
+    """A file's final state: a digest and the size of its content, and the content if small."""
 
     digest: str
     size: int
@@ -97,42 +88,28 @@ def _read_file(path: Path) -> WrittenFile:
         return _with_content(os.fsencode(os.readlink(path)))
     if not stat.S_ISREG(path.stat().st_mode):
         return _with_content(b"no plain file")
-    if path.stat().st_size > MAX_UNPACKED_BYTES:
-        with path.open("rb") as file:
-            return WrittenFile(file_digest(file, "sha256").hexdigest(), path.stat().st_size)
-    return _with_content(_unpack(path.read_bytes(), path))
+    with path.open("rb") as file:
+        if file.read(16) == b"SQLite format 3\0":
+            with suppress(sqlite3.Error):
+                return _with_content("".join(_rows_of_database(path)).encode())
+        file.seek(0)
+        if path.stat().st_size <= MAX_STORED_BYTES:
+            return _with_content(file.read())
+        # A sum of hashes does not depend on the order of the lines.
+        lines = iter(lambda: file.readline(_MAX_LINE_BYTES), b"")
+        digest = sum(int.from_bytes(sha256(line).digest()) for line in lines)
+        return WrittenFile(f"{digest:x}", file.tell())
 
 
 def _with_content(content: bytes) -> WrittenFile:
-    kept_content = content if len(content) <= MAX_STORED_BYTES else None
-    return WrittenFile(sha256(content).hexdigest(), len(content), kept_content)
+    return WrittenFile(sha256(content).hexdigest(), len(content), content)
 
 
-def _unpack(data: bytes, path: Path) -> bytes:
-    """Return the content of a SQLite, ZIP or gzip file; return any other *data* unchanged."""
-    try:
-        if data.startswith(b"SQLite format 3\0"):
-            with closing(sqlite3.connect(path)) as database:
-                return "\n".join(database.iterdump()).encode("utf-8", "surrogateescape")
-        if data.startswith(b"PK\3\4"):  # ZIP
-            return _unpack_archive(data)
-        if data.startswith(b"\x1f\x8b"):  # gzip
-            with gzip.open(BytesIO(data)) as file:
-                content = file.read(MAX_UNPACKED_BYTES + 1)
-            return content if len(content) <= MAX_UNPACKED_BYTES else data
-    except (sqlite3.Error, zipfile.BadZipFile, OSError, EOFError, zlib.error, ValueError):
-        pass  # the magic number matched, but the file is not in that format
-    except (NotImplementedError, RuntimeError):
-        pass  # encrypted, or compressed in an uncommon way
-    return data
-
-
-def _unpack_archive(data: bytes) -> bytes:
-    """Return names and contents of an archive's members (.zip, .npz, .xlsx, .docx)."""
-    with zipfile.ZipFile(BytesIO(data)) as archive:
-        members = archive.infolist()
-        if sum(member.file_size for member in members) > MAX_UNPACKED_BYTES:
-            return data
-        return b"\n".join(
-            b"%s:\n%s" % (member.filename.encode(), archive.read(member)) for member in members
-        )
+def _rows_of_database(path: Path) -> Iterator[str]:
+    """Yield a line for each row; the bytes of a database depend on how it was written."""
+    with closing(sqlite3.connect(path)) as database:
+        query = "select name from sqlite_master where type = 'table' and name not like 'sqlite_%'"
+        for (table,) in database.execute(query).fetchall():
+            quoted = table.replace('"', '""')
+            for row in database.execute(f'select * from "{quoted}"'):
+                yield f"{table}: {row!r}\n"

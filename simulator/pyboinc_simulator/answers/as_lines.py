@@ -1,0 +1,161 @@
+"""Renders values and files as lines of text that do not depend on the order of keys.
+
+``{"b": [1, 2], "a": 3}`` becomes ``['b'] = [1, 2]`` and ``['a'] = 3``.  The lines of a text may
+come in any order, so two dictionaries with the same items then compare equal.  Pickles are read by
+PyBOINC's own loader, which runs and imports nothing of the program.
+"""
+
+from __future__ import annotations
+
+import ast
+import gzip
+import json
+import re
+import zipfile
+import zlib
+from collections.abc import Iterable, Iterator
+from io import BytesIO
+from typing import Any
+
+import numpy as np
+
+from pyboinc.app.placeholders import attributes_of, decode_for_display
+from pyboinc.errors import RejectedResult
+
+MAX_UNPACKED_BYTES = 64 << 20
+
+_PICKLE_START = b"\x80"
+_CONTAINER_PATTERN = re.compile(r"[\[{].*[\]}]")
+_NUMPY_NUMBER_PATTERN = re.compile(r"np\.\w+\(([^()]*)\)")
+_MAX_DEPTH = 50  # also ends a cycle
+
+
+def lines_of_file(data: bytes) -> list[str] | None:
+    """Return the content of a file as lines; None if its format is unknown."""
+    try:
+        if data.startswith(b"\x1f\x8b"):
+            with gzip.open(BytesIO(data)) as file:
+                unpacked = file.read(MAX_UNPACKED_BYTES + 1)
+            return lines_of_file(unpacked) if len(unpacked) <= MAX_UNPACKED_BYTES else None
+        if data.startswith(b"PK\3\4"):
+            return _lines_of_archive(data)
+        if data.startswith(b"\x93NUMPY"):
+            return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
+        if data.startswith(_PICKLE_START):
+            return list(lines_of_value(decode_for_display(data)))
+        text = data.decode()
+    except (zipfile.BadZipFile, OSError, EOFError, zlib.error, ValueError, RuntimeError):
+        return None  # not in the format that its first bytes suggest, or encrypted
+    try:
+        return list(lines_of_value(json.loads(text)))
+    except (ValueError, RecursionError):
+        return expand_containers(text.splitlines())
+
+
+def _lines_of_archive(data: bytes) -> list[str] | None:
+    """Return the members of a .zip, .npz or .xlsx file, each line with the member's name."""
+    lines = []
+    with zipfile.ZipFile(BytesIO(data)) as archive:
+        if sum(member.file_size for member in archive.infolist()) > MAX_UNPACKED_BYTES:
+            return None
+        for member in archive.infolist():
+            content = lines_of_file(archive.read(member))
+            if content is None:
+                content = [f"checksum {member.CRC}"]
+            lines += [f"{member.filename}: {line}" for line in content]
+    return lines
+
+
+def _lines_of_array(array: Any) -> list[str]:
+    return [_text(row) for row in np.atleast_1d(array).tolist()]
+
+
+def expand_containers(lines: Iterable[str]) -> list[str]:
+    """Replace each line with a dictionary or a list, in Python or JSON, by its items."""
+    expanded = []
+    for line in lines:
+        match = _CONTAINER_PATTERN.search(line)
+        value = _parse(match[0]) if match else None
+        if match and isinstance(value, dict | set | list):
+            before, after = line[: match.start()], line[match.end() :]
+            # A record on a line of its own, as in JSON Lines, is one row of a table.
+            items = lines_of_value(value) if isinstance(value, list) else [_text(value)]
+            expanded += [f"{before}{item}{after}" for item in items]
+        else:
+            expanded.append(line)
+    return expanded
+
+
+def _parse(text: str) -> Any:
+    for parse in (json.loads, ast.literal_eval):
+        try:
+            return parse(_NUMPY_NUMBER_PATTERN.sub(r"\1", text))
+        except (ValueError, SyntaxError, TypeError, RecursionError, MemoryError):
+            continue
+    return None
+
+
+def lines_of_output(data: bytes) -> list[str]:
+    """Return the serialized output of a job as lines, in which every item keeps its index."""
+    try:
+        return list(lines_of_value(decode_for_display(data), "output", keeps_order=True))
+    except RejectedResult:
+        return [f"output = {len(data)} bytes with the checksum {zlib.crc32(data)}"]
+
+
+def lines_of_value(
+    value: Any, path: str = "", keeps_order: bool = False, depth: int = 0
+) -> Iterator[str]:
+    """Yield a line for each part of *value*; records in a list have no order unless asked."""
+    value = _plain(value)
+    prefix = f"{path} = " if path else ""
+    has_parts = isinstance(value, list) and any(_is_container(item) for item in value)
+    if depth > _MAX_DEPTH:
+        yield path
+    elif (attributes := attributes_of(value)) is not None:
+        for name, part in attributes.items():
+            yield from lines_of_value(part, f"{path}.{name}", keeps_order, depth + 1)
+    elif isinstance(value, dict) and value:
+        for key, part in value.items():
+            yield from lines_of_value(part, f"{path}[{_text(key)}]", keeps_order, depth + 1)
+    elif has_parts and keeps_order:
+        for index, part in enumerate(value):
+            yield from lines_of_value(part, f"{path}[{index}]", keeps_order, depth + 1)
+    elif has_parts:
+        yield from (prefix + _text(record) for record in value)
+    else:
+        yield prefix + _text(value)
+
+
+def _is_container(value: Any) -> bool:
+    return not isinstance(value, int | float | complex | str | None)
+
+
+def _plain(value: Any) -> Any:
+    """Return arrays, tables and tuples as lists, and the value in a nested pickle."""
+    if isinstance(value, np.ndarray | np.generic):
+        return value.tolist()
+    if type(value).__module__.startswith("pandas") and hasattr(value, "to_csv"):
+        return [row.split(",") for row in value.to_csv().splitlines()]
+    if isinstance(value, bytes) and value.startswith(_PICKLE_START):
+        try:
+            return _plain(decode_for_display(value))
+        except RejectedResult:
+            return value
+    return list(value) if isinstance(value, tuple) else value
+
+
+def _text(value: Any, depth: int = 0) -> str:
+    """Return *value* on one line, with the items of dictionaries and sets sorted."""
+    value = _plain(value)
+    value = attributes_of(value) or value
+    if depth > _MAX_DEPTH:
+        return "..."
+    if isinstance(value, dict):
+        items = (f"{_text(key, depth + 1)}: {_text(one, depth + 1)}" for key, one in value.items())
+        return "{" + ", ".join(sorted(items)) + "}"
+    if isinstance(value, set | frozenset):
+        return "{" + ", ".join(sorted(_text(item, depth + 1) for item in value)) + "}"
+    if isinstance(value, list):
+        return "[" + ", ".join(_text(item, depth + 1) for item in value) + "]"
+    return hex(value) if type(value) is int and value.bit_length() > 10_000 else repr(value)

@@ -1,0 +1,228 @@
+"""Compares the answers of two runs: what they printed, and the files that they wrote.
+
+*Expected* is the answer of the fault-free run, and *actual* that of an experiment.  *Repeats* are
+further fault-free answers, which show what varies anyway.  Whatever is left out of a comparison is
+listed with the reason.
+"""
+
+from __future__ import annotations
+
+import os
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from mimetypes import guess_type
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.printed import excerpt_line
+from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file
+from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
+from pyboinc_simulator.answers.lines import Change, LineDifference, compare_lines, shape_of
+
+PRINTED = "what it printed"
+
+_VARIES = "differs from run to run even without faults (a time, a host, random numbers)"
+_MAX_LINES_SHOWN = 4  # of each side
+_CONTEXT_CHARACTERS = 40
+
+_PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
+_CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80")
+"""The first bytes of formats in which equal data has many layouts."""
+
+
+@dataclass(frozen=True)
+class Answer:
+    """What a run produced.
+
+    The first ``progress_lines`` of ``printed`` appeared before the last result was handled.
+    ``printed_earlier`` has the lines of killed masters, and is None if there was no restart.
+    """
+
+    printed: tuple[str, ...] = ()
+    files: Mapping[str, WrittenFile] = field(default_factory=dict)
+    progress_lines: int = 0
+    printed_earlier: tuple[str, ...] | None = None
+
+
+class Difference(NamedTuple):
+    """One thing that differs: a file's name or :data:`PRINTED`, and the lines that show how."""
+
+    where: str
+    change: Change
+    lines: tuple[str, ...]
+
+
+@dataclass
+class Comparison:
+    """What differs, what was compared, and what was not, with the reasons."""
+
+    differences: list[Difference] = field(default_factory=list)
+    compared: list[str] = field(default_factory=list)
+    not_compared: dict[str, str] = field(default_factory=dict)
+    masked: list[str] = field(default_factory=list)
+    """Those keys of ``not_compared`` that vary even without faults."""
+
+    @property
+    def change(self) -> Change:
+        return max((difference.change for difference in self.differences), default=Change.NONE)
+
+    @property
+    def worst(self) -> list[Difference]:
+        return [difference for difference in self.differences if difference.change == self.change]
+
+    @property
+    def lines(self) -> list[str]:
+        """The most serious differences, as they are shown to the user."""
+        return [line for difference in self.worst for line in difference.lines]
+
+    def mask(self, what: str) -> None:
+        self.not_compared[what] = _VARIES
+        self.masked.append(what)
+
+    def add(self, where: str, difference: LineDifference) -> None:
+        if difference.masked is not None:
+            self.mask(f'"{excerpt_line(difference.masked)}" in {where}')
+        if difference.change:
+            heading = f"{where} (- expected, + actual):"
+            lines = heading, *(f"  {line}" for line in show_difference(difference))
+            self.differences.append(Difference(where, difference.change, lines))
+
+
+def compare(expected: Answer, actual: Answer, repeats: Sequence[Answer] = ()) -> Comparison:
+    comparison = Comparison()
+    if expected.printed or actual.printed:
+        comparison.compared.append(PRINTED)
+        if expected.printed != actual.printed:
+            _compare_printed(expected, actual, repeats, comparison)
+    for path in sorted({*expected.files, *actual.files}):
+        _compare_file(path, expected, actual, repeats, comparison)
+    return comparison
+
+
+def final_lines(answer: Answer) -> list[str]:
+    """Return the printed lines without the progress reports, or all if there are no others."""
+    final, progress = _split(answer, _progress_shapes([answer]))
+    return final or progress
+
+
+def _progress_shapes(answers: Iterable[Answer]) -> set[object]:
+    return {shape_of(line) for one in answers for line in one.printed[: one.progress_lines]}
+
+
+def _split(answer: Answer, progress_shapes: set[object]) -> tuple[list[str], list[str]]:
+    """Return the final lines and the progress lines.
+
+    A pool's loop prints its last line after the last result, so lines are classified by shape.
+    """
+    final: list[str] = []
+    progress: list[str] = []
+    for line in answer.printed:
+        (progress if shape_of(line) in progress_shapes else final).append(line)
+    return final, progress
+
+
+def _compare_printed(
+    expected: Answer, actual: Answer, repeats: Sequence[Answer], comparison: Comparison
+) -> None:
+    shapes = _progress_shapes([expected, actual])
+    if actual.printed_earlier is not None:
+        actual = _as_without_restart(expected, actual)
+    parts = [_split(answer, shapes) for answer in (expected, actual, *repeats)]
+    final, progress = (
+        [expand_containers(lines) for lines in one] for one in zip(*parts, strict=True)
+    )
+    comparison.add(PRINTED, compare_lines(final[0], final[1], final[2:]))
+    # Lines that are printed as results arrive are the answer itself, if there is no other.
+    has_other_answer = any(None in shape_of(line) for line in final[0]) or any(
+        _why_it_may_differ(path) is None for path in expected.files
+    )
+    old, new, *others = progress
+    comparison.add(PRINTED, compare_lines(old, new, others, is_progress=has_other_answer))
+
+
+def _as_without_restart(expected: Answer, actual: Answer) -> Answer:
+    """Return the lines of a restarted master that correspond to lines of the *expected* answer.
+
+    It may add remarks such as "resuming", and leave out what a killed master has printed.
+    """
+    shapes = set(map(shape_of, expected.printed))
+    left_out = shapes - set(map(shape_of, actual.printed))
+    lines = [line for line in actual.printed if shape_of(line) in shapes]
+    lines += [line for line in actual.printed_earlier or () if shape_of(line) in left_out]
+    is_complete = shapes <= set(map(shape_of, lines))
+    return Answer(tuple(lines)) if is_complete else actual
+
+
+def _compare_file(
+    path: str, expected: Answer, actual: Answer, repeats: Sequence[Answer], comparison: Comparison
+) -> None:
+    name = excerpt_line(path)
+    old, new, *others = (one.files.get(path, REMOVED) for one in (expected, actual, *repeats))
+    if old == new:
+        comparison.compared.append(name)
+    elif reason := _why_it_may_differ(path):
+        comparison.not_compared[name] = reason
+    elif REMOVED in (old, new):
+        # Names such as out/1700000000.csv are generated; their directory and suffix give them away.
+        varying = [name for one in repeats for name in expected.files.keys() ^ one.files.keys()]
+        if _kind_of_name(path) in map(_kind_of_name, varying):
+            comparison.mask(name)
+        else:
+            text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
+            comparison.compared.append(name)
+            comparison.differences.append(Difference(name, Change.VALUE, (text,)))
+    else:
+        _compare_contents(name, old, new, others, comparison)
+
+
+def _compare_contents(
+    name: str, old: WrittenFile, new: WrittenFile, others: list[WrittenFile], comparison: Comparison
+) -> None:
+    old_lines, new_lines, *other_lines = (
+        None if file.content is None else lines_of_file(file.content)
+        for file in (old, new, *others)
+    )
+    if old_lines is not None and new_lines is not None:
+        comparison.compared.append(name)
+        comparison.add(
+            name, compare_lines(old_lines, new_lines, [one or [] for one in other_lines])
+        )
+    elif any(other != old for other in others):
+        comparison.mask(name)
+    elif old.content and new.content and Counter(old.content) == Counter(new.content):
+        # The records of a binary file are unknown, but reordering them keeps each byte's count.
+        comparison.not_compared[name] = "it has the same bytes in another order"
+    else:
+        is_container = all(
+            (one.content or b"").startswith(_CONTAINER_FORMATS) for one in (old, new)
+        )
+        change = Change.LAYOUT if is_container else Change.VALUE
+        text = f"{name} has other bytes: {new.size:,}, and {old.size:,} were expected"
+        comparison.compared.append(name)
+        comparison.differences.append(Difference(name, change, (text,)))
+
+
+def _kind_of_name(path: str) -> tuple[str, str]:
+    return os.path.dirname(path), Path(path).suffix
+
+
+def _why_it_may_differ(path: str) -> str | None:
+    if LOG_FILE_NAME.search(path):
+        return "a log records what happened, which differs from run to run"
+    if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
+        return "the picture's bytes differ; check whether it looks the same"
+    return None
+
+
+def show_difference(difference: LineDifference) -> Iterator[str]:
+    """Yield a few of the missing and added lines; long ones begin near where they differ."""
+    pairs = zip(*difference.missing[:1], *difference.added[:1], strict=False)
+    common = next((index for index, pair in enumerate(pairs) if len(set(pair)) > 1), 0)
+    start = common - _CONTEXT_CHARACTERS if common > 2 * _CONTEXT_CHARACTERS else 0
+    for sign, lines in ("-", difference.missing), ("+", difference.added):
+        for line in lines[:_MAX_LINES_SHOWN]:
+            yield f"{sign} {'...' if start else ''}{excerpt_line(line[start:])}"
+        if len(lines) > _MAX_LINES_SHOWN:
+            yield f"{sign} and {len(lines) - _MAX_LINES_SHOWN:,} more lines"

@@ -1,0 +1,71 @@
+"""Changes numbers in a job's output, as a faulty or dishonest host would.
+
+A number is named by its path, such as ``output.fit[2]``.  A numeric array counts as one number.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import numpy as np
+
+from pyboinc.worker.slave_faults import parts_of, replace_part
+
+Alteration = Callable[[Any], Any]
+
+ROOT = "output"
+_MAX_DEPTH = 20  # also ends a cycle
+
+
+def far_off(number: Any) -> Any:
+    """Return 50 % more than *number*, in the same type; an integer grows by at least 1."""
+    return number * 1.5 if is_float(number) else number + number // 2 + 1
+
+
+def not_a_number(number: Any) -> Any:
+    return number * math.nan
+
+
+def is_float(number: Any) -> bool:
+    return isinstance(number, float) or getattr(number, "dtype", np.dtype(int)).kind == "f"
+
+
+def _is_number(value: Any) -> bool:
+    if isinstance(value, np.ndarray | np.generic):
+        return bool(value.size) and value.dtype.kind in "iuf"
+    return type(value) in (int, float)
+
+
+def _named_parts(value: Any, path: str) -> Iterator[tuple[Any, str, Any]]:
+    is_indexed = isinstance(value, dict | list | tuple) or hasattr(value, "shape")
+    for key, part in list(parts_of(value).items()):
+        if hasattr(value, "_fields"):  # a named tuple
+            yield key, f"{path}.{value._fields[key]}", part
+        else:
+            yield key, f"{path}[{key!r}]" if is_indexed else f"{path}.{key}", part
+
+
+def numbers_in(value: Any, path: str = ROOT, depth: int = 0) -> Iterator[tuple[str, Any]]:
+    """Yield the path and the value of each number in *value*."""
+    if _is_number(value):
+        yield path, value
+    elif depth < _MAX_DEPTH:
+        for _, part_path, part in _named_parts(value, path):
+            yield from numbers_in(part, part_path, depth + 1)
+
+
+def alter(
+    value: Any, alteration: Alteration, only: str | None = None, path: str = ROOT, depth: int = 0
+) -> Any:
+    """Return *value* with every number altered, or *only* the one at that path; may modify it."""
+    if _is_number(value):
+        return alteration(value) if only in (None, path) else value
+    if depth < _MAX_DEPTH:
+        for key, part_path, part in _named_parts(value, path):
+            if only is None or only.startswith(part_path):
+                altered = alter(part, alteration, only, part_path, depth + 1)
+                if altered is not part:
+                    value = replace_part(value, key, altered)
+    return value

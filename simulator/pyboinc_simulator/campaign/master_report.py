@@ -1,0 +1,172 @@
+"""Observes a simulated master from inside its process, for the checks to explain their findings."""
+
+from __future__ import annotations
+
+import dis
+import io
+import os
+import sys
+import traceback
+from collections.abc import Iterable, Mapping, Sequence
+from types import FrameType
+from typing import Any, NamedTuple
+
+import pyboinc
+from pyboinc.errors import PyboincError
+from pyboinc.users_files import is_users_file
+
+_PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
+_MAX_FILES = 1000
+
+
+class FileUse(NamedTuple):
+    """Where a master first wrote a file, whether it ever appended to it, and whether it read it."""
+
+    location: str
+    is_appended: bool = False
+    is_read: bool = False
+
+
+class Crash(NamedTuple):
+    """An exception that ended a master; it is *deliberate* if the program or PyBOINC raised it."""
+
+    kind: str
+    location: str
+    is_deliberate: bool
+
+
+class MasterReport(NamedTuple):
+    """A master's last message.  The defaults apply if it died without sending one."""
+
+    killed_before: str | None = None
+    """The step before which the simulation kills the master."""
+    steps: Sequence[tuple[str, str, int]] = ()
+    """The fields of a ``StepCount`` for each kind of step that the master reached."""
+    files_outside: Sequence[str] = ()
+    """The files that the master opened for writing outside its directory."""
+    files_used: Mapping[str, Sequence[Any]] = {}
+    """The fields of a :class:`FileUse` for each file that it wrote, by absolute path."""
+    warnings: Sequence[str] = ()
+    handler: str = ""
+    """The file and line of ``handle_result``."""
+    progress_bytes: int = 0
+    """How much it had printed when the last result was handled."""
+    crash: Sequence[Any] | None = None
+    """The fields of a :class:`Crash`."""
+    reads_stdin: bool = False
+
+
+class _EmptyInput(io.RawIOBase):
+    """An empty standard input that notices being read."""
+
+    was_read = False
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, _: Any) -> int:
+        self.was_read = True
+        return 0
+
+    def fileno(self) -> int:
+        return 0
+
+
+class MasterObserver:
+    """Collects a :class:`MasterReport` for the program in the current directory."""
+
+    def __init__(self) -> None:
+        self._directory = os.getcwd()
+        self._written: dict[str, FileUse] = {}
+        self._read: set[object] = set()
+        self._warnings: list[str] = []
+        self._handler = ""
+        self._progress_bytes = 0
+        self._crash: Crash | None = None
+        self._stdin = _EmptyInput()
+        sys.stdin = io.TextIOWrapper(io.BufferedReader(self._stdin))
+
+    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event == "open" and isinstance(arguments[0], str | os.PathLike):
+            path, _, flags = arguments
+            if flags & (os.O_WRONLY | os.O_RDWR):
+                self._on_write(path, bool(flags & os.O_APPEND))
+            elif ".pyboinc/" not in os.fspath(path):
+                self._read.add(path)
+        elif event == "sqlite3.connect" and isinstance(arguments[0], str | os.PathLike):
+            self._on_write(arguments[0], False)
+        elif event == "os.rename":
+            self._on_write(arguments[0], False)
+            self._on_write(arguments[1], False)
+        elif event == "os.remove":
+            self._on_write(arguments[0], False)
+        elif event == "pyboinc.warning":
+            self._warnings.append(arguments[0])
+        elif event == "pyboinc.handler" and (code := getattr(arguments[0], "__code__", None)):
+            self._handler = self._location(code.co_filename, code.co_firstlineno)
+
+    def _on_write(self, path: Any, appends: bool) -> None:
+        if len(self._written) < _MAX_FILES and (location := self._callers_location()):
+            name = os.path.abspath(os.fsdecode(path))
+            use = self._written.get(name, FileUse(location))
+            self._written[name] = (
+                FileUse(location, True) if appends and not use.is_appended else use
+            )
+
+    def _callers_location(self) -> str:
+        """Return the user's line that caused the current operation; "" if PyBOINC caused it."""
+        frame: FrameType | None = sys._getframe(3)
+        while frame is not None and not frame.f_code.co_filename.startswith(_PACKAGE):
+            if location := self._location(frame.f_code.co_filename, frame.f_lineno):
+                return location
+            frame = frame.f_back
+        return ""
+
+    def _location(self, file: str, line: int | None) -> str:
+        is_users = os.path.isabs(file) and is_users_file(file)
+        return f"{os.path.relpath(file, self._directory)}:{line}" if is_users else ""
+
+    def mark_progress(self) -> None:
+        """Note that all that was printed so far came before a result was handled."""
+        if sys.__stdout__ is not None and not sys.__stdout__.closed:
+            sys.__stdout__.flush()
+            self._progress_bytes = os.lseek(1, 0, os.SEEK_CUR) if _is_seekable(1) else 0
+
+    def note_crash(self, error: BaseException) -> None:
+        frames = list(traceback.walk_tb(error.__traceback__))
+        locations = [self._location(frame.f_code.co_filename, line) for frame, line in frames]
+        is_deliberate = isinstance(error, PyboincError) or _was_raised_by_user(error)
+        location = next(filter(None, reversed(locations)), "")
+        self._crash = Crash(type(error).__name__, location, is_deliberate)
+
+    def report(
+        self, killed_before: str | None, steps: list[tuple[str, str, int]], outside: Iterable[str]
+    ) -> MasterReport:
+        read = {os.path.abspath(os.fsdecode(path)) for path in list(self._read)}  # type: ignore[arg-type]  # paths
+        files = {
+            path: tuple(use._replace(is_read=path in read))
+            for path, use in list(self._written.items())
+        }
+        crash = tuple(self._crash) if self._crash else None
+        return MasterReport(
+            *(killed_before, steps, list(outside), files, self._warnings, self._handler),
+            *(self._progress_bytes, crash, self._stdin.was_read),
+        )
+
+
+def _is_seekable(descriptor: int) -> bool:
+    try:
+        os.lseek(descriptor, 0, os.SEEK_CUR)
+    except OSError:  # the program has redirected it
+        return False
+    return True
+
+
+def _was_raised_by_user(error: BaseException) -> bool:
+    """Whether a ``raise`` or ``assert`` statement of the user's is the origin of *error*."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        trace = trace.tb_next
+    if trace is None or not is_users_file(trace.tb_frame.f_code.co_filename):
+        return False
+    return dis.opname[trace.tb_frame.f_code.co_code[trace.tb_lasti]] == "RAISE_VARARGS"

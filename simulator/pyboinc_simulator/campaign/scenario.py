@@ -1,0 +1,148 @@
+"""A *scenario* scripts a run: "job 3 returns a wrong output, then the master is killed at its end".
+
+The same text describes a finding, is the value of ``--scenario``, and is written in tests.  Jobs
+are numbered from 0 in the order in which the program submits them.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from difflib import get_close_matches
+from enum import Enum
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.faults import ACCOMPANYING_KINDS, ENDING_KINDS
+from pyboinc.typed.spelling import suggest_name
+from pyboinc_simulator.probes.probe import Interruption, Probe, Step, Trait
+
+
+class Kind(Enum):
+    """What can happen in a scenario; the value is how it is written."""
+
+    REVERSED = "results arrive in reverse order"
+    SHUFFLED = "results arrive in shuffled order {number}"
+    FIRST = "job {job} arrives first"
+    LAST = "job {job} arrives last"
+    KILLED = "the master is killed after {number} results"
+    KILLED_AT_END = "the master is killed at its end"
+    FAILS = "job {job} fails"
+    FAULT = "job {job} meets the fault {name}"
+    WRONG = "job {job} returns a wrong output"
+    NAN = "job {job} returns NaN as {name}"
+    FAR_OFF = "job {job} returns 50 % more as {name}"
+    RESUMED_BEFORE = "job {job} is resumed before {name} {number}"
+    RESUMED_AFTER = "job {job} is resumed after {name} {number}"
+    HOST = "job {job} runs on a host with {name}"
+    ALONE = "job {job} runs alone"
+    # These show what in an answer varies by itself, and whether the rest depends on the results.
+    OTHER_HOSTS = "jobs run later and on other hosts"
+    OTHER_SEEDS = "the master draws other random numbers"
+    ALL_WRONG = "every job returns other numbers"
+
+
+ORDER_KINDS = frozenset({Kind.REVERSED, Kind.SHUFFLED, Kind.FIRST, Kind.LAST})
+KILL_KINDS = frozenset({Kind.KILLED, Kind.KILLED_AT_END})
+PROBE_KINDS = frozenset({Kind.RESUMED_BEFORE, Kind.RESUMED_AFTER, Kind.HOST, Kind.ALONE})
+
+_STEPS = Step.CHECKPOINT, Step.WRITE
+_NAMES: dict[Kind, Iterable[str]] = {
+    Kind.FAULT: (*ENDING_KINDS, *ACCOMPANYING_KINDS),
+    Kind.RESUMED_BEFORE: _STEPS,
+    Kind.RESUMED_AFTER: _STEPS,
+    Kind.HOST: tuple(Trait),
+}
+
+_SEPARATOR_PATTERN = re.compile(
+    r"\s*(?:[;,]|\bthen\b)\s*(?=job |(?:the )?master |results |every |jobs |then |$)"
+)
+_SPELLINGS = {
+    r"^master ": "the master ",
+    r"^the master dies ": "the master is killed ",
+    r" result$": " results",
+    r"shuffled order$": "shuffled order 1",
+    r" is wrong$": " returns a wrong output",
+    r" fails for good$": " fails",
+}
+_FIELD_PATTERNS = {"job": r"(?P<job>\d+)", "number": r"(?P<number>\d+)", "name": r"(?P<name>.+)"}
+
+
+@dataclass(frozen=True)
+class Event:
+    """One thing that happens, with the values for the fields of its *kind*."""
+
+    kind: Kind
+    job: int | None = None
+    number: int = 0
+    name: str = ""
+
+    def __str__(self) -> str:
+        text = self.kind.value.format(job=self.job, number=self.number, name=self.name)
+        return text.replace("after 1 results", "after 1 result")
+
+
+@dataclass(frozen=True)
+class Scenario:
+    """The *events* of a run.  Without any, all jobs succeed and arrive in order."""
+
+    events: tuple[Event, ...] = ()
+
+    @classmethod
+    def of(cls, *events: Event) -> Scenario:
+        return cls(events)
+
+    @classmethod
+    def parse(cls, text: str) -> Scenario:
+        """Read events separated by commas, semicolons or "then"; raises ``ConfigurationError``."""
+        phrases = filter(None, _SEPARATOR_PATTERN.split(" ".join(text.split())))
+        events = tuple(map(_parse_event, phrases))
+        if not events:
+            raise ConfigurationError('the scenario is empty; write one like "job 3 fails"')
+        return cls(events)
+
+    def __str__(self) -> str:
+        return ", then ".join(map(str, self.events))
+
+    def __iter__(self) -> Iterator[Event]:
+        return iter(self.events)
+
+    def find(self, *kinds: Kind, job: int | None = None) -> list[Event]:
+        """Return the events of these *kinds*, for one *job* if that is given."""
+        return [one for one in self.events if one.kind in kinds and job in (None, one.job)]
+
+    @property
+    def jobs(self) -> list[int]:
+        return list(dict.fromkeys(event.job for event in self.events if event.job is not None))
+
+    def probe_of(self, job: int) -> Probe | None:
+        """Return how *job* must be run; None if it is run like any other."""
+        events = self.find(*PROBE_KINDS, job=job)
+        traits = tuple(event.name for event in events if event.kind is Kind.HOST)
+        interruptions = tuple(
+            Interruption(event.name, event.number, event.kind is Kind.RESUMED_AFTER)
+            for event in events
+            if event.kind in (Kind.RESUMED_BEFORE, Kind.RESUMED_AFTER)
+        )
+        return Probe(traits, interruptions) if events else None
+
+
+def _parse_event(phrase: str) -> Event:
+    text = phrase
+    for spelling, standard in _SPELLINGS.items():
+        text = re.sub(spelling, standard, text)
+    for kind in Kind:
+        if match := re.fullmatch(kind.value.format(**_FIELD_PATTERNS), text):
+            fields = match.groupdict()
+            name, job = fields.get("name", ""), fields.get("job")
+            if kind in _NAMES and name not in _NAMES[kind]:
+                raise ConfigurationError(f'"{phrase}": {suggest_name(name, _NAMES[kind])}')
+            return Event(
+                kind, None if job is None else int(job), int(fields.get("number", 0)), name
+            )
+    forms = [kind.value.format(job="N", number="K", name="NAME") for kind in Kind]
+    nearest = get_close_matches(phrase, forms, n=1, cutoff=0)[0]
+    raise ConfigurationError(
+        f'"{phrase}" is not an event of a scenario; did you mean "{nearest}"? docs/simulate.md '
+        "lists them all"
+    )

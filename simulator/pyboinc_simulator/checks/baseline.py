@@ -1,0 +1,250 @@
+"""The check *baseline*: the program works when nothing goes wrong, as it does locally."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.master.slave_reports import note_on_seeds
+from pyboinc.printed import pluralize, shorten_list
+from pyboinc_simulator.answers.as_lines import lines_of_output
+from pyboinc_simulator.answers.compare import compare
+from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.simulated_run import Run
+from pyboinc_simulator.checks import portability
+from pyboinc_simulator.checks.experiments import (
+    Experiments,
+    OutOfTime,
+    end_of_stderr,
+    exit_text,
+)
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
+from pyboinc_simulator.checks.job_experiments import JobExperiments, line_at_fault
+from pyboinc_simulator.probes.probe import Probe
+
+NAME = "baseline"
+
+_PYBOINC_EXIT_CODES = range(1, 5)
+"""PyBOINC's exit codes for a master that has failed.  Others are the program's own."""
+
+_DIFFERS, _NOT_COMPARED = UNSTEADY_TITLES = (
+    "the answer differs from one run to the next",
+    "the answer could not be compared",
+)
+
+_MAX_NAMES_SHOWN = 5
+_MAX_JOBS_SEARCHED = 30
+
+_MISSING_FILE_ADVICE = (
+    "A simulation runs the program in a copy of its directory. Put the files that it reads "
+    "there, and open them by a relative path or with Path(__file__).with_name(...); other "
+    "files are copied only if its source or its arguments name them"
+)
+
+_STDIN_ADVICE = (
+    "It reads standard input, which is empty in a simulation because the program is run many "
+    "times; let it take that from a file, or from arguments after --"
+)
+
+
+def has_worked(run: Run) -> bool:
+    """Whether *run* is something to compare other runs with."""
+    code = run.last_exit.exit_code
+    return code >= 0 and code not in _PYBOINC_EXIT_CODES
+
+
+def require_jobs(experiments: Experiments) -> None:
+    """Raise ``ConfigurationError`` if the program gives a simulation nothing to work with."""
+    baseline, program = experiments.baseline, experiments.options.program
+    ended = baseline.last_exit
+    if ended.report.reads_stdin and not (baseline.calls and has_worked(baseline)):
+        raise ConfigurationError(f"{program} cannot be simulated. {_STDIN_ADVICE}")
+    said = "\n".join(
+        ["it said:", *(end_of_stderr(ended.stderr) or ["  nothing"]), *_advice(baseline)]
+    )
+    if not baseline.contacted_project:
+        how = "before it called pyboinc_master"
+        if has_worked(baseline):
+            how = "and never called pyboinc_master (or asks for another backend itself)"
+        raise ConfigurationError(
+            f"{program} ended with exit code {ended.exit_code} {how}, so there is nothing to "
+            f"simulate; {said}"
+        )
+    if has_worked(baseline) and not baseline.calls:
+        raise ConfigurationError(
+            f"{program} made no job, so there is nothing to simulate. If it skips work whose "
+            "results are in its directory, simulate it in a copy without them"
+        )
+
+
+def _advice(run: Run) -> list[str]:
+    crash = run.last_exit.crash
+    return [_MISSING_FILE_ADVICE] if crash and crash.kind == FileNotFoundError.__name__ else []
+
+
+def run(experiments: Experiments, result: CheckResult) -> None:
+    baseline = experiments.baseline
+    compared = shorten_list(compare(baseline.answer, baseline.answer).compared, _MAX_NAMES_SHOWN)
+    result.exercised.append(f"{pluralize(len(baseline.calls), 'job')} without faults")
+    result.add(_failed_job(experiments) or _failed_program(baseline))
+    experiments.campaign.slaves.finish_seed_records()
+    seeds = (
+        None if baseline.uses_executor else note_on_seeds(experiments.campaign.slaves.seeds_file)
+    )
+    for warning in filter(None, [*baseline.last_exit.report.warnings, seeds]):
+        result.add(Finding(NAME, Severity.WARNING, warning))
+    if not has_worked(baseline):
+        return
+    if compared:
+        result.exercised.append(f"compares {compared}")
+    else:
+        title = "the program prints and writes nothing, so no check can compare its answer"
+        result.add(
+            Finding(NAME, Severity.WARNING, title, fix="Print the answer, or write it to a file")
+        )
+    if baseline.last_exit.report.reads_stdin:
+        result.not_checked.append(_STDIN_ADVICE)
+    if outside := shorten_list(baseline.files_outside, _MAX_NAMES_SHOWN):
+        result.not_checked.append(
+            f"{outside}: outside the program's directory, so every run writes it for real, and it "
+            "is not compared"
+        )
+    if baseline.uses_executor:
+        with experiments.outside_budget():
+            result.add(_compare_with_local_run(experiments))
+        result.exercised.append("the same calls in a local pool")
+
+
+def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    """Run the job of *scenario* alone, where a debugger can stop it."""
+    jobs = JobExperiments(experiments)
+    job = jobs.job_of(scenario)
+    jobs.probe(job, scenario.probe_of(job) or Probe())
+    return _failed_job(experiments, job) if job in experiments.baseline.failures else None
+
+
+def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | None:
+    """Report *job*, or the first one that has failed, also if the project has not given it up."""
+    baseline, jobs = experiments.baseline, JobExperiments(experiments)
+    if not baseline.failures:
+        return None
+    job = min(baseline.failures) if job is None else job
+    failure, count = baseline.failures[job], len(baseline.failures)
+    evidence = end_of_stderr(failure.stderr or failure.cause)
+    fix = "Make the slave work for this input, or do not submit it"
+    if jobs.exit_of(job).output_file is not None:  # so the validator has refused it
+        evidence = (*(f"  {line}" for line in lines_of_output(jobs.output_of(job))[:3]), *evidence)
+        fix = "If this output is right, let validate in app_types.py accept it; else fix the slave"
+    elif jobs.exit_of(job).reached_limit:
+        fix = "Raise the limit, or let the job use less"
+    title = (
+        f"{count} of {pluralize(len(baseline.calls), 'job')} fail{'s' * (count == 1)} on every host"
+    )
+    cause = failure.cause
+    if has_worked(baseline):
+        cause += "; the program goes without that result, and ends as if nothing were missing"
+    return Finding(
+        *(NAME, Severity.ERROR, title, Scenario.of(Event(Kind.ALONE, job))),
+        evidence=(f"{jobs.describe(job)}:", *evidence),
+        location=line_at_fault(failure.stderr),
+        cause=cause,
+        fix=fix,
+    )
+
+
+def _failed_program(baseline: Run) -> Finding | None:
+    ended = baseline.last_exit
+    if has_worked(baseline):
+        return None
+    return Finding(
+        *(
+            NAME,
+            Severity.ERROR,
+            f"without faults the program ends with {exit_text(ended.exit_code)}",
+        ),
+        evidence=("it said:", *end_of_stderr(ended.stderr)),
+        location=ended.crash.location if ended.crash else "",
+        fix=next(iter(_advice(baseline)), "Fix that first: the other checks need a run that works"),
+    )
+
+
+def _compare_with_local_run(experiments: Experiments) -> Finding | None:
+    """Compare a pool on volunteers with a local one, whose calls have the user's files."""
+    local = _local_run(experiments)
+    if local.last_exit.exit_code != experiments.baseline.last_exit.exit_code:
+        title = f"locally the program ends with {exit_text(local.last_exit.exit_code)}"
+        return Finding(NAME, Severity.ERROR, title, evidence=end_of_stderr(local.last_exit.stderr))
+    if experiments.judge(local).change is not Change.VALUE:
+        return None
+    # What varies on either side, such as a time or a process ID, is left out.
+    baseline, again = experiments.baseline.answer, _local_run(experiments).answer
+    comparison = compare(
+        local.answer, replace(baseline, printed_earlier=local.answer.printed), [again]
+    )
+    if comparison.change is not Change.VALUE:
+        return None
+    with suppress(OutOfTime):  # locally, calls end in any order: that is for another check
+        if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is Change.VALUE:
+            return None
+    finding = Finding(
+        *(NAME, Severity.ERROR, "the answer on volunteers is not the one that you get locally"),
+        evidence=tuple(comparison.lines),
+        cause="a call returns something else where it has only what was sent with it",
+        fix="Pass what the function needs as arguments, or name its files in include=[...]",
+    )
+    jobs = JobExperiments(experiments)
+    with suppress(OutOfTime):
+        for job in range(min(len(jobs.calls), _MAX_JOBS_SEARCHED)):
+            if missed := portability.find_missed_file(experiments, job):
+                return replace(
+                    finding, location=missed.location, cause=missed.cause, fix=missed.fix
+                )
+    return finding
+
+
+def _local_run(experiments: Experiments) -> Run:
+    """Run a pool locally.  Leave out what its calls print and write, which stays on a volunteer."""
+    local, on_volunteers = experiments.campaign.run_locally(), experiments.baseline.answer
+    experiments.note_new_run()
+    files = {name: file for name, file in local.answer.files.items() if name in on_volunteers.files}
+    return replace(local, answer=replace(local.answer, files=files, printed_earlier=()))
+
+
+def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
+    """After all other checks: report it if what they had to leave out is the answer itself."""
+    result.not_checked += [f"{name}: {why}" for name, why in experiments.not_compared.items()]
+    if not experiments.masked:
+        return
+    masked = tuple(experiments.masked)[:_MAX_NAMES_SHOWN]
+    state = [
+        (name, use)
+        for repeat in experiments.repeats
+        for name, use in repeat.files_used.items()
+        if use.is_read and name in repeat.files_outside
+    ]
+    with experiments.outside_budget(), suppress(OutOfTime):
+        wrong = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG)))
+        is_compared = bool(wrong.change) or wrong.run is None or not wrong.run.wrong
+        if state:
+            name, use = state[0]
+            finding = Finding(
+                *(NAME, Severity.WARNING if is_compared else Severity.ERROR),
+                _DIFFERS,
+                evidence=masked,
+                location=use.location,
+                cause=f"the program reads {name}, which an earlier run of it has written",
+                fix="Compute the answer from the results alone: a restarted master gets them all",
+            )
+            result.add(finding)
+        elif not is_compared:
+            finding = Finding(
+                *(NAME, Severity.WARNING, _NOT_COMPARED),
+                evidence=masked,
+                cause=(
+                    "it differs in every run, and the rest stays the same if all results are wrong"
+                ),
+                fix="Seed the program's random numbers, and keep times out of inputs and results",
+            )
+            result.add(finding)

@@ -1,0 +1,227 @@
+"""Runs the user's program under a scenario, and says whether its answer is still the baseline's.
+
+A difference is believed only after the baseline has been repeated: later and on other hosts, with
+other random numbers, and once more at the end.  What differs there varies by itself.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
+
+from pyboinc.errors import PyboincError
+from pyboinc.printed import excerpt
+from pyboinc_simulator.answers.compare import Comparison, compare
+from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.campaign.campaign import Campaign
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.simulated_run import Run
+from pyboinc_simulator.campaign.watchdog import NoEnd
+from pyboinc_simulator.checks.findings import Severity
+from pyboinc_simulator.checks.options import Options
+
+MIN_TIME_BUDGET = 30.0
+
+_STDERR_LINES_SHOWN = 20
+
+_SLOWDOWN, _GRACE_SECONDS = 10, 20.0
+"""An experiment is stuck if it is silent for so many times the baseline's time, and the grace."""
+
+_JOB_GROWTH, _SPARE_JOBS = 10, 1000
+
+_NOISE = Scenario.of(Event(Kind.OTHER_HOSTS)), Scenario.of(Event(Kind.OTHER_SEEDS))
+
+_USELESS_ADVICE_PATTERN = re.compile(
+    r"^  replay: .*\n"
+    r"| \(try it here: pyboinc replay .*?\)"
+    r"|^.*: pyboinc rerun .*(\nand then: .*)?",
+    re.MULTILINE,
+)
+"""Matches commands suggested on stderr that need the job directory, which a run deletes."""
+
+
+class OutOfTime(PyboincError):
+    """The time budget does not allow another experiment."""
+
+
+@dataclass(frozen=True)
+class Trial:
+    """A *run* and how its answer compares with the baseline's; *run* is None if it did not end.
+
+    *breakage* has the lines that show how it broke, and is empty if it ended as the baseline did.
+    """
+
+    run: Run | None
+    comparison: Comparison = field(default_factory=Comparison)
+    breakage: tuple[str, ...] = ()
+
+    @property
+    def change(self) -> Change:
+        return Change.VALUE if self.breakage else self.comparison.change
+
+    @property
+    def severity(self) -> Severity:
+        return Severity.ERROR if self.change is Change.VALUE else Severity.WARNING
+
+    @property
+    def evidence(self) -> tuple[str, ...]:
+        return self.breakage or tuple(self.comparison.lines)
+
+    @property
+    def effect(self) -> str:
+        """What has happened, as the beginning of a finding's title."""
+        return "the run breaks" if self.breakage else _EFFECTS[self.change]
+
+    @property
+    def location(self) -> str:
+        """The line that crashed or wrote a file that differs, or else the result handler."""
+        if self.run is None:
+            return ""
+        ended = self.run.last_exit
+        files = (self.run.files_used.get(one.where) for one in self.comparison.worst)
+        candidates = [ended.crash.location if ended.crash and self.breakage else ""]
+        candidates += [use.location for use in files if use is not None]
+        return next(filter(None, candidates), ended.report.handler)
+
+
+_EFFECTS = {
+    Change.NONE: "nothing changes",
+    Change.POSITION: "values change places",
+    Change.ROUNDING: "a float loses digits",
+    Change.LAYOUT: "a binary file changes",
+    Change.VALUE: "the answer changes",
+}
+
+
+class Experiments:
+    """The experiments of one command on *campaign*.  They share a time budget."""
+
+    def __init__(self, options: Options, campaign: Campaign) -> None:
+        self.options = options
+        self.campaign = campaign
+        campaign.keep = options.keep
+        campaign.watchdog.timeout, campaign.watchdog.max_jobs = options.timeout, None
+        with self.debugging(options.select == ("baseline",) and options.scenario is None):
+            self.baseline = campaign.baseline()
+        self.not_compared: dict[str, str] = {}
+        """All that any comparison has left out, with the reasons."""
+        self.masked: dict[str, None] = {}
+        """Those of them that vary by themselves, as an ordered set."""
+        self.repeats: list[Run] = []
+        self.budget = options.time_budget or max(MIN_TIME_BUDGET, self.baseline.seconds)
+        self._deadline = time.monotonic() + self.budget
+        self._run_seconds = 0.0  # of the latest run, in which jobs came from the cache
+        self._has_new_run = False  # since the latest repeat
+        self._runs: dict[tuple[Scenario, frozenset[str]], Run] = {}
+
+    def require_time(self, seconds: float) -> None:
+        """Raise :class:`OutOfTime` unless the budget has *seconds* left."""
+        if self.options.scenario is None and time.monotonic() + seconds > self._deadline:
+            raise OutOfTime
+
+    @contextmanager
+    def outside_budget(self) -> Iterator[None]:
+        began = time.monotonic()
+        try:
+            yield
+        finally:
+            self._deadline += time.monotonic() - began
+
+    @contextmanager
+    def debugging(self, is_on: bool) -> Iterator[None]:
+        """Let a ``breakpoint()`` stop the runs in the body if *is_on*, for as long as it takes."""
+        slaves, watchdog = self.campaign.slaves, self.campaign.watchdog
+        before = slaves.debugger, watchdog.timeout
+        if is_on and self.options.debugger is not None:
+            slaves.debugger, watchdog.timeout = self.options.debugger, None
+        try:
+            yield
+        finally:
+            slaves.debugger, watchdog.timeout = before
+
+    def attempt(self, scenario: Scenario, undone: Collection[str] = ()) -> Trial:
+        """Run *scenario* and judge it.  The files *undone* are restored before each restart."""
+        try:
+            return self.judge(self.run(scenario, undone))
+        except NoEnd as error:
+            return Trial(None, breakage=(f"it does not end: {error.cause}",))
+
+    def run(self, scenario: Scenario, undone: Collection[str] = ()) -> Run:
+        key = scenario, frozenset(undone)
+        if key not in self._runs:
+            self.require_time(self._run_seconds)
+            with self._bounded(), self.debugging(scenario == self.options.scenario and not undone):
+                self._runs[key] = self.campaign.run_scenario(scenario, undone)
+            self._run_seconds = self._runs[key].seconds
+            self.note_new_run()
+        return self._runs[key]
+
+    def note_new_run(self) -> None:
+        """Note that a run has ended, so that the clock has advanced since the latest repeat."""
+        self._has_new_run = True
+
+    @contextmanager
+    def _bounded(self) -> Iterator[None]:
+        """End the run in the body once it is far longer than the baseline."""
+        watchdog = self.campaign.watchdog
+        patience = _GRACE_SECONDS + _SLOWDOWN * self.baseline.seconds
+        before = watchdog.timeout, watchdog.max_jobs
+        watchdog.timeout = min(self.options.timeout, patience)
+        watchdog.max_jobs = _SPARE_JOBS + _JOB_GROWTH * len(self.baseline.calls)
+        try:
+            yield
+        finally:
+            watchdog.timeout, watchdog.max_jobs = before
+
+    def judge(self, run: Run, more_repeats: Collection[Run] = ()) -> Trial:
+        expected, actual = self.baseline.last_exit, run.last_exit
+        if expected.exit_code != actual.exit_code:
+            summary = f"it ends with {exit_text(actual.exit_code)}"
+            if expected.exit_code:
+                summary += f", and should with {exit_text(expected.exit_code)}"
+            comparison = compare(self.baseline.answer, run.answer)
+            return Trial(run, comparison, (f"{summary}:", *end_of_stderr(actual.stderr)))
+        while True:
+            repeats = [one.answer for one in (*self.repeats, *more_repeats)]
+            comparison = compare(self.baseline.answer, run.answer, repeats)
+            if not comparison.change or not self._repeat_baseline():
+                break
+        self.not_compared |= comparison.not_compared
+        self.masked |= dict.fromkeys(comparison.masked)
+        return Trial(run, comparison)
+
+    def _repeat_baseline(self) -> bool:
+        """Add one more repeat; return False if it could not show anything new."""
+        if len(self.repeats) >= len(_NOISE) and not self._has_new_run:
+            return False
+        scenario = _NOISE[len(self.repeats)] if len(self.repeats) < len(_NOISE) else Scenario()
+        repeat = self.baseline
+        with suppress(NoEnd), self._bounded():
+            repeat = self.campaign.run_scenario(scenario)
+        has_worked = repeat.last_exit.exit_code == self.baseline.last_exit.exit_code
+        # Only the latest plain repeat is needed: it is the one that came after all other runs.
+        self.repeats[len(_NOISE) :] = [repeat if has_worked else self.baseline]
+        self._has_new_run = False
+        return True
+
+    def still_shows(self, scenario: Scenario, change: Change) -> bool:
+        """Whether *scenario* shows a *change* that is confirmed already, and needs no repeat."""
+        try:
+            run = self.run(scenario)
+        except NoEnd:
+            return True
+        self._has_new_run = False
+        return self.judge(run).change >= change
+
+
+def exit_text(code: int) -> str:
+    return f"exit code {code}" if code >= 0 else f"signal {-code}"
+
+
+def end_of_stderr(stderr: str) -> tuple[str, ...]:
+    """Return the last lines of *stderr*, indented, without advice that needs a job directory."""
+    lines = _USELESS_ADVICE_PATTERN.sub("", stderr).rstrip().splitlines()
+    return tuple(f"  {excerpt(line)}".rstrip() for line in lines[-_STDERR_LINES_SHOWN:])

@@ -1,0 +1,82 @@
+"""The check *failed-job*: a job that fails for good does not change the answer unnoticed.
+
+A program may stop, make up for the job, or go without it and say so.  All of these pass.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from pyboinc.errors import PyboincError
+from pyboinc_simulator.answers.as_lines import lines_of_file
+from pyboinc_simulator.answers.lines import Change, shape_of, words_of
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.simulated_run import Run
+from pyboinc_simulator.checks.experiments import Experiments
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
+
+NAME = "failed-job"
+
+
+def run(experiments: Experiments, result: CheckResult) -> None:
+    # Not an early job: in a large pool those have many calls, and are retried in halves.
+    count = len(experiments.baseline.calls)
+    job = max(count // 2, count - 50)
+    result.add(examine(experiments, Scenario.of(Event(Kind.FAILS, job))))
+    result.exercised.append(f"job {job} fails for good")
+
+
+def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    try:
+        run = experiments.run(scenario)
+    except PyboincError:
+        run = None
+    crash = run.last_exit.crash if run else None
+    if run is not None and run.last_exit.exit_code != experiments.baseline.last_exit.exit_code:
+        if crash is None or crash.is_deliberate:
+            return None
+    elif run is not None and _mentions_failure(experiments.baseline, run):
+        return None
+    trial = experiments.attempt(scenario)
+    if trial.change is not Change.VALUE:
+        return None
+    if trial.breakage:
+        return Finding(
+            *(NAME, Severity.WARNING, "the run breaks when a job fails for good", scenario),
+            *(trial.evidence, trial.location),
+            cause=(
+                "the program catches the failure, but that code, or what follows, needs the result"
+            ),
+            fix="Stop at the failure, submit the job again, or let the rest do without its result",
+        )
+    return Finding(
+        *(
+            NAME,
+            Severity.WARNING,
+            "a job that fails for good changes the answer silently",
+            scenario,
+        ),
+        *(trial.evidence, trial.location),
+        cause="the program catches the failure, goes on as if the job had no result or a made-up "
+        "one, and ends normally without a word about it",
+        fix="Let JobsFailed stop the program, compute the job locally, or report what is missing",
+    )
+
+
+def _mentions_failure(baseline: Run, run: Run) -> bool:
+    """Whether *run* says anything that the baseline does not, or counts one job more or less."""
+    before, now = _all_lines(baseline), _all_lines(run)
+    if set(map(shape_of, now)) - set(map(shape_of, before)):
+        return True
+    old, new = (
+        Counter(word for line in lines for word in words_of(line)) for lines in (before, now)
+    )
+    gone, come, jobs = old - new, new - old, len(baseline.calls)
+    return ("0" in gone and "1" in come) or (str(jobs) in gone and str(jobs - 1) in come)
+
+
+def _all_lines(run: Run) -> list[str]:
+    lines = [*run.answer.printed, *run.last_exit.stderr.splitlines()]
+    for name, file in run.answer.files.items():
+        lines += [name, *(lines_of_file(file.content or b"") or ())]
+    return lines

@@ -1,0 +1,269 @@
+"""The check *faults*: the answer is the same on volunteers with the faults that the user asks for.
+
+A :class:`Case` specifies one run: a seed, and the steps at which the master is killed.  If a run
+differs, what its master has experienced is written as a scenario and shrunk.  The check whose
+subject remains then explains it.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from typing import Any
+
+from pyboinc.config.readers import format_value
+from pyboinc.printed import pluralize
+from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.campaign.kill_points import KillPoint, choose_kill_points
+from pyboinc_simulator.campaign.scenario import KILL_KINDS, ORDER_KINDS, Event, Kind, Scenario
+from pyboinc_simulator.campaign.simulated_run import Run
+from pyboinc_simulator.campaign.volunteers import Volunteers
+from pyboinc_simulator.checks import master_restart, order
+from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, Trial
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
+from pyboinc_simulator.checks.options import Options
+from pyboinc_simulator.checks.shrink import shrink
+from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
+from pyboinc_simulator.volunteers.availability import DAY
+
+NAME = "faults"
+
+_MAX_RUNS_LISTED = 5
+_MAX_RUNS_EXPLAINED = 3
+_MAX_SEEDS_SEARCHED = 10_000
+
+
+@dataclass(frozen=True)
+class Case:
+    """A run: its seed, the number of random kills, and the step numbers of deliberate ones."""
+
+    seed: int
+    master_crashes: int = 0
+    crash_at: tuple[int, ...] = ()
+
+    def flags(self) -> list[str]:
+        flags = ["--select", NAME, "--seed", str(self.seed)]
+        if self.master_crashes:
+            flags += ["--master-crashes", str(self.master_crashes)]
+        for step in self.crash_at:
+            flags += ["--crash-at", str(step)]
+        return flags
+
+
+@dataclass(frozen=True)
+class Verdict:
+    """A finished *run* of a *case*, and its *trial* against the baseline.
+
+    It *is_extra* if the user has not asked for its seed: no fault struck with those they asked for.
+    """
+
+    case: Case
+    run: Run
+    trial: Trial
+    is_extra: bool = False
+
+    def __str__(self) -> str:
+        kills = [
+            "at its end" if step == "end" else f"at step {number}"  # the run may be shorter
+            for number, step in zip(self.case.crash_at, self.run.kill_steps, strict=False)
+        ]
+        killed = f", killed {', '.join(kills)}" if kills else ""
+        return f"seed {self.case.seed}{killed}"
+
+    @property
+    def is_same(self) -> bool:
+        return self.trial.change is not Change.VALUE
+
+    @property
+    def not_compared(self) -> dict[str, str]:
+        reason = "not in the program's directory, so all runs share it"
+        return self.trial.comparison.not_compared | dict.fromkeys(self.run.files_outside, reason)
+
+    def as_dict(self, options: Options) -> dict[str, Any]:
+        """Return the entry for this run in the ``--json`` output."""
+        run = self.run
+        return {
+            "seed": self.case.seed,
+            "same": self.is_same,
+            "exit_code": run.last_exit.exit_code,
+            "days": round(run.time / DAY, 6),
+            "jobs": len(run.calls),
+            "failed": len(run.failures),
+            "retries": run.retries,
+            "wrong_accepted": len(run.wrong),
+            "faults": dict(sorted(run.faults.items())),
+            "killed_before": run.kill_steps,
+            "differences": [] if self.is_same else list(self.trial.evidence),
+            "compared": self.trial.comparison.compared,
+            "not_compared": self.not_compared,
+            "repeat": options.command(self.case.flags()),
+        }
+
+
+def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> list[Verdict]:
+    """Perform the requested runs, in parallel; *on_share* learns what share of them has begun."""
+    options, cases = experiments.options, _cases(experiments)
+    total = sum(1 + case.master_crashes + len(case.crash_at) for case in cases)
+    starts: dict[int, int] = {}
+
+    def on_progress(index: int, count: int) -> None:
+        starts[index] = count
+        on_share(min(1.0, sum(starts.values()) / total))
+
+    is_repeating = options.select == (NAME,) and len(cases) == 1
+    with experiments.outside_budget(), experiments.debugging(is_repeating):
+        tasks = [partial(_run_case, experiments, case) for case in cases]
+        runs = dict(
+            run_in_forks(tasks, options.processes, experiments.campaign.in_a_fork, on_progress)
+        )
+    experiments.note_new_run()
+    verdicts = [
+        Verdict(case, runs[index], experiments.judge(runs[index]))
+        for index, case in enumerate(cases)
+    ]
+    if not any(verdict.run.faults for verdict in verdicts) and (
+        seed := _striking_seed(experiments)
+    ):
+        with experiments.outside_budget():
+            extra = _run_case(experiments, Case(seed))
+        experiments.note_new_run()
+        verdicts.append(Verdict(Case(seed), extra, experiments.judge(extra), is_extra=True))
+    return verdicts
+
+
+def _cases(experiments: Experiments) -> list[Case]:
+    options = experiments.options
+    seeds = range(options.seed, options.seed + options.seeds)
+    cases = [Case(seed, options.master_crashes, options.crash_at) for seed in seeds]
+    if not options.every_crash_point:
+        return cases
+    killed_cases = []
+    for case in cases:
+        steps = sum(step.times for step in _run_case(experiments, case).last_exit.steps)
+        killed_cases += [replace(case, crash_at=(number,)) for number in range(1, steps + 1)]
+    return killed_cases
+
+
+def _run_case(experiments: Experiments, case: Case, on_start: OnProgress = lambda _: None) -> Run:
+    options, baseline = experiments.options, experiments.baseline
+    kill_points = [KillPoint(number) for number in case.crash_at]
+    kill_points += choose_kill_points(case.seed, case.master_crashes, baseline.last_exit.steps)
+    faults = options.settings.fault_plan(case.seed)
+    return experiments.campaign.run(Volunteers(options.hosts), faults, kill_points, on_start)
+
+
+def _striking_seed(experiments: Experiments) -> int | None:
+    """Return the next seed with which a requested fault strikes some job's first instance."""
+    options = experiments.options
+    first = options.seed + options.seeds
+    if options.settings.fault_plan(first).is_fault_free:
+        return None
+    for seed in range(first, first + _MAX_SEEDS_SEARCHED):
+        plan = options.settings.fault_plan(seed)
+        if any(plan.draw(job, 0) for job in range(min(len(experiments.baseline.calls), 100))):
+            return seed
+    return None
+
+
+def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckResult) -> None:
+    """Say what the runs have exercised, and explain those that differ."""
+    tested = [one for one in verdicts if one.run.faults or one.run.kill_steps or not one.is_same]
+    for verdict in tested[:_MAX_RUNS_LISTED]:
+        outcome = "the same answer as without faults" if verdict.is_same else "NOT THE SAME"
+        result.exercised.append(f"{verdict}: {summarise_run(verdict.run)}: {outcome}")
+    if len(tested) > _MAX_RUNS_LISTED:
+        differing = sum(not verdict.is_same for verdict in verdicts)
+        result.exercised.append(f"{len(verdicts)} runs in all, of which {differing} differ")
+    if struck := sum((verdict.run.faults for verdict in verdicts), Counter[str]()):
+        counts = ", ".join(f"{count} {kind}" for kind, count in sorted(struck.items()))
+        result.exercised.append(f"faults that struck: {counts}")
+    if wrong := sum(len(verdict.run.wrong) for verdict in verdicts if verdict.is_same):
+        outputs = pluralize(wrong, "wrong output was", "wrong outputs were")
+        result.not_checked.append(f"{outputs} accepted; none changed what was compared")
+    if not tested:
+        result.not_checked.append("no fault struck; give --failure-rate 0.2, or a higher one")
+    elif verdicts[-1].is_extra:
+        result.not_checked.append(
+            f"no fault struck with seed {verdicts[0].case.seed}, so another was added"
+        )
+    for verdict in [one for one in verdicts if not one.is_same][:_MAX_RUNS_EXPLAINED]:
+        result.add(_explain(experiments, verdict))
+
+
+def _explain(experiments: Experiments, verdict: Verdict) -> Finding:
+    run, trial = verdict.run, verdict.trial
+    kills = tuple(f"the master was killed before {step}" for step in run.kill_steps)
+    finding = Finding(
+        *(NAME, Severity.ERROR, f"{trial.effect} on volunteers with faults"),
+        evidence=(*trial.evidence, *kills),
+        location=trial.location,
+        flags=tuple(verdict.case.flags()),
+    )
+    with suppress(OutOfTime):
+        if (scenario := _smallest_scenario(experiments, run)) is not None:
+            return _finding_for(experiments, scenario, run, finding)
+    return finding
+
+
+def _experienced(run: Run) -> Iterator[Event]:
+    """Yield what the masters of *run* saw of its faults.  Events that come first are preferred."""
+    yield from (Event(Kind.FAILS, job) for job in run.failures)
+    yield from (Event(Kind.WRONG, job) for job in run.wrong)
+    for ended in run.master_exits[:-1]:
+        is_at_end = ended.report.killed_before == "end"
+        yield (
+            Event(Kind.KILLED_AT_END)
+            if is_at_end
+            else Event(Kind.KILLED, number=ended.results_handled)
+        )
+    yield from (Event(Kind.FIRST, job) for job in dict.fromkeys(run.arrivals))
+
+
+def _smallest_scenario(experiments: Experiments, run: Run) -> Scenario | None:
+    def fails(events: list[Event]) -> bool:
+        return experiments.still_shows(Scenario.of(*events), Change.VALUE)
+
+    events = list(_experienced(run))
+    without_order = [event for event in events if event.kind not in ORDER_KINDS]
+    for candidates in (without_order, events):
+        if candidates and fails(candidates):
+            return Scenario.of(*(shrink(candidates, fails) or candidates))
+    return None
+
+
+def _finding_for(experiments: Experiments, scenario: Scenario, run: Run, whole: Finding) -> Finding:
+    """Return the finding for a shrunk *scenario*; *whole* is that for the *run* it comes from."""
+    is_small = len(scenario.events) <= _MAX_RUNS_LISTED
+    if scenario.find(Kind.FAILS, Kind.WRONG):
+        trial = experiments.attempt(scenario)
+        if failed := scenario.find(Kind.FAILS):
+            cause = f"job {failed[0].job} failed for good: {run.failures[failed[0].job or 0].cause}"
+            fix = "Allow more errors (max_errors) or more time (delay_bound), or handle failed jobs"
+        else:
+            cause = "a wrong output was accepted: no quorum, validate or compare has stopped it"
+            fix = "Use a quorum of 2 or more for every job, with a compare that is strict enough"
+        whole = replace(whole, cause=cause, fix=fix)
+        if not is_small:
+            return whole
+        flags = ("--scenario", str(scenario))
+        return replace(whole, scenario=scenario, evidence=trial.evidence, flags=flags)
+    check = master_restart if scenario.find(*KILL_KINDS) else order
+    finding = check.examine(experiments, scenario) or whole
+    return finding if is_small else replace(finding, scenario=None, flags=whole.flags)
+
+
+def summarise_run(run: Run) -> str:
+    """Describe a run in a few words: jobs, retries, days and kills."""
+    phrases = [pluralize(len(run.calls), "job")]
+    if run.failures:
+        phrases.append(f"{len(run.failures)} failed")
+    phrases.append(pluralize(run.retries, "retry", "retries"))
+    days = format_value(round(run.time / DAY, 1))
+    phrases.append("1 day" if days == "1" else f"{days} days")
+    kills = len(run.kill_steps)
+    if kills:
+        phrases.append("killed once" if kills == 1 else f"killed {kills} times")
+    return ", ".join(phrases)

@@ -1,0 +1,127 @@
+"""The check *limits*: what jobs were measured to use fits their limits, on slow hosts too."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+
+import numpy as np
+
+from pyboinc.config.limits import format_duration, format_size
+from pyboinc.printed import pluralize
+from pyboinc_simulator.campaign.volunteers import Volunteers
+from pyboinc_simulator.checks.experiments import Experiments
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
+from pyboinc_simulator.checks.job_experiments import JobExperiments
+from pyboinc_simulator.plan.this_computer import measure_gflops
+from pyboinc_simulator.volunteers.population import GIGA, Population
+
+NAME = "limits"
+
+_NEAR_LIMIT = 0.9
+
+_MAX_UNDERESTIMATE = 100
+"""A job may take this many times its ``fpops``; a measurement is too rough for less."""
+
+_START_SECONDS = 0.5
+"""What a job may take to start, which an estimate of its work need not count."""
+
+_MIN_JOB_SECONDS = 1e-3
+"""No job is shorter than this on any host, however little it computes."""
+
+_SLOW_HOST_PERCENTILE = 10
+_SHARE_OF_TIME_ON = 1 / 3
+
+
+def run(experiments: Experiments, result: CheckResult) -> None:
+    jobs = JobExperiments(experiments)
+    done = [job for job in range(len(jobs.calls)) if jobs.exit_of(job).output_file is not None]
+    if not done:
+        result.not_checked.append("no job has succeeded")
+        return
+    max_output = experiments.options.settings.max_output
+
+    def memory(job: int) -> tuple[float, float]:
+        return jobs.exit_of(job).memory, jobs.calls[job].limits.memory
+
+    def output(job: int) -> tuple[float, float]:
+        return os.path.getsize(jobs.exit_of(job).output_file or ""), max_output
+
+    result.add(_near_limit(jobs, done, "memory", memory))
+    result.add(_near_limit(jobs, done, "max_output", output))
+    result.add(_underestimated(experiments, jobs, done))
+    result.add(_too_slow(experiments, jobs, done))
+    result.exercised.append(f"time, memory and output of {pluralize(len(done), 'job')}")
+
+
+def _near_limit(
+    jobs: JobExperiments, done: list[int], name: str, measure: Callable[[int], tuple[float, float]]
+) -> Finding | None:
+    job = max(done, key=lambda job: measure(job)[0] / measure(job)[1])
+    used, limit = measure(job)
+    if used <= _NEAR_LIMIT * limit:
+        return None
+    return Finding(
+        *(NAME, Severity.WARNING, f"a job comes close to its limit {name}"),
+        evidence=(f"{jobs.describe(job)}, takes {format_size(used)} of {format_size(limit)}",),
+        cause="another Python, or a slightly larger job, will exceed the limit and fail",
+        fix=f"Raise {name} to {format_size(2 * used)}",
+    )
+
+
+def _has_size(experiments: Experiments, job: int) -> bool:
+    is_set = experiments.options.settings.origin("fpops") != "default"
+    call = experiments.baseline.calls[job]
+    return call.has_size or is_set or call.limits.fpops != experiments.options.settings.fpops
+
+
+def _underestimated(
+    experiments: Experiments, jobs: JobExperiments, done: list[int]
+) -> Finding | None:
+    speed = measure_gflops() * GIGA
+
+    def ratio(job: int) -> float:
+        seconds = max(_MIN_JOB_SECONDS, jobs.exit_of(job).seconds - _START_SECONDS)
+        return seconds * speed / jobs.calls[job].limits.fpops
+
+    job = max(done, key=ratio)
+    if ratio(job) <= _MAX_UNDERESTIMATE:
+        return None
+    fpops, measured = jobs.calls[job].limits.fpops, jobs.exit_of(job).seconds * speed
+    return Finding(
+        *(NAME, Severity.WARNING, "jobs are far larger than fpops says"),
+        evidence=(
+            f"{jobs.describe(job)}, takes about {measured:.0e} operations, and fpops is {fpops:g}",
+        ),
+        cause="fpops counts single floating-point operations; with this value a host expects to "
+        "finish at once, fetches far too many jobs, and misses their deadlines",
+        fix=f'Give the size with its unit, as in fpops = "{measured / GIGA:.1g} GFLOP"',
+    )
+
+
+def _too_slow(experiments: Experiments, jobs: JobExperiments, done: list[int]) -> Finding | None:
+    speed = measure_gflops() * GIGA
+
+    def operations(job: int) -> float:
+        stated = jobs.calls[job].limits.fpops if _has_size(experiments, job) else 0.0
+        return max(stated, jobs.exit_of(job).seconds * speed)
+
+    job = max(done, key=lambda job: operations(job) / jobs.calls[job].limits.delay_bound)
+    delay_bound = jobs.calls[job].limits.delay_bound
+    speeds = Population(Volunteers(experiments.options.hosts).groups, seed=0).flops
+    slow, typical = operations(job) / np.percentile(speeds, [_SLOW_HOST_PERCENTILE, 50])
+    if slow / _SHARE_OF_TIME_ON <= delay_bound:
+        return None
+    times = (
+        f"{format_duration(typical)} on a typical host and {format_duration(slow)} on a slow one"
+    )
+    return Finding(
+        *(NAME, Severity.WARNING, "delay_bound is too short for slow hosts"),
+        evidence=(
+            f"{jobs.describe(job)}, takes {times}; delay_bound is {format_duration(delay_bound)}",
+        ),
+        cause="hosts that are slow, or on for a third of the day, miss the deadline, "
+        "and their work "
+        "is done again",
+        fix=f"Raise delay_bound to {format_duration(2 * slow / _SHARE_OF_TIME_ON)} or more",
+    )

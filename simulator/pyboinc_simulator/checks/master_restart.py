@@ -1,0 +1,104 @@
+"""The check *master-restart*: a master that is killed and restarted gives the same answer."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+
+from pyboinc.printed import shorten_list
+from pyboinc_simulator.campaign.master_report import FileUse
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, Trial
+from pyboinc_simulator.checks.findings import CheckResult, Finding
+
+NAME = "master-restart"
+
+_MAX_FILES_TRIED = 4
+_MAX_FILES_SHOWN = 3
+
+_REPLAY = "a restarted master runs from its first line, and handles all results again"
+
+
+def run(experiments: Experiments, result: CheckResult) -> None:
+    middle = (experiments.baseline.last_exit.results_handled + 1) // 2
+    kills = {
+        f"killed after {middle} of its results": Event(Kind.KILLED, number=middle),
+        "killed at its end": Event(Kind.KILLED_AT_END),
+    }
+    for name, event in kills.items():
+        finding = examine(experiments, Scenario.of(event))
+        result.exercised.append(name)
+        if result.add(finding):
+            return
+
+
+def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    trial = experiments.attempt(scenario)
+    if not trial.change:
+        return None
+    location, cause, fix = trial.location, "", ""
+    with suppress(OutOfTime):
+        earliest = Scenario.of(Event(Kind.KILLED, number=1))
+        may_shrink = scenario != experiments.options.scenario
+        if may_shrink and experiments.still_shows(earliest, trial.change):
+            scenario, trial = earliest, experiments.attempt(earliest)
+        files = _files_to_blame(experiments, scenario, trial)
+        cause, fix = _explain(files, trial)
+        if files and not trial.breakage:
+            location = next(iter(files.values())).location
+    title = f"{trial.effect} when the master is restarted"
+    return Finding(NAME, trial.severity, title, scenario, trial.evidence, location, cause, fix)
+
+
+def _files_to_blame(
+    experiments: Experiments, scenario: Scenario, trial: Trial
+) -> dict[str, FileUse]:
+    """Return the files whose changes by the killed master matter: without them, all is well."""
+    if trial.run is None:
+        return {}
+    files = dict(trial.run.files_used)
+    if not files or experiments.attempt(scenario, undone=files).change >= trial.change:
+        return {}
+    suspects = sorted(files, key=lambda name: not (files[name].is_read or files[name].is_appended))
+    for name in suspects[:_MAX_FILES_TRIED] if len(files) > 1 else ():
+        if experiments.attempt(scenario, undone=[name]).change < trial.change:
+            return {name: files[name]}
+    return files
+
+
+def _explain(files: dict[str, FileUse], trial: Trial) -> tuple[str, str]:
+    """Return the cause and the fix."""
+    if not files:
+        return (
+            (
+                f"{_REPLAY}, but it does not run make_calls again; no file that the "
+                "killed master has "
+                "left is to blame"
+            ),
+            (
+                "Let the program's variables depend on the results alone: not on the "
+                "clock, on random "
+                "numbers without a seed, or on the order of a set"
+            ),
+        )
+    names = shorten_list(list(files), _MAX_FILES_SHOWN)
+    confirmed = f"if the killed master's changes to {names} are undone, the answer is right"
+    if any(use.is_appended for use in files.values()):
+        return (
+            f"{_REPLAY}, and appends them a second time; {confirmed}",
+            "Empty the file when the program starts, or write it once after all results",
+        )
+    if trial.breakage:
+        return (
+            f"{_REPLAY}, but finds the files as the killed master has left them; {confirmed}",
+            "Let the program accept that a step was done before, or do it after all results",
+        )
+    return (
+        (
+            f"{_REPLAY}, but builds on what the killed master has written, complete or "
+            f"not; {confirmed}"
+        ),
+        (
+            "Keep running totals in variables. Write a file that counts as finished under another "
+            "name, and rename it when it is complete. In a database use 'insert or replace'"
+        ),
+    )

@@ -1,0 +1,90 @@
+"""What a user asks of ``pyboinc simulate PROGRAM``, by flags and in ``pyboinc.toml``."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyboinc import config
+from pyboinc.backends.local import choose_isolation
+from pyboinc.config import Settings
+from pyboinc.config.limits import LIMIT_READERS
+from pyboinc.errors import ConfigurationError
+from pyboinc.faults import FaultKind
+from pyboinc.master.program_runner import read_source
+from pyboinc.printed import shell_quote
+from pyboinc_simulator.campaign.campaign import Campaign
+from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.campaign.watchdog import DEFAULT_TIMEOUT
+
+MASTER_SETTINGS = (*LIMIT_READERS, "max_output", "include")
+"""The settings that are passed on to the master."""
+
+SIMULATION_SETTINGS = (*MASTER_SETTINGS, "failure_rate", "fault", "workers", "isolation")
+"""The settings that have an effect in a simulation."""
+
+
+@dataclass(frozen=True)
+class Options:
+    """The program to check, its volunteers and settings, and the requested checks and runs.
+
+    ``hosts`` holds the ``--hosts`` values, ``flags`` the command-line form of ``settings``.
+    ``select`` is empty for all checks.  ``time_budget`` and ``timeout`` are in seconds; without a
+    budget, the checks get as long as the baseline took, and at least half a minute.  ``debugger``
+    has the descriptors for a ``breakpoint()``, which stops only if one thing is being repeated.
+    """
+
+    program: Path
+    settings: Settings
+    hosts: Sequence[str]
+    flags: Sequence[str] = ()
+    arguments: tuple[str, ...] = ()
+    seed: int = 0
+    seeds: int = 1
+    master_crashes: int = 0
+    crash_at: tuple[int, ...] = ()
+    every_crash_point: bool = False
+    processes: int = 1
+    select: tuple[str, ...] = ()
+    ignore: tuple[str, ...] = ()
+    strict: bool = False
+    scenario: Scenario | None = None
+    time_budget: float | None = None
+    timeout: float = DEFAULT_TIMEOUT
+    keep: Path | None = None
+    debugger: tuple[int, int] | None = None
+
+    def __post_init__(self) -> None:
+        read_source(self.program)  # raises if the program can't be read
+        faults = self.settings.fault_plan(self.seed)
+        if FaultKind.DISK_FULL in faults.kinds:
+            raise ConfigurationError(
+                "disk_full has no meaning in virtual time: a master whose disk is full ends with "
+                "exit code 2 until someone frees space; try that on the local emulator: python "
+                f"{self.program.name} --fault disk_full=..."
+            )
+
+    @property
+    def master_program(self) -> Program:
+        # A default that was passed as a flag would look to the master like the user's choice.
+        flags = tuple(config.as_argv(self.settings.given(MASTER_SETTINGS)))
+        return Program(self.program.absolute(), self.arguments, flags)
+
+    def command(self, flags: Sequence[str]) -> str:
+        """Return the command that runs the same program and settings with further *flags*."""
+        words = ["pyboinc", "simulate", str(self.program)]
+        if list(self.hosts) != [str(self.settings.hosts)]:
+            words += [word for hosts in self.hosts for word in ("--hosts", hosts)]
+        words += [*self.flags, *flags]
+        if self.arguments:
+            words += ["--", *self.arguments]
+        return shell_quote(*words)
+
+
+def make_campaign(options: Options) -> Campaign:
+    """Return a new campaign for a program; the caller has to close it."""
+    settings = options.settings
+    isolation = choose_isolation(settings.isolation)
+    return Campaign(options.master_program, settings.workers, isolation, settings.max_output)

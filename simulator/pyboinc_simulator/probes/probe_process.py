@@ -1,0 +1,46 @@
+"""The process of a probe: runs one job as a host would, under observation.
+
+    python -m pyboinc_simulator.probes.probe_process ORDER
+
+ORDER is a JSON list with the fields of a ``ProbeOrder``.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import sys
+
+from pyboinc import slave
+from pyboinc.slave import runner, stdout
+from pyboinc.slave.program import Program
+from pyboinc.worker import processes
+from pyboinc_simulator.probes import foreign_host, slave_setup
+from pyboinc_simulator.probes.debugger import stop_at_breakpoints
+from pyboinc_simulator.probes.interruptions import Interrupter
+from pyboinc_simulator.probes.observer import Observer
+from pyboinc_simulator.probes.probe import Interruption, ProbeOrder, Trait
+
+
+def main(order: ProbeOrder) -> int:
+    processes.die_with(order.parent, signal.SIGKILL)
+    slave_setup.install()
+    stop_at_breakpoints(order.debugger)
+    program = Program(order.program_directory, order.slave)
+    program.install()
+    slave.set_current(slave.Instance(order.slot, program.classes, order.max_output))
+    stdout.send_to_stderr()
+    observer = Observer(order)
+    foreign_host.watch_lookups(observer, supplies_files=Trait.ALL_FILES in order.traits)
+    for trait in order.traits:
+        if trait in foreign_host.INSTALLERS:
+            foreign_host.INSTALLERS[trait](observer)
+    sys.addaudithook(Interrupter(observer).on_audit_event)
+    return runner.run(program)
+
+
+if __name__ == "__main__":
+    received = ProbeOrder(*json.loads(sys.argv[1]))
+    point = Interruption(*received.interruption) if received.interruption else None
+    os._exit(main(received._replace(interruption=point)))
