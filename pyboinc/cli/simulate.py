@@ -8,12 +8,14 @@ imported only after checking that it is installed.
 from __future__ import annotations
 
 import sys
+from collections.abc import Sequence
 from importlib.util import find_spec
 from pathlib import Path
 from shlex import quote
 from typing import Any
 
 import click
+from click.core import ParameterSource
 
 import pyboinc
 from pyboinc.cli.options import ANY_PATH, ParsedBy, json_flag, settings_options
@@ -44,6 +46,7 @@ _COMMON_FLAGS = (
     ),
     *settings_options("quorum", "max_errors", "delay_bound", "fpops"),
     _option("--processes N", "How many runs at once. Default: one for each core.", _COUNT),
+    _option("--report FILE", "Write an HTML page: the findings, or a batch's charts.", ANY_PATH),
 )
 
 PROGRAM_FLAGS = (
@@ -52,6 +55,7 @@ PROGRAM_FLAGS = (
     click.Option(["--strict/--no-strict"], default=None, help="Exit with code 1 on warnings, too."),
     _option("--scenario EVENTS...", 'Run only this, as in "job 3 fails"; stops at a breakpoint().'),
     _option("--keep DIR", "Keep the files of every run in DIR.", ANY_PATH),
+    _option("--junit-xml FILE", "Write a test case for each check, for CI.", ANY_PATH),
     _option("--time-budget SECONDS", "For all checks. Default: 30, or the baseline's own time."),
     _option("--timeout SECONDS", "Give up on a job or a silent program after this. Default: 120."),
     *settings_options("failure_rate", "fault", "memory", "disk", "max_output", "include"),
@@ -74,7 +78,6 @@ BATCH_FLAGS = (
     _option("--redundancy N", "How many volunteers get each job at first. Default: the quorum."),
     _option("--policy NAME=VALUE...", "Change how the server or the BOINC clients work."),
     _option("--sweep NAME=V1,V2...", "Compare some values, as in quorum=1,2,3."),
-    _option("--report FILE", "Write a page with charts.", ANY_PATH),
     _option("--fail-if CONDITION...", 'Exit with code 1 if this holds, as in "p95_days>7".'),
 )
 
@@ -130,8 +133,7 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     Without a program: how long will a batch take, and what do a quorum and a deadline cost?
     """
     _check_installed()
-    program_flags_given = [flag.name for flag in PROGRAM_FLAGS if flags[flag.name]]
-    batch_flags_given = [flag.name for flag in BATCH_FLAGS if flags[flag.name]]
+    program_flags_given, batch_flags_given = _given(PROGRAM_FLAGS), _given(BATCH_FLAGS)
     if program is None and program_flags_given and not batch_flags_given:
         program = Path("app_master.py")
     if program is None:
@@ -150,6 +152,13 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
 
         passed = check_program(program, arguments, flags)
     sys.exit(0 if passed else 1)
+
+
+def _given(options: Sequence[click.Option]) -> list[str]:
+    """Return the names of those *options* that are on the command line."""
+    source_of = click.get_current_context().get_parameter_source
+    names = (option.name or "" for option in options)
+    return [name for name in names if source_of(name) is ParameterSource.COMMANDLINE]
 
 
 def _refuse_flags(names: list[str], reason: str) -> None:

@@ -24,10 +24,12 @@ from pyboinc_simulator.plan.this_computer import describe_time_alone
 from pyboinc_simulator.volunteers.availability import DAY
 
 from pyboinc import config
-from pyboinc.cli.options import echo, echo_json, write_for_flag
+from pyboinc.cli.options import echo, echo_json
 from pyboinc.cli.progress_bar import progress_bar
+from pyboinc.cli.simulate_program_files import ReportFiles
 from pyboinc.config.table import count_cores
-from pyboinc.printed import pluralize, printable_line
+from pyboinc.errors import PyboincError
+from pyboinc.printed import pluralize
 
 _FLAGS_FOR_CHECKS = (
     *("hosts", "seed", "seeds", "master_crashes", "crash_at", "every_crash_point", "processes"),
@@ -37,8 +39,24 @@ _FLAGS_FOR_CHECKS = (
 
 def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> bool:
     """Run the checks that *flags* select; return whether the program has passed."""
-    if flags["trace"] is not None:
-        write_for_flag("--trace", flags["trace"], "")  # fail early if the file can't be written
+    files = ReportFiles(program, flags)
+    files.begin()
+    try:
+        report = _run(program, arguments, flags)
+    except PyboincError as error:
+        files.write_error(str(error))
+        raise
+    files.write(report)
+    if flags["as_json"]:
+        echo_json(report.as_dict())
+    else:
+        for line in report_lines(report):
+            echo(line)
+        _print_duration(report)
+    return not report.failing
+
+
+def _run(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> Report:
     setting_flags = config.as_argv({name: flags.get(name) for name in SIMULATION_SETTINGS})
     given = {name: flags[name] for name in _FLAGS_FOR_CHECKS if flags[name] not in (None, ())}
     given.setdefault("processes", count_cores())
@@ -50,18 +68,7 @@ def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]
         closing(make_campaign(options)) as campaign,
         progress_bar(total, "checks", is_shown=total > 1) as show,
     ):
-        report = run_checks(options, campaign, lambda done, name: show(0, done, f": {name}"))
-    if flags["trace"] is not None:
-        runs = [*(one.run for one in report.verdicts if not one.is_extra), report.scenario_run]
-        lines = [printable_line(line) for run in runs if run for line in run.trace]
-        write_for_flag("--trace", flags["trace"], "".join(f"{line}\n" for line in lines))
-    if flags["as_json"]:
-        echo_json(report.as_dict())
-    else:
-        for line in report_lines(report):
-            echo(line)
-        _print_duration(report)
-    return not report.failing
+        return run_checks(options, campaign, lambda done, name: show(0, done, f": {name}"))
 
 
 @contextmanager

@@ -1,7 +1,6 @@
 """Renders the results of simulated batches as a single, self-contained HTML page.
 
-The page uses no scripts, fonts or external links, so it can be emailed and opened years later.  A
-*plan* is one simulated configuration, run with several seeds; a *sweep* compares several plans.
+A *plan* is one simulated configuration, run with several seeds; a *sweep* compares several plans.
 """
 
 from __future__ import annotations
@@ -12,6 +11,7 @@ from html import escape
 
 import numpy as np
 
+from pyboinc_simulator.html_page import render_page
 from pyboinc_simulator.plan import charts
 from pyboinc_simulator.plan.charts import Series
 from pyboinc_simulator.plan.metrics import (
@@ -27,25 +27,6 @@ from pyboinc_simulator.volunteers.availability import DAY
 
 THROUGHPUT_INTERVALS = 60
 MAX_THROUGHPUT_LINES = 20
-
-_STYLE = """
-body{font:16px/1.5 system-ui,sans-serif;color:#1d2329;background:#fff;max-width:860px;
-margin:2rem auto;padding:0 1rem}
-h1{font-size:1.5rem;margin-bottom:.2rem}h2{font-size:1.15rem;margin:2.2rem 0 .2rem}
-p,li{color:#444}svg{width:100%;height:auto;display:block}
-svg text{font-size:12px;fill:#444}svg .tick{font-size:11px;fill:#666}
-table{border-collapse:collapse;font-size:.9rem;font-variant-numeric:tabular-nums;width:100%}
-th,td{padding:.3rem .6rem;text-align:right;border-bottom:1px solid #e3e6ea}
-th{color:#555;font-weight:600}th:first-child,td:first-child{text-align:left}
-.wide{overflow-x:auto}
-.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(150px,1fr));gap:.7rem;
-margin:1rem 0}
-.tile{border:1px solid #e3e6ea;border-radius:8px;padding:.6rem .8rem}
-.tile b{display:block;font-size:1.35rem}.tile span{color:#666;font-size:.85rem}
-code{background:#f3f5f7;padding:.1rem .3rem;border-radius:4px;overflow-wrap:anywhere}
-details{border-top:1px solid #e3e6ea;padding:.6rem 0}summary{cursor:pointer;font-weight:600}
-footer{color:#777;font-size:.85rem;margin-top:3rem}
-"""
 
 _OTHER_SEEDS_COLOUR = "#c9ced6"
 
@@ -63,7 +44,7 @@ def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str
 
     *command* is the command line that reproduces the report.
     """
-    body = [f"<h1>{escape(title)}</h1>", f"<p>Repeat: <code>{escape(command)}</code></p>"]
+    body = []
     if len(summaries) == 1:
         body.append(_plan_section(summaries[0]))
     else:
@@ -75,12 +56,7 @@ def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str
             heading = f"<summary>{number}. {escape(summary.name)}</summary>"
             body.append(f"{start_tag}{heading}{_plan_section(summary)}</details>")
     body.append(_glossary())
-    return (
-        '<!DOCTYPE html>\n<html lang="en"><head><meta charset="utf-8">'
-        '<meta name="viewport" content="width=device-width,initial-scale=1">'
-        f"<title>{escape(title)}</title><style>{_STYLE}</style></head>\n"
-        f"<body>{''.join(body)}</body></html>\n"
-    )
+    return render_page(title, command, body)
 
 
 def format_percent(value: float) -> str:
@@ -248,6 +224,6 @@ def _glossary() -> str:
     return (
         f"<details><summary>What the figures mean</summary><ul>{items}</ul></details>"
         "<footer>Made by pyboinc simulate. Percentiles are taken across seeds: P90 is the smallest"
-        " value that 90 % of them do not exceed. See docs/simulate.md for how realistic the host"
+        " value that 90 % of them do not exceed. See docs/planning.md for how realistic the host"
         " presets are.</footer>"
     )

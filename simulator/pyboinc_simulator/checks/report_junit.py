@@ -1,0 +1,67 @@
+"""Renders a :class:`~pyboinc_simulator.checks.session.Report` as JUnit XML, for CI services.
+
+The program is a test suite, and each check is a test case.  A case fails by the findings that make
+the command fail; any others are in its output.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from pathlib import Path
+from xml.etree.ElementTree import Element, SubElement, indent, tostring
+
+from pyboinc.printed import printable
+from pyboinc_simulator.checks.findings import CheckResult, Finding
+from pyboinc_simulator.checks.report_text import finding_lines, heading_of, remarks_of
+from pyboinc_simulator.checks.session import Report
+
+_COUNTED_TAGS = {"failures": "failure", "errors": "error", "skipped": "skipped"}
+
+
+def render(report: Report) -> str:
+    program = report.options.program
+    properties = Element("properties")
+    SubElement(properties, "property", name="seed", value=str(report.options.seed))
+    cases = [_case_of(report, result) for result in report.results.values()]
+    seconds = sum(result.seconds for result in report.results.values())
+    return _document(program, [properties, *cases], seconds)
+
+
+def render_error(program: Path, message: str) -> str:
+    """Return the document for a *program* that could not be simulated, as *message* explains."""
+    case = _case(program, "simulate", 0.0)
+    SubElement(case, "error", message=message.partition("\n")[0]).text = message
+    return _document(program, [case], 0.0)
+
+
+def _case(program: Path, name: str, seconds: float) -> Element:
+    return Element("testcase", classname=str(program), name=name, time=f"{seconds:.3f}")
+
+
+def _case_of(report: Report, result: CheckResult) -> Element:
+    case = _case(report.options.program, result.name, result.seconds)
+    failing = [finding for finding in report.failing if finding in result.findings]
+    if failing:
+        failure = SubElement(case, "failure", message=heading_of(failing[0]), type=result.status)
+        failure.text = "\n\n".join(_texts(report, failing))
+    elif result.status == "skipped":
+        SubElement(case, "skipped", message="; ".join(result.not_checked))
+    others = _texts(report, [finding for finding in result.findings if finding not in failing])
+    SubElement(case, "system-out").text = "\n\n".join(["\n".join(remarks_of(result)), *others])
+    return case
+
+
+def _texts(report: Report, findings: Iterable[Finding]) -> list[str]:
+    return ["\n".join(finding_lines(report, finding)) for finding in findings]
+
+
+def _document(program: Path, children: Iterable[Element], seconds: float) -> str:
+    root = Element("testsuites", name="pyboinc simulate")
+    suite = SubElement(root, "testsuite", name=str(program), time=f"{seconds:.3f}")
+    suite.extend(children)
+    suite.set("tests", str(len(suite.findall("testcase"))))
+    for attribute, tag in _COUNTED_TAGS.items():
+        suite.set(attribute, str(len(suite.findall(f"testcase/{tag}"))))
+    indent(root)
+    # XML has no notation for control characters and lone surrogates, so they become escapes.
+    return printable(f'<?xml version="1.0" encoding="utf-8"?>\n{tostring(root, "unicode")}\n')

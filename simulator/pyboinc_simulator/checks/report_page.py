@@ -1,0 +1,110 @@
+"""Renders a :class:`~pyboinc_simulator.checks.session.Report` as a self-contained HTML page."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from html import escape
+from pathlib import Path
+
+from pyboinc.printed import excerpt_line, pluralize, printable
+from pyboinc_simulator.checks.findings import CheckResult, Finding
+from pyboinc_simulator.checks.report_text import summary
+from pyboinc_simulator.checks.session import Report
+from pyboinc_simulator.html_page import render_page
+
+_MAX_ANSWER_LINES = 40
+
+_STYLE = """
+th,td{text-align:left;vertical-align:top;overflow-wrap:break-word}td:nth-child(2){white-space:nowrap}
+pre{background:#f3f5f7;padding:.6rem .8rem;border-radius:6px;font-size:.85rem;
+white-space:pre-wrap;overflow-wrap:anywhere}
+section{border:1px solid #e3e6ea;border-radius:8px;padding:0 1rem;margin:1rem 0}
+h3{font-size:1rem;overflow-wrap:anywhere}
+dl{display:grid;grid-template-columns:4rem minmax(0,1fr);gap:.3rem .8rem}
+dt{color:#555;font-weight:600}dd{margin:0;overflow-wrap:anywhere}
+.ok,.added{color:#17703a}.error,.missing{color:#b3261e}.warning{color:#8a5a00}.skipped{color:#666}
+"""
+
+_CLASSES_OF_SIGNS = {"- ": "missing", "+ ": "added"}
+
+
+def render(report: Report, command: str) -> str:
+    """Return the page for *report*; *command* is the one that has made it."""
+    verdict = summary(report).partition("\n")[0]
+    body = [
+        f"<p>{_bold('error' if report.failing else 'ok', verdict)}</p>",
+        _answer(report),
+        _table_of_checks(report.results.values()),
+        "<h2>Findings</h2>" if report.findings else "",
+        *(_finding(report, finding) for finding in report.findings),
+        (
+            f"<footer>Made by pyboinc simulate with seed {report.options.seed}. "
+            "docs/simulate.md explains the checks and their limits.</footer>"
+        ),
+    ]
+    return _page(report.options.program, command, body)
+
+
+def render_error(program: Path, message: str, command: str) -> str:
+    """Return the page for a *program* that could not be simulated, as *message* explains."""
+    body = [f"<p>{_bold('error', 'not checked')}</p>", f"<pre>{escape(message)}</pre>"]
+    return _page(program, command, body)
+
+
+def _page(program: Path, command: str, body: Iterable[str]) -> str:
+    return printable(render_page(f"{program} on simulated volunteers", command, body, _STYLE))
+
+
+def _bold(status: str, text: str) -> str:
+    return f'<b class="{status}">{escape(text)}</b>'
+
+
+def _answer(report: Report) -> str:
+    run, lines = report.baseline, [excerpt_line(line) for line in report.answer]
+    if (earlier := len(lines) - _MAX_ANSWER_LINES) > 0:
+        lines[:earlier] = [f"({pluralize(earlier, 'earlier line')})"]
+    printed = escape("\n".join(lines))
+    return (
+        f"<h2>Answer</h2><p>Without faults: exit code {run.last_exit.exit_code}, "
+        f"{pluralize(len(run.calls), 'job')}.</p>"
+    ) + (f"<pre>{printed}</pre>" if printed else "")
+
+
+def _table_of_checks(results: Iterable[CheckResult]) -> str:
+    rows = ["<tr><th>status</th><th>check</th><th>exercised</th><th>not checked</th></tr>"]
+    for result in results:
+        cells = [_bold(result.status, result.status), escape(result.name)]
+        cells += ["<br>".join(map(escape, one)) for one in (result.exercised, result.not_checked)]
+        rows.append(f"<tr>{''.join(f'<td>{cell}</td>' for cell in cells)}</tr>")
+    return f'<h2>Checks</h2><div class="wide"><table>{"".join(rows)}</table></div>'
+
+
+def _finding(report: Report, finding: Finding) -> str:
+    label = _bold(finding.severity, f"{finding.severity} [{finding.check}]")
+    evidence = "\n".join(map(_line_of_evidence, finding.evidence))
+    return (
+        f"<section><h3>{label} {escape(finding.title)}</h3>"
+        + _facts(where=_code(finding.location), when=escape(str(finding.scenario or "")))
+        + (f"<pre>{evidence}</pre>" if evidence else "")
+        + _facts(
+            cause=escape(finding.cause),
+            fix=escape(finding.fix),
+            repeat=_code(report.repeat_command(finding)),
+        )
+        + "</section>"
+    )
+
+
+def _line_of_evidence(line: str) -> str:
+    name = _CLASSES_OF_SIGNS.get(line.lstrip()[:2])
+    return f'<span class="{name}">{escape(line)}</span>' if name else escape(line)
+
+
+def _code(text: str) -> str:
+    return f"<code>{escape(text)}</code>" if text else ""
+
+
+def _facts(**facts: str) -> str:
+    """Return a list of those *facts*, given as HTML, that are not empty."""
+    items = "".join(f"<dt>{name}</dt><dd>{html}</dd>" for name, html in facts.items() if html)
+    return f"<dl>{items}</dl>" if items else ""

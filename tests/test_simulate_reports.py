@@ -1,0 +1,245 @@
+"""``pyboinc simulate PROGRAM --junit-xml FILE --report FILE``: the findings, for CI and people."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from html.parser import HTMLParser
+from pathlib import Path
+from xml.etree.ElementTree import Element, fromstring
+
+import pytest
+from cli_apps import verb
+from hypothesis import example, given
+from hypothesis import strategies as st
+from masters import Place
+from pyboinc_simulator.answers.compare import Answer
+from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.campaign.simulated_run import MasterExit, Run
+from pyboinc_simulator.checks import report_junit, report_page
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
+from pyboinc_simulator.checks.options import Options
+from pyboinc_simulator.checks.session import Report
+from quick_simulations import quick_simulations
+
+from pyboinc import config
+from pyboinc.cli import simulate_program
+from pyboinc.printed import printable
+
+ERROR = Finding(
+    *("checkpoint", Severity.ERROR, "another output", Scenario.parse("job 3 fails")),
+    evidence=("job 3:", "  - total = 1", "  + total = 2"),
+    location="app_slave.py:8",
+    cause="it repeats work",
+    fix="Save the next step",
+)
+WARNING = Finding("limits", Severity.WARNING, "close to the limit")
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _quick() -> Iterator[None]:
+    with quick_simulations():
+        yield
+
+
+@pytest.fixture(scope="module")
+def report(tmp_path_factory: pytest.TempPathFactory) -> Report:
+    """A report with a check of each status."""
+    program = tmp_path_factory.mktemp("app") / "app_master.py"
+    program.touch()
+    results = [
+        CheckResult("order", exercised=["in reverse order"], seconds=0.25),
+        CheckResult("limits", [WARNING], ["6 jobs"]),
+        CheckResult("checkpoint", [replace(WARNING, check="checkpoint"), ERROR], ["1 job"]),
+        CheckResult("determinism", not_checked=["there is no quorum"]),
+    ]
+    options = Options(program, config.load(program.parent, argv=[]), ["20"], seed=7)
+    baseline = Run((MasterExit(0, "", ""),), Answer(("The answer is 55",)))
+    return Report(options, baseline, {result.name: result for result in results})
+
+
+@pytest.fixture
+def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Place:
+    """A program of three calls, in the current directory."""
+    place = Place(tmp_path / "app", calls=3)
+    monkeypatch.chdir(place.path)
+    return place
+
+
+def outcomes(xml: str) -> dict[str, list[str]]:
+    """The elements that say how each test case has ended; a case that passed has none."""
+    return {
+        case.attrib["name"]: [child.tag for child in case if child.tag != "system-out"]
+        for case in fromstring(xml.encode()).iter("testcase")
+    }
+
+
+def element(xml: str, path: str) -> Element:
+    (found,) = fromstring(xml.encode()).findall(path)
+    return found
+
+
+class Page(HTMLParser):
+    """The tags and the text of an HTML page."""
+
+    def __init__(self, html: str) -> None:
+        super().__init__()
+        self.tags: list[str] = []
+        self.text = ""
+        self.feed(html)
+
+    def handle_starttag(self, tag: str, attrs: object) -> None:
+        self.tags.append(tag)
+
+    def handle_data(self, data: str) -> None:
+        self.text += data
+
+
+def with_text(report: Report, text: str) -> Report:
+    """Return a report that has *text* wherever a program can put some."""
+    finding = replace(ERROR, title=text, evidence=(text,), location=text, cause=text, fix=text)
+    results = [
+        CheckResult("checkpoint", [finding], [text], [text]),
+        CheckResult("order", not_checked=[text]),
+    ]
+    baseline = replace(report.baseline, answer=Answer((text,)))
+    return replace(report, baseline=baseline, results={one.name: one for one in results})
+
+
+def test_each_check_is_a_test_case(report: Report) -> None:
+    xml = report_junit.render(report)
+    expected = {"order": [], "limits": [], "checkpoint": ["failure"], "determinism": ["skipped"]}
+    assert outcomes(xml) == expected
+    totals = {"tests": "4", "failures": "1", "errors": "0", "skipped": "1", "time": "0.250"}
+    assert element(xml, "testsuite").attrib == {"name": str(report.options.program), **totals}
+    assert element(xml, ".//skipped").get("message") == "there is no quorum"
+    assert element(xml, ".//property").attrib == {"name": "seed", "value": "7"}
+
+
+def test_failure_has_the_finding_and_output_has_the_warnings(report: Report) -> None:
+    xml = report_junit.render(report)
+    failure = element(xml, ".//failure")
+    assert failure.get("message") == "app_slave.py:8: error [checkpoint]: another output"
+    for part in (*ERROR.evidence, ERROR.cause, ERROR.fix, report.repeat_command(ERROR)):
+        assert part in (failure.text or "")
+    assert WARNING.title not in (failure.text or "")
+    assert WARNING.title in (element(xml, ".//testcase[@name='limits']/system-out").text or "")
+
+
+def test_warning_is_a_failure_when_strict(report: Report) -> None:
+    xml = report_junit.render(replace(report, options=replace(report.options, strict=True)))
+    assert outcomes(xml)["limits"] == outcomes(xml)["checkpoint"] == ["failure"]
+    assert element(xml, "testsuite").get("failures") == "2"
+
+
+@given(st.text(st.characters(exclude_categories=())))
+@example("\x00\x1b[31m\r\udcff\ud800\ufffe\uffff]]><!-- &amp; \"'")
+def test_xml_is_well_formed_for_any_text(report: Report, text: str) -> None:
+    xml = report_junit.render(with_text(report, text))
+    assert printable(text) in (element(xml, ".//failure").text or "")
+    xml = report_junit.render_error(Path(text), text)
+    assert (element(xml, ".//error").text or "") == printable(text)
+
+
+def test_page_has_the_answer_the_checks_and_the_findings(report: Report) -> None:
+    page = Page(report_page.render(report, "pyboinc simulate --report x.html"))
+    parts = ["FAILED: 1 error, 2 warnings", "The answer is 55", "in reverse order", "no quorum"]
+    parts += [ERROR.location, "job 3 fails", *ERROR.evidence, ERROR.cause, ERROR.fix]
+    parts += [report.repeat_command(ERROR), WARNING.title, "--report x.html", "seed 7"]
+    assert [part for part in parts if part not in page.text] == []
+    assert (page.tags.count("tr"), page.tags.count("section")) == (5, 3)
+    assert not {"script", "link", "img", "a"} & set(page.tags)
+
+
+def test_page_shows_the_end_of_a_long_answer(report: Report) -> None:
+    baseline = replace(report.baseline, answer=Answer(tuple(f"row {n}." for n in range(100))))
+    text = Page(report_page.render(replace(report, baseline=baseline), "")).text
+    assert "(60 earlier lines)\nrow 60." in text
+    assert "row 99." in text
+    assert "row 59." not in text
+
+
+def test_page_escapes_what_a_program_prints(report: Report) -> None:
+    text = "</pre><script>alert(1)</script>&lt;\x1b\udcff"
+    pages = (
+        report_page.render(with_text(report, text), text),
+        report_page.render_error(Path(text), text, text),
+    )
+    for html in pages:
+        page = Page(html.encode().decode())
+        assert "script" not in page.tags
+        assert printable(text) in page.text
+
+
+FILES = ("--junit-xml=checks.xml", "--report=checks.html")
+
+
+def test_files_are_written_for_the_default_program(place: Place) -> None:
+    result = verb("simulate", *FILES, "--select=baseline,determinism")
+    assert result.exit_code == 0, result.output
+    xml = (place / "checks.xml").read_text()
+    assert outcomes(xml) == {"baseline": [], "determinism": ["skipped"]}
+    assert "passed: 0 errors" in (place / "checks.html").read_text()
+
+
+def test_files_are_written_when_the_program_fails(place: Place) -> None:
+    with (place / "app_master.py").open("a") as file:
+        file.write("import os\nos.write(2, b'\\x00\\xff<b>\\n')\nraise SystemExit(1)\n")
+    result = verb("simulate", *FILES)
+    assert result.exit_code == 1, result.output
+    ends = outcomes((place / "checks.xml").read_text())
+    assert (ends["baseline"], ends["order"]) == (["failure"], ["skipped"])
+    assert "&lt;b&gt;" in (place / "checks.html").read_text()
+
+
+@pytest.mark.parametrize(
+    ("word", "message"),
+    [("idle.py", "never called pyboinc_master"), ("--select=ordre", "there is no check")],
+)
+def test_files_say_why_nothing_was_simulated(place: Place, word: str, message: str) -> None:
+    (place / "idle.py").write_text("print('hello')\n")
+    result = verb("simulate", word, *FILES)
+    assert result.exit_code == 2
+    assert message in result.stderr
+    assert message in (element((place / "checks.xml").read_text(), ".//error").text or "")
+    assert message in (place / "checks.html").read_text()
+
+
+@pytest.fixture
+def interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Press Ctrl-C as soon as the program is about to be simulated."""
+
+    def interrupt(options: Options) -> None:
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr(simulate_program, "make_campaign", interrupt)
+
+
+@pytest.mark.usefixtures("interrupted")
+def test_interrupted_command_leaves_no_earlier_report(place: Place, report: Report) -> None:
+    (place / "checks.xml").write_text(report_junit.render(report))
+    assert verb("simulate", *FILES).exit_code == 130
+    assert outcomes((place / "checks.xml").read_text()) == {"simulate": ["error"]}
+    assert "was stopped" in (place / "checks.html").read_text()
+
+
+@pytest.mark.usefixtures("interrupted")
+@pytest.mark.parametrize("flag", ["--junit-xml", "--report", "--trace"])
+@pytest.mark.parametrize(
+    ("name", "message"),
+    [("missing/x", "cannot be written"), (".", "cannot be written"), ("app_slave.py", "overwrite")],
+)
+def test_bad_path_fails_before_the_checks(place: Place, flag: str, name: str, message: str) -> None:
+    slave = (place / "app_slave.py").read_text()
+    result = verb("simulate", "app_master.py", flag, name)
+    assert result.exit_code == 2
+    assert f"{flag} {name} " in result.stderr
+    assert message in result.stderr
+    assert (place / "app_slave.py").read_text() == slave
+
+
+@pytest.mark.usefixtures("interrupted")
+def test_report_alone_plans_a_batch(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("pyboinc.cli.simulate_batch.plan_batch", lambda flags: True)
+    assert verb("simulate", "--report=plan.html").exit_code == 0
+    assert verb("simulate", "--report=plan.html", "--no-strict").exit_code == 130
