@@ -12,12 +12,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from pyboinc_simulator.campaign.scenario import Kind
+from pyboinc_simulator.checks.read_options import read_options
+from pyboinc_simulator.checks.registry import NAMES
+from pyboinc_simulator.probes.probe import Trait
 from source import ROOT
 from test_readme import blocks, environment_with_tools, masked, name_of, type_in
 
+from pyboinc.cli.simulate import PROGRAM_FLAGS
+from pyboinc.config.table import BY_NAME
+
 pytestmark = pytest.mark.unmeasured
 
-PAGES = {"docs/validation.md": ("pi", 1)}
+PAGES = {"docs/validation.md": ("pi", 1), "docs/simulate.md": ("squares", 2)}
 """Each page with the name of its job directory, and how many sessions it has."""
 
 
@@ -49,6 +56,22 @@ def test_a_page_does_what_it_says(page: str, tmp_path: Path) -> None:
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
         count += 1
     assert count == PAGES[page][1]
+
+
+def test_simulate_page_lists_all_checks_events_and_flags() -> None:
+    text = (ROOT / "docs/simulate.md").read_text()
+    events = [kind.value.format(job="N", number="K", name="NAME") for kind in Kind]
+    assert [name for name in (*NAMES, *events, *Trait) if f"| `{name}` |" not in text] == []
+    own_flags = [flag.opts[0] for flag in PROGRAM_FLAGS if flag.name not in BY_NAME]
+    assert [flag for flag in own_flags if f"`{flag}" not in text] == []
+
+
+def test_simulate_page_has_valid_settings(tmp_path: Path) -> None:
+    settings = dict(blocks((ROOT / "docs/simulate.md").read_text()))["toml"]
+    (tmp_path / "pyboinc.toml").write_text(settings)
+    (tmp_path / "app_master.py").touch()
+    options = read_options(tmp_path / "app_master.py", (), ())
+    assert (options.ignore, options.strict, options.time_budget) == (("failed-job",), True, 120)
 
 
 if __name__ == "__main__":

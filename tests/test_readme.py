@@ -1,10 +1,11 @@
 """The README is true: its files are written, its commands typed, and what they print compared.
 
-The README's code is run in the order of the page, in one empty directory:
+The README's code is run in one directory, which begins as ``pyboinc init`` makes it:
 
 * a ``python`` block that begins with a comment ``# NAME`` or ``# NAME: ...`` is the file NAME;
 * a ``console`` block is one shell session: lines with ``$`` are typed, the others are all
-  that it prints, on stdout and stderr alike;
+  that it prints, on stdout and stderr alike; a line ``...`` stands for lines that are left out;
+* each session gets its own copy of the directory, with all files of the page;
 * ``make`` is typed in a copy of the repository, whose environment is already installed.
 
 What differs from run to run is compared by its shape, as ``VARIES`` says; the rest exactly.
@@ -45,7 +46,7 @@ VARIES = [
     (r"Linux \w+|macOS [\w.]+", "PLATFORM"),
     (r"Python 3\.\d+\.\d+", "PYTHON"),
     (r"\d+ retries", "N retries"),
-    (r"\d+(\.\d+)? days, killed", "N days, killed"),
+    (r"retries, \d+(\.\d+)? days?", "retries, N days"),
 ]
 """What is masked in what was printed and in what the README shows, and by which word."""
 
@@ -115,15 +116,27 @@ def type_in(session: str, directory: Path, environment: dict[str, str]) -> str:
 
 def sessions(text: str, place: Path, environment: dict[str, str]) -> Iterator[tuple[str, str]]:
     """Do what the README says in *place*; yield each session as it is shown, and as it was."""
-    job = place / "squares"
-    job.mkdir()
-    for language, content in blocks(text):
-        if language == "python" and (name := name_of(content)):
-            (job / name).parent.mkdir(exist_ok=True)
+    files = {name: init.read_template(name) for name in init.APP_FILES}
+    files |= {name_of(content): content for _, content in blocks(text) if name_of(content)}
+    shown = [content for language, content in blocks(text) if language == "console"]
+    for number, session in enumerate(shown):
+        job = place / str(number) / "squares"
+        for name, content in files.items():
+            (job / name).parent.mkdir(parents=True, exist_ok=True)
             (job / name).write_text(content)
-        elif language == "console":
-            directory = installed_copy(place) if "$ make" in content else job
-            yield content, type_in(content, directory, environment)
+        directory = installed_copy(place) if "$ make" in session else job
+        yield session, shortened(type_in(session, directory, environment), session)
+
+
+def shortened(output: str, shown: str) -> str:
+    """Return *output* without the lines for which *shown* has ``...``."""
+    lines = [line for line in output.splitlines() if not PROGRESS.match(line)]
+    expected = masked(shown)
+    changes = difflib.SequenceMatcher(None, expected, masked(output)).get_opcodes()
+    for _, begin, end, first, last in reversed(changes):
+        if expected[begin:end] == ["..."] and first < last:
+            lines[first:last] = ["..."]
+    return "".join(f"{line}\n" for line in lines)
 
 
 def installed_copy(place: Path) -> Path:
@@ -145,7 +158,12 @@ def test_the_readme_does_what_it_says(tmp_path: Path, tools: dict[str, str]) -> 
         difference = list(difflib.unified_diff(masked(shown), masked(actual), "README", "run"))
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
         count += 1
-    assert count == 3
+    assert count == 4
+
+
+def test_ellipsis_hides_only_the_lines_in_its_place() -> None:
+    assert shortened("a\nb\nc\nd\ne\n", "a\n...\nd\ne\n") == "a\n...\nd\ne\n"
+    assert shortened("a\nb\nc\nd\nx\n", "a\n...\nd\ne\n") == "a\n...\nd\nx\n"
 
 
 def test_the_three_files_are_those_of_pyboinc_init() -> None:

@@ -29,7 +29,7 @@ from pyboinc import cli
 from pyboinc.cli import progress_bar, simulate_batch
 from pyboinc.cli.simulate import BATCH_FLAGS
 
-DOCUMENT = ROOT / "docs" / "simulate.md"
+DOCUMENT = ROOT / "docs" / "planning.md"
 PLAN = Plan(("seti-2016-all:20",), jobs=60, quorum=2, days=60)
 SECTIONS = ["Throughput", "Jobs by state", "Time to finish", "Wasted computing", "Some hosts"]
 
@@ -380,7 +380,7 @@ def test_a_terminal_shows_how_far_the_runs_are(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_the_document_names_everything() -> None:
-    """docs/simulate.md: every preset stands in it, and the flags that make a plan."""
+    """docs/planning.md: every preset stands in it, and the flags that make a plan."""
     text = DOCUMENT.read_text("utf-8")
     for name in (*presets.HOSTS, *presets.AVAILABILITY):
         assert f"| `{name}` |" in text
@@ -392,7 +392,7 @@ EXAMPLE = re.compile(r"(?<=```console\n)\$ (pyboinc simulate --[^\n]*)\n(.*?)(?=
 
 
 def test_the_document_shows_what_is_printed() -> None:
-    """docs/simulate.md: its smaller examples print those lines, but for the numbers.
+    """docs/planning.md: its smaller examples print those lines, but for the numbers.
 
     ``python tests/test_sim_report.py`` writes into it what all of them print.
     """
@@ -415,7 +415,7 @@ def _shape(text: str) -> list[str]:
 
 
 def test_the_file_of_hosts_in_the_document_can_be_read(tmp_path: Path) -> None:
-    """docs/simulate.md: its TOML file and its trace are what the simulator reads."""
+    """docs/planning.md: its TOML file and its trace are what the simulator reads."""
     text = DOCUMENT.read_text("utf-8")
     (file,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
     (trace,) = re.findall(r"    (host,start,stop\n(?:    .*\n)+)", text)
