@@ -28,6 +28,7 @@ LOST_DIGITS = 1e-6
 
 _WORD_PATTERN = re.compile(r"""[^\s,;|=:()\[\]{}<>"'/%]+""")
 _VALUE_PATTERN = re.compile(r".*\d|[-+]?(nan|inf|infinity)$", re.IGNORECASE)
+_ITEM_PATTERN = re.compile(r"(?:^|(?<=, )|(?<=\{))[^{},:]+: [^{}\[\],]+")
 _FLOAT_PATTERN = re.compile(r"[-+]?(?:\d+\.\d+(?:e[-+]?\d+)?|\d+e[-+]?\d+)", re.IGNORECASE)
 
 Shape = tuple[str | None, ...]
@@ -266,7 +267,12 @@ def _change_of_value(old: str, new: str) -> Change:
 def _have_same_words(difference: LineDifference) -> bool:
     """Whether the lines differ only in the order of their words, as an unsorted list does."""
     missing, added = (
-        Counter(tuple(sorted(words_of(line))) for line in lines)
-        for lines in (difference.missing, difference.added)
+        Counter(map(_unordered, lines)) for lines in (difference.missing, difference.added)
     )
     return missing == added
+
+
+def _unordered(line: str) -> tuple[str, ...]:
+    """Return the sorted words of *line*.  A value in a dictionary stays with its key."""
+    items = _ITEM_PATTERN.findall(line.partition("{")[2].rpartition("}")[0])
+    return tuple(sorted([*words_of(line), *items]))

@@ -20,8 +20,8 @@ _MAX_DEPTH = 20  # also ends a cycle
 
 
 def far_off(number: Any) -> Any:
-    """Return 50 % more than *number*, in the same type; an integer grows by at least 1."""
-    return number * 1.5 if is_float(number) else number + number // 2 + 1
+    """Return 50 % more than *number*, in the same type; an integer changes by at least 1."""
+    return number * 1.5 if is_float(number) else number + number // 2 + (number >= 0)
 
 
 def not_a_number(number: Any) -> Any:

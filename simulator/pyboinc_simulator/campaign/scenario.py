@@ -137,6 +137,8 @@ def _parse_event(phrase: str) -> Event:
             name, job = fields.get("name", ""), fields.get("job")
             if kind in _NAMES and name not in _NAMES[kind]:
                 raise ConfigurationError(f'"{phrase}": {suggest_name(name, _NAMES[kind])}')
+            if name in _STEPS and kind in PROBE_KINDS and not int(fields["number"]):
+                raise ConfigurationError(f'"{phrase}": {name}s are numbered from 1')
             return Event(
                 kind, None if job is None else int(job), int(fields.get("number", 0)), name
             )

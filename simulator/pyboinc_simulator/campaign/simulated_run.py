@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass, field
@@ -13,6 +14,8 @@ from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.campaign.kill_points import StepCount
 from pyboinc_simulator.campaign.master_report import Crash, FileUse, MasterReport
 from pyboinc_simulator.campaign.slaves import DistinctJob
+
+_DEVICE_PATTERN = re.compile(r"/dev/(?!shm/)")
 
 
 class Call(NamedTuple):
@@ -89,4 +92,6 @@ class Run:
     def files_outside(self) -> list[str]:
         """The files that the program wrote outside its directory, without hidden ones."""
         names = {name for ended in self.master_exits for name in ended.report.files_outside}
-        return sorted(name for name in names if "/." not in name and not name.startswith("/dev/"))
+        return sorted(
+            name for name in names if "/." not in name and not _DEVICE_PATTERN.match(name)
+        )

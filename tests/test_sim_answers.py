@@ -1,0 +1,285 @@
+"""Comparing answers: harmless differences are no error, and real changes are."""
+
+from __future__ import annotations
+
+import gzip
+import json
+import pickle
+import sqlite3
+import zipfile
+from collections.abc import Callable, Mapping
+from contextlib import closing
+from io import BytesIO
+from pathlib import Path
+from random import Random
+from typing import Any
+
+import numpy as np
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from pyboinc_simulator.answers import as_lines, files_written
+from pyboinc_simulator.answers.compare import PRINTED, Answer, Comparison, compare, final_lines
+from pyboinc_simulator.answers.lines import Change, compare_lines
+
+from pyboinc import codec
+
+quick = settings(max_examples=40)
+tables = st.dictionaries(st.integers(0, 99), st.integers(-999, 999), min_size=1, max_size=8)
+
+
+def printed(*texts: str, progress_lines: int = 0) -> Comparison:
+    """Compare what runs have printed: the expected text, the actual one, and any repeats."""
+    old, new, *repeats = (Answer(tuple(text.splitlines()), {}, progress_lines) for text in texts)
+    return compare(old, new, repeats)
+
+
+def answer_with(path: Path, files: Mapping[str, str | bytes]) -> Answer:
+    directory = path / "app"
+    for name, content in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content if isinstance(content, bytes) else content.encode())
+    return Answer(files=files_written.files_written(directory, {}))
+
+
+def written(path: Path, *contents: str | bytes, name: str = "table") -> Comparison:
+    """Compare one file of several runs: the expected content, the actual one, and any repeats."""
+    old, new, *repeats = (answer_with(path / str(n), {name: one}) for n, one in enumerate(contents))
+    return compare(old, new, repeats)
+
+
+# ---------------------------------------------------------------- printed lines
+
+
+@pytest.mark.parametrize(
+    "texts",
+    [
+        ("mean 0.3", "mean 0.30000000000000004"),
+        ("took 0.3s", "took 0.30000000000000004s"),
+        ('{"a": 1, "b": 2}', '{"b": 2, "a": 1}'),
+        ("counts {'a': 1, 'b': np.int64(2)}", "counts {'b': np.int64(2), 'a': 1}"),
+        ("found {1, 2}", "found {2, 1}"),
+        ("1,a\n2,b", "2,b\n1,a"),
+        ("sum 5 in 1.1 s", "sum 5 in 1.2 s", "sum 5 in 1.3 s"),
+        ("sum 5 from host-1", "sum 5 from host-7", "sum 5 from host-2"),
+        ("sum 5\nrun abc", "sum 5\nrun xyz", "sum 5\nrun klm"),
+    ],
+)
+def test_harmless_difference_is_no_change(texts: tuple[str, ...]) -> None:
+    comparison = printed(*texts)
+    assert (comparison.change, comparison.compared) == (Change.NONE, [PRINTED])
+    assert bool(comparison.masked) == (len(texts) > 2)
+
+
+@pytest.mark.parametrize(
+    ("texts", "change"),
+    [
+        (("sum 5", "sum 6"), Change.VALUE),
+        (("sum 5", ""), Change.VALUE),
+        (("sum 5", "sum 5\nsum 5"), Change.VALUE),
+        (("best is a", "best is b"), Change.VALUE),
+        (("mean 0.3", "mean nan"), Change.VALUE),
+        (("mean 1e-20", "mean 2e-20"), Change.VALUE),
+        (("n 100000000000000000001", "n 100000000000000000002"), Change.VALUE),
+        (("a 1\nb 2", "a 2\nb 1"), Change.VALUE),
+        (('{"a": 1, "b": 2}', '{"a": 2, "b": 1}'), Change.VALUE),
+        (("{1: 5, 2: 6}", "{1: 6, 2: 5}"), Change.VALUE),
+        (("sum 5 in 1.1 s", "sum 6 in 1.2 s", "sum 5 in 1.3 s"), Change.VALUE),
+        (("mean 0.3", "mean 0.30000001"), Change.ROUNDING),
+        (("[1, 2, 3]", "[3, 1, 2]"), Change.POSITION),
+        (("{'a': [1, 2]}", "{'a': [2, 1]}"), Change.POSITION),
+        (("1\n2", "2\n1"), Change.POSITION),
+    ],
+)
+def test_real_difference_is_a_change(texts: tuple[str, ...], change: Change) -> None:
+    comparison = printed(*texts)
+    assert comparison.change is change
+    assert any(line.startswith(("  - ", "  + ")) for line in comparison.lines)
+
+
+def test_progress_lines_may_differ_but_the_answer_may_not() -> None:
+    expected = "best so far 1\nbest so far 4\nbest 4"
+    assert not printed(expected, "best so far 4\nbest so far 4\nbest 4", progress_lines=2).change
+    wrong = printed(expected, "best so far 4\nbest so far 4\nbest 1", progress_lines=2)
+    assert wrong.change is Change.VALUE
+    assert final_lines(Answer(tuple(expected.splitlines()), progress_lines=2)) == ["best 4"]
+
+
+def test_progress_lines_are_the_answer_if_there_is_no_other() -> None:
+    comparison = printed("2 gives 4\n3 gives 9", "2 gives 4\n3 gives 8", progress_lines=2)
+    assert comparison.change is Change.VALUE
+
+
+def test_restarted_master_may_add_remarks_and_omit_earlier_lines() -> None:
+    expected = Answer(("submitting", "sum 5"))
+    for total, change in (5, Change.NONE), (6, Change.VALUE):
+        actual = Answer(("resuming", f"sum {total}"), printed_earlier=("submitting",))
+        assert compare(expected, actual).change is change
+
+
+def rows_of(table: Mapping[int, int], clock: int = 0) -> list[str]:
+    return [f"at {clock}.5 job {key} gives {value}" for key, value in table.items()]
+
+
+@quick
+@given(tables, st.randoms())
+def test_order_of_rows_and_times_never_matter(table: dict[int, int], random: Random) -> None:
+    actual = rows_of(table, clock=1)
+    random.shuffle(actual)
+    assert not compare_lines(rows_of(table), actual, [rows_of(table, clock=2)]).change
+
+
+@quick
+@given(tables, st.randoms())
+def test_changed_lost_or_doubled_row_always_matters(table: dict[int, int], random: Random) -> None:
+    key, rows = random.choice(list(table)), rows_of(table, clock=1)
+    for actual in rows_of({**table, key: table[key] + 1}, clock=1), rows[1:], [*rows, rows[0]]:
+        difference = compare_lines(rows_of(table), actual, [rows_of(table, clock=2)])
+        assert difference.change is Change.VALUE
+
+
+@quick
+@given(st.text(), st.text(), st.text(), st.integers(0, 2))
+def test_any_text_can_be_compared(old: str, new: str, repeat: str, progress_lines: int) -> None:
+    comparison = printed(old, new, repeat, progress_lines=progress_lines)
+    assert bool(comparison.change) == bool(comparison.lines)
+    assert not printed(old, old, repeat).change
+
+
+# ---------------------------------------------------------------- files
+
+
+def as_database(table: Mapping[str, int]) -> bytes:
+    with closing(sqlite3.connect(":memory:")) as database:
+        database.execute("create table t (name text, value integer)")
+        database.executemany("insert into t values (?, ?)", table.items())
+        database.commit()
+        return database.serialize()
+
+
+def as_zip(table: Mapping[str, int]) -> bytes:
+    file = BytesIO()
+    with zipfile.ZipFile(file, "w") as archive:
+        for year, (name, value) in enumerate(table.items(), 1981):
+            archive.writestr(zipfile.ZipInfo(name, (year, 1, 1, 0, 0, 0)), str(value))
+    return file.getvalue()
+
+
+def as_npy(table: Mapping[str, int]) -> bytes:
+    file = BytesIO()
+    np.save(file, [[ord(name), value] for name, value in table.items()])
+    return file.getvalue()
+
+
+def as_csv(table: Mapping[str, int]) -> str:
+    return "".join(f"{name},{value}\n" for name, value in table.items())
+
+
+FORMATS: dict[str, Callable[[Any], str | bytes]] = {
+    "csv": as_csv,
+    "json": json.dumps,
+    "json records": lambda table: json.dumps(list(table.items()), indent=2),
+    "json lines": lambda table: "\n".join(json.dumps({key: table[key]}) for key in table),
+    "pickle": pickle.dumps,
+    "npy": as_npy,
+    "sqlite": as_database,
+    "zip": as_zip,
+    "gzip": lambda table: gzip.compress(as_csv(table).encode(), mtime=ord(next(iter(table)))),
+}
+
+
+@pytest.mark.parametrize("name", FORMATS)
+def test_data_of_a_file_counts_and_its_order_does_not(tmp_path: Path, name: str) -> None:
+    tables = {"a": 1, "b": 2}, {"b": 2, "a": 1}, {"a": 1, "b": 3}, {"a": 2, "b": 1}, {"a": 1}
+    expected, reordered, *changed = map(FORMATS[name], tables)
+    assert expected != reordered
+    assert written(tmp_path, expected, reordered) == Comparison(compared=["table"])
+    for actual in changed:
+        assert written(tmp_path, expected, actual, expected).change is Change.VALUE
+
+
+def test_truncated_file_has_missing_lines_and_no_added_ones(tmp_path: Path) -> None:
+    assert written(tmp_path, "a,1\nb,2\n", "a,1\n").lines[1:] == ["  - b,2"]
+
+
+@pytest.mark.parametrize("start", [b"SQLite format 3\0", b"PK\3\4", b"\x1f\x8b", b"\x93NUMPY", b""])
+def test_unreadable_file_is_compared_by_its_bytes(tmp_path: Path, start: bytes) -> None:
+    assert written(tmp_path, start + b"\xff1", start + b"\xff22").change is Change.VALUE
+
+
+@pytest.mark.parametrize("start", [b"\x89HDF", b"\x80"])
+def test_container_with_other_bytes_may_have_the_same_data(tmp_path: Path, start: bytes) -> None:
+    assert written(tmp_path, start + b"\xff1", start + b"\xff22").change is Change.LAYOUT
+
+
+@quick
+@given(st.sampled_from([b"PK\3\4", b"\x1f\x8b", b"\x93NUMPY", b"\x80\4", b"["]), st.binary())
+def test_any_bytes_can_be_read(start: bytes, rest: bytes) -> None:
+    assert isinstance(as_lines.lines_of_file(start + rest), list | None)
+
+
+def test_pickle_runs_no_code(tmp_path: Path) -> None:
+    class Touches:
+        def __reduce__(self) -> tuple[Any, ...]:
+            return open, (str(tmp_path / "touched"), "w")
+
+    as_lines.lines_of_file(pickle.dumps(Touches()))
+    assert not (tmp_path / "touched").exists()
+
+
+@pytest.mark.parametrize(
+    ("name", "contents"),
+    [
+        ("t.bin", (b"\xff\1\2", b"\xff\2\1")),
+        ("t.txt", ("at 1:00\n2\n", "at 1:05\n2\n", "at 1:07\n2\n")),
+        ("t.txt", ("0.17 3\n", "0.55 4\n", "0.41 5\n")),
+        ("t.h5", (b"\xff1", b"\xff2", b"\xff3")),
+        ("plot.png", (b"\xff1", b"\xff2")),
+        ("run.log", ("began\n", "began\nbegan\n")),
+        ("logs/1.txt", ("began\n", "began\nbegan\n")),
+    ],
+)
+def test_what_is_not_compared_is_named(tmp_path: Path, name: str, contents: Any) -> None:
+    comparison = written(tmp_path, *contents, name=name)
+    (what,) = comparison.not_compared
+    assert name in what and not comparison.change
+
+
+def test_added_row_is_found_in_a_table_of_random_numbers(tmp_path: Path) -> None:
+    assert written(tmp_path, "a 5\n", "a 5\na 6\n", "a 8\n").change is Change.VALUE
+
+
+@pytest.mark.parametrize("name", ["log_likelihood.csv", "log-odds.txt", "catalogue.csv"])
+def test_logarithm_is_not_a_log(tmp_path: Path, name: str) -> None:
+    assert written(tmp_path, "1\n", "2\n", name=name).change is Change.VALUE
+
+
+def test_missing_or_extra_file_is_a_change_unless_its_name_varies(tmp_path: Path) -> None:
+    old, new, repeat = (
+        answer_with(tmp_path / time, {f"a-{time}.csv": "1", other: "1"})
+        for time, other in (("1700", "b.txt"), ("1800", "c.txt"), ("1900", "b.txt"))
+    )
+    comparison = compare(old, new, [repeat])
+    assert [difference.where for difference in comparison.worst] == ["b.txt", "c.txt"]
+    assert comparison.masked == ["a-1700.csv", "a-1800.csv"]
+
+
+def test_large_file_is_compared_without_being_kept(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(files_written, "MAX_STORED_BYTES", 7)
+    assert answer_with(tmp_path, {"t": "a,1\nb,2\n"}).files["t"].content is None
+    assert not written(tmp_path, "a,1\nb,2\n", "b,2\na,1\n").change
+    assert written(tmp_path, "a,1\nb,2\n", "a,1\nb,3\n").change is Change.VALUE
+
+
+@pytest.mark.parametrize("name", ["zip", "gzip"])
+def test_large_archive_is_not_unpacked(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(as_lines, "MAX_UNPACKED_BYTES", 3)
+    data = FORMATS[name]({"a": 12345})
+    assert isinstance(data, bytes) and as_lines.lines_of_file(data) is None
+
+
+def test_items_of_a_jobs_output_keep_their_index() -> None:
+    lines = as_lines.lines_of_output(codec.encode([{"a": 1}, {"a": 2}]))
+    assert lines == ["output[0]['a'] = 1", "output[1]['a'] = 2"]
