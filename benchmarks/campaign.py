@@ -37,8 +37,9 @@ def interpreter() -> float:
 
 
 def simulated(program: Path, *flags: str) -> float:
-    """Return the seconds that ``pyboinc simulate`` takes, from its start to its end."""
+    """Return the seconds that ``pyboinc simulate`` takes for the check *faults* alone."""
     command = [sys.executable, "-m", "pyboinc", "simulate", str(program), *_FAULTS, *flags]
+    command.append("--select=faults")
     began = time.perf_counter()
     done = subprocess.run(
         [*command, "--json"],

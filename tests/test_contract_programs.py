@@ -101,7 +101,8 @@ class Program:
         """Run the master *text*."""
         (self.place / "app_master.py").write_text(text)
         if self.name == "simulated":
-            return self.verb("simulate", "app_master.py", "--hosts=20", "--seed=3", *flags)
+            own = ("--select=faults", "--hosts=20", "--seed=3")
+            return self.verb("simulate", "app_master.py", *own, *flags)
         return self.place.run(*flags)
 
     def verb(self, *words: str) -> Run:
@@ -138,7 +139,7 @@ def test_failures_that_nobody_handles(program: Program) -> None:
     """Contract: the rest is finished, then the cause is shown once; a rerun mends it."""
     run = program.run(FAILING)
     if program.name == "simulated":
-        assert run.code == 1 and "1 x ValueError: unlucky" in run.stderr, run
+        assert run.code == 1 and "ValueError: unlucky" in run.stdout, run
         return
     assert run.code == 1
     assert "1 of 3 jobs can not be done" in run.stderr

@@ -51,10 +51,17 @@ def emulate_job(path: Path, faults: str) -> list[object]:
         runner.assign_instances()
         _, request = workers.assign.call_args.args
         workers.take_ended.return_value = [EndedInstance(request.name, 0, False, None, 1.0)]
-        has_timer = not timers.empty()
         runner.handle_ended(Mock())
+        has_timer = not timers.empty()
         is_down = runner._reporter._outage_until > 0
-    return [request.fault, request.suspended, has_timer, report.call_args_list, is_down]
+    return [
+        request.fault,
+        request.suspended,
+        request.restart_point,
+        has_timer,
+        report.call_args_list,
+        is_down,
+    ]
 
 
 def master_fails(kind: FaultKind, monkeypatch: pytest.MonkeyPatch) -> bool:
@@ -88,7 +95,8 @@ def test_the_simulator_knows_every_kind() -> None:
     """Faults: the simulator names each kind, to inject it or to refuse it."""
     named = {
         node.attr
-        for path in (SIMULATOR / "campaign").glob("*.py")
+        for package in ("campaign", "checks")
+        for path in (SIMULATOR / package).glob("*.py")
         for node in ast.walk(ast.parse(path.read_text("utf-8")))
         if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "FaultKind"
     }

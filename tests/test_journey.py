@@ -103,7 +103,7 @@ def test_from_an_install_to_what_volunteers_need(scientist: Scientist) -> None:
     write(scientist.home / "waves")
     assert scientist.types("cd waves; python app_master.py") == HEARD
     simulated = scientist.types("cd waves; pyboinc simulate app_master.py --failure-rate 0.3")
-    assert simulated.endswith("1 run with faults: the same answer as without\n")
+    assert "passed: 0 errors" in simulated
 
     scientist.types("mkdir keys; echo 'a phrase' > keys/phrase")
     scientist.types("pyboinc keygen keys --passphrase-file keys/phrase")

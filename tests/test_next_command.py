@@ -434,5 +434,5 @@ def test_advice_includes_a_file_with_a_comma(tmp_path: Path) -> None:
         code, said = typed(place, command)
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
     (place / "pyboinc.toml").write_text('include = ["Oslo, table"]')
-    code, said = typed(place, "pyboinc simulate app_master.py --hosts 5 --seeds 1")
+    code, said = typed(place, "pyboinc simulate app_master.py --hosts 5 --select baseline")
     assert (code, "without faults: exit code 0" in said) == (0, True), said

@@ -52,7 +52,8 @@ def run(place: Place, *words: str, command: Sequence[str] = ("fit.py",), **envir
 def simulated(place: Place, exit_code: int = 0) -> str:
     """Run the script among simulated volunteers, whose jobs begin with a fresh import of it."""
     with quick_simulations():
-        result = verb("simulate", str(place / "fit.py"), "--hosts=5", "--processes=1", "--seed=1")
+        flags = ("--select=faults", "--hosts=5", "--processes=1", "--seed=1")
+        result = verb("simulate", place / "fit.py", *flags)
     assert result.exit_code == exit_code, result.output
     return result.output
 
@@ -976,7 +977,7 @@ def test_says_what_volunteers_can_read(tmp_path: Path) -> None:
     place = place_of(tmp_path, TELLS, service="name = 'db'\n")
     (place / "account.txt").write_text("ada")
     output = simulated(place, exit_code=1)  # then all that the program said is shown
-    assert output.rstrip().endswith("ended")
+    assert "ended" in map(str.strip, output.splitlines())
     told, *_ = output.partition(" 1 of 1 handled")
     for name in ("fit.py", "service.py", "account.txt", "PASSWORD"):
         assert name in told, output

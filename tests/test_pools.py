@@ -76,5 +76,5 @@ def test_killed_at_half_it_goes_on(place: Place) -> None:
 def test_it_stands_volunteers_and_a_master_that_is_killed(place: Place, program: str) -> None:
     """In virtual time, with a kill, it prints what it does without faults."""
     command = "-m", "pyboinc", "simulate", program, "--master-crashes=1", "--seed=1"
-    ran = _run(place, *command, PYBOINC_BACKEND="")
+    ran = _run(place, *command, "--select=faults", PYBOINC_BACKEND="")
     assert ran.code == 0 and "the same answer as without" in ran.stdout, ran.stdout + ran.stderr

@@ -111,7 +111,8 @@ def test_every_verb_knows_the_package(tmp_path: Path) -> None:
         0,
         "Output(4)\n",
     )  # as `pyboinc output` shows it
-    simulated = answer(directory, "pyboinc", "simulate", "--master-crashes=1", "app_master.py")
+    flags = ("--select=faults,portability", "--master-crashes=1")
+    simulated = answer(directory, "pyboinc", "simulate", *flags, "app_master.py")
     assert "the same answer as without" in simulated
 
 

@@ -15,24 +15,26 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from cli_apps import verb
 from masters import MASTER, Place
-from pyboinc_simulator.campaign.check import summarise_run
 from pyboinc_simulator.campaign.copied_program import Program, copy_tree
-from pyboinc_simulator.campaign.for_pytest import Simulations
 from pyboinc_simulator.campaign.kill_points import (
     MAX_DOWNTIME_SECONDS,
     StepCount,
     choose_kill_points,
 )
 from pyboinc_simulator.campaign.master_process import ForkServer, Master
-from pyboinc_simulator.campaign.simulated_master import StartRequest
-from pyboinc_simulator.campaign.simulated_run import Call, MasterExit, Run
+from pyboinc_simulator.campaign.master_report import MasterReport
+from pyboinc_simulator.campaign.simulated_master import Start, StartRequest
+from pyboinc_simulator.campaign.simulated_run import MasterExit, Run
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
-from pyboinc_simulator.campaign.write_guard import LARGE_FILE_BYTES, link_if_large
+from pyboinc_simulator.checks.faults import summarise_run
+from pyboinc_simulator.checks.for_pytest import Simulations
 from pyboinc_simulator.fork_pool import OnProgress, run_in_forks
+from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, link_if_large
 from pyboinc_simulator.volunteers.availability import DAY
 from quick_simulations import quick_simulations
 from source import ROOT
@@ -63,7 +65,9 @@ def test_an_example_stands_it(pyboinc_simulate: Simulate, seed: int) -> None:
     ``make sweep PARTS=simulated`` has more examples, killed before each of their steps.
     """
     program = EXAMPLES / "evolution" / "app_master.py"
-    simulated = pyboinc_simulate(program, seed=seed, failure_rate=0.3, master_crashes=2)
+    simulated = pyboinc_simulate(
+        program, seed=seed, failure_rate=0.3, master_crashes=2, select="faults"
+    )
     assert simulated.stdout == program.with_name("expected_output.txt").read_text()
     assert len(simulated.killed_before) == 2
 
@@ -79,7 +83,9 @@ def simulated(tmp_path: Path, pyboinc_simulate: Simulate) -> Simulate:
         text = MASTER.format(calls=6).replace("def handle_result(output)", handler)
         text = text.replace("handle_result)", f"handle_result{arguments})")
         place = Place(tmp_path / "app", {"app_master.py": text})
-        return pyboinc_simulate(place / "app_master.py", **{"hosts": 20, **flags})
+        return pyboinc_simulate(
+            place / "app_master.py", **{"hosts": 20, "select": "faults", **flags}
+        )
 
     return simulate
 
@@ -129,12 +135,12 @@ def test_processes_are_kept_for_the_same_program_and_settings(tmp_path: Path) ->
     place = Place(tmp_path / "app", calls=2)
     simulations = Simulations()
     try:
-        simulations(place / "app_master.py", 1)
+        simulations(place / "app_master.py", 1, select="faults")
         first = simulations._campaign
         (place / ".git").mkdir()  # which is no part of the program
-        simulations(place / "app_master.py", 2)
+        simulations(place / "app_master.py", 2, select="faults")
         assert simulations._campaign is first
-        simulations(place / "app_master.py", 2, workers=3)
+        simulations(place / "app_master.py", 2, workers=3, select="faults")
         assert simulations._campaign is not first
     finally:
         simulations.close()
@@ -177,7 +183,7 @@ def test_a_batch_that_can_never_be_done(tmp_path: Path) -> None:
     """Bad input: hosts that leave before all is done: said, and not waited for for ever."""
     place = Place(tmp_path / "app", calls=9)
     (tmp_path / "hosts.toml").write_text(LEAVING)
-    words = ("--hosts", str(tmp_path / "hosts.toml"), "--fpops=36e12")
+    words = ("--select=faults", "--hosts", str(tmp_path / "hosts.toml"), "--fpops=36e12")
     result = verb("simulate", str(place / "app_master.py"), "--seed=1", *words)
     assert result.exit_code == 3, result.output
     assert "nothing happens any more" in result.output
@@ -188,7 +194,8 @@ def test_hosts_that_join_late_are_waited_for(tmp_path: Path) -> None:
     """Hosts: a batch waits for volunteers of whom the first comes in half a year."""
     place = Place(tmp_path / "app", calls=2)
     (tmp_path / "hosts.toml").write_text("[[hosts]]\ncount = 3\njoining_days = 180\n")
-    result = verb("simulate", str(place / "app_master.py"), "--hosts", str(tmp_path / "hosts.toml"))
+    words = ("--select=faults", "--hosts", tmp_path / "hosts.toml")
+    result = verb("simulate", place / "app_master.py", *words)
     assert result.exit_code == 0, result.output
 
 
@@ -205,7 +212,7 @@ def test_a_starter_that_has_died() -> None:
     os.kill(process.pid, signal.SIGKILL)
     process.wait()
     with pytest.raises(BackendError, match="that starts masters has died"):
-        starter.start_master(StartRequest("app_master.py", (), (), ".", ".", None), [0, 1, 2])
+        starter.start_master(StartRequest("app_master.py", (), ".", ".", ()), [0, 1, 2])
     starter.close()
 
 
@@ -230,8 +237,8 @@ def test_a_module_that_starts_threads_is_not_imported_ahead(
     starter = ForkServer(1, ["with_threads"])
     program = "import sys; print('with_threads' in sys.modules, flush=True)"
     place = Place(tmp_path / "app", {"app_master.py": program})
-    master = Master(Program(place / "app_master.py"), starter, place.path, (), None)
-    assert master.wait() == (0, "False\n", "")
+    master = Master(Program(place / "app_master.py"), starter, place.path, Start())
+    assert master.wait(MasterReport()) == MasterExit(0, "False\n", "")
     starter.close()
 
 
@@ -375,10 +382,19 @@ def test_runs_of_a_killed_process_are_missed() -> None:
 
 def test_a_run_in_a_few_words() -> None:
     """Summary: one of something is told in the singular."""
-    master_exits = (MasterExit(-9, "", "", killed_before="end"), MasterExit(0, "", ""))
-    one = Run(master_exits, time=DAY, calls=(Call("app_slave.py", {}, b""),), retries=1, failed=0)
+    master_exits = (
+        MasterExit(-9, "", "", MasterReport(killed_before="end")),
+        MasterExit(0, "", ""),
+    )
+    one = Run(master_exits, time=DAY, calls=(Mock(),), retries=1)
     assert summarise_run(one) == "1 job, 1 retry, 1 day, killed once"
-    more = replace(one, master_exits=master_exits[1:], calls=one.calls * 2, retries=0, failed=2)
+    more = replace(
+        one,
+        master_exits=master_exits[1:],
+        calls=one.calls * 2,
+        retries=0,
+        failures={0: Mock(), 1: Mock()},
+    )
     assert summarise_run(more) == "2 jobs, 2 failed, 0 retries, 1 day"
 
 

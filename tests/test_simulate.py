@@ -22,9 +22,10 @@ from cli_apps import verb
 from click.testing import Result
 from masters import MASTER, SLAVE, Place
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.check import Case, Check
 from pyboinc_simulator.campaign.copied_program import Program
 from pyboinc_simulator.campaign.slaves import Slaves
+from pyboinc_simulator.checks import faults
+from pyboinc_simulator.checks.experiments import Experiments
 from quick_simulations import START, quick_simulations
 from source import ROOT
 
@@ -47,15 +48,16 @@ def place(tmp_path: Path) -> Place:
 
 
 def simulate(place: Place, *flags: str, hosts: int | str = 20, processes: int = 1) -> Result:
-    own = (f"--hosts={hosts}", f"--processes={processes}")
+    """Run only the check *faults*; ``test_sim_checks.py`` has the others."""
+    own = ("--select=faults", f"--hosts={hosts}", f"--processes={processes}")
     return verb("simulate", str(place / "app_master.py"), *own, *flags)
 
 
 def report(place: Place, *flags: str, hosts: int | str = 20) -> dict[str, Any]:
     """What ``--json`` prints."""
-    result = simulate(place, *flags, "--json", hosts=hosts)
+    result = simulate(place, "--json", *flags, hosts=hosts)
     found: dict[str, Any] = json.loads(result.stdout)
-    assert result.exit_code == (0 if found["same"] else 1)
+    assert result.exit_code == (0 if found["passed"] else 1)
     return found
 
 
@@ -76,10 +78,9 @@ def test_a_program_that_stands_it(place: Place) -> None:
     before = {path: path.stat().st_mtime_ns for path in place.path.rglob("*")}
     result = simulate(place, "--failure-rate=0.4", "--seed=7")
     assert result.exit_code == 0, result.output
-    assert result.stdout.startswith("without faults: exit code 0, 6 jobs, 0 retries")
-    assert result.stdout.endswith("1 run with faults: the same answer as without\n")
+    assert result.stdout.startswith("without faults: exit code 0, 6 jobs")
+    assert "The answer is 55" in result.stdout
     assert {path: path.stat().st_mtime_ns for path in place.path.rglob("*")} == before
-    assert "nothing failed" not in result.stderr
 
 
 def test_the_time_on_this_computer(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,9 +102,8 @@ def test_data_in_the_folder_above(tmp_path: Path) -> None:
     end = '(ROOT / "data" / "total.txt").write_text("9")\n'
     text = f"{begin}\n{text}{end}".replace("range(6)", "range(count)")
     (place / "app_master.py").write_text(text)
-    result = simulate(place, "--seed=7")
-    assert result.stdout.startswith("without faults: exit code 0, 3 jobs"), result.output
-    assert "compared: what it printed, ../data/total.txt; " in result.stdout
+    (run,) = report(place, "--seed=7")["runs"]
+    assert (run["jobs"], run["compared"]) == (3, ["what it printed", "../data/total.txt"])
     assert os.listdir(tmp_path / "project" / "data") == ["counts.txt"]
 
 
@@ -213,7 +213,8 @@ def test_modules_in_the_folder_above(program: str, packages: Sequence[str], tmp_
         path = project / name
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
-    result = verb("simulate", str(project / "scripts" / "run.py"), "--seed=7", "--json")
+    flags = ("--select=faults", "--seed=7", "--json")
+    result = verb("simulate", project / "scripts" / "run.py", *flags)
     assert result.exit_code == 0, result.output
     (run,) = json.loads(result.stdout)["runs"]
     assert run["compared"] == ["what it printed"]
@@ -221,11 +222,18 @@ def test_modules_in_the_folder_above(program: str, packages: Sequence[str], tmp_
     assert left == {project / name for name in files}
 
 
-def test_a_simulation_in_which_nothing_fails(tmp_path: Path) -> None:
-    """Simulate: which flags would tell more is said; study-1.2 is no package within study-1."""
-    result = simulate(Place(tmp_path / "study-1.2", calls=2), "--seed=7")
-    assert result.stdout.endswith("1 run with faults: the same answer as without\n")
-    assert "nothing failed in this simulation; add --failure-rate" in result.stderr
+def test_run_without_faults_is_not_a_test(tmp_path: Path) -> None:
+    """The directory's name has a dot, which must not be taken for a package's."""
+    found = report(Place(tmp_path / "study-1.2", calls=2), "--seed=7")
+    (check,) = found["checks"]
+    assert (found["passed"], check["status"], check["exercised"]) == (True, "skipped", [])
+    assert "--failure-rate" in check["not_checked"][0]
+
+
+def test_seed_is_added_if_no_fault_strikes(tmp_path: Path) -> None:
+    found = report(Place(tmp_path / "app", calls=2), "--fault=error=0.01", "--seed=1")
+    assert [(run["seed"], run["faults"]) for run in found["runs"]] == [(1, {})]
+    assert found["checks"][0]["status"] == "ok"
 
 
 def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -236,8 +244,8 @@ def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> 
     shown = []
 
     @contextmanager
-    def progress_bar(total: int, unit: str) -> Iterator[Callable[[int, float], None]]:
-        yield lambda case, starts: shown.append((total, case, starts))
+    def progress_bar(total: int, unit: str, **_: object) -> Iterator[Callable[..., None]]:
+        yield lambda number, done, text: shown.append(done / total)
 
     monkeypatch.setattr(simulate_program, "progress_bar", progress_bar)
     flags = ("--failure-rate=0.3", "--seed=3", "--seeds=2", "--master-crashes=2", "--json")
@@ -248,7 +256,7 @@ def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> 
     first, second = (run["killed_before"] for run in runs)
     assert (len(first), len(second)) == (2, 2)
     assert first != second
-    assert sorted(shown) == [(6, case, starts) for case in (0, 1) for starts in (1, 2, 3)]
+    assert [share for share in shown if share] == [starts / 6 for starts in range(1, 7)]
 
 
 def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -258,14 +266,14 @@ def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.Monkey
     all of them.
     """
     place = Place(tmp_path / "app", calls=2)
-    all_cases = Check.cases
+    all_cases = faults._cases
 
-    def some_cases(check: Check) -> list[Case]:
-        first, *between, last = all_cases(check)
+    def some_cases(experiments: Experiments) -> list[faults.Case]:
+        first, *between, last = all_cases(experiments)
         assert len(between) > 40
         return [first, random.Random(seed).choice(between), last]
 
-    monkeypatch.setattr(Check, "cases", some_cases)
+    monkeypatch.setattr(faults, "_cases", some_cases)
     found = report(place, "--every-crash-point", "--seed=5")
     assert found["same"], found
     points = [point for run in found["runs"] for point in run["killed_before"]]
@@ -338,49 +346,43 @@ def test_the_names_of_the_design_document_are_there(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- another answer
 
 
-def test_an_answer_that_depends_on_the_order(place: Place) -> None:
-    """Difference: both answers are shown, exit code 1, and the command printed repeats it.
-
-    What follows -- reaches the program, and stands in that command.
-    """
-    program(place, before="import sys\n", handler="    print(sys.argv[1:], output.value)\n")
-    first = simulate(place, "--failure-rate=0.5", "--seed=11", "--", "--deep", "a b")
-    assert "['--deep', 'a b']" in first.stdout
-    assert "--seed 11 -- --deep 'a b'\n" in first.stdout
-    assert first.exit_code == 1, first.output
-    assert "it printed something else (- without faults, + with them):" in first.stdout
-    assert "the same lines in another order" in first.stdout
-    (line,) = [line for line in first.stdout.splitlines() if "repeat:" in line]
-    words = shlex.split(line.partition("repeat:")[2])
-    assert words[:2] == ["pyboinc", "simulate"]
-    again = verb(*words[1:])
-    assert (again.exit_code, again.stdout) == (1, first.stdout)
+def test_repeat_command_keeps_the_programs_arguments(place: Place) -> None:
+    program(place, before="import sys\n", handler="    total = 2 * total + len(sys.argv[2])\n")
+    first = report(place, "--failure-rate=0.5", "--seed=11", "--", "--deep", "a b")
+    (run,), (finding,) = first["runs"], first["findings"]
+    assert (first["same"], finding["check"]) == (False, "order")
+    for command in (run["repeat"], finding["repeat"]):
+        assert command.startswith("pyboinc simulate ") and command.endswith(" -- --deep 'a b'")
+    again = verb("simulate", "--json", *shlex.split(run["repeat"])[2:])
+    assert (again.exit_code, json.loads(again.stdout)["runs"]) == (1, [run])
 
 
 @pytest.mark.sweep
-def test_an_answer_that_depends_on_the_order_of_results(place: Place) -> None:
-    """Difference: a duration beside the answer is not taken for the cause."""
-    more = "    if not seen: seen.append(print('first', output.value, time.time_ns()))\n"
-    program(place, before="import time\nseen = []\n", handler=more)
-    result = simulate(place, "--failure-rate=0.5", "--seed=11")
-    assert "does the answer depend on which come first" in result.stdout
-    assert re.search(r"\+first \d+ \.\.\.\n", result.stdout), result.stdout
-    assert "even without faults" not in result.stdout
-    text = (place / "app_master.py").read_text()
-    (place / "app_master.py").write_text(text.replace("Input(number)", "Input(number), quorum=1"))
-    result = simulate(place, "--fault=wrong=0.9", "--seed=11", "--quorum=2")
-    assert "use --quorum 2 or more" in result.stdout
-    assert "depend on which" not in result.stdout
+def test_duration_beside_the_answer_is_not_blamed(place: Place) -> None:
+    program(place, before="import time\nseen = []\n", handler="    seen.append(output.value)\n")
+    with (place / "app_master.py").open("a") as file:
+        file.write("print('first', seen[0], time.time_ns())\n")
+    (finding,) = report(place, "--failure-rate=0.5", "--seed=11")["findings"]
+    assert finding["check"] == "order"
+    assert re.search(r"\+ first \d+ \.\.\.$", finding["evidence"][-1]), finding
 
 
-def test_a_clock_read_by_make_calls(place: Place) -> None:
-    """Difference: calls that are others in each run are named, with the field that differs."""
+def test_failed_job_is_not_blamed_on_order(place: Place) -> None:
+    text = MASTER.format(calls=6).replace("handle_result)", "handle_result, lambda failure: None)")
+    (place / "app_master.py").write_text(text)
+    found = report(place, "--fault=error=0.6", "--max-errors=1", "--seed=1")
+    assert found["runs"][0]["failed"] > 1
+    (finding,) = found["findings"]
+    assert (finding["check"], finding["severity"]) == ("faults", "error")
+    assert re.fullmatch(r"job \d fails", finding["scenario"])
+
+
+def test_answer_that_differs_in_every_run_is_a_finding(place: Place) -> None:
     program(place, before="import time\n", call="time.time_ns()")
-    result = simulate(place, "--seed=1")
-    assert result.exit_code == 1
-    assert "call 0 has changed since the run without faults: input.number was" in result.stdout
-    assert "make_calls must make the same calls in every run" in result.stdout
-    assert "even without faults it does something else each time" in result.stdout
+    found = report(place, "--seed=1", "--strict")
+    (finding,) = found["findings"]
+    assert (found["passed"], finding["check"]) == (False, "baseline")
+    assert found["unsteady"]
 
 
 def test_a_clock_read_by_a_handler(place: Place) -> None:
@@ -392,11 +394,10 @@ def test_a_clock_read_by_a_handler(place: Place) -> None:
     )
     result = simulate(place, "--seed=1", "--crash-at=1000000")
     assert result.exit_code == 1
-    assert "ended with exit code 4, without faults with exit code 0" in result.stdout
+    assert "exit code 4" in result.stdout
     assert "call 6 differs from the recorded one" in result.stdout
     assert "input.number was" in result.stdout
-    assert "killed before end" in result.stdout
-    assert "--crash-at 1000000" in result.stdout
+    assert "--select master-restart --scenario" in result.stdout
 
 
 def test_the_order_of_a_set(place: Place) -> None:
@@ -415,7 +416,9 @@ def test_the_order_of_a_set(place: Place) -> None:
 def test_wrong_results_without_a_quorum(place: Place) -> None:
     """Wrong values: at quorum 1 they change the answer, at quorum 3 they are outvoted."""
     found = report(place, "--fault=wrong=0.5", "--seed=2")
-    assert "--quorum 2" in found["runs"][0]["differences"][-1], "the cause is not the program"
+    (finding,) = found["findings"]
+    assert (found["same"], finding["check"]) == (False, "faults")
+    assert re.fullmatch(r"job \d returns a wrong output", finding["scenario"])
     found = report(place, "--fault=wrong=0.3", "--seed=2", "--quorum=3")
     assert found["same"], found
 
@@ -424,13 +427,10 @@ def test_wrong_results_that_change_nothing(place: Place) -> None:
     """Wrong values: the same answer says little if some were accepted, and that is said."""
     text = (place / "app_master.py").read_text()
     (place / "app_master.py").write_text(text.replace("total += output.value", "total += 1"))
-    result = simulate(place, "--fault=wrong=0.6", "--seed=2")
-    assert result.exit_code == 0, result.output
-    accepted = report(place, "--fault=wrong=0.6", "--seed=2")["runs"][0]["wrong_accepted"]
-    assert 1 < accepted < 6
-    told = f"pyboinc: {accepted} wrong outputs were accepted; none changed what was compared"
-    assert told in result.stderr
-    assert "nothing failed" not in result.stderr
+    found = report(place, "--fault=wrong=0.6", "--seed=2")
+    accepted = found["runs"][0]["wrong_accepted"]
+    assert found["passed"] and 1 < accepted < 6
+    assert found["checks"][0]["not_checked"][0].startswith(f"{accepted} wrong outputs")
 
 
 # ---------------------------------------------------------------- slaves that fail
@@ -462,7 +462,7 @@ def test_a_slave_that_raises_fails_as_on_the_emulator(place: Place) -> None:
     assert "too many errors 2 json.decoder.JSONDecodeError" in emulated
     campaign = Campaign(Program(place / "app_master.py"), 1, "fork", 64_000_000)
     try:
-        assert campaign.fault_free_run(1).last_exit.stdout == emulated
+        assert campaign.baseline().last_exit.stdout == emulated
     finally:
         campaign.close()
 
@@ -472,8 +472,8 @@ def test_jobs_that_fail_for_good(place: Place) -> None:
     (place / "app_slave.py").write_text(FEARFUL)
     result = simulate(place, "--seed=1")
     assert result.exit_code == 1
-    assert "without faults it ends with exit code 1: fix that first" in result.output
-    assert "1 x json.decoder.JSONDecodeError" in result.output
+    assert "app_slave.py:6: error [baseline]" in result.output
+    assert "json.decoder.JSONDecodeError" in result.output
     for command in ("pyboinc replay", "pyboinc rerun"):  # they need a job directory that is gone
         assert command not in result.output
 
@@ -485,7 +485,7 @@ def test_a_program_that_can_not_run(place: Place) -> None:
     (place / "app_master.py").write_text(text)
     result = simulate(place, "--seed=1")
     assert result.exit_code == 1
-    assert "without faults it ends with exit code 2: fix that first" in result.output
+    assert "error [baseline]" in result.output and "exit code 2" in result.output
     assert "app_slab.py" in result.output
 
 
@@ -559,7 +559,7 @@ def test_a_program_whose_data_lie_beside_its_directory(place: Place) -> None:
         program(place, before, handler)
         result = simulate(place)
         assert "No such file or directory: '../3.txt'" in result.output
-        assert "runs the program in a copy of its directory" in result.output.splitlines()[-1]
+        assert "runs the program in a copy of its directory" in result.output
         assert f'File "{place.path}/app_master.py", line ' in result.output
 
 
@@ -580,6 +580,9 @@ def test_a_program_that_works_elsewhere(place: Place, tmp_path: Path) -> None:
     ("flags", "told"),
     [
         (["--fault=disk_full=0.1"], "disk_full has no meaning in virtual time"),
+        (["--select=checkpiont"], "did you mean checkpoint?"),
+        (["--scenario=job 1 fails"], "the check faults takes no scenario"),
+        (["--scenario=job 6 fails"], "names job 6"),
         (["--failure-rate=1.5"], "from 0 to 1"),
         (["--seeds=0"], "--seeds: '0' is out of range; give a whole number from 1 to 1000000"),
         (["--seeds=1,000"], "--seeds: '1,000' can be 1 or 1000; write the one that is meant"),
@@ -629,7 +632,7 @@ def test_a_master_whose_output_can_not_be_read_is_not_waited_for_twice(
     def unreadable(_: object) -> str:
         raise OSError(5, "Input/output error", "stdout")
 
-    monkeypatch.setattr("pyboinc_simulator.campaign.master_process._read_text", unreadable)
+    monkeypatch.setattr("pyboinc_simulator.campaign.master_process._read_all", unreadable)
     result = simulate(place)
     assert result.exit_code == 2
     assert "Input/output error" in result.stderr

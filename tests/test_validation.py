@@ -448,7 +448,9 @@ def test_in_virtual_time(tmp_path: Path, pyboinc_simulate: Any, seed: int) -> No
     """Simulation: the same rule; what is out of range is refused, what is close agrees."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE.replace("49", "16")}, calls=5)
     program = place / "app_master.py"
-    simulated = pyboinc_simulate(program, seed=seed, fault={"wrong": 0.3}, quorum=2, hosts=20)
+    simulated = pyboinc_simulate(
+        program, seed=seed, fault={"wrong": 0.3}, quorum=2, hosts=20, select="faults"
+    )
     assert simulated.stdout == "The answer is 30\n"
 
 

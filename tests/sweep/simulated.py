@@ -39,7 +39,7 @@ def _simulate(part: Part, name: str, flags: tuple[str, ...]) -> None:
     program = str(ROOT / "examples" / name / "app_master.py")
     processes = f"--processes={len(os.sched_getaffinity(0))}"
     command = [sys.executable, "-m", "pyboinc", "simulate", program, "--json", processes]
-    command += ["--failure-rate=0.3", *flags]
+    command += ["--select=faults", "--failure-rate=0.3", *flags]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if not done.stdout:
         part.failures.append(f"{name}: exit code {done.returncode}: {done.stderr}")
