@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import sys
 from collections.abc import Iterator, Sequence
@@ -42,7 +43,8 @@ def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]
     files = ReportFiles(program, flags)
     files.begin()
     try:
-        report = _run(program, arguments, flags)
+        with _debugger_descriptors() as debugger:
+            report = _run(program, arguments, flags, debugger)
     except PyboincError as error:
         files.write_error(str(error))
         raise
@@ -56,11 +58,13 @@ def check_program(program: Path, arguments: Sequence[str], flags: dict[str, Any]
     return not report.failing
 
 
-def _run(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> Report:
+def _run(
+    program: Path, arguments: Sequence[str], flags: dict[str, Any], debugger: tuple[int, int] | None
+) -> Report:
     setting_flags = config.as_argv({name: flags.get(name) for name in SIMULATION_SETTINGS})
     given = {name: flags[name] for name in _FLAGS_FOR_CHECKS if flags[name] not in (None, ())}
     given.setdefault("processes", count_cores())
-    options = read_options(program, arguments, setting_flags, debugger=(0, 1), **given)
+    options = read_options(program, arguments, setting_flags, debugger=debugger, **given)
     # The bar would be drawn over a debugger's prompt.
     total = len(selected_checks(options))
     with (
@@ -69,6 +73,16 @@ def _run(program: Path, arguments: Sequence[str], flags: dict[str, Any]) -> Repo
         progress_bar(total, "checks", is_shown=total > 1) as show,
     ):
         return run_checks(options, campaign, lambda done, name: show(0, done, f": {name}"))
+
+
+@contextmanager
+def _debugger_descriptors() -> Iterator[tuple[int, int] | None]:
+    """Yield copies of stdin and stdout, because a slave's process has its own as 0 and 1."""
+    if sys.stdin is None or sys.stdout is None:  # closed when the command was started
+        yield None
+        return
+    with open(os.dup(0), "rb") as commands, open(os.dup(1), "wb") as replies:
+        yield commands.fileno(), replies.fileno()
 
 
 @contextmanager
