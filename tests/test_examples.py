@@ -18,6 +18,10 @@ EXAMPLES = ROOT / "examples"
 
 NAMES = ["sum_of_squares", "hyper_parameters", "evolution"]
 
+PROGRAMS = sorted([*EXAMPLES.glob("*/app_master.py"), *EXAMPLES.glob("pools/*.py")])
+QUICK = EXAMPLES / "evolution" / "app_master.py"
+"""The example that every run of the suite simulates; sweeps take the others."""
+
 FAILING = ["--failure-rate", "0.2", "--seed", "7"]
 
 KILLED_AT = """
@@ -99,6 +103,20 @@ def test_the_program_of_the_design_document_runs_as_printed(example: Path) -> No
     """Design document: its program, with nothing imported but app_types, gives the answer."""
     run = python(example, "-m", "pyboinc", "run", "app_master.py")
     assert (run.stdout, run.returncode) == (expected(example), 0), run.stderr
+
+
+@pytest.mark.parametrize(
+    ("example", "program"),
+    [
+        pytest.param(path.parent.name, path.name, marks=() if path == QUICK else pytest.mark.sweep)
+        for path in PROGRAMS
+    ],
+    indirect=["example"],
+)
+def test_example_passes_all_checks_strictly(example: Path, program: str) -> None:
+    flags = (*FAILING, "--strict", "--time-budget=600")  # so that no check is cut short
+    run = python(example, "-m", "pyboinc", "simulate", program, *flags)
+    assert run.returncode == 0, run.stdout + run.stderr
 
 
 def test_the_program_of_the_design_document_is_as_printed() -> None:

@@ -20,7 +20,7 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from boinc_project.world import World
 from source import ROOT
-from test_readme import blocks, environment_with_tools, masked, type_in
+from test_readme import blocks, environment_with_tools, masked, shortened, type_in
 
 pytestmark = pytest.mark.unmeasured
 
@@ -62,7 +62,8 @@ def sessions(text: str, home: Path) -> Iterator[tuple[str, str]]:
         for language, content in blocks(text):
             if language == "console":
                 printed = type_in(content.replace(THERE, str(root)), home, environment)
-                yield content, printed.replace(str(root), THERE).replace(str(home), HOME)
+                printed = printed.replace(str(root), THERE).replace(str(home), HOME)
+                yield content, shortened(printed, content)
 
 
 def shape(output: str) -> list[str]:
