@@ -189,7 +189,23 @@ class ArchiveBuilder:
                 problem = trials.describe_difference(
                     only_at=sandboxed.output.exceptions.keys() - raise_locally
                 )
+            elif self._varies_between_interpreters(archive, calls, trials):
+                problem += (
+                    "; a third interpreter gives yet another result, so it depends on hash() of a "
+                    "string or on the order of a set: sort the set, or use hashlib"
+                )
         return trials, problem
+
+    def _varies_between_interpreters(
+        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], trials: TrialPair
+    ) -> bool:
+        """Whether calls that are repeatable in one interpreter give other results in each."""
+        if trials.remote.output.exceptions:
+            return False
+        again = self.launcher.run_in_sandbox(
+            archive.bundle, archive.encode_input(calls, self.store.guard)
+        )
+        return trials._replace(local=again).describe_difference() is not None
 
     def _notes(self, trials: TrialPair) -> Iterator[str]:
         name, local, sandboxed = trials

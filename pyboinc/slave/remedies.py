@@ -41,10 +41,14 @@ def remedy(
         not_found = not_found.__cause__
     if not_found is not None:
         name = _missing_file_name(not_found, (program_directory, working_directory))
-        if name and os.path.exists(os.path.join(program_directory, name)):
+        if (
+            name
+            and not os.path.isabs(name)
+            and os.path.exists(os.path.join(program_directory, name))
+        ):
             return (
-                "the file was sent, but is not in the current directory: "
-                f"open it as Path(__file__).parent / {name!r}"
+                "the file was sent, but is not in the current directory: open it as "
+                f"Path(__file__).parent / {name!r}"
             )
         if name is None or _is_about_a_command(not_found):
             return None
@@ -66,8 +70,8 @@ def _advice_on_module(name: str) -> str | None:
         return f"Python has no {name} on this host ({sys.platform}): do without it"
     return (
         "a slave has only the modules of the job directory and those installed on its computer: "
-        f"if {name} is your own file, put it beside the slave; if it is a package, "
-        f"pyboinc build --with {name} brings it to volunteers"
+        f"if {name} is your own file, put it beside the slave; if it is a package, pyboinc build "
+        f"--with {name} brings it to volunteers"
     )
 
 
@@ -76,8 +80,8 @@ def _advice_on_sending(name: str, from_executor: bool) -> str:
     if os.path.isabs(name) or name.startswith(os.pardir):
         program = "script" if from_executor else "slave"
         advice = (
-            f"{name} is outside the job directory, and a slave has only what is sent with it: "
-            f"put it, or a copy, beside the {program}, and name it {os.path.basename(name)}"
+            f"{name} is outside the job directory, and a slave has only what is sent with it: put "
+            f"it, or a copy, beside the {program}, and name it {os.path.basename(name)}"
         )
         if os.path.isabs(name):
             return advice

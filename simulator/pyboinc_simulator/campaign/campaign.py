@@ -48,8 +48,6 @@ MAX_KILLS = 1_000
 TEMPORARY = "$TMPDIR"
 """How the name of a file in a run's temporary directory begins."""
 
-_OTHER_ENTROPY = 1_000_001  # beyond the number of any restart
-
 
 class Campaign:
     """Runs one program many times.  A job that several runs have in common is computed once.
@@ -66,7 +64,8 @@ class Campaign:
         self._max_output = max_output
         self._baseline: Run | None = None
         self._scratch_directory = ScratchDirectory(program.size())
-        self._directory = self._scratch_directory.path  # each fork gets its own
+        self.scratch = self._scratch_directory.path
+        self._directory = self.scratch  # each fork gets its own
         self._pristine_copy = self._directory / "program"
         preload = program.modules_to_preload() if isolation == "fork" else ()
         self._fork_servers = [ForkServer(hash_seed, preload) for hash_seed in HASH_SEEDS]
@@ -131,7 +130,7 @@ class Campaign:
         began = time.monotonic()
         self.watchdog.begin_run()
         project = Project(self.slaves, faults, volunteers, self._max_output, scenario)
-        first_entropy = _OTHER_ENTROPY if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
+        first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
         with self._copied_program(title, is_baseline) as directory:
             stamps_before = read_stamps(directory)
             exits: list[MasterExit] = []
@@ -142,12 +141,13 @@ class Campaign:
                     self._restore(undone, directory)
                 if kills > len(kill_points) + MAX_KILLS:
                     raise ConfigurationError(
-                        f"the master was killed {kills} times and has still not finished; "
-                        "give master_killed a lower probability"
+                        f"the master was killed {kills} times and has still not finished; give "
+                        "master_killed a lower probability"
                     )
                 on_start(kills + 1)
-                # Like a real restart, each start has other entropy and another hash seed.
-                entropy = first_entropy + kills
+                # Like a real restart, each start has other entropy and another hash seed.  Two of
+                # each suffice, and a repeat of the baseline can then show what they alone change.
+                entropy = (first_entropy + kills) % 2
                 start = Start(
                     flags=_master_flags(faults, backend),
                     kill_point=tuple(kill_points[kills]) if kills < len(kill_points) else None,
@@ -155,7 +155,7 @@ class Campaign:
                     temporary_directory=str(self._directory / "tmp"),
                     counts_steps=backend == "simulated",
                 )
-                server = self._fork_servers[entropy % 2]
+                server = self._fork_servers[entropy]
                 master = Master(self.program, server, directory, start, self.slaves.debugger)
                 exits.append(_run_master(master, project))
             if project.last_error is not None:
@@ -196,6 +196,11 @@ class Campaign:
             uses_executor=project.uses_executor,
             trace=tuple(project.trace),
         )
+
+    def as_original(self, text: str) -> str:
+        """Return *text* with paths into the copy of the program changed to the user's own."""
+        copy = self._directory / "run" / self._program_in_copy
+        return text.replace(str(copy), str(self.program.path.parent))
 
     def _name_of(self, path: Path, directory: Path) -> str:
         if path.is_relative_to(self._directory / "tmp"):

@@ -20,7 +20,7 @@ _MAX_FILES = 1000
 
 
 class FileUse(NamedTuple):
-    """Where a master first wrote a file, whether it ever appended to it, and whether it read it."""
+    """Where a master last wrote a file, whether it ever appended to it, and whether it read it."""
 
     location: str
     is_appended: bool = False
@@ -108,10 +108,8 @@ class MasterObserver:
     def _on_write(self, path: Any, appends: bool) -> None:
         if len(self._written) < _MAX_FILES and (location := self._callers_location()):
             name = os.path.abspath(os.fsdecode(path))
-            use = self._written.get(name, FileUse(location))
-            self._written[name] = (
-                FileUse(location, True) if appends and not use.is_appended else use
-            )
+            has_appended = name in self._written and self._written[name].is_appended
+            self._written[name] = FileUse(location, appends or has_appended)
 
     def _callers_location(self) -> str:
         """Return the user's line that caused the current operation; "" if PyBOINC caused it."""
@@ -149,8 +147,15 @@ class MasterObserver:
         }
         crash = tuple(self._crash) if self._crash else None
         return MasterReport(
-            *(killed_before, steps, list(outside), files, self._warnings, self._handler),
-            *(self._progress_bytes, crash, self._stdin.was_read),
+            killed_before,
+            steps,
+            list(outside),
+            files,
+            self._warnings,
+            self._handler,
+            self._progress_bytes,
+            crash,
+            self._stdin.was_read,
         )
 
 

@@ -193,7 +193,11 @@ class Slaves:
         if (job, probe) not in self._probes:
             timeout = _PROBE_START_SECONDS + _PROBE_SLOWDOWN * self.exit_of(job).seconds
             probed = ProbedJob(
-                *(job.archive, job.slave, job.input, self._max_output, self._users_directory),
+                job.archive,
+                job.slave,
+                job.input,
+                self._max_output,
+                self._users_directory,
                 environment=processes.slave_environment() | self._environment,
                 timeout=None if self.debugger else timeout,
                 debugger=self.debugger,
@@ -285,8 +289,8 @@ class Slaves:
             must_run_again = self._worker_deaths[job.slave] <= _MAX_DEATHS_PER_SLAVE
             if not must_run_again and not self._exits:
                 raise BackendError(
-                    "slaves cannot be started here, because the worker processes exit at once; run "
-                    "pyboinc doctor to find the cause, or try --isolation spawn"
+                    "slaves cannot be started here, because the worker processes exit at once; "
+                    "run pyboinc doctor to find the cause, or try --isolation spawn"
                 )
         if must_run_again:
             self._requeue(job)

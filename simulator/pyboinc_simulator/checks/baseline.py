@@ -38,9 +38,9 @@ _MAX_NAMES_SHOWN = 5
 _MAX_JOBS_SEARCHED = 30
 
 _MISSING_FILE_ADVICE = (
-    "A simulation runs the program in a copy of its directory. Put the files that it reads "
-    "there, and open them by a relative path or with Path(__file__).with_name(...); other "
-    "files are copied only if its source or its arguments name them"
+    "A simulation runs the program in a copy of its directory. Put the files that it reads there, "
+    "and open them by a relative path or with Path(__file__).with_name(...); other files are "
+    "copied only if its source or its arguments name them"
 )
 
 _STDIN_ADVICE = (
@@ -131,7 +131,9 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
     if not baseline.failures:
         return None
     job = min(baseline.failures) if job is None else job
-    failure, count = baseline.failures[job], len(baseline.failures)
+    failure = baseline.failures[job]
+    # The master may have stopped before it heard of all.
+    count = max(len(baseline.failures), len(jobs.calls) - len(jobs.succeeded()))
     evidence = end_of_stderr(failure.stderr or failure.cause)
     fix = "Make the slave work for this input, or do not submit it"
     if jobs.exit_of(job).output_file is not None:  # so the validator has refused it
@@ -142,11 +144,14 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
     title = (
         f"{count} of {pluralize(len(baseline.calls), 'job')} fail{'s' * (count == 1)} on every host"
     )
-    cause = failure.cause
+    cause = "" if evidence[-1].strip() == failure.cause else failure.cause
     if has_worked(baseline):
-        cause += "; the program goes without that result, and ends as if nothing were missing"
+        cause = "the program catches that, and ends as if no result were missing"
     return Finding(
-        *(NAME, Severity.ERROR, title, Scenario.of(Event(Kind.ALONE, job))),
+        NAME,
+        Severity.ERROR,
+        title,
+        Scenario.of(Event(Kind.ALONE, job)),
         evidence=(f"{jobs.describe(job)}:", *evidence),
         location=line_at_fault(failure.stderr),
         cause=cause,
@@ -159,11 +164,9 @@ def _failed_program(baseline: Run) -> Finding | None:
     if has_worked(baseline):
         return None
     return Finding(
-        *(
-            NAME,
-            Severity.ERROR,
-            f"without faults the program ends with {exit_text(ended.exit_code)}",
-        ),
+        NAME,
+        Severity.ERROR,
+        f"without faults the program ends with {exit_text(ended.exit_code)}",
         evidence=("it said:", *end_of_stderr(ended.stderr)),
         location=ended.crash.location if ended.crash else "",
         fix=next(iter(_advice(baseline)), "Fix that first: the other checks need a run that works"),
@@ -189,7 +192,9 @@ def _compare_with_local_run(experiments: Experiments) -> Finding | None:
         if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is Change.VALUE:
             return None
     finding = Finding(
-        *(NAME, Severity.ERROR, "the answer on volunteers is not the one that you get locally"),
+        NAME,
+        Severity.ERROR,
+        "the answer on volunteers is not the one that you get locally",
         evidence=tuple(comparison.lines),
         cause="a call returns something else where it has only what was sent with it",
         fix="Pass what the function needs as arguments, or name its files in include=[...]",
@@ -201,6 +206,8 @@ def _compare_with_local_run(experiments: Experiments) -> Finding | None:
                 return replace(
                     finding, location=missed.location, cause=missed.cause, fix=missed.fix
                 )
+        if not all(jobs.probe(job, Probe()).output == jobs.output_of(job) for job in jobs.sample()):
+            return None  # its calls return something else each time, wherever they run
     return finding
 
 
@@ -230,7 +237,8 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
         if state:
             name, use = state[0]
             finding = Finding(
-                *(NAME, Severity.WARNING if is_compared else Severity.ERROR),
+                NAME,
+                Severity.WARNING if is_compared else Severity.ERROR,
                 _DIFFERS,
                 evidence=masked,
                 location=use.location,
@@ -240,7 +248,9 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
             result.add(finding)
         elif not is_compared:
             finding = Finding(
-                *(NAME, Severity.WARNING, _NOT_COMPARED),
+                NAME,
+                Severity.WARNING,
+                _NOT_COMPARED,
                 evidence=masked,
                 cause=(
                     "it differs in every run, and the rest stays the same if all results are wrong"

@@ -78,7 +78,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     job = jobs.job_of(scenario)
     probe = scenario.probe_of(job) or Probe()
     trial = jobs.attempt(job, probe)
-    if not trial.evidence:
+    if not trial.evidence or trial.needs_master:
         return None
     kill = next(iter(trial.result.observed(Step.KILLED)), None)
     location = line_at_fault(trial.result.stderr) or (kill.location if kill else "")
@@ -102,8 +102,8 @@ def _explain(trial: JobTrial, plain: ProbeResult, probe: Probe) -> tuple[str, st
         return (
             (
                 f"it was killed just after it had opened {kills[-1].subject} for writing "
-                f"({kills[-1].location}), which empties the file; the resumed job takes "
-                "it for complete"
+                f"({kills[-1].location}), which empties the file; the resumed job takes it for "
+                "complete"
             ),
             "Use pyboinc_save_checkpoint, or write to another name and then call os.replace",
         )
@@ -135,8 +135,8 @@ def _explain(trial: JobTrial, plain: ProbeResult, probe: Probe) -> tuple[str, st
     return (
         f"the job resumes at the right step, but with another state{variables}",
         (
-            "Save and restore every variable that the loop changes, also the state of "
-            "random generators"
+            "Save and restore every variable that the loop changes, also the state of random "
+            "generators"
         ),
     )
 

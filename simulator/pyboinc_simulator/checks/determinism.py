@@ -18,17 +18,15 @@ _HASH_SEEDS_TRIED = 2  # a small set has the same order under some seeds
 _CAUSES: dict[tuple[str, ...], tuple[str, str]] = {
     (): (
         (
-            "they agree if Python's hash seed is fixed, so the job depends on hash() of "
-            "a string, or "
-            "on the order of a set"
+            "they agree if Python's hash seed is fixed, so the job depends on hash() of a string, "
+            "or on the order of a set"
         ),
         "Sort the set; seed a generator with the string itself, or with hashlib",
     ),
     (Trait.FIXED_RANDOM,): (
         (
-            "they agree if the system's randomness is fixed, so the job draws from a "
-            "generator that "
-            "has no seed"
+            "they agree if the system's randomness is fixed, so the job draws from a generator "
+            "that has no seed"
         ),
         "Seed the generator from the job's input",
     ),
@@ -41,9 +39,8 @@ _CAUSES: dict[tuple[str, ...], tuple[str, str]] = {
 
 _OTHER_CAUSE = (
     (
-        "it is not the hash seed, the system's randomness or the time module; it may be "
-        "a process ID, "
-        "a path, datetime.now() or the order in which threads end"
+        "it is not the hash seed, the system's randomness or the time module; it may be a process "
+        "ID, a path, datetime.now() or the order in which threads end"
     ),
     "Make the output depend on the input alone, or let compare in app_types.py ignore that part",
 )
@@ -76,8 +73,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     with suppress(OutOfTime):
         location, cause, fix = _explain(jobs, job)
     title = (
-        f"two hosts do not agree on a job, so its quorum of {jobs.calls[job].limits.quorum} "
-        "is not reached"
+        f"two hosts do not agree on a job, so its quorum of {jobs.calls[job].limits.quorum} is not "
+        "reached"
     )
     evidence = jobs.show(job, exact_difference(first, second))
     return Finding(NAME, Severity.ERROR, title, scenario, evidence, location, cause, fix)

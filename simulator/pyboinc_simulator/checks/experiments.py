@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 
 from pyboinc.errors import PyboincError
 from pyboinc.printed import excerpt
+from pyboinc.users_files import is_users_file
 from pyboinc_simulator.answers.compare import Comparison, compare
 from pyboinc_simulator.answers.lines import Change
 from pyboinc_simulator.campaign.campaign import Campaign
@@ -41,6 +42,8 @@ _USELESS_ADVICE_PATTERN = re.compile(
     re.MULTILINE,
 )
 """Matches commands suggested on stderr that need the job directory, which a run deletes."""
+
+_FRAME_PATTERN = re.compile(r'^  File "(/[^"]*)", line \d+.*\n(?:    .*\n)*', re.MULTILINE)
 
 
 class OutOfTime(PyboincError):
@@ -222,6 +225,7 @@ def exit_text(code: int) -> str:
 
 
 def end_of_stderr(stderr: str) -> tuple[str, ...]:
-    """Return the last lines of *stderr*, indented, without advice that needs a job directory."""
+    """Return the last lines of *stderr*, indented, with only the user's frames and advice."""
+    stderr = _FRAME_PATTERN.sub(lambda frame: frame[0] if is_users_file(frame[1]) else "", stderr)
     lines = _USELESS_ADVICE_PATTERN.sub("", stderr).rstrip().splitlines()
     return tuple(f"  {excerpt(line)}".rstrip() for line in lines[-_STDERR_LINES_SHOWN:])

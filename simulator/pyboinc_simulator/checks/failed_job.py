@@ -42,21 +42,24 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         return None
     if trial.breakage:
         return Finding(
-            *(NAME, Severity.WARNING, "the run breaks when a job fails for good", scenario),
-            *(trial.evidence, trial.location),
+            NAME,
+            Severity.WARNING,
+            "the run breaks when a job fails for good",
+            scenario,
+            trial.evidence,
+            trial.location,
             cause=(
                 "the program catches the failure, but that code, or what follows, needs the result"
             ),
             fix="Stop at the failure, submit the job again, or let the rest do without its result",
         )
     return Finding(
-        *(
-            NAME,
-            Severity.WARNING,
-            "a job that fails for good changes the answer silently",
-            scenario,
-        ),
-        *(trial.evidence, trial.location),
+        NAME,
+        Severity.WARNING,
+        "a job that fails for good changes the answer silently",
+        scenario,
+        trial.evidence,
+        trial.location,
         cause="the program catches the failure, goes on as if the job had no result or a made-up "
         "one, and ends normally without a word about it",
         fix="Let JobsFailed stop the program, compute the job locally, or report what is missing",

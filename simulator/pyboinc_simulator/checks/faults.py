@@ -115,7 +115,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
 
     is_repeating = options.select == (NAME,) and len(cases) == 1
     with experiments.outside_budget(), experiments.debugging(is_repeating):
-        tasks = [partial(_run_case, experiments, case) for case in cases]
+        tasks = [partial(run_case, experiments, case) for case in cases]
         runs = dict(
             run_in_forks(tasks, options.processes, experiments.campaign.in_a_fork, on_progress)
         )
@@ -128,7 +128,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
         seed := _striking_seed(experiments)
     ):
         with experiments.outside_budget():
-            extra = _run_case(experiments, Case(seed))
+            extra = run_case(experiments, Case(seed))
         experiments.note_new_run()
         verdicts.append(Verdict(Case(seed), extra, experiments.judge(extra), is_extra=True))
     return verdicts
@@ -142,12 +142,12 @@ def _cases(experiments: Experiments) -> list[Case]:
         return cases
     killed_cases = []
     for case in cases:
-        steps = sum(step.times for step in _run_case(experiments, case).last_exit.steps)
+        steps = sum(step.times for step in run_case(experiments, case).last_exit.steps)
         killed_cases += [replace(case, crash_at=(number,)) for number in range(1, steps + 1)]
     return killed_cases
 
 
-def _run_case(experiments: Experiments, case: Case, on_start: OnProgress = lambda _: None) -> Run:
+def run_case(experiments: Experiments, case: Case, on_start: OnProgress = lambda _: None) -> Run:
     options, baseline = experiments.options, experiments.baseline
     kill_points = [KillPoint(number) for number in case.crash_at]
     kill_points += choose_kill_points(case.seed, case.master_crashes, baseline.last_exit.steps)
@@ -186,8 +186,8 @@ def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckR
     if not tested:
         result.not_checked.append("no fault struck; give --failure-rate 0.2, or a higher one")
     elif verdicts[-1].is_extra:
-        result.not_checked.append(
-            f"no fault struck with seed {verdicts[0].case.seed}, so another was added"
+        result.exercised.insert(
+            0, f"seed {verdicts[0].case.seed}: no fault struck, so another seed is tried"
         )
     for verdict in [one for one in verdicts if not one.is_same][:_MAX_RUNS_EXPLAINED]:
         result.add(_explain(experiments, verdict))
@@ -197,7 +197,9 @@ def _explain(experiments: Experiments, verdict: Verdict) -> Finding:
     run, trial = verdict.run, verdict.trial
     kills = tuple(f"the master was killed before {step}" for step in run.kill_steps)
     finding = Finding(
-        *(NAME, Severity.ERROR, f"{trial.effect} on volunteers with faults"),
+        NAME,
+        Severity.ERROR,
+        f"{trial.effect} on volunteers with faults",
         evidence=(*trial.evidence, *kills),
         location=trial.location,
         flags=tuple(verdict.case.flags()),

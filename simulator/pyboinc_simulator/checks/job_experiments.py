@@ -15,11 +15,12 @@ from pyboinc_simulator.answers.compare import show_difference
 from pyboinc_simulator.answers.lines import Change, LineDifference, compare_lines
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
-from pyboinc_simulator.checks.experiments import Experiments, end_of_stderr, exit_text
+from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, end_of_stderr, exit_text
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import Probe, Trait
 
 JOBS_PER_SLAVE = 3
+_CONFIRMATIONS = 3
 
 _FRAME_PATTERN = re.compile(r'^ *File "([^"<]+)", line (\d+)', re.MULTILINE)
 
@@ -29,11 +30,13 @@ class JobTrial:
     """The *result* of a probe, and the *evidence* if its output is missing or has changed.
 
     *varies* is whether a part of the output differs in every run, and so was not compared.
+    *needs_master* is whether the job fails in any probe, since the master has ended by then.
     """
 
     result: ProbeResult
     evidence: tuple[str, ...] = ()
     varies: bool = False
+    needs_master: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -48,12 +51,16 @@ class JobExperiments:
         self._campaign = experiments.campaign
         self.calls = experiments.baseline.calls
 
+    def succeeded(self, candidates: Sequence[int] | None = None) -> list[int]:
+        """Return the jobs that have an output, of all or among the *candidates*."""
+        jobs = range(len(self.calls)) if candidates is None else candidates
+        return [job for job in jobs if self.exit_of(job).output_file is not None]
+
     def sample(self, candidates: Sequence[int] | None = None) -> list[int]:
         """Return the first, a middle and the last job of each slave, among those that succeeded."""
         by_slave: dict[str, list[int]] = defaultdict(list)
-        for job in range(len(self.calls)) if candidates is None else candidates:
-            if self.exit_of(job).output_file is not None:
-                by_slave[self.calls[job].job.slave].append(job)
+        for job in self.succeeded(candidates):
+            by_slave[self.calls[job].job.slave].append(job)
         steps = range(JOBS_PER_SLAVE)
         return sorted(
             {
@@ -81,7 +88,8 @@ class JobExperiments:
         """Return the job with its input, as in ``job 3, Input(number=5)``."""
         call = self.calls[job].job
         texts = texts_of_job(call.slave, call.input, None)
-        return f"job {job}, {excerpt_line(texts.input or texts.first_call[0])}"
+        text = self._campaign.as_original(texts.input or texts.first_call[0])
+        return f"job {job}, {excerpt_line(text)}"
 
     def probe(self, job: int, probe: Probe) -> ProbeResult:
         experiments, asked = self._experiments, self._experiments.options.scenario
@@ -93,24 +101,34 @@ class JobExperiments:
     def attempt(self, job: int, probe: Probe) -> JobTrial:
         """Run *probe*, and compare its output with that of the job when it is left alone."""
         result = self.probe(job, probe)
+        # With a fast clock a job may compute something else, so it is compared with its like.
+        base = Probe(tuple(trait for trait in probe.traits if trait == Trait.FAST_CLOCK))
         if result.output is None:
             code = result.exit_code
             ending = "does not end" if code is None else f"fails with {exit_text(code)}"
-            return JobTrial(
-                result, (f"{self.describe(job)}, {ending}:", *end_of_stderr(result.stderr))
-            )
-        # With a fast clock a job may compute something else, so it is compared with its like.
-        base = Probe(tuple(trait for trait in probe.traits if trait == Trait.FAST_CLOCK))
+            stderr = end_of_stderr(self._campaign.as_original(result.stderr))
+            evidence = (f"{self.describe(job)}, {ending}:", *stderr)
+            return JobTrial(result, evidence, needs_master=self.probe(job, base).output is None)
         expected = self.probe(job, base).output if base.traits else self.output_of(job)
         if expected is None or result.output == expected:
             return JobTrial(result)
-        repeats = (base._replace(repetition=1), Probe((Trait.FAST_CLOCK,)), Probe())
-        outputs = filter(None, (self.probe(job, repeat).output for repeat in repeats))
-        difference = compare_outputs(expected, result.output, list(outputs))
-        varies = difference.masked is not None
-        if difference.change in (Change.NONE, Change.ROUNDING):
-            return JobTrial(result, varies=varies)
-        return JobTrial(result, self.show(job, difference), varies)
+        # An output with few possible values may be random and still repeat itself a few times.
+        repeats, trial = [Probe((Trait.FAST_CLOCK,))], JobTrial(result)
+        for repetition in range(_CONFIRMATIONS):
+            repeats += [base._replace(repetition=2 * repetition + number) for number in (1, 2)]
+            try:
+                actual = self.probe(job, probe._replace(repetition=repetition)).output or b""
+                outputs = [self.probe(job, repeat).output or expected for repeat in repeats]
+            except OutOfTime:
+                if not repetition:
+                    raise
+                break
+            difference = compare_outputs(expected, actual, outputs)
+            varies = difference.masked is not None
+            if difference.change in (Change.NONE, Change.ROUNDING):
+                return JobTrial(result, varies=varies)
+            trial = JobTrial(result, trial.evidence or self.show(job, difference), varies)
+        return trial
 
     def show(self, job: int, difference: LineDifference) -> tuple[str, ...]:
         heading = f"{self.describe(job)} (- expected, + actual):"

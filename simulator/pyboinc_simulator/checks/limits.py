@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import numpy as np
 
+from pyboinc.backends.pace import span_text
 from pyboinc.config.limits import format_duration, format_size
 from pyboinc.printed import pluralize
 from pyboinc_simulator.campaign.volunteers import Volunteers
@@ -35,7 +36,7 @@ _SHARE_OF_TIME_ON = 1 / 3
 
 def run(experiments: Experiments, result: CheckResult) -> None:
     jobs = JobExperiments(experiments)
-    done = [job for job in range(len(jobs.calls)) if jobs.exit_of(job).output_file is not None]
+    done = jobs.succeeded()
     if not done:
         result.not_checked.append("no job has succeeded")
         return
@@ -62,7 +63,9 @@ def _near_limit(
     if used <= _NEAR_LIMIT * limit:
         return None
     return Finding(
-        *(NAME, Severity.WARNING, f"a job comes close to its limit {name}"),
+        NAME,
+        Severity.WARNING,
+        f"a job comes close to its limit {name}",
         evidence=(f"{jobs.describe(job)}, takes {format_size(used)} of {format_size(limit)}",),
         cause="another Python, or a slightly larger job, will exceed the limit and fail",
         fix=f"Raise {name} to {format_size(2 * used)}",
@@ -89,7 +92,9 @@ def _underestimated(
         return None
     fpops, measured = jobs.calls[job].limits.fpops, jobs.exit_of(job).seconds * speed
     return Finding(
-        *(NAME, Severity.WARNING, "jobs are far larger than fpops says"),
+        NAME,
+        Severity.WARNING,
+        "jobs are far larger than fpops says",
         evidence=(
             f"{jobs.describe(job)}, takes about {measured:.0e} operations, and fpops is {fpops:g}",
         ),
@@ -112,16 +117,15 @@ def _too_slow(experiments: Experiments, jobs: JobExperiments, done: list[int]) -
     slow, typical = operations(job) / np.percentile(speeds, [_SLOW_HOST_PERCENTILE, 50])
     if slow / _SHARE_OF_TIME_ON <= delay_bound:
         return None
-    times = (
-        f"{format_duration(typical)} on a typical host and {format_duration(slow)} on a slow one"
-    )
+    times = f"{span_text(typical)} on a typical host and {span_text(slow)} on a slow one"
     return Finding(
-        *(NAME, Severity.WARNING, "delay_bound is too short for slow hosts"),
+        NAME,
+        Severity.WARNING,
+        "delay_bound is too short for slow hosts",
         evidence=(
             f"{jobs.describe(job)}, takes {times}; delay_bound is {format_duration(delay_bound)}",
         ),
-        cause="hosts that are slow, or on for a third of the day, miss the deadline, "
-        "and their work "
-        "is done again",
-        fix=f"Raise delay_bound to {format_duration(2 * slow / _SHARE_OF_TIME_ON)} or more",
+        cause="hosts that are slow, or on for a third of the day, miss the deadline, and their "
+        "work is done again",
+        fix=f"Raise delay_bound to {span_text(slow / _SHARE_OF_TIME_ON)} or more",
     )

@@ -15,7 +15,7 @@ NAME = "master-restart"
 _MAX_FILES_TRIED = 4
 _MAX_FILES_SHOWN = 3
 
-_REPLAY = "a restarted master runs from its first line, and handles all results again"
+_REPLAY = "a restarted master handles all results again"
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
@@ -42,7 +42,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         if may_shrink and experiments.still_shows(earliest, trial.change):
             scenario, trial = earliest, experiments.attempt(earliest)
         files = _files_to_blame(experiments, scenario, trial)
-        cause, fix = _explain(files, trial)
+        cause, fix = _explain(experiments, files, trial)
         if files and not trial.breakage:
             location = next(iter(files.values())).location
     title = f"{trial.effect} when the master is restarted"
@@ -65,19 +65,17 @@ def _files_to_blame(
     return files
 
 
-def _explain(files: dict[str, FileUse], trial: Trial) -> tuple[str, str]:
+def _explain(experiments: Experiments, files: dict[str, FileUse], trial: Trial) -> tuple[str, str]:
     """Return the cause and the fix."""
     if not files:
         return (
             (
-                f"{_REPLAY}, but it does not run make_calls again; no file that the "
-                "killed master has "
-                "left is to blame"
+                f"{_REPLAY}, but it does not run make_calls again; no file that the killed master "
+                "has left is to blame"
             ),
             (
-                "Let the program's variables depend on the results alone: not on the "
-                "clock, on random "
-                "numbers without a seed, or on the order of a set"
+                "Let the program's variables depend on the results alone: not on the clock, on "
+                "random numbers without a seed, or on the order of a set"
             ),
         )
     names = shorten_list(list(files), _MAX_FILES_SHOWN)
@@ -92,13 +90,18 @@ def _explain(files: dict[str, FileUse], trial: Trial) -> tuple[str, str]:
             f"{_REPLAY}, but finds the files as the killed master has left them; {confirmed}",
             "Let the program accept that a step was done before, or do it after all results",
         )
+    if experiments.still_shows(Scenario.of(Event(Kind.KILLED_AT_END)), trial.change):
+        return (
+            f"{_REPLAY}, and adds them to what the killed master has stored; {confirmed}",
+            (
+                "Keep running totals in variables, or reset the file when the program starts. In "
+                "a database, give the table a key and use 'insert or replace'"
+            ),
+        )
     return (
         (
-            f"{_REPLAY}, but builds on what the killed master has written, complete or "
-            f"not; {confirmed}"
+            "a restart after the end does no harm, so the restarted master takes what the killed "
+            f"one has written only in part for complete; {confirmed}"
         ),
-        (
-            "Keep running totals in variables. Write a file that counts as finished under another "
-            "name, and rename it when it is complete. In a database use 'insert or replace'"
-        ),
+        "Write under another name, and rename the file when it is complete",
     )

@@ -6,18 +6,24 @@ from collections import Counter
 from contextlib import suppress
 
 from pyboinc_simulator.answers.lines import Change
-from pyboinc_simulator.campaign.scenario import ORDER_KINDS, Event, Kind, Scenario
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, Trial
-from pyboinc_simulator.checks.findings import CheckResult, Finding
-from pyboinc_simulator.checks.job_experiments import JobExperiments
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.shrink import shrink
 
 NAME = "order"
 
-_KEY_FIX = (
-    "Tie each result to its job by job.index, job.input or its future, not by its place among the "
-    "arrivals; break ties by the input"
+_SHIFT = Scenario.of(Event(Kind.LAST, 0))
+"""Moves every result by one place, and keeps the order among all but one."""
+
+_GROUPED_FROM = 200
+
+_OTHER_JOBS_FIX = (
+    "Derive new inputs from the result that causes them, not from shared state such as one random "
+    "generator or the best result so far"
 )
+
 _FIXES = {
     Change.POSITION: (
         "If a value's place says what it belongs to, sort by the input, or write it too"
@@ -45,11 +51,12 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
     if not trial.change:
-        return None
+        return _other_jobs_only(experiments, scenario, trial)
+    cause, fix = "", ""
     with suppress(OutOfTime):
-        scenario = _simplest(experiments, scenario, trial)
-        trial = experiments.attempt(scenario)
-    cause, fix = _explain(experiments, scenario, trial)
+        simplest = _simplest(experiments, scenario, trial)
+        scenario, trial = simplest, experiments.attempt(simplest)
+        cause, fix = _explain(experiments, trial)
     title = f"{trial.effect} with the order of the results"
     return Finding(
         NAME, trial.severity, title, scenario, trial.evidence, trial.location, cause, fix
@@ -65,42 +72,64 @@ def _simplest(experiments: Experiments, scenario: Scenario, trial: Trial) -> Sce
     def fails(events: list[Event]) -> bool:
         return experiments.still_shows(Scenario.of(*events), trial.change)
 
-    if fails(late := [Event(Kind.LAST, 0)]):
-        return Scenario.of(*late)
+    if experiments.still_shows(_SHIFT, trial.change):
+        return _SHIFT
     events = shrink([Event(Kind.FIRST, job) for job in trial.run.arrivals], fails)
     return Scenario.of(*events) if events and fails(events) else scenario
 
 
-def _explain(experiments: Experiments, scenario: Scenario, trial: Trial) -> tuple[str, str]:
+def _explain(experiments: Experiments, trial: Trial) -> tuple[str, str]:
     """Return the cause and the fix."""
-    jobs = JobExperiments(experiments)
-    moved = [event.job for event in scenario.find(*ORDER_KINDS) if event.job is not None]
-    named = [jobs.describe(job) for job in moved[:1] if job < len(jobs.calls)]
-    which = f" ({named[0]})" if named else ""
-    if trial.run is not None and not trial.breakage:
-        before, now = (
-            Counter(call.job.input for call in one.calls)
-            for one in (experiments.baseline, trial.run)
-        )
-        if before != now:
-            return (
-                (
-                    f"in this order the program submits other jobs ({(now - before).total()} of "
-                    f"{now.total()} are new), so their inputs depend on what arrived before{which}"
-                ),
-                (
-                    "Derive new inputs from the result that causes them, not from shared "
-                    "state such as "
-                    "one random generator or the best result so far"
-                ),
-            )
+    if not trial.breakage and (cause := _describe_other_jobs(experiments, trial.run)):
+        return cause, _OTHER_JOBS_FIX
     if trial.change is Change.ROUNDING:
-        return "the same floats are combined in another order, and rounded otherwise", _FIXES[
-            trial.change
-        ]
-    cause = (
-        "every job returns the same output as before, so the program uses the order of "
-        f"arrival{which}: "
-        "as a result's position, or to choose among equal results"
+        return (
+            "the same floats are added in another order, so they are rounded differently",
+            _FIXES[trial.change],
+        )
+    if trial.change in _FIXES:
+        return "the results are written in the order of their arrival", _FIXES[trial.change]
+    if experiments.still_shows(_SHIFT, Change.VALUE):
+        return (
+            (
+                "moving all results by one place is enough, so the program takes a result's place "
+                "among the arrivals for its job, or relies on which one is the first or the last"
+            ),
+            "Tie each result to its job by job.index, job.input or its future",
+        )
+    return (
+        (
+            "moving all results by one place changes nothing, so it matters which of two "
+            "particular results comes first, as when they are equally good and the first is kept"
+        ),
+        "Break ties by the job's input, and let no result wait for another",
     )
-    return cause, _FIXES.get(trial.change, _KEY_FIX)
+
+
+def _describe_other_jobs(experiments: Experiments, run: Run | None) -> str:
+    """Say so if *run* has submitted other jobs than the baseline because of its order."""
+    baseline = experiments.baseline
+    # How a large pool groups its calls depends on when they are submitted.
+    if run is None or (baseline.uses_executor and len(baseline.calls) >= _GROUPED_FROM):
+        return ""
+    new = _inputs(run) - _inputs(baseline)
+    if not new or _inputs(experiments.run(Scenario())) != _inputs(baseline):
+        return ""  # or the inputs differ in every run, as times do
+    return (
+        f"in this order {new.total()} of the program's {len(run.calls)} jobs have other inputs, so "
+        "what it submits for a result depends on the results before it"
+    )
+
+
+def _inputs(run: Run) -> Counter[bytes]:
+    return Counter(call.job.input for call in run.calls)
+
+
+def _other_jobs_only(experiments: Experiments, scenario: Scenario, trial: Trial) -> Finding | None:
+    """Report a program that has come to the same answer by other jobs."""
+    if not (cause := _describe_other_jobs(experiments, trial.run)):
+        return None
+    title = "the jobs change with the order of the results, so the answer may too"
+    return Finding(
+        NAME, Severity.WARNING, title, scenario, (), trial.location, cause, _OTHER_JOBS_FIX
+    )

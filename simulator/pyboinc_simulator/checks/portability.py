@@ -47,8 +47,8 @@ _MEANINGS: dict[str, _Meaning] = {
         'Give encoding="utf-8" to open() and read_text()',
     ),
     Trait.WINDOWS: _Meaning(
-        "it uses {}, which Windows does not allow",
-        'Keep <>:"|?* out of file names, and avoid what only Unix has',
+        "it uses {}, which Windows lacks or forbids",
+        'Keep <>:"|?* out of file names, and avoid what only Unix has, such as /tmp',
     ),
     Trait.TIME_ZONE: _Meaning(
         "it converts times with the host's own time zone",
@@ -113,21 +113,29 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     )
     contacts = trial.result.observed(Step.LOOKUP if trait == Trait.ALL_FILES else trait)
     # A job that has not met the trait differs by chance; it meets the time zone unobserved.
-    if not trial.evidence or not (contacts or trait == Trait.TIME_ZONE):
+    has_met_trait = contacts or (trait == Trait.TIME_ZONE and not trial.needs_master)
+    if not trial.evidence or not has_met_trait:
         return None
     meaning, contact = (
         _MEANINGS[trait],
-        contacts[-1 if trial.has_failed else 0] if contacts else None,
+        next(iter(contacts[-1:] if trial.has_failed else contacts), None),
     )
+    subject = experiments.campaign.as_original(contact.subject) if contact else ""
     severity = meaning.severity
     is_error = severity is Severity.ERROR and not trial.has_failed
     if is_error and experiments.attempt(scenario).change is not Change.VALUE:
         severity = Severity.WARNING
     effect = "fails" if trial.has_failed else "returns another output"
+    if trait == Trait.LAST_BITS:
+        effect = "misses its quorum"
     return Finding(
-        *(NAME, severity, f"a job {effect} on a host with {trait}", scenario, trial.evidence),
+        NAME,
+        severity,
+        f"a job {effect} on a host with {trait}",
+        scenario,
+        trial.evidence,
         location=contact.location if contact else line_at_fault(trial.result.stderr),
-        cause=meaning.cause.format(contact.subject if contact else ""),
+        cause=meaning.cause.format(subject),
         fix=meaning.fix,
     )
 

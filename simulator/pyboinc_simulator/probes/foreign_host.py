@@ -20,7 +20,7 @@ from itertools import count
 from typing import Any
 
 from pyboinc.slave.files import copy_or_link
-from pyboinc.users_files import is_users_file
+from pyboinc.users_files import is_shared_folder, is_users_file
 from pyboinc_simulator.probes.observer import Observer, path_of
 from pyboinc_simulator.probes.probe import Step, Trait
 
@@ -81,6 +81,9 @@ def _act_as_windows(observer: Observer) -> None:
         if path is not None and _INVALID_ON_WINDOWS.fullmatch(os.path.basename(path)):
             observer.record_once(Trait.WINDOWS, f"the file name {os.path.basename(path)}")
             raise OSError(errno.EINVAL, "Invalid argument", observer.name_of(path))
+        if path is not None and os.path.dirname(path) == "/tmp" and _is_called_by_user(observer):
+            observer.record_once(Trait.WINDOWS, "the directory /tmp")
+            raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
     real_import = builtins.__import__
 
@@ -108,21 +111,25 @@ def _cut_network(observer: Observer) -> None:
     sys.addaudithook(on_event)
 
 
-def _before_file_access(on_path: Callable[[str], None]) -> None:
-    """Call *on_path* before a file is opened or examined, or a directory is listed."""
+def _before_file_access(on_path: Callable[[str, bool], None]) -> None:
+    """Call ``on_path(path, creates)`` before a file or directory is opened or examined."""
     is_nested = False
 
-    def announce(argument: object) -> None:
+    def announce(argument: object, creates: bool = False) -> None:
         nonlocal is_nested
         if not is_nested and (path := path_of(argument)) is not None:
             is_nested = True
             try:
-                on_path(path)
+                on_path(path, creates)
             finally:
                 is_nested = False
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-        if event in ("open", "os.listdir", "os.scandir", "sqlite3.connect"):
+        if event == "open":
+            announce(arguments[0], bool(arguments[2] & os.O_CREAT))
+        elif event == "os.mkdir":
+            announce(arguments[0], True)
+        elif event in ("os.listdir", "os.scandir", "sqlite3.connect"):
             announce(arguments[0])
 
     real_stat = os.stat
@@ -140,13 +147,16 @@ def _before_file_access(on_path: Callable[[str], None]) -> None:
 def _hide_users_files(observer: Observer) -> None:
     order = observer.order
     # Modules that are installed in place, as by `pip install -e`, count as packages.
-    own = (order.slot, order.program_directory, *filter(None, sys.path))
+    own = [order.slot, order.program_directory, *filter(None, sys.path)]
 
-    def on_path(path: str) -> None:
+    def on_path(path: str, creates: bool) -> None:
         is_above = any(f"{directory}/".startswith(os.path.join(path, "")) for directory in own)
-        if path.startswith(own) or is_above or not is_users_file(path):
+        if path.startswith(tuple(own)) or is_above or not is_users_file(path):
             return
-        if observer.location() and os.path.lexists(path):
+        parent = os.path.dirname(path)
+        if creates and os.path.isdir(parent) and is_shared_folder(parent):
+            own.append(path)  # a scratch file in a place that every Unix has
+        elif observer.location() and not (os.path.isdir(path) and is_shared_folder(path)):
             observer.record_once(Trait.NO_FILES, path)
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
@@ -157,9 +167,9 @@ def watch_lookups(observer: Observer, supplies_files: bool = False) -> None:
     """Record each file that the job misses although the user has it; optionally supply it."""
     order = observer.order
 
-    def on_path(path: str) -> None:
+    def on_path(path: str, creates: bool) -> None:
         is_in_job = path.startswith((observer.working_directory, order.program_directory))
-        if not is_in_job or os.path.lexists(path) or not observer.location():
+        if creates or not is_in_job or os.path.lexists(path) or not observer.location():
             return
         name = observer.name_of(path)
         original = os.path.join(order.users_directory, name)
@@ -291,13 +301,23 @@ def _reverse_listings(observer: Observer) -> None:
     os.scandir = scandir
 
 
+def _is_importing(observer: Observer) -> bool:
+    """Whether a library is being imported by the user's innermost line."""
+    frame = sys._getframe(1)
+    while frame.f_back is not None and not observer.is_users(frame):
+        if frame.f_code.co_filename.startswith("<frozen importlib"):
+            return True
+        frame = frame.f_back
+    return False
+
+
 def _fix_random_numbers(observer: Observer) -> None:
     import random
 
     source, real_seed = random.Random(0), random.Random.seed
 
     def system_bytes(size: int) -> bytes:
-        if observer.location():
+        if observer.location() and not _is_importing(observer):  # numpy seeds itself then
             observer.record_once(Trait.FIXED_RANDOM)
         return source.randbytes(size)
 
