@@ -49,12 +49,12 @@ def run(place: Place, *words: str, command: Sequence[str] = ("fit.py",), **envir
     return ran
 
 
-def simulated(place: Place, exit_code: int = 0) -> str:
+def simulated(place: Place) -> str:
     """Run the script among simulated volunteers, whose jobs begin with a fresh import of it."""
     with quick_simulations():
         flags = ("--select=faults", "--hosts=5", "--processes=1", "--seed=1")
         result = verb("simulate", place / "fit.py", *flags)
-    assert result.exit_code == exit_code, result.output
+    assert result.exit_code == 0, result.output
     return result.output
 
 
@@ -953,34 +953,6 @@ def test_when_the_program_has_begun(tmp_path: Path) -> None:
     ran = run(place)
     assert "double() is computed anew" not in ran.stderr, ran
     assert jobs_in(place) < jobs + 9, "one is compared, and two of the others are made again"
-
-
-TELLS = """
-import sys
-import service
-from pyboinc import Executor
-
-PASSWORD = "swordfish"
-
-def ask(number):
-    return open("account.txt").read(), PASSWORD, service.name
-
-if __name__ == "__main__":
-    with Executor(1) as pool:
-        assert pool.submit(ask, 1).result() == ("ada", "swordfish", "db")
-    sys.exit("ended")
-"""
-
-
-def test_says_what_volunteers_can_read(tmp_path: Path) -> None:
-    """Before the first job is made: files, modules and variables by name."""
-    place = place_of(tmp_path, TELLS, service="name = 'db'\n")
-    (place / "account.txt").write_text("ada")
-    output = simulated(place, exit_code=1)  # then all that the program said is shown
-    assert "ended" in map(str.strip, output.splitlines())
-    told, *_ = output.partition(" 1 of 1 handled")
-    for name in ("fit.py", "service.py", "account.txt", "PASSWORD"):
-        assert name in told, output
 
 
 DRAWS = """

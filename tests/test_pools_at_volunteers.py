@@ -566,3 +566,25 @@ def test_generators_of_the_users_own_classes(tmp_path: Path) -> None:
     home = Place(tmp_path / "home", {"dice.py": SUBCLASSES})
     assert ran.stdout.startswith("3 [(")
     assert ran.stdout == home.run(command=[sys.executable, "dice.py"]).stdout
+
+
+TELLS = """
+import service
+from pyboinc import Executor
+
+PASSWORD = "swordfish"
+
+def ask(number):
+    return open("account.txt").read(), PASSWORD, service.name
+
+if __name__ == "__main__":
+    with Executor(1) as pool:
+        assert pool.submit(ask, 1).result() == ("ada", "swordfish", "db")
+"""
+
+
+def test_imported_modules_are_named_before_they_are_sent(tmp_path: Path) -> None:
+    place = Place(tmp_path, {"fit.py": TELLS, "service.py": "name = 'db'\n", "account.txt": "ada"})
+    told = "\n".join(said(run(place, "fit.py", PYBOINC_ALLOW_CREDENTIALS="fit.py,PASSWORD")))
+    for name in ("fit.py", "service.py", "account.txt", "PASSWORD"):
+        assert name in told

@@ -107,13 +107,14 @@ def test_an_outcome_that_is_lost_is_had_again(simulated: Simulate) -> None:
     handler = """def handle_result(output):
     import os
     for name in sorted(os.listdir("new"))[1:2]:
-        if not os.path.exists("removed"):
-            open("removed", "w").close()
+        if not os.path.exists("removed.log"):
+            open("removed.log", "w").close()
             os.remove("new/" + name)
     add(output)
 
 def add(output)"""
-    assert simulated(handler, seed=2).jobs == 6
+    run = simulated(handler, seed=2)
+    assert (run.jobs, list(run.not_compared)) == (6, ["removed.log"])
 
 
 def test_a_batch_that_is_given_up(simulated: Simulate) -> None:
