@@ -320,7 +320,9 @@ def fork_keepers() -> None:
 def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> forking.Fork | None:
     """Return the keeper that *arguments* describe; None if a fork would have other modules."""
     environ = options["env"]
-    if keepers is None or environ != keepers.environ:
+    # A fork has the variable, but the hash seed of its parent.  Tests of that start a whole Python.
+    others = {name: value for name, value in environ.items() if name != "PYTHONHASHSEED"}
+    if keepers is None or others != keepers.environ:
         return None
     message = marshal.dumps((list(arguments), os.getcwd(), environ))
     return forking.Fork(keepers.address, message, [*options["pass_fds"], 2])

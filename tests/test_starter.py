@@ -96,7 +96,7 @@ pyboinc_master(lambda: pyboinc_call("app_slave.py", 0), print)
 def test_a_slave_sees_what_others_see(tmp_path: Path, isolation: str) -> None:
     """The tests: keepers that are forks give a slave the same modules, environment and files."""
     place = Place(tmp_path / "job", {"app_slave.py": OF_A_SLAVE, "app_master.py": SHOWS})
-    flags = f"--isolation={isolation}", "--fresh", "--quiet"
+    flags = f"--isolation={isolation}", "--fresh", "--quiet", "--seed=7"
     forked, whole = both(place, *flags)
     assert forked.stdout.split(", ") == whole.stdout.split(", ")
     assert len(forked.stdout) > 1000, forked

@@ -1,8 +1,9 @@
 """``pyboinc replay JOB``: runs one job in the foreground, with its original input and code.
 
 The *slave* (the user's program for the job) runs from the archive that its host received, in a
-temporary directory (the *slot*) and with a host's clean environment.  No faults are injected, and
-there are no limits on time, memory or disk.
+temporary directory (the *slot*) and with a host's clean environment.  There are no limits on time,
+memory or disk.  A job that ran on the emulator gets the hash seed that it had there.  If the fault
+``restart`` struck it, it is killed at the same point and resumed; no other fault is injected.
 
 An executor's local job has no such program: its calls ran in a fork of the user's program, whose
 variables they need.  So one call is written to the slot, and the user's program is started again.
@@ -24,6 +25,8 @@ import click
 from pyboinc import codec, disk, slave
 from pyboinc.app import bundle
 from pyboinc.app.shown_values import program_name, texts_of_job, tracebacks_in
+from pyboinc.backends.local import LocalBackend
+from pyboinc.backends.local.records import InstanceExecution
 from pyboinc.cli.options import directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.errors import ConfigurationError
@@ -36,6 +39,7 @@ from pyboinc.slave.calls import CALLS_BUDGET, EDITION_FILE
 from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
 from pyboinc.worker import processes
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
+from pyboinc.worker.slots import RESTART_MARKER
 
 _SUCCESS_MESSAGE = "pyboinc: it worked here; its output:"
 
@@ -73,7 +77,8 @@ def _replay(batch: StoredBatch, sequence: int, slot: Path, pdb: bool, current: b
         archive, version = _choose_archive(batch, job, current, slot)
         program = f"{program_name(job.slave, batch.path)} {version}".rstrip()
         echo(f"pyboinc: job {batch.display_name(sequence)}, {program}, in {slot}", err=True)
-        status = _run_slave(slot, archive, job.slave, max_output, pdb)
+        arguments = [str(archive.absolute()), job.slave, str(max_output)]
+        status = _run_slave(slot, arguments, _recorded_execution(batch, sequence), pdb)
     if status != 0 or not (slot / slave.OUTPUT).exists():
         if status < 0:
             echo(f"pyboinc: the slave was killed by {signal_name(-status)}", err=True)
@@ -127,17 +132,32 @@ def _original_archive(batch: StoredBatch, job: SpooledCall) -> Path:
     return archive
 
 
-def _run_slave(slot: Path, archive: Path, program: str, max_output: int, pdb: bool) -> int:
+def _recorded_execution(batch: StoredBatch, sequence: int) -> InstanceExecution:
+    """Return how a job ran on the emulator; the defaults if it did not run there."""
+    is_emulated = batch.record.backend == "local" and batch.record.batch is not None
+    if is_emulated and isinstance(backend := batch.backend, LocalBackend):
+        return backend.execution_to_replay(batch.job_name(sequence)) or InstanceExecution()
+    return InstanceExecution()
+
+
+def _run_slave(slot: Path, arguments: list[str], execution: InstanceExecution, pdb: bool) -> int:
     """Run the slave in *slot*; return its exit status, which is -N if signal N killed it."""
     runner = "pyboinc.cli.replay_debugger" if pdb else "pyboinc.slave.runner"
-    arguments = [str(archive.absolute()), program, str(max_output)]
-    command = [sys.executable, "-P", "-m", runner, *arguments]
+    python = [sys.executable, "-P", "-m"]
     if pdb:  # the debugger may need the terminal's environment variables
         environment = dict(os.environ)
     else:
         directories = {"HOME": str(slot / slave.FILES_DIRECTORY), "TMPDIR": str(slot)}
         environment = {**processes.slave_environment(), **directories}
-    return _run_in_foreground(command, environment, slot)
+    if execution.hash_seed:
+        environment["PYTHONHASHSEED"] = str(execution.hash_seed)
+    if execution.restart_point:
+        until_restart = [*python, "pyboinc.cli.replay_restart", str(execution.restart_point)]
+        status = _run_in_foreground([*until_restart, runner, *arguments], environment, slot)
+        if not (slot / RESTART_MARKER).exists():
+            return status
+        echo("pyboinc: the fault restart killed the slave at this point; resuming it", err=True)
+    return _run_in_foreground([*python, runner, *arguments], environment, slot)
 
 
 def _print_calls(program: str, job_input: bytes, output: bytes) -> bool:

@@ -18,7 +18,7 @@ from functools import cached_property
 from types import MappingProxyType
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.faults.draws import uniform, uniforms
+from pyboinc.faults.draws import uniform, uniforms, words
 from pyboinc.typed.quantities import SHARE, parse_number
 from pyboinc.typed.spelling import suggest_name
 
@@ -73,6 +73,8 @@ FAILURE_MIX_PERCENT = {
     FaultKind.GARBAGE: 10,
     FaultKind.LOST_UPLOAD: 10,
 }
+
+_LAST_RESTART_POINT = 6  # early, so that few slaves finish before they reach theirs
 
 _KIND_BY_PERCENT = [kind for kind, percent in FAILURE_MIX_PERCENT.items() for _ in range(percent)]
 
@@ -173,6 +175,14 @@ class FaultPlan:
         The instances of a job get consecutive salts, so that no two are wrong in the same way.
         """
         return int(uniform(self.seed, "salt", sequence) * 2**53) + attempt
+
+    def restart_point(self, sequence: int, attempt: int) -> int:
+        """Return where ``restart`` would kill an instance (see :mod:`pyboinc.worker.restarts`)."""
+        return 1 + words(self.seed, "restart point", sequence, attempt)[0] % _LAST_RESTART_POINT
+
+    def hash_seed(self, attempt: int = 0) -> int:
+        """Return a value for PYTHONHASHSEED that differs for each *attempt*, and is never 0."""
+        return 1 + (words(self.seed, "hash seed")[0] + attempt) % (2**32 - 1)
 
     def strikes(self, kind: FaultKind, *key: int | str) -> bool:
         """Whether a project-wide or master fault, such as an outage, occurs on this occasion.

@@ -1,7 +1,8 @@
-"""The entry point of a worker's helper processes: keepers and spawned slaves.
+"""The entry point of a worker's helper processes: keepers, fork servers and spawned slaves.
 
     python -P boot.py ROOT keeper CONNECTION ISOLATION PRELOAD
-    python -P boot.py ROOT slave SERVER SLOT DIRECTORY NAME MAX_OUTPUT FAULT SALT
+    python -P boot.py ROOT forkserver ISOLATION PRELOAD
+    python -P boot.py ROOT slave SERVER SLOT DIRECTORY NAME MAX_OUTPUT FAULT SALT RESTART_POINT
 
 A *keeper* supervises the jobs of one emulated computer; a *slave* is the process that runs one job.
 ROOT is the directory that contains the ``pyboinc`` package.
@@ -22,6 +23,8 @@ def main(arguments: list[str]) -> int:
     _, role, *role_arguments = arguments
     if role == "keeper":  # imported late, so that each role loads only what it needs
         from pyboinc.worker.keeper import main as run
+    elif role == "forkserver":
+        from pyboinc.worker.reseeded_servers import main as run
     else:
         from pyboinc.worker.forkserver import run_spawned_slave as run
     try:

@@ -24,7 +24,7 @@ from pyboinc.slave.emulated_instance import SEED_RECORDS, EmulatedInstance
 from pyboinc.slave.program import Program
 from pyboinc.slave.runner import run as run_program
 from pyboinc.slave.stdout import send_to_stderr
-from pyboinc.worker import processes, slave_faults
+from pyboinc.worker import processes, restarts, slave_faults
 from pyboinc.worker.framing import pack
 from pyboinc.worker.processes import LIFELINE
 from pyboinc.worker.read_recorder import ReadRecorder
@@ -142,11 +142,12 @@ def _run_forked_slave(program: Program, request: RunRequest) -> int:
         sys.modules["numpy.random"].seed()
     if "tempfile" in sys.modules:
         vars(sys.modules["tempfile"])["tempdir"] = None  # each slave has its own
-    return _run_and_record(program, request.fault, request.salt)
+    return _run_and_record(program, request.fault, request.salt, request.restart_point)
 
 
-def _run_and_record(program: Program, fault: str | None, salt: int) -> int:
+def _run_and_record(program: Program, fault: str | None, salt: int, restart_point: int) -> int:
     instance = slave.current()
+    restarts.kill_at(restart_point, instance.slot)
     is_pool_call = program.slave.endswith(".call.py")  # an Executor records its own reads
     records_reads = not is_pool_call and _is_emulator_slot(instance.slot)
     recorder = ReadRecorder(instance.slot) if records_reads else None
@@ -161,13 +162,18 @@ def _is_emulator_slot(slot: str) -> bool:
     return os.path.exists(f"{slot}/../../{SEED_RECORDS}")
 
 
-def _spawn_slave(request: RunRequest) -> int:
+def boot_command(role: str, *arguments: str) -> list[str]:
+    """Return the command that starts ``boot.py`` in *role*, the way this process was started."""
     # orig_argv is sys.argv preceded by the interpreter and its options.
     interpreter_with_options = sys.orig_argv[: -len(sys.argv)]
-    boot, root = sys.argv[:2]  # see boot.py for the command line
-    command = [*interpreter_with_options, boot, root, "slave", str(os.getpid())]
-    command += [request.slot, request.program_directory, request.slave]
-    command += [str(request.max_output), request.fault or "", str(request.salt)]
+    boot, root = sys.argv[:2]
+    return [*interpreter_with_options, boot, root, role, *arguments]
+
+
+def _spawn_slave(request: RunRequest) -> int:
+    command = boot_command("slave", str(os.getpid()))
+    command += [request.slot, request.program_directory, request.slave, str(request.max_output)]
+    command += [request.fault or "", str(request.salt), str(request.restart_point)]
     return os.posix_spawn(sys.executable, command, os.environ, setpgroup=0)
 
 
@@ -176,7 +182,7 @@ def run_spawned_slave(arguments: list[str]) -> int:
 
     *arguments* is the command line built by :func:`_spawn_slave`.
     """
-    server, slot, directory, name, max_output, fault, salt = arguments
+    server, slot, directory, name, max_output, fault, salt, restart_point = arguments
     processes.die_with(int(server), signal.SIGKILL)
     if not processes.LINUX:
         processes.watch_parent(int(server))
@@ -184,4 +190,4 @@ def run_spawned_slave(arguments: list[str]) -> int:
     program.install()
     slave.set_current(EmulatedInstance(slot, program.classes, int(max_output)))
     send_to_stderr()
-    return _run_and_record(program, fault, int(salt))
+    return _run_and_record(program, fault, int(salt), int(restart_point))

@@ -18,7 +18,7 @@ from typing import Protocol, TextIO
 
 from pyboinc import slave
 from pyboinc.slave.posix import memory_used
-from pyboinc.worker import processes, slave_faults
+from pyboinc.worker import processes, restarts, slave_faults
 from pyboinc.worker.framing import pack
 from pyboinc.worker.private_view import PrivateView, create_private_view
 from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
@@ -77,6 +77,7 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
         processes.close_all(pipes.orders, pipes.pids, pipes.statuses, lifeline, job_lifeline_writer)
         _redirect_output(request.slot)
         run_job = partial(runner.run_job, begin_job(request.slot, request.max_output), view)
+        restarts.kill_at(request.restart_point, request.slot)
         return slave_faults.run(run_job, request.fault, request.salt)
 
     for request in read_orders(pipes):

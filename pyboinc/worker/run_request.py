@@ -13,7 +13,11 @@ class RunRequest:
     ``time_limit`` is in wall-clock seconds; ``memory``, ``disk`` and ``max_output`` are in bytes.
 
     ``fault`` is the fault to inject, if any (``slave_faults.KINDS``), and ``salt`` selects its
-    variant.  If ``suspended`` is set, the process is paused briefly.
+    variant.  If ``suspended`` is set, the process is paused briefly.  Unless ``restart_point`` is
+    0, the slave is killed there (see ``restarts.py``) and started again.
+
+    ``hash_seed`` is the slave's PYTHONHASHSEED; with None it shares that of its worker.  A fork of
+    the user's program always has the program's.
 
     ``sent`` is the time, in seconds on the project's clock, at which the instance was sent.  It
     identifies the instance that owns a slot.
@@ -37,6 +41,8 @@ class RunRequest:
         salt: int = 0,
         suspended: bool = False,
         sent: float = 0.0,
+        restart_point: int = 0,
+        hash_seed: int | None = None,
     ) -> None:
         self.name = name
         self.slot = slot
@@ -51,6 +57,8 @@ class RunRequest:
         self.salt = salt
         self.suspended = suspended
         self.sent = sent
+        self.restart_point = restart_point
+        self.hash_seed = hash_seed
 
     @property
     def program_directory(self) -> str:

@@ -20,6 +20,9 @@ from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT, OUTPUT_TOO_BIG
 
 STDERR = "stderr.txt"
 
+RESTART_MARKER = "restarted"
+"""The file that a slave leaves when the injected fault ``restart`` kills it."""
+
 KEPT_STDERR_BYTES = 1 << 15
 """How much of the beginning of stderr is kept, and how much of its end."""
 
@@ -31,7 +34,7 @@ _MAX_PRINTED_BYTES = 1 << 14
 
 _TIME_TOLERANCE_SECONDS = 1e-6
 
-_REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG)
+_REPLACED_FILES = (INPUT, OUTPUT, OUTPUT + ".tmp", OUTPUT_TOO_BIG, RESTART_MARKER)
 """Files that are removed even when an instance resumes."""
 
 
@@ -130,6 +133,9 @@ class Slot:
             except OSError:
                 continue  # the slave removed the directory or our permissions
         return blocks * 512  # the unit of st_blocks
+
+    def has_restart_marker(self) -> bool:
+        return os.path.lexists(RESTART_MARKER)
 
     def output_size(self) -> int | None:
         try:

@@ -129,7 +129,7 @@ class Worker:
                 if self._unfinished.pop(instance.name, None) is not None:
                     ended.append(instance)
             elif kind == "ready":
-                if content != self.isolation:
+                if content != self.isolation and not self.is_ready:
                     log.warning("slaves are spawned, not forked: their imports start threads")
                 self.isolation, self.is_ready = content, True
             else:

@@ -25,8 +25,12 @@ from typing import cast
 from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.local import running_progress, trickles
-from pyboinc.backends.local.attempts_from_rows import attempts_of, live_attempts_of
-from pyboinc.backends.local.records import Tally, sequence_of
+from pyboinc.backends.local.attempts_from_rows import (
+    attempts_of,
+    execution_to_replay,
+    live_attempts_of,
+)
+from pyboinc.backends.local.records import InstanceExecution, Tally, sequence_of
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.backends.local.server_link import Message, ServerLink
@@ -192,6 +196,14 @@ class LocalBackend(Backend):
         with self._read_store() as store:
             job = store.find_job(name)
         return live_attempts_of(job, self._slots_directory) if job else ()
+
+    def execution_to_replay(self, name: str) -> InstanceExecution | None:
+        """Return how the instance ran that best shows what happened to the job *name*."""
+        if not self._database_path.exists():
+            return None
+        with self._read_store() as store:
+            job = store.find_job(name)
+        return execution_to_replay(job) if job else None
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         with self._read_store() as store:

@@ -9,7 +9,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
-from pyboinc.backends.attempts import mark_uncompared_as_success
+from pyboinc.backends.attempts import (
+    find_best_explanation,
+    is_program_at_fault,
+    mark_uncompared_as_success,
+)
 from pyboinc.backends.local.records import InstanceExecution, StoredJob
 from pyboinc.project import Result, ServerState, is_withdrawn
 from pyboinc.project.states import REASONS_OF_ERRORS, describe_outcome
@@ -37,6 +41,16 @@ def attempts_of(job: StoredJob) -> tuple[Attempt, ...]:
     ]
     # BOINC calls an output inconclusive even if it only lacked others to be compared with.
     return mark_uncompared_as_success(attempts, job.workunit.min_quorum)
+
+
+def execution_to_replay(job: StoredJob) -> InstanceExecution | None:
+    """Return how the program failed or, if it did not, how the delivered output was computed."""
+    attempts = attempts_of(job)
+    if is_program_at_fault(attempts) or not job.workunit.succeeded:
+        explanation = find_best_explanation(attempts)
+        if explanation is not None:
+            return job.executions.get(explanation.instance)
+    return job.executions.get(job.workunit.canonical_instance or 0)
 
 
 def live_attempts_of(job: StoredJob, slots_directory: str) -> tuple[Attempt, ...]:

@@ -8,7 +8,6 @@ can resume from its checkpoint.  Ended instances are passed on to :mod:`.reporte
 
 from __future__ import annotations
 
-import os
 import sched
 from collections.abc import Collection
 from contextlib import suppress
@@ -31,13 +30,7 @@ from pyboinc.jobdir import check_archive
 from pyboinc.log import log
 from pyboinc.project import Result, ServerState
 from pyboinc.worker.run_request import RunRequest
-from pyboinc.worker.slots import has_begun
 from pyboinc.worker.worker import EndedInstance
-
-_POLL_SECONDS = 0.02
-
-_MAX_CHECKPOINT_POLLS = 100
-"""How many polls an injected reboot waits for a checkpoint before it goes ahead without one."""
 
 
 class InstanceRunner:
@@ -53,12 +46,13 @@ class InstanceRunner:
     ) -> None:
         self._emulator = emulator
         self._workers = workers
-        self._timers = timers
         self._spool = spool
         self._faults = FaultPlan(options.failure_rate, parse_faults(options.faults), options.seed)
         self._hosts = EmulatedHosts(options.hosts, self._faults, Latency.parse(options.latency))
         self._serves_clients = options.serves_clients
-        self._reporter = Reporter(emulator, timers, self._faults)
+        # Real clients report when they like, so nothing waits for them.
+        in_rounds = not (self._faults.is_fault_free or self._serves_clients)
+        self._reporter = Reporter(emulator, timers, self._faults, in_rounds)
         self._slots_directory = f"{options.directory}/.pyboinc/local/slots"
         self._archives_directory = f"{options.directory}/.pyboinc/bundles"
         self._checked_archives: set[str] = set()
@@ -138,7 +132,14 @@ class InstanceRunner:
     def _start_instance(
         self, lane: Lane, job: StoredJob, instance: int, plan: InstancePlan, slot_number: int
     ) -> None:
-        details = job.details
+        details, execution = job.details, job.executions[instance]
+        is_restarted = FaultKind.RESTART in plan.faults
+        execution.restart_point = (
+            self._faults.restart_point(details.sequence, instance) if is_restarted else 0
+        )
+        # Another hash seed costs a fork server, and matters only if outputs are compared.
+        is_reseeded = instance > 0 and job.workunit.min_quorum > 1
+        execution.hash_seed = self._faults.hash_seed(instance if is_reseeded else 0)
         request = RunRequest(
             name=f"{job.workunit.name}_{instance}",
             slot=f"{self._slots_directory}/{slot_number}",
@@ -153,6 +154,8 @@ class InstanceRunner:
             salt=self._faults.salt(details.sequence, instance),  # seeds the details of the fault
             suspended=FaultKind.SUSPEND in plan.faults,
             sent=job.results[instance].sent_time or 0.0,
+            restart_point=execution.restart_point,
+            hash_seed=execution.hash_seed if is_reseeded else None,
         )
         started = StartedInstance(job.workunit.id, instance, plan, slot_number, request)
         self._started[request.name] = started
@@ -160,8 +163,6 @@ class InstanceRunner:
         log.debug(
             "%s goes to %s, worker %d, slot %d", request.name, plan.host, lane.number, slot_number
         )
-        if FaultKind.RESTART in plan.faults:
-            self._reboot_after_checkpoint(started, _MAX_CHECKPOINT_POLLS)
 
     def _find_archive(self, job: StoredJob) -> str:
         """Return the path of a job's code archive, whose content is verified on first use."""
@@ -173,18 +174,6 @@ class InstanceRunner:
         return path
 
     # Restarting and ending.
-
-    def _reboot_after_checkpoint(self, started: StartedInstance, polls_left: int) -> None:
-        """Inject a host reboot: restart the instance once it has a checkpoint, or polls run out."""
-        request = started.request
-        if self._started.get(request.name) is not started:
-            return  # it has ended
-        if has_begun(request.slot, request.sent):
-            if not polls_left or os.path.exists(f"{request.slot}/checkpoint"):
-                self._workers.restart(request.name)
-                return
-            polls_left -= 1
-        self._timers.enter(_POLL_SECONDS, 0, self._reboot_after_checkpoint, (started, polls_left))
 
     def apply_new_limits(self, job_id: int) -> None:
         """Restart, from their checkpoints, the instances of a job whose limits are outdated.
@@ -202,6 +191,7 @@ class InstanceRunner:
                 self._workers.restart(request.name)
 
     def kill(self, job_ids: Collection[int]) -> None:
+        self._reporter.discard(job_ids)
         for name, started in self._started.items():
             if started.job_id in job_ids:
                 self._workers.kill(name)

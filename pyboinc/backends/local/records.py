@@ -62,6 +62,8 @@ class InstanceExecution:
     stderr: str = ""
     python: str = ""
     platform: str = ""
+    restart_point: int = 0  # where the fault ``restart`` killed it; 0 if it did not
+    hash_seed: int = 0  # its PYTHONHASHSEED; 0 if unknown
 
 
 @dataclass(slots=True)

@@ -9,12 +9,15 @@ A healthy host uploads the output and reports after its latency.  Injected fault
     LOST_UPLOAD     success is reported without an output
     DUPLICATE       the report arrives twice
     SERVER_OUTAGE   after the report, no work is handed out for a moment
+
+If faults are injected, a job's reports and expiries take effect in a fixed order (:mod:`.rounds`).
 """
 
 from __future__ import annotations
 
 import sched
 import time
+from collections.abc import Iterable
 from dataclasses import dataclass
 from functools import partial
 
@@ -25,6 +28,7 @@ from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.end_report import exit_status, stderr_to_store
 from pyboinc.backends.local.hosts import InstancePlan
 from pyboinc.backends.local.records import sequence_of
+from pyboinc.backends.local.rounds import Event, Rounds
 from pyboinc.errors import RejectedResult
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.garbage import make_garbage
@@ -49,8 +53,11 @@ class StartedInstance:
 class Reporter:
     """Acts as the emulated hosts once their instances have ended."""
 
-    def __init__(self, emulator: Emulator, timers: sched.scheduler, faults: FaultPlan) -> None:
+    def __init__(
+        self, emulator: Emulator, timers: sched.scheduler, faults: FaultPlan, in_rounds: bool
+    ) -> None:
         self._emulator = emulator
+        self._rounds = Rounds(emulator) if in_rounds else None
         self._timers = timers
         self._faults = faults
         self._report_count = 0
@@ -65,18 +72,39 @@ class Reporter:
         plan = started.plan
         expire = partial(self._emulator.expire, started.job_id, started.instance)
         if FaultKind.HANG in plan.faults:
-            expire()
+            self._apply(started, expire)
             return
         self._store_execution(started, ended)
         if FaultKind.VANISH in plan.faults:
-            self._timers.enter(plan.fault_delay, 0, expire)
+            self._apply_after(plan.fault_delay, started, expire)
         elif ended.reason == "time limit":
-            expire()
-        elif FaultKind.LATE in plan.faults:
-            self._timers.enter(plan.fault_delay, 0, expire)
-            self._upload_and_report(started, ended, delay=2 * plan.fault_delay)
+            self._apply(started, expire)
         else:
-            self._upload_and_report(started, ended, delay=plan.latency)
+            report = partial(self._send_report, started, self._upload(started, ended))
+            if FaultKind.LATE in plan.faults:
+                self._apply_after(plan.fault_delay, started, expire, report)
+            else:
+                self._apply_after(plan.latency, started, report)
+
+    def discard(self, job_ids: Iterable[int]) -> None:
+        """Drop the reports of cancelled jobs that wait for their round."""
+        if self._rounds:
+            for job_id in job_ids:
+                self._rounds.discard(job_id)
+
+    def _apply_after(self, delay: float, started: StartedInstance, *events: Event) -> None:
+        if delay:
+            self._timers.enter(delay, 0, self._apply, (started, *events))
+        else:
+            self._apply(started, *events)
+
+    def _apply(self, started: StartedInstance, first: Event, *late: Event) -> None:
+        if self._rounds:
+            self._rounds.add(started.job_id, started.instance, first, *late)
+            return
+        first()
+        for event in late:
+            self._timers.enter(started.plan.fault_delay, 0, event)
 
     def _store_execution(self, started: StartedInstance, ended: EndedInstance) -> None:
         emulator = self._emulator
@@ -99,15 +127,6 @@ class Reporter:
         if started.plan.slave_fault is None:
             message = cause or "failed without a message"
             self._emulator.first_errors.note(started.request.name, message)
-
-    def _upload_and_report(
-        self, started: StartedInstance, ended: EndedInstance, delay: float
-    ) -> None:
-        report = self._upload(started, ended)
-        if delay:
-            self._timers.enter(delay, 0, self._send_report, (started, report))
-        else:
-            self._send_report(started, report)
 
     def _send_report(self, started: StartedInstance, report: Report) -> None:
         self._emulator.report(started.job_id, report)

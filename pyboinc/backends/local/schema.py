@@ -63,6 +63,10 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         f"insert into host select id, {_HOST_COLUMNS_3} from old_host",
         "drop table old_host",
     ),
+    4: (
+        "alter table result add column restart_point default 0",
+        "alter table result add column hash_seed default 0",
+    ),
 }
 """The statements that bring a database to each version, from the version before it."""
 

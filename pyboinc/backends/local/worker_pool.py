@@ -18,6 +18,7 @@ from operator import attrgetter
 
 from pyboinc.backends.local.server_process import ServerOptions
 from pyboinc.errors import BackendError
+from pyboinc.faults import FaultPlan
 from pyboinc.log import log
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
@@ -72,7 +73,10 @@ class WorkerPool:
     """All workers of an emulated project; there are none before :meth:`start`."""
 
     def __init__(self, options: ServerOptions) -> None:
-        self._make_worker = partial(Worker, options.isolation, options.preload, options.directory)
+        variables = {"PYTHONHASHSEED": str(FaultPlan(seed=options.seed).hash_seed())}
+        self._make_worker = partial(
+            Worker, options.isolation, options.preload, options.directory, variables
+        )
         self._worker_count = options.workers
         self.lanes: list[Lane] = []
         self._assignments: dict[str, _Assignment] = {}  # by the instance's name

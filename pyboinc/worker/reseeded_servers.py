@@ -1,0 +1,54 @@
+"""Starts further fork servers for a keeper, each with another hash seed.
+
+Forks share their parent's hash seed, and with it ``hash()`` of a string and the order of a set.
+Volunteers' computers do not, so the instances of a job with a quorum come from different servers.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import signal
+import sys
+
+from pyboinc.worker import forkserver, processes
+from pyboinc.worker.server_pipes import PipeEnds, Server, open_pipes
+
+MAX_SERVERS = 3
+"""Each holds the preloaded modules in memory.  Retries come in waves, so few are needed at once."""
+
+_SERVER_ENDS = PipeEnds(orders=3, pids=4, statuses=5, stderr=2)
+
+
+class ReseededServers(dict[int, Server]):
+    """The running servers by hash seed; *arguments* are the keeper's ``ISOLATION PRELOAD``."""
+
+    def __init__(self, arguments: list[str]) -> None:
+        super().__init__()
+        self._arguments = arguments
+
+    def start(self, hash_seed: int) -> None:
+        """Start a server, in place of the oldest if there are too many; all must be idle."""
+        if len(self) >= MAX_SERVERS:
+            oldest = self.pop(next(iter(self)))
+            os.kill(oldest.pid, signal.SIGKILL)
+            os.waitpid(oldest.pid, 0)
+            oldest.close()
+        keeper_ends, server_ends = open_pipes()
+        # Move the pipes above their final numbers, so that no dup2 overwrites another's source.
+        sources = [fcntl.fcntl(end, fcntl.F_DUPFD_CLOEXEC, 10) for end in server_ends]
+        moves = [(os.POSIX_SPAWN_DUP2, *pair) for pair in zip(sources, _SERVER_ENDS, strict=True)]
+        command = forkserver.boot_command("forkserver", *self._arguments)
+        environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed)}
+        pid = os.posix_spawn(sys.executable, command, environment, file_actions=moves)
+        processes.close_all(*server_ends, *sources)
+        self[hash_seed] = Server(pid, keeper_ends)
+
+
+def main(arguments: list[str]) -> int:
+    """Run a fork server that was started here; *arguments* are ``ISOLATION PRELOAD``."""
+    isolation, preload = arguments
+    for descriptor in (_SERVER_ENDS.orders, _SERVER_ENDS.pids, _SERVER_ENDS.statuses):
+        os.set_inheritable(descriptor, False)
+    forkserver.main(_SERVER_ENDS, isolation, preload.split(","))
+    return 0

@@ -1,0 +1,74 @@
+"""Injects the fault ``restart``: kills a slave at one of its own steps, so that it has to resume.
+
+A *step* is the saving of a checkpoint.  For a slave that has not asked for its checkpoint, and so
+may keep its state in a file, replacing a file in its working directory is a step too.  A *restart
+point* is a number: 1 is just after the first step, 2 just before the second, 3 just after it, and
+so on.  A slave that never reaches its point is killed just before it writes its output.
+
+Audit events show the steps, whichever library or copy of PyBOINC the slave goes through.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+
+from pyboinc.slave import CHECKPOINT, FILES_DIRECTORY, OUTPUT
+from pyboinc.worker.slots import RESTART_MARKER
+
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
+if TYPE_CHECKING:
+    from typing import Any
+
+
+def kill_at(point: int, slot: str) -> None:
+    """Kill this process at restart *point*, and leave a marker in its *slot*; 0 means never."""
+    if point:
+        sys.addaudithook(_StepCounter(point, os.path.realpath(slot)).on_audit_event)
+
+
+class _StepCounter:
+    def __init__(self, point: int, slot: str) -> None:
+        self._slot = slot
+        self._steps_left = point // 2 + 1
+        self._dies_after_step = point % 2 == 1
+        self._uses_checkpoints = False
+        self._pid = os.getpid()
+
+    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        # The steps of child processes have no fixed order.
+        if event not in ("open", "os.rename") or os.getpid() != self._pid:
+            return
+        is_rename = event == "os.rename"
+        name = self._name_in_slot(arguments[1] if is_rename else arguments[0])
+        replaces = is_rename or bool(arguments[2] & os.O_TRUNC)
+        if name == CHECKPOINT:
+            self._uses_checkpoints = True
+        if replaces and name == OUTPUT:
+            self._die()
+        elif replaces and (name == CHECKPOINT or self._may_hold_state(name)):
+            self._count_step()
+
+    def _name_in_slot(self, file: Any) -> str:
+        """Return the path of *file* relative to the slot; an outside path stays absolute."""
+        try:
+            return os.path.realpath(os.fsdecode(file)).removeprefix(f"{self._slot}/")
+        except (OSError, TypeError, ValueError):  # a descriptor, or a name that the slave can't use
+            return ""
+
+    def _may_hold_state(self, name: str) -> bool:
+        is_own = name.startswith(f"{FILES_DIRECTORY}/")
+        return is_own and not self._uses_checkpoints and os.path.isfile(f"{self._slot}/{name}")
+
+    def _count_step(self) -> None:
+        self._steps_left -= 1
+        if self._steps_left == 0 and self._dies_after_step:
+            # An audit event precedes its operation; the next call or return follows it.
+            sys.setprofile(self._die)
+        elif self._steps_left == 0:
+            self._die()
+
+    def _die(self, *_: object) -> None:
+        os.close(os.open(f"{self._slot}/{RESTART_MARKER}", os.O_WRONLY | os.O_CREAT, 0o666))
+        os.kill(self._pid, signal.SIGKILL)
