@@ -7,8 +7,9 @@ pytest loads it wherever PyBOINC is installed (entry point ``pytest11``)::
         pyboinc_simulate("app_master.py", failure_rate=0.3, master_crashes=3)
 
 ``pyboinc_project`` *emulates* a BOINC project, with real processes in real time.
-``pyboinc_simulate`` *simulates* one in virtual time, so weeks pass in seconds.  The report of a
-failing test includes its seed and the commands that reproduce it.
+``pyboinc_simulate`` *simulates* one in virtual time, so weeks pass in seconds.  ``pyboinc_slave``
+runs one job without a master.  The report of a failing test includes its seed, the commands that
+reproduce it, and the directories with its files.  ``docs/pytest.md`` is the manual.
 
 PyBOINC is imported inside the fixtures, so that it does not slow down unrelated test suites.
 """
@@ -18,8 +19,9 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Callable, Generator, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Generator, Iterator, Mapping
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -27,8 +29,12 @@ import pytest
 
 if TYPE_CHECKING:
     from pyboinc_simulator.checks.for_pytest import Simulated, Simulations
+    from pyboinc_simulator.testing.measurement import Measurement
+    from pyboinc_simulator.testing.slave_runs import SlaveRun
 
-_REPEAT_COMMANDS = pytest.StashKey[list[str]]()
+_FAILURE_LINES = pytest.StashKey[list[str]]()
+_KEEP_FILES = pytest.StashKey[Callable[[], Path]]()
+_WARNINGS_SECTION = "PyBOINC warnings"
 _SEEDS_MARK = "pyboinc_seeds"
 _SEED_FIXTURE = "pyboinc_seed"
 
@@ -75,11 +81,12 @@ def pyboinc_seed(request: pytest.FixtureRequest) -> int:
 
 @dataclass(frozen=True)
 class ProgramRun:
-    """The exit code and captured output of a finished program."""
+    """The exit code and captured output of a finished program, and the files that it wrote."""
 
     exit_code: int
     stdout: str
     stderr: str
+    files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
 
 
 class EmulatedProject:
@@ -89,6 +96,9 @@ class EmulatedProject:
         self.path = path
         self.seed = seed
         self._request = request
+        self._original = path
+        self._measurement: Measurement = request.getfixturevalue("_pyboinc_measurement")
+        self._terminal: tuple[int, int] | None = request.getfixturevalue("_pyboinc_terminal")
 
     def add(self, program: str | os.PathLike[str]) -> Path:
         """Copy the directory of *program* into this project; return the program's new path.
@@ -98,32 +108,47 @@ class EmulatedProject:
         """
         from pyboinc_simulator.campaign.copied_program import Program
 
-        from pyboinc.errors import ConfigurationError
         from pyboinc.master.program_runner import read_source
 
         __tracebackhide__ = True
         path = _find_program(self._request, program)
-        try:
+        with _errors_as_failures():
             read_source(path)  # raises if it can't be run, before its whole directory is copied
-        except ConfigurationError as error:
-            raise pytest.fail.Exception(str(error), pytrace=False) from None
         Program(path).copy_directory(self.path)
+        self._original = path
         return self.path / path.name
 
-    def run(self, program: str | os.PathLike[str], *arguments: str) -> ProgramRun:
+    def run(self, program: str | os.PathLike[str], *arguments: object) -> ProgramRun:
         """Run *program* as ``python`` would, on the local emulator.
 
         The program is added first if necessary.  Running it again resumes its jobs.
         """
+        from pyboinc_simulator.answers.files_written import contents_of, files_written, read_stamps
+        from pyboinc_simulator.probes import debugger
+
+        __tracebackhide__ = True
         name = Path(program).name
         if not (self.path / name).exists():
             self.add(program)
-        command = [sys.executable, "-m", "pyboinc", "run", f"--seed={self.seed}", name, *arguments]
-        environment = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1", "PYBOINC_BACKEND": "local"}
-        run = subprocess.run(
-            command, cwd=self.path, env=environment, capture_output=True, text=True, check=False
-        )
-        return ProgramRun(run.returncode, run.stdout, run.stderr)
+        command = [sys.executable, "-m", "pyboinc", "run", f"--seed={self.seed}", name]
+        variables = {"PYTHONDONTWRITEBYTECODE": "1", "PYBOINC_BACKEND": "local"}
+        if self._terminal is not None and "PYTHONBREAKPOINT" not in os.environ:
+            variables["PYTHONBREAKPOINT"] = f"{debugger.__name__}.stop_on_inherited_descriptors"
+            variables[debugger.DESCRIPTORS_VARIABLE] = " ".join(map(str, self._terminal))
+        _add_failure_line(self._request, f"files:  {self.path}")
+        stamps = read_stamps(self.path)
+        with self._measurement.of(self._original):
+            run = subprocess.run(
+                [*command, *map(str, arguments)],
+                cwd=self.path,
+                env=os.environ | variables,
+                pass_fds=self._terminal or (),
+                capture_output=True,
+                text=True,
+                check=False,
+            )
+        files = contents_of(files_written(self.path, stamps))
+        return ProgramRun(run.returncode, run.stdout, run.stderr, files)
 
 
 @pytest.fixture
@@ -133,50 +158,133 @@ def pyboinc_project(
     """A fresh job directory with an emulated project: its ``path``, its ``seed``, and ``run``.
 
     ``run("app_master.py", "--failure-rate=0.2")`` runs the program there, and returns its
-    ``exit_code``, ``stdout`` and ``stderr``.  A second call resumes the first run.
+    ``exit_code``, ``stdout``, ``stderr`` and ``files``.  A second call resumes the first run.
     """
     return EmulatedProject(tmp_path / "project", pyboinc_seed, request)
 
 
 @pytest.fixture(scope="session")
-def _simulations() -> Iterator[Simulations]:
+def _pyboinc_terminal(pytestconfig: pytest.Config) -> Iterator[tuple[int, int] | None]:
+    """Descriptors of pytest's own input and output, for a ``breakpoint()`` in another process."""
+    if hasattr(pytestconfig, "workerinput") or os.environ.get("PYTHONBREAKPOINT") == "0":
+        yield None  # a worker of pytest-xdist has no terminal
+        return
+    capture = pytestconfig.pluginmanager.getplugin("capturemanager")
+    if capture is not None:
+        capture.suspend_global_capture(in_=True)
+    try:
+        descriptors = os.dup(0), os.dup(1)
+    finally:
+        if capture is not None:
+            capture.resume_global_capture()
+    yield descriptors
+    for descriptor in descriptors:
+        os.close(descriptor)
+
+
+@pytest.fixture(scope="session")
+def _pyboinc_measurement() -> Iterator[Measurement]:
+    """Adds masters and slaves to the coverage report, if one is being made."""
+    from pyboinc_simulator.testing.measurement import Measurement
+
+    measurement = Measurement()
+    yield measurement
+    measurement.close()
+
+
+@pytest.fixture(scope="session")
+def _simulations(_pyboinc_terminal: tuple[int, int] | None) -> Iterator[Simulations]:
     """The simulator, shared by the whole test session because it is slow to start."""
     from pyboinc_simulator.checks.for_pytest import Simulations
 
-    simulations = Simulations()
+    simulations = Simulations(_pyboinc_terminal)
     yield simulations
     simulations.close()
 
 
 @pytest.fixture
 def pyboinc_simulate(
-    _simulations: Simulations, pyboinc_seed: int, request: pytest.FixtureRequest
+    _pyboinc_measurement: Measurement,
+    _simulations: Simulations,
+    pyboinc_seed: int,
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
 ) -> Callable[..., Simulated]:
-    """A function that checks on simulated volunteers that faults don't change a program's answer.
+    """A function that runs the checks of ``pyboinc simulate``, and fails the test if they fail.
 
-    ``pyboinc_simulate("app_master.py", hosts=50, failure_rate=0.3, master_crashes=3)``: the
-    keywords are flags of ``pyboinc simulate``; ``arguments=["--size=4"]`` are the program's own.
-    The test fails if the answer differs from that of a run without faults.  Otherwise the last run
-    is returned, with ``stdout``, ``exit_code``, ``days``, ``jobs``, ``failed``, ``retries``,
-    ``killed_before`` and ``not_compared``.
+    ``pyboinc_simulate("app_master.py", "--size=4", failure_rate=0.3, seeds=3)``: further arguments
+    are the program's own, and keywords are flags of the command.  ``scenario="job 3 fails"`` runs
+    only that.  With ``check=False`` no finding fails the test.  The last run is returned, with
+    ``stdout``, ``stderr``, ``exit_code``, ``files``, ``days``, ``jobs``, ``failed``, ``retries``,
+    ``faults``, ``killed_before``, ``not_compared`` and ``findings``.
     """
+    from pyboinc_simulator.checks.report_text import heading_of
 
-    def simulate(program: str | os.PathLike[str], **flags: Any) -> Simulated:
-        from pyboinc_simulator.checks.for_pytest import SimulationMismatch
+    def keep_files(path: Path) -> Path:
+        directory = tmp_path_factory.mktemp("pyboinc")
+        with _pyboinc_measurement.of(path):
+            _simulations.keep_files(directory)
+        return directory
 
-        from pyboinc.errors import PyboincError
-
+    def simulate(program: str | os.PathLike[str], *arguments: object, **flags: Any) -> Simulated:
         __tracebackhide__ = True
         seed = flags.pop("seed", pyboinc_seed)
         path = _find_program(request, program)
-        try:
-            simulated = _simulations(path, seed, **flags)
-        except (SimulationMismatch, PyboincError) as error:
-            raise pytest.fail.Exception(str(error), pytrace=False) from None
-        request.node.stash.setdefault(_REPEAT_COMMANDS, []).append(simulated.repeat)
+        request.node.stash[_KEEP_FILES] = lambda: keep_files(path)
+        with _errors_as_failures(), _pyboinc_measurement.of(path):
+            simulated = _simulations(path, seed, *arguments, **flags)
+        _add_failure_line(request, f"simulated:  {simulated.repeat}")
+        if simulated.findings and flags.get("check", True):
+            headings = "\n".join(map(heading_of, simulated.findings))
+            request.node.add_report_section("call", _WARNINGS_SECTION, f"{headings}\n")
         return simulated
 
     return simulate
+
+
+@pytest.fixture
+def pyboinc_slave(
+    _pyboinc_measurement: Measurement,
+    _pyboinc_terminal: tuple[int, int] | None,
+    request: pytest.FixtureRequest,
+    tmp_path_factory: pytest.TempPathFactory,
+) -> Callable[..., SlaveRun]:
+    """A function that runs a slave on one input, in a real process and without a master.
+
+    ``run = pyboinc_slave("app_slave.py", Input(3))`` has ``output``, ``stderr``, ``exit_code``,
+    ``files`` and the number of ``checkpoints``.  ``run.resume(after=2)`` kills the job after that
+    checkpoint and resumes it, and ``run.resume_each()`` does so for each in turn.  Keywords are
+    ``include``, ``timeout``, and ``check=False`` for a slave that is expected to fail.
+    """
+    from pyboinc_simulator.testing.slave_runs import SlaveRunner
+
+    def run(slave: str | os.PathLike[str], input: Any = None, **keywords: Any) -> SlaveRun:
+        __tracebackhide__ = True
+        path = _find_program(request, slave)
+        scratch = tmp_path_factory.mktemp("pyboinc")
+        _add_failure_line(request, f"files:  {scratch}")
+        keywords |= {"terminal": _pyboinc_terminal, "around": lambda: _pyboinc_measurement.of(path)}
+        with _errors_as_failures():
+            return SlaveRunner(path, input, scratch, **keywords).run()
+
+    return run
+
+
+@contextmanager
+def _errors_as_failures() -> Iterator[None]:
+    """Fail the test with an error's message alone, because the traceback is PyBOINC's."""
+    from pyboinc_simulator.checks.for_pytest import SimulationMismatch
+
+    from pyboinc.errors import PyboincError
+
+    try:
+        yield
+    except (SimulationMismatch, PyboincError) as error:
+        raise pytest.fail.Exception(str(error), pytrace=False) from None
+
+
+def _add_failure_line(request: pytest.FixtureRequest, line: str) -> None:
+    request.node.stash.setdefault(_FAILURE_LINES, []).append(line)
 
 
 def _find_program(request: pytest.FixtureRequest, name: str | os.PathLike[str]) -> Path:
@@ -189,11 +297,24 @@ def _find_program(request: pytest.FixtureRequest, name: str | os.PathLike[str]) 
 
 @pytest.hookimpl(hookwrapper=True)  # wrapper=True would crash every pytest run before pluggy 1.1
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
-    """Add the seed and the commands that reproduce the failure to a failing test's report."""
+    """Add the seed, the repeat commands and the directories to a failing test's report."""
     outcome = yield
-    seed = getattr(item, "funcargs", {}).get(_SEED_FIXTURE)
-    if seed is None or outcome.excinfo or not outcome.get_result().failed:
+    if outcome.excinfo or not (report := outcome.get_result()).failed:
         return
+    lines = [*_seed_lines(item), *dict.fromkeys(item.stash.get(_FAILURE_LINES, []))]
+    if report.when == "call" and _KEEP_FILES in item.stash:
+        from pyboinc.errors import PyboincError
+
+        with suppress(PyboincError, OSError):  # the test's own failure is what matters
+            lines += [f"files:  {path}" for path in sorted(item.stash[_KEEP_FILES]().iterdir())]
+    if lines:
+        report.sections.append(("PyBOINC", "\n".join(lines)))
+
+
+def _seed_lines(item: pytest.Item) -> list[str]:
+    seed = getattr(item, "funcargs", {}).get(_SEED_FIXTURE)
+    if seed is None:
+        return []
     from pyboinc.printed import shell_quote
 
     mark = item.get_closest_marker(_SEEDS_MARK)
@@ -202,6 +323,18 @@ def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
     file = os.path.relpath(item.path, item.config.invocation_params.dir)
     test = f"{file}::{item.nodeid.partition('::')[2]}"
     repeat = shell_quote("pytest", test, "--pyboinc-seed", first_seed)
-    lines = [f"seed {seed}", f"repeat:  {repeat}"]
-    lines += [f"simulated:  {command}" for command in item.stash.get(_REPEAT_COMMANDS, [])]
-    outcome.get_result().sections.append(("PyBOINC", "\n".join(lines)))
+    return [f"seed {seed}", f"repeat:  {repeat}"]
+
+
+def pytest_terminal_summary(terminalreporter: Any) -> None:
+    """List the warnings of the checks, which a passing test would hide."""
+    tests: dict[str, str] = {}
+    for report in terminalreporter.stats.get("passed", ()):
+        for title, text in report.sections:
+            if _WARNINGS_SECTION in title:
+                tests |= {line: tests.get(line, report.nodeid) for line in text.splitlines()}
+    if tests:
+        terminalreporter.section(_WARNINGS_SECTION, yellow=True)
+        for line, test in tests.items():
+            terminalreporter.line(f"{test}: {line}")
+        terminalreporter.line("With strict=True a warning fails its test, and is explained.")

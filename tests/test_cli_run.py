@@ -45,7 +45,7 @@ def test_init_here_tells_not_to_change_directory(
     assert result.exit_code == 0
     assert "cd " not in result.stdout
     names = {path.name for path in tmp_path.iterdir()}
-    assert names == {*init.APP_FILES, "pyboinc.toml", ".gitignore"}
+    assert names == {*init.APP_FILES, init.TEST_FILE, "pyboinc.toml", ".gitignore"}
 
 
 def test_git_sees_the_program_alone(tmp_path: Path) -> None:
@@ -56,7 +56,7 @@ def test_git_sees_the_program_alone(tmp_path: Path) -> None:
     command = ["git", "status", "--short"]
     seen = subprocess.run(command, cwd=tmp_path, check=True, capture_output=True, text=True).stdout
     names = {line.removeprefix("?? ") for line in seen.splitlines()}
-    assert names == {*init.APP_FILES, "pyboinc.toml", ".gitignore"}
+    assert names == {*init.APP_FILES, init.TEST_FILE, "pyboinc.toml", ".gitignore"}
 
 
 def test_init_leaves_a_gitignore_as_it_is(tmp_path: Path) -> None:

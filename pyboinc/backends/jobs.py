@@ -7,7 +7,7 @@ A failure is also stored as JSON, in the job's ``.error`` file.  Both objects li
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import asdict, dataclass, fields
 from typing import Any
 
@@ -112,6 +112,9 @@ class Job:
     ``attempts`` is a tuple of :class:`Attempt`, and ``input`` is the value passed to
     ``pyboinc_call``.  ``host`` names the host whose output was accepted; ``sent`` and ``received``
     are the times it got the job and answered (seconds since the epoch).
+
+    To call a handler in a test, make one with ``Job(3, input=Input(3), host="alice")``.  *host*
+    adds a successful attempt to *attempts*.  A master passes *describe* and *load_input* instead.
     """
 
     __slots__ = ("_attempts", "_load_attempts", "_load_input", "index", "name")
@@ -119,14 +122,20 @@ class Job:
     def __init__(
         self,
         index: int,
-        name: str,
-        describe: Callable[[str], tuple[Attempt, ...]],
-        load_input: Callable[[int], Any],
+        name: str = "",
+        describe: Callable[[str], tuple[Attempt, ...]] | None = None,
+        load_input: Callable[[int], Any] | None = None,
+        *,
+        input: Any = None,
+        host: str = "",
+        attempts: Sequence[Attempt] = (),
     ) -> None:
+        if host:
+            attempts = (*attempts, Attempt(len(attempts), host, SUCCESS))
         self.index = index
-        self.name = name
-        self._load_attempts = describe
-        self._load_input = load_input
+        self.name = name or f"job_{index}"
+        self._load_attempts = describe or (lambda _: tuple(attempts))
+        self._load_input = load_input or (lambda _: input)
         self._attempts: tuple[Attempt, ...] | None = None
 
     @property

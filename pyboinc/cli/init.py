@@ -19,6 +19,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.printed import shell_quote
 
 APP_FILES = ("app_types.py", "app_master.py", "app_slave.py")
+TEST_FILE = "test_app.py"
 EXPECTED_ANSWER = "The answer is 328350"
 
 _GITIGNORE = """\
@@ -54,7 +55,8 @@ _EXAMPLE_VALUES = {
 def command(directory: Path) -> None:
     """Make a new app in DIR: three files that work, and a file of settings.
 
-    No existing file is overwritten.  A .gitignore is added if there is none.
+    No existing file is overwritten.  Tests for pytest (test_app.py) and a .gitignore are added if
+    there are none.
     """
     contents = {name: read_template(name) for name in APP_FILES} | {FILE_NAME: settings_file()}
     for name in contents:
@@ -62,8 +64,9 @@ def command(directory: Path) -> None:
             raise ConfigurationError(
                 f"{directory / name} already exists and was kept; name another directory"
             )
-    if not os.path.lexists(directory / ".gitignore"):
-        contents[".gitignore"] = _GITIGNORE
+    for name, text in (TEST_FILE, read_template(TEST_FILE)), (".gitignore", _GITIGNORE):
+        if not os.path.lexists(directory / name):
+            contents[name] = text
     disk.make_directory(directory.absolute())
     for name, text in contents.items():
         disk.publish(directory.absolute() / name, text.encode())
@@ -103,4 +106,5 @@ def _next_steps(directory: Path) -> str:
     lines.append(
         f"It ends with: {EXPECTED_ANSWER}.  Add --failure-rate 0.2 to try unreliable computers."
     )
+    lines.append(f"To test it, run pytest: the tests are in {TEST_FILE}.")
     return "\n".join(lines)

@@ -44,6 +44,11 @@ def files_written(directory: Path, stamps_before: Stamps) -> dict[str, WrittenFi
     return written_files
 
 
+def contents_of(files: Mapping[str, WrittenFile]) -> dict[str, bytes]:
+    """Return the content of those *files* that exist and are small enough to be stored."""
+    return {name: file.content for name, file in files.items() if file.content is not None}
+
+
 def read_stamps(directory: Path) -> dict[str, tuple[int, int]]:
     """Return the stamps of the program's files, by their names relative to *directory*.
 

@@ -17,14 +17,15 @@ import socket
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
+from pathlib import Path
 
 from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import PyboincError
 from pyboinc.log import say
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, channel_to_parent
-from pyboinc_simulator.campaign.simulated_master import StartRequest, run_master
-from pyboinc_simulator.probes.debugger import stop_at_breakpoints
+from pyboinc_simulator.campaign.simulated_master import Start, StartRequest, run_master
+from pyboinc_simulator.probes.debugger import note_breakpoints, stop_at_breakpoints
 
 _THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """Setting these to 1 stops numerical libraries from starting threads on import."""
@@ -67,7 +68,10 @@ def _serve(requests: Channel) -> tuple[StartRequest, list[int]] | None:
 def _become_master(request: StartRequest, descriptors: list[int]) -> Channel:
     """Set up this fork's standard streams, directory and environment; return its channel."""
     stdout, stderr, _, channel, *debugger = descriptors
+    temporary = Start(*request.start).temporary_directory
     stop_at_breakpoints(debugger or None)
+    if temporary is not None:
+        note_breakpoints(Path(temporary).parent)
     gc.enable()
     for descriptor, standard in ((stdout, 1), (stderr, 2)):
         os.dup2(descriptor, standard)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Hashable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
@@ -12,26 +13,40 @@ from pyboinc.config.readers import MAX_COUNT, Reader, whole_number
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.spelling import suggest_name
+from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.campaign.campaign import Campaign
+from pyboinc_simulator.campaign.simulated_run import Run
+from pyboinc_simulator.checks import faults, repeat
+from pyboinc_simulator.checks.experiments import Experiments
+from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
+from pyboinc_simulator.checks.job_experiments import JobExperiments
 from pyboinc_simulator.checks.options import SIMULATION_SETTINGS, Options, make_campaign
 from pyboinc_simulator.checks.read_options import read_options
 from pyboinc_simulator.checks.report_text import finding_lines
-from pyboinc_simulator.checks.session import run_checks
+from pyboinc_simulator.checks.session import Report, run_checks, selected_checks
+from pyboinc_simulator.probes.probe import Step
 from pyboinc_simulator.volunteers.availability import DAY
 
 DEFAULT_HOSTS = 50
 
-_OTHER_KEYWORDS = ("hosts", "master_crashes", "crash_at", "every_crash_point", "arguments")
+_CHECK_KEYWORDS = ("select", "ignore", "strict", "time_budget", "timeout", "keep", "scenario")
+_OTHER_KEYWORDS = (
+    *("hosts", "seed", "seeds", "master_crashes", "crash_at", "every_crash_point"),
+    *("arguments", "check", *_CHECK_KEYWORDS),
+)
+
+_TEST_NAME_VARIABLE = "PYTEST_CURRENT_TEST"
 
 
 @dataclass(frozen=True)
 class Simulated:
-    """The summary of a simulation in which the program behaved as it does without faults.
+    """The last run of a simulation: that of the scenario, or else of the requested faults.
 
-    ``stdout`` and ``exit_code`` are the program's.  ``days`` is virtual time.  ``jobs``, ``failed``
-    and ``retries`` are counts.  ``killed_before`` lists the steps at which the program was killed.
-    ``not_compared`` maps each item excluded from the comparison to the reason.  ``repeat`` is the
-    command that reproduces the run.
+    ``stdout``, ``stderr`` and ``exit_code`` are those of the program's last start, and ``files``
+    has what it wrote.  ``days`` is virtual time.  ``jobs``, ``failed`` and ``retries`` are counts,
+    and ``faults`` counts those that struck.  ``killed_before`` lists the steps at which the program
+    was killed.  ``not_compared`` maps each item excluded from the comparison to the reason.
+    ``repeat`` is the command that reproduces the run.  ``findings`` are those of all checks.
     """
 
     stdout: str
@@ -43,83 +58,197 @@ class Simulated:
     killed_before: tuple[str, ...]
     repeat: str
     not_compared: Mapping[str, str] = field(default_factory=dict)
+    stderr: str = ""
+    files: Mapping[str, bytes] = field(default_factory=dict, repr=False)
+    faults: Mapping[str, int] = field(default_factory=dict)
+    findings: Sequence[Finding] = field(default=(), repr=False)
 
 
 class SimulationMismatch(AssertionError):
-    """A program's output, files or exit code differed from those of its fault-free run."""
+    """A check has found an error, or a warning that ``strict`` makes one."""
 
 
 class Simulations:
-    """A callable that simulates programs.  Call :meth:`close` when done."""
+    """A callable that simulates programs.  Call :meth:`close` when done.
 
-    def __init__(self) -> None:
+    A ``breakpoint()`` uses the descriptors *terminal*.  ``report`` is that of the latest call.
+    """
+
+    def __init__(self, terminal: tuple[int, int] | None = None) -> None:
+        self.report: Report | None = None
+        self._terminal = terminal
         self._campaign: Campaign | None = None
         self._campaign_key: Hashable = None
+        self._seedless_reports: dict[Hashable, Report] = {}
 
     def __call__(
         self,
         program: Path,
         seed: int,
-        *,
+        *words: object,
         hosts: int | str | Sequence[int | str] = DEFAULT_HOSTS,
+        seeds: int = 1,
         master_crashes: int = 0,
         crash_at: int | Sequence[int] = (),
         every_crash_point: bool = False,
         arguments: str | Sequence[object] = (),
+        check: bool = True,
         **settings: Any,
     ) -> Simulated:
         """Run ``pyboinc simulate``, with keywords in place of flags, and return the last run.
 
-        Raises :class:`SimulationMismatch` if a run differs from the fault-free run.
+        *words* and *arguments* go to the program.  Raises :class:`SimulationMismatch` if the
+        command would fail, unless *check* is false.
         """
-        flags = config.as_argv(_read_settings(settings))
+        self.report = None
+        given = {name: settings.pop(name, None) for name in _CHECK_KEYWORDS}
         options = read_options(
             program,
-            [str(word) for word in _as_list(arguments)],
-            flags,
+            [str(word) for word in (*words, *_as_list(arguments))],
+            config.as_argv(_read_settings(settings)),
             hosts=[str(group) for group in _as_list(hosts) or [DEFAULT_HOSTS]],
             seed=_read("seed", BY_NAME["seed"].read, seed),
+            seeds=_read("seeds", whole_number(1, MAX_COUNT), seeds),
             master_crashes=_read("master_crashes", whole_number(0, MAX_COUNT), master_crashes),
             crash_at=tuple(
                 _read("crash_at", whole_number(1, MAX_COUNT), step) for step in _as_list(crash_at)
             ),
             every_crash_point=every_crash_point,
+            **{name: value for name, value in given.items() if value is not None},
         )
-        report = run_checks(options, self._campaign_for(options))
-        if report.failing:
+        campaign = self._campaign_for(options)
+        try:
+            report = self._run_checks(options, campaign)
+            simulated = _summarise(report, campaign)
+            if self._terminal is not None:
+                repeat.stop_at_breakpoints(report, campaign, self._terminal)
+        except BaseException:
+            self.close()  # a job that does not end would hold up the next test
+            raise
+        self.report = report
+        if check and report.failing:
             texts = ("\n".join(finding_lines(report, finding)) for finding in report.failing)
             raise SimulationMismatch("\n\n".join(texts))
-        verdict = report.verdicts[-1]
-        run = verdict.run
-        return Simulated(
-            stdout=run.last_exit.stdout,
-            exit_code=run.last_exit.exit_code,
-            days=run.time / DAY,
-            jobs=len(run.calls),
-            failed=len(run.failures),
-            retries=run.retries,
-            killed_before=tuple(run.kill_steps),
-            repeat=options.command(verdict.case.flags()),
-            not_compared=verdict.not_compared,
-        )
+        return simulated
+
+    def keep_files(self, directory: Path) -> None:
+        """Repeat the failing runs of the latest call, or its last, and keep their files."""
+        if self.report is not None and self._campaign is not None:
+            repeat.keep_files(self.report, self._campaign, directory)
+
+    def _run_checks(self, options: Options, campaign: Campaign) -> Report:
+        """Run the selected checks, but those that take no seed only once for each campaign."""
+        if options.scenario is not None:
+            return run_checks(options, campaign)
+        names = selected_checks(options)
+        if not names:
+            raise ConfigurationError("every selected check is also ignored; select another")
+        results: list[CheckResult] = []
+        if seedless := tuple(name for name in names if name != faults.NAME):
+            key = seedless, options.ignore, tuple(options.hosts), options.time_budget
+            if key not in self._seedless_reports:
+                self._seedless_reports[key] = run_checks(
+                    replace(options, select=seedless), campaign
+                )
+            report = self._seedless_reports[key]
+            results += report.results.values()
+        if faults.NAME in names:
+            report = run_checks(replace(options, select=(faults.NAME,)), campaign)
+            results += [*report.results.values(), _require_faults(report)]
+        return replace(report, options=options, results=_merge(results))
 
     def _campaign_for(self, options: Options) -> Campaign:
-        """Return the last campaign, or a new one if the program or its settings have changed."""
+        """Return the last campaign, or a new one if anything that a run can see has changed."""
         files = sorted(
             (path, status.st_mtime_ns, status.st_size)
             for path, status in options.master_program.files()
         )
+        variables = sorted(item for item in os.environ.items() if item[0] != _TEST_NAME_VARIABLE)
         settings = options.settings
-        key = options.master_program, tuple(files), settings.workers, settings.isolation
+        key = (
+            *(options.master_program, tuple(files), tuple(variables), Path.cwd()),
+            *(settings.workers, settings.isolation, options.keep),
+        )
         if self._campaign is None or key != self._campaign_key:
             self.close()
             self._campaign, self._campaign_key = make_campaign(options), key
         return self._campaign
 
     def close(self) -> None:
+        self._seedless_reports.clear()
         if self._campaign is not None:
             self._campaign.close()
             self._campaign = None
+
+
+def _merge(results: Iterable[CheckResult]) -> dict[str, CheckResult]:
+    """Return one result for each check.  As in the command, its first error is enough."""
+    merged: dict[str, CheckResult] = {}
+    for result in results:
+        total = merged.setdefault(result.name, CheckResult(result.name))
+        total.exercised += result.exercised
+        total.not_checked += result.not_checked
+        if total.status != Severity.ERROR:
+            for finding in result.findings:
+                total.add(finding)
+    return merged
+
+
+def _require_faults(report: Report) -> CheckResult:
+    """Warn if the test has asked for faults and none struck, which a passing test does not show."""
+    options, result = report.options, CheckResult(faults.NAME)
+    is_requested = not options.settings.fault_plan(options.seed).is_fault_free
+    runs = [verdict.run for verdict in report.verdicts]
+    if is_requested and runs and not any(run.faults or run.kill_steps for run in runs):
+        title = "no fault struck, so the requested faults were not tested"
+        fix = 'Raise failure_rate, or script the fault: scenario="job 0 meets the fault crash"'
+        flags = tuple(report.verdicts[0].case.flags())
+        result.add(Finding(faults.NAME, Severity.WARNING, title, fix=fix, flags=flags))
+    return result
+
+
+def _summarise(report: Report, campaign: Campaign) -> Simulated:
+    options, run, not_compared = report.options, report.baseline, {}
+    flags = ["--select", ",".join(selected_checks(options))]
+    if options.scenario is not None:
+        run, flags = _run_of_scenario(report, campaign), ["--scenario", str(options.scenario)]
+    elif report.verdicts:
+        # A seed is added if no fault struck; that run has none of the requested kills.
+        with_kills = [verdict for verdict in report.verdicts if verdict.run.kill_steps]
+        verdict = report.verdicts[-1]
+        if verdict.is_extra and with_kills:
+            verdict = with_kills[-1]
+        run, flags, not_compared = verdict.run, verdict.case.flags(), verdict.not_compared
+    return Simulated(
+        stdout=run.last_exit.stdout,
+        exit_code=run.last_exit.exit_code,
+        days=run.time / DAY,
+        jobs=len(run.calls),
+        failed=len(run.failures),
+        retries=run.retries,
+        killed_before=tuple(run.kill_steps),
+        repeat=options.command(flags),
+        not_compared=not_compared,
+        stderr=run.last_exit.stderr,
+        files=contents_of(run.answer.files),
+        faults=dict(run.faults),
+        findings=tuple(report.findings),
+    )
+
+
+def _run_of_scenario(report: Report, campaign: Campaign) -> Run:
+    """Return the run of the requested scenario; raises if a job never reached its interruption."""
+    scenario, experiments = report.options.scenario, Experiments(report.options, campaign)
+    assert scenario is not None
+    for job in scenario.jobs:
+        if job < len(report.baseline.calls) and (probe := scenario.probe_of(job)):
+            kills = JobExperiments(experiments).probe(job, probe).observed(Step.KILLED)
+            for missed in probe.interruptions[len(kills) :]:
+                raise ConfigurationError(
+                    f'"{scenario}" did not happen: job {job} does not reach {missed.step} '
+                    f"{missed.number}; name an earlier one"
+                )
+    return report.scenario_run or experiments.run(scenario)
 
 
 def _read_settings(settings: dict[str, Any]) -> dict[str, Any]:

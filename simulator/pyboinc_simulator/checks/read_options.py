@@ -53,7 +53,7 @@ def read_options(
     for name, value in given.items():
         flag = f"--{name.replace('_', '-')}"
         values[name] = _read(name, value, flag) if name in _READERS else value
-    if scenario := given.get("scenario"):
+    if (scenario := given.get("scenario")) is not None:
         values["scenario"] = Scenario.parse(
             scenario if isinstance(scenario, str) else "; ".join(scenario)
         )

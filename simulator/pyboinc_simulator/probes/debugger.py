@@ -1,9 +1,27 @@
-"""Connects ``breakpoint()`` in a simulated master or slave to the user's terminal."""
+"""Connects ``breakpoint()`` in a simulated master or slave to the user's terminal.
+
+A process that has no terminal only leaves a *note* in the simulation's scratch directory, so that
+it can be run again with one.
+"""
 
 from __future__ import annotations
 
+import os
 import sys
+import zlib
 from collections.abc import Sequence
+from pathlib import Path
+from types import FrameType
+
+EVENT = "builtins.breakpoint"
+"""The audit event of ``breakpoint()``."""
+
+MASTER = "master"
+"""The note of a master."""
+
+DESCRIPTORS_VARIABLE = "PYBOINC_DEBUGGER_DESCRIPTORS"
+
+_NOTES = "breakpoints"
 
 
 def stop_at_breakpoints(descriptors: Sequence[int] | None) -> None:
@@ -11,11 +29,43 @@ def stop_at_breakpoints(descriptors: Sequence[int] | None) -> None:
 
     def stop(*_: object, **__: object) -> None:
         if descriptors is not None:
-            from pdb import Pdb
-
-            commands, replies = descriptors
-            with_input = open(commands, closefd=False)  # noqa: SIM115  # used until the end
-            with_output = open(replies, "w", buffering=1, closefd=False)  # noqa: SIM115
-            Pdb(stdin=with_input, stdout=with_output, nosigint=True).set_trace(sys._getframe(1))
+            _start_debugger(descriptors, sys._getframe(1))
 
     sys.breakpointhook = stop
+
+
+def stop_on_inherited_descriptors(*_: object, **__: object) -> None:
+    """A function for PYTHONBREAKPOINT, which uses the descriptors in the environment."""
+    _start_debugger(list(map(int, os.environ[DESCRIPTORS_VARIABLE].split())), sys._getframe(1))
+
+
+def _start_debugger(descriptors: Sequence[int], frame: FrameType) -> None:
+    from pdb import Pdb
+
+    commands, replies = descriptors
+    with_input = open(commands, closefd=False)  # noqa: SIM115  # used until the end
+    with_output = open(replies, "w", buffering=1, closefd=False)  # noqa: SIM115
+    Pdb(stdin=with_input, stdout=with_output, nosigint=True).set_trace(frame)
+
+
+def note_for(input: bytes) -> str:
+    """Return the note of the job with this serialized *input*."""
+    return f"job-{zlib.crc32(input):08x}"
+
+
+def leave_note(scratch: Path, note: str) -> None:
+    # A directory, because a file would count as one that the program has written.
+    (scratch / _NOTES / note).mkdir(parents=True, exist_ok=True)
+
+
+def note_breakpoints(scratch: Path) -> None:
+    """Let a ``breakpoint()`` in this process, a master, leave its note in *scratch*."""
+    sys.addaudithook(lambda event, _: leave_note(scratch, MASTER) if event == EVENT else None)
+
+
+def take_notes(scratch: Path) -> set[str]:
+    """Return the notes that were left since the last call."""
+    paths = list(scratch.glob(f"{_NOTES}/*"))
+    for path in paths:
+        path.rmdir()
+    return {path.name for path in paths}

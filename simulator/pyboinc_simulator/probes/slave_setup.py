@@ -4,7 +4,12 @@ from __future__ import annotations
 
 import os
 import sys
+from pathlib import Path
+from typing import Any
 
+from pyboinc.in_slave import IN_SLOT
+from pyboinc.slave import INPUT
+from pyboinc_simulator.probes import debugger
 from pyboinc_simulator.probes.write_guard import WriteGuard
 
 ORIGINAL_VARIABLE = "PYBOINC_SIMULATION_ORIGINAL"
@@ -15,5 +20,14 @@ SCRATCH_VARIABLE = "PYBOINC_SIMULATION_SCRATCH"
 
 def install() -> None:
     if original := os.environ.pop(ORIGINAL_VARIABLE, None):
-        guard = WriteGuard(os.environ.pop(SCRATCH_VARIABLE), original)
-        sys.addaudithook(guard.on_audit_event)
+        scratch = os.environ.pop(SCRATCH_VARIABLE)
+        guard = WriteGuard(scratch, original)
+
+        def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
+            if event == debugger.EVENT:
+                input = Path(os.environ[IN_SLOT], INPUT).read_bytes()
+                debugger.leave_note(Path(scratch), debugger.note_for(input))
+            else:
+                guard.on_audit_event(event, arguments)
+
+        sys.addaudithook(on_audit_event)

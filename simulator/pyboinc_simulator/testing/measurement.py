@@ -1,0 +1,122 @@
+"""Adds what masters and slaves have run to the coverage.py data of this process.
+
+coverage.py's own measurement of subprocesses does not work for them: they are killed, have a bare
+environment, and run copies that are deleted before the report is made.  They do inherit PYTHONPATH,
+so ``tracer.py`` is put there.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sys
+import tempfile
+import warnings
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
+from pathlib import Path
+from traceback import walk_stack
+from types import FrameType
+from typing import Any
+from unittest.mock import patch
+
+from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.testing import tracer
+
+_SUBPROCESS_VARIABLES = "COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COV_CORE_DATAFILE"
+"""With these, coverage.py or pytest-cov starts in each subprocess."""
+
+
+class Measurement:
+    """Measures programs if coverage.py runs in this process.  Call :meth:`close` when done."""
+
+    def __init__(self) -> None:
+        # One for each set of files: a process that outlives a test keeps writing to its own.
+        self._directories: dict[str, Path] = {}
+
+    @contextmanager
+    def of(self, program: Path) -> Iterator[None]:
+        """Measure the files in the directory of *program*, in all processes that the body uses."""
+        module = sys.modules.get("coverage")
+        coverage = module.Coverage.current() if module else None
+        sources = _measured_files(coverage, program) if coverage else []
+        if coverage is None or not sources:
+            yield
+            return
+        directory = self._directory_for(sources)
+        search_path = filter(None, (str(directory), os.environ.get("PYTHONPATH")))
+        try:
+            with (
+                patch.dict(os.environ, PYTHONPATH=os.pathsep.join(search_path)),
+                _trace_instead_of(coverage, directory),
+            ):
+                for name in _SUBPROCESS_VARIABLES:
+                    os.environ.pop(name, None)
+                yield
+        finally:
+            _add_arcs(coverage, sources, directory / tracer.ARCS)
+
+    def _directory_for(self, sources: list[str]) -> Path:
+        listing = "\0".join(f"{os.path.getsize(path)}\0{path}" for path in sources)
+        if listing not in self._directories:
+            directory = self._directories[listing] = Path(tempfile.mkdtemp(prefix="pyboinc-cov-"))
+            shutil.copyfile(tracer.__file__, directory / "sitecustomize.py")
+            (directory / tracer.SOURCES).write_bytes(os.fsencode(listing))
+            (directory / tracer.ARCS).touch()
+        return self._directories[listing]
+
+    def close(self) -> None:
+        for directory in self._directories.values():
+            shutil.rmtree(directory, ignore_errors=True)
+
+
+def _measured_files(coverage: Any, program: Path) -> list[str]:
+    """Return the files beside *program* that the user's ``source``, ``omit`` and so on select."""
+    if not program.is_file():
+        return []
+    paths = (os.path.realpath(path) for path, _ in Program(program).files() if path.endswith(".py"))
+    # No public method answers this question.
+    return sorted({path for path in paths if coverage._should_trace(path, None).trace})
+
+
+@contextmanager
+def _trace_instead_of(coverage: Any, directory: Path) -> Iterator[None]:
+    """Take over in this process, which imports copies of the user's modules to validate outputs."""
+    earlier = sys.gettrace()
+    if earlier is None:  # it uses sys.monitoring; a restart misses the rest of the running test
+        coverage.stop()
+    with closing(tracer.Tracer(str(directory))) as function:
+        # Frames that are running would still report their returns, but no calls, to coverage.py.
+        frames = _running_frames()
+        local_functions = [frame.f_trace for frame in frames]
+        sys.settrace(function)
+        for frame in frames:
+            frame.f_trace = None
+        try:
+            yield
+        finally:
+            for frame, local_function in zip(_running_frames(), local_functions, strict=False):
+                frame.f_trace = local_function
+            sys.settrace(earlier)
+            if earlier is None:
+                coverage.start()
+
+
+def _running_frames() -> list[FrameType]:
+    return [frame for frame, _ in walk_stack(sys._getframe(1))]
+
+
+def _add_arcs(coverage: Any, sources: list[str], file: Path) -> None:
+    if coverage.get_option("run:relative_files"):
+        sources = list(map(sys.modules["coverage.files"].relative_filename, sources))
+    arcs: dict[str, set[tuple[int, int]]] = defaultdict(set)
+    for line in set(file.read_bytes().split(b"\n")[:-1]):
+        number, start, end = map(int, line.split())
+        arcs[sources[number]].add((start, end))
+    with warnings.catch_warnings(action="ignore"):  # that nothing has been measured so far
+        data = coverage.get_data()
+    if coverage.get_option("run:branch"):
+        data.add_arcs(arcs)
+    else:
+        data.add_lines({path: {end for _, end in arcs[path] if end > 0} for path in arcs})

@@ -1,0 +1,165 @@
+"""Runs a slave on one input without a master, and kills and resumes it at its checkpoints."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Any
+
+from pyboinc import config
+from pyboinc.app.bundle import pack
+from pyboinc.app.user_classes import UserClasses
+from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.master.program_runner import read_source
+from pyboinc.printed import pluralize
+from pyboinc.slave import FILES_DIRECTORY
+from pyboinc.worker import processes
+from pyboinc_simulator.campaign.watchdog import DEFAULT_TIMEOUT
+from pyboinc_simulator.checks.experiments import exit_text
+from pyboinc_simulator.probes import debugger
+from pyboinc_simulator.probes.launcher import ProbedJob, ProbeResult
+from pyboinc_simulator.probes.probe import Interruption, Probe, Step
+from pyboinc_simulator.probes.slave_setup import ORIGINAL_VARIABLE, SCRATCH_VARIABLE
+
+
+class SlaveFailed(PyboincError):
+    """A slave that was run alone has returned no output."""
+
+
+@dataclass(frozen=True)
+class SlaveRun:
+    """A finished job: its decoded ``output``, and the ``stderr`` of its last process.
+
+    ``exit_code`` is -N for signal N, and None after a timeout.  ``checkpoints`` counts those that
+    were saved, by all of its processes.  ``files`` has the content of each file that it left in its
+    working ``directory``, apart from unchanged ones that were sent with it.
+    """
+
+    output: Any
+    exit_code: int | None
+    stderr: str = field(repr=False)
+    checkpoints: int
+    files: Mapping[str, bytes] = field(repr=False)
+    directory: Path = field(repr=False)
+    resumed_after: tuple[int, ...]
+    _run_again: Callable[[tuple[int, ...]], SlaveRun] = field(repr=False, compare=False)
+
+    def resume(self, after: int | Sequence[int]) -> SlaveRun:
+        """Run the job again, kill it *after* that checkpoint (from 1), and resume it in its slot.
+
+        With several numbers it is killed once for each; each counts from the latest resume.
+        """
+        __tracebackhide__ = True
+        numbers = tuple(after) if isinstance(after, Sequence) else (after,)
+        if not numbers or not all(isinstance(number, int) and number > 0 for number in numbers):
+            raise ConfigurationError(f"resume(after={after!r}): checkpoints are numbered from 1")
+        return self._run_again(numbers)
+
+    def resume_each(self) -> Iterator[SlaveRun]:
+        """Yield the job as resumed after each of its checkpoints in turn; it must have one."""
+        __tracebackhide__ = True
+        for number in range(1, max(self.checkpoints, 1) + 1):
+            yield self.resume(number)
+
+
+class SlaveRunner:
+    """Runs *slave* on *input* in new directories below *scratch*.
+
+    A run that returns no output raises :class:`SlaveFailed` if *check* is true.  A ``breakpoint()``
+    uses the descriptors *terminal*.  Each run takes place in the context that *around* returns.
+    """
+
+    def __init__(
+        self,
+        slave: Path,
+        input: Any,
+        scratch: Path,
+        *,
+        include: str | Sequence[str] = (),
+        timeout: float = DEFAULT_TIMEOUT,
+        check: bool = True,
+        terminal: tuple[int, int] | None = None,
+        around: Callable[[], AbstractContextManager[object]] = nullcontext,
+    ) -> None:
+        read_source(slave)  # raises if there is none
+        directory = slave.absolute().parent
+        settings = config.load(directory, argv=())
+        patterns = [include] if isinstance(include, str) else include
+        bundle = pack(directory, slave.name, [*settings.include, *patterns])
+        archive = scratch / f"{bundle.digest}.zip"
+        archive.write_bytes(bundle.data)
+        self._classes = UserClasses(directory)
+        self._classes.add(bundle.modules)
+        self._scratch, self._check, self._terminal, self._around = scratch, check, terminal, around
+        self._job = ProbedJob(
+            archive=str(archive),
+            slave=bundle.slave,
+            input=self._classes.encode(input, f"the input of {slave.name}"),
+            max_output=settings.max_output,
+            users_directory=str(directory),
+            environment={ORIGINAL_VARIABLE: str(directory), SCRATCH_VARIABLE: str(scratch)},
+            timeout=timeout,
+        )
+
+    def run(self, resumed_after: tuple[int, ...] = ()) -> SlaveRun:
+        __tracebackhide__ = True
+        probe = Probe((), tuple(Interruption(Step.CHECKPOINT, n, True) for n in resumed_after))
+        with self._around():
+            job = replace(
+                self._job, environment={**processes.slave_environment(), **self._job.environment}
+            )
+            result, directory = self._run_probe(job, probe)
+            if debugger.take_notes(self._scratch) and self._terminal is not None:
+                job = replace(job, debugger=self._terminal, timeout=None)
+                result, directory = self._run_probe(job, probe)
+        self._require_success(result, resumed_after, directory)
+        return SlaveRun(
+            output=None if result.output is None else self._classes.decode(result.output),
+            exit_code=result.exit_code,
+            stderr=result.stderr,
+            checkpoints=len(result.observed(Step.CHECKPOINT)),
+            files=_new_files(directory, Path(job.archive).with_suffix("")),
+            directory=directory,
+            resumed_after=resumed_after,
+            _run_again=self.run,
+        )
+
+    def _run_probe(self, job: ProbedJob, probe: Probe) -> tuple[ProbeResult, Path]:
+        numbers = "-".join(str(point.number) for point in probe.interruptions[:10])
+        prefix = f"resumed-after-{numbers}." if numbers else "uninterrupted."
+        directory = Path(tempfile.mkdtemp(prefix=prefix, dir=self._scratch))
+        return job.run(probe, directory), directory / "slot" / FILES_DIRECTORY
+
+    def _require_success(
+        self, result: ProbeResult, resumed_after: tuple[int, ...], directory: Path
+    ) -> None:
+        __tracebackhide__ = True
+        slave, kills = self._job.slave, len(result.observed(Step.KILLED))
+        if result.output is None and self._check:
+            if result.exit_code is None:
+                ending = f"has not ended after {self._job.timeout} s (timeout=)"
+            else:
+                ending = f"ends with {exit_text(result.exit_code)} and no output"
+            if kills:
+                ending += f" when it is resumed after checkpoint {resumed_after[kills - 1]}"
+            raise SlaveFailed(f"{slave} {ending}; its files are in {directory}\n{result.stderr}")
+        if kills < len(resumed_after):
+            saved = sum(one.kind == Step.CHECKPOINT for one in result.processes[-1])
+            raise ConfigurationError(
+                f"{slave} cannot be resumed after checkpoint {resumed_after[kills]}, because it "
+                f"saves {pluralize(saved, 'checkpoint')}; give it an input with which it saves more"
+            )
+
+
+def _new_files(directory: Path, sent: Path) -> dict[str, bytes]:
+    """Return the content of the files in *directory* that differ from those in *sent*."""
+    files = {}
+    for path in sorted(filter(Path.is_file, directory.rglob("*"))):
+        name, content = os.path.relpath(path, directory), path.read_bytes()
+        if not (sent / name).is_file() or (sent / name).read_bytes() != content:
+            files[name] = content
+    return files

@@ -1,0 +1,108 @@
+"""Records which lines of the user's program run in this process, even if it is killed.
+
+``measurement.py`` installs a copy of this file as ``sitecustomize``, so it may import only modules
+that Python has built in.  Masters and slaves run copies of the user's files, and end by SIGKILL or
+``os._exit``.  So each new *arc*, a jump from one line to another, is written at once, under the
+number of the original file.  As in coverage.py, line -N is the entry or exit of the code at line N.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import sys
+import threading
+from opcode import opmap
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from types import FrameType
+    from typing import Any
+
+SOURCES, ARCS = "sources", "arcs"
+"""File names.  The first has the size and path of each measured file, separated by NULs."""
+
+_HIGH_DESCRIPTOR = 200  # a forked slave closes the low ones
+_YIELDS = opmap["YIELD_VALUE"], opmap["RESUME"]
+
+_stat, _write = os.stat, os.write  # a probe may replace functions of `os`
+
+
+class Tracer:
+    """A trace function for copies of the files that *directory* lists."""
+
+    def __init__(self, directory: str) -> None:
+        with open(os.path.join(directory, SOURCES), "rb") as file:
+            fields = os.fsdecode(file.read()).split("\0")
+        self._originals: dict[str, list[tuple[int, int, list[str]]]] = {}
+        for number, (size, path) in enumerate(zip(fields[::2], fields[1::2], strict=True)):
+            entry = number, int(size), path.split(os.sep)[::-1]
+            self._originals.setdefault(os.path.basename(path), []).append(entry)
+        self._files: dict[str, tuple[int, set[tuple[int, int]]] | None] = {}
+        low = os.open(os.path.join(directory, ARCS), os.O_WRONLY | os.O_APPEND)
+        self._descriptor = fcntl.fcntl(low, fcntl.F_DUPFD_CLOEXEC, _HIGH_DESCRIPTOR)
+        os.close(low)
+
+    def close(self) -> None:
+        os.close(self._descriptor)
+
+    def __call__(self, frame: FrameType, event: str, argument: object) -> Any:
+        name = frame.f_code.co_filename
+        if name not in self._files:
+            number = self._find_original(name)
+            self._files[name] = None if number is None else (number, set())
+        if (file := self._files[name]) is None:
+            return None
+        return frame.f_trace or self._trace_frame(frame, *file)  # a generator keeps its own
+
+    def _find_original(self, copy: str) -> int | None:
+        """Return the file with the name and size of *copy*, and the most similar path."""
+        candidates = self._originals.get(os.path.basename(copy), ())
+        try:
+            size = _stat(copy).st_size if candidates else None
+        except OSError:
+            return None
+        parts = copy.split(os.sep)[::-1]
+        matches = [
+            (len(os.path.commonprefix([parts, original])), -len(original), number)  # noqa: RUF071  # of lists
+            for number, original_size, original in candidates
+            if original_size == size
+        ]
+        return max(matches)[2] if matches else None
+
+    def _trace_frame(self, frame: FrameType, number: int, seen: set[tuple[int, int]]) -> Any:
+        last = outside = -frame.f_code.co_firstlineno
+
+        def trace(frame: FrameType, event: str, _: object) -> Any:
+            nonlocal last
+            if event == "line":
+                arc = last, frame.f_lineno
+                last = arc[1]
+            elif event == "return" and frame.f_code.co_code[frame.f_lasti] not in _YIELDS:
+                arc = last, outside
+            else:
+                return trace
+            if arc not in seen:
+                seen.add(arc)
+                _write(self._descriptor, b"%d %d %d\n" % (number, *arc))
+            return trace
+
+        return trace
+
+
+def _start(directory: str) -> None:
+    """Trace this process, and then run the ``sitecustomize`` that this one hides, if any."""
+    tracer = Tracer(directory)
+    threading.settrace(tracer)
+    sys.settrace(tracer)
+    sys.path.remove(directory)
+    this_module = sys.modules.pop(__name__)
+    try:
+        __import__(__name__)
+    except ImportError:
+        sys.modules[__name__] = this_module
+
+
+if __name__ == "sitecustomize":
+    # A master takes a module with a `__file__` outside site-packages for one of the user's.
+    _start(os.path.dirname(globals().pop("__file__")))
