@@ -16,6 +16,9 @@ from masters import Place
 from quick_simulations import quick_simulations
 from variants import swept, swept_except
 
+from pyboinc import config
+from pyboinc.executor.job_sizes import JobSizes
+
 
 @pytest.fixture(scope="module", autouse=True)
 def _quick() -> Iterator[None]:
@@ -149,6 +152,12 @@ BUGS = {
         *("baseline", "warning"),
         program("random.seed(42)\noutput = random.random()", jobs=4),
         ("seed(42)", "seed(number)"),
+    ),
+    "environment variable": Bug(
+        "baseline",
+        "warning",
+        program('output = os.environ.get("SCALE", "1")', before='os.environ["SCALE"] = "2"'),
+        ('os.environ.get("SCALE", "1")', "number"),
     ),
     "pool misses a file": Bug(
         *("baseline", "error", {"app_master.py": POOL, "nights/2.txt": "12345"}),
@@ -335,6 +344,13 @@ if __name__ == "__main__":
     master = write(tmp_path, {"app_master.py": text})
     report = simulate(master, "--select=baseline,faults", "--failure-rate=0.3")
     assert (report["passed"], report["same"]) == (True, True), report
+
+
+def test_simulated_pool_groups_calls_whatever_time_they_take(tmp_path: Path) -> None:
+    sizes = JobSizes(config.load(tmp_path, arguments={"backend": "simulated"}, environ={}))
+    unknown_time: Any = None
+    assert sizes.calls_in_job(unknown_time, waiting=4, pending_jobs=0) == 1
+    assert sizes.calls_in_job(unknown_time, waiting=20_000, pending_jobs=0) >= 100
 
 
 def test_answer_that_builds_on_an_earlier_run_is_an_error(tmp_path: Path) -> None:
