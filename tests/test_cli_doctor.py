@@ -44,6 +44,7 @@ def test_doctor_finds_this_computer_and_a_new_app_well(tmp_path: Path) -> None:
         "app_slave.py",
         "app_types.py",
         "pyboinc.toml",
+        "test_app.py",
     ]
 
 

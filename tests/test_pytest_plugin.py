@@ -14,6 +14,7 @@ from typing import Any
 
 import pytest
 from cli_apps import verb
+from measuring import unmeasured
 from pyboinc_simulator.checks import for_pytest
 from pyboinc_simulator.testing.slave_runs import SlaveFailed
 from source import ROOT
@@ -342,7 +343,9 @@ def test_it(pyboinc_simulate, pyboinc_project):
     assert run.returncode == 0, run.stdout + run.stderr
     for command in ("combine", "report"):
         words = [sys.executable, "-m", "coverage", command]
-        run = subprocess.run(words, cwd=app, capture_output=True, text=True, check=False)
+        run = subprocess.run(
+            words, cwd=app, env=unmeasured(), capture_output=True, text=True, check=False
+        )
     assert run.returncode == 0, run.stdout + run.stderr
     measured = {name: share for name, share in percentages(run.stdout).items() if "/" not in name}
     assert measured == {path.name: 100 for path in app.glob("*.py")} | {"pool.py": 83}

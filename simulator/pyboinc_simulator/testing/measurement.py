@@ -27,6 +27,8 @@ from pyboinc_simulator.testing import tracer
 _SUBPROCESS_VARIABLES = "COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COV_CORE_DATAFILE"
 """With these, coverage.py or pytest-cov starts in each subprocess."""
 
+_MONITORING_TOOLS = 6
+
 
 class Measurement:
     """Measures programs if coverage.py runs in this process.  Call :meth:`close` when done."""
@@ -49,7 +51,8 @@ class Measurement:
         try:
             with (
                 patch.dict(os.environ, PYTHONPATH=os.pathsep.join(search_path)),
-                _trace_instead_of(coverage, directory),
+                _monitoring_paused(),
+                _trace(directory),
             ):
                 for name in _SUBPROCESS_VARIABLES:
                     os.environ.pop(name, None)
@@ -81,11 +84,24 @@ def _measured_files(coverage: Any, program: Path) -> list[str]:
 
 
 @contextmanager
-def _trace_instead_of(coverage: Any, directory: Path) -> Iterator[None]:
+def _monitoring_paused() -> Iterator[None]:
+    """Keep coverage.py from noticing new code by ``sys.monitoring`` (Python 3.12+)."""
+    monitoring: Any = getattr(sys, "monitoring", None)
+    tools = range(_MONITORING_TOOLS if monitoring else 0)
+    events = {n: monitoring.get_events(n) for n in tools if monitoring.get_tool(n) == "coverage.py"}
+    for tool in events:
+        monitoring.set_events(tool, 0)
+    try:
+        yield
+    finally:
+        for tool, selected in events.items():
+            monitoring.set_events(tool, selected)
+
+
+@contextmanager
+def _trace(directory: Path) -> Iterator[None]:
     """Take over in this process, which imports copies of the user's modules to validate outputs."""
     earlier = sys.gettrace()
-    if earlier is None:  # it uses sys.monitoring; a restart misses the rest of the running test
-        coverage.stop()
     with closing(tracer.Tracer(str(directory))) as function:
         # Frames that are running would still report their returns, but no calls, to coverage.py.
         frames = _running_frames()
@@ -99,8 +115,6 @@ def _trace_instead_of(coverage: Any, directory: Path) -> Iterator[None]:
             for frame, local_function in zip(_running_frames(), local_functions, strict=False):
                 frame.f_trace = local_function
             sys.settrace(earlier)
-            if earlier is None:
-                coverage.start()
 
 
 def _running_frames() -> list[FrameType]:
