@@ -1,0 +1,65 @@
+"""Which of a slave's file operations count as steps for the fault ``restart``."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from pyboinc.worker import restarts
+from pyboinc.worker.slots import RESTART_MARKER
+
+WRITE = os.O_WRONLY | os.O_CREAT | os.O_TRUNC
+
+LOAD = "open", ("checkpoint", "r", os.O_RDONLY)
+SAVE = "os.rename", ("checkpoint.tmp", "checkpoint")
+OVERWRITE = "open", ("files/state", "w", WRITE)
+REPLACE = "os.rename", ("files/state.tmp", "files/state")
+OUTPUT = "open", ("out", "w", WRITE)
+NO_STEPS = [
+    ("open", ("files/new", "w", WRITE)),
+    ("open", ("files/state", "a", os.O_WRONLY | os.O_APPEND)),
+    ("open", (os.devnull, "w", WRITE)),
+    ("open", (1, "w", WRITE)),
+    ("import", ("json",)),
+]
+
+
+@pytest.mark.parametrize(
+    ("point", "events", "expected"),
+    [
+        (1, [LOAD, SAVE, SAVE], ("after", 1)),
+        (2, [LOAD, SAVE, SAVE], ("before", 2)),
+        (3, [OVERWRITE, REPLACE, OVERWRITE], ("after", 1)),
+        (1, [LOAD, OVERWRITE, REPLACE, SAVE], ("after", 3)),
+        (6, [SAVE, OUTPUT], ("before", 1)),
+        (1, [*NO_STEPS, OUTPUT], ("before", len(NO_STEPS))),
+    ],
+)
+def test_slave_is_killed_at_its_point(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    point: int,
+    events: list[tuple[str, Any]],
+    expected: tuple[str, int],
+) -> None:
+    """Faults: checkpoints are steps, and so are replaced files of a slave that has none."""
+    (tmp_path / "files").mkdir()
+    (tmp_path / "files/state").touch()
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(restarts, "sys", interpreter := Mock())
+    monkeypatch.setattr(os, "kill", kill := Mock())
+    restarts.kill_at(point, str(tmp_path))
+    (hook,) = interpreter.addaudithook.call_args.args
+
+    moments = []
+    for index, event in enumerate(events):
+        hook(*event)
+        if kill.called or interpreter.setprofile.called:
+            moments.append(("before" if kill.called else "after", index))
+
+    assert moments[0] == expected
+    assert (tmp_path / RESTART_MARKER).exists() == kill.called
