@@ -27,6 +27,9 @@ from pyboinc.worker.channel import Channel
 SOCKET_VARIABLE = "PYBOINC_SIMULATION"
 """The environment variable that holds the file descriptor of the socket."""
 
+JOBS_OF_A_POOL = 100
+"""A pool groups its calls into so many jobs: real time must decide nothing in a simulation."""
+
 
 class SimulatedBackend(Backend):
     """Forwards requests to the simulator over the socket named by :data:`SOCKET_VARIABLE`."""
@@ -35,6 +38,7 @@ class SimulatedBackend(Backend):
 
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
+        self._max_output = settings.max_output
         self._counts = Counts()
         self.first_errors: list[str] = []
         self._channel: Channel | None = None
@@ -42,7 +46,7 @@ class SimulatedBackend(Backend):
 
     def _open_channel(self) -> Channel:
         self._channel = _connect()
-        self._call("directory", str(self._directory.path))
+        self._call("directory", str(self._directory.path), self._max_output)
         return self._channel
 
     def begin_batch(self, token: str) -> str:
@@ -108,8 +112,8 @@ def _connect() -> Channel:
     number = os.environ.get(SOCKET_VARIABLE, "")
     if not number.isdecimal():
         raise ConfigurationError(
-            "the backend simulated works only within pyboinc simulate; run: "
-            "pyboinc simulate app_master.py"
+            "the backend simulated works only within pyboinc simulate; run: pyboinc simulate "
+            "app_master.py"
         )
     try:
         return Channel(socket.socket(fileno=os.dup(int(number))))

@@ -56,7 +56,7 @@ PROGRAM_FLAGS = (
     _option("--scenario EVENTS...", 'Run only this, as in "job 3 fails"; stops at a breakpoint().'),
     _option("--keep DIR", "Keep the files of every run in DIR.", ANY_PATH),
     _option("--junit-xml FILE", "Write a test case for each check, for CI.", ANY_PATH),
-    _option("--time-budget SECONDS", "For all checks. Default: 30, or the baseline's own time."),
+    _option("--time-budget SECONDS", "For all checks. Default: 60, or the baseline's own time."),
     _option("--timeout SECONDS", "Give up on a job or a silent program after this. Default: 120."),
     *settings_options("failure_rate", "fault", "memory", "disk", "max_output", "include"),
     *settings_options("workers", "isolation"),
@@ -91,8 +91,8 @@ class _SimulateCommand(click.Command):
         except click.NoSuchOption as error:
             if error.option_name in BY_FLAG:
                 ctx.fail(
-                    f"{error.option_name} has no meaning in a simulation, only in a real run. "
-                    "To describe the volunteers, use --hosts."
+                    f"{error.option_name} has no meaning in a simulation, only in a real run. To "
+                    "describe the volunteers, use --hosts."
                 )
             ctx.fail(f"{error.format_message()} The program's own flags go after --.")
 
@@ -175,6 +175,6 @@ def _check_installed() -> None:
     if find_spec("pyboinc_simulator") is None:
         checkout = quote(str(Path(pyboinc.__file__).parents[1]))
         raise ConfigurationError(
-            "the simulator is not installed, as can happen after a checkout is updated; "
-            f"install it again: python -m pip install -e {checkout}"
+            "the simulator is not installed, as can happen after a checkout is updated; install "
+            f"it again: python -m pip install -e {checkout}"
         )

@@ -41,6 +41,7 @@ _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
 
 _MAX_SAMPLE_SIZE = 32
+_MAX_REPEATS = 8
 _MAX_NAMES_SHOWN = 3
 
 
@@ -182,8 +183,7 @@ class ArchiveBuilder:
         trials = TrialPair(self.function.name, local, sandboxed)
         problem = trials.describe_difference()
         if problem:
-            repeat = self._run_locally(calls)
-            if trials._replace(remote=repeat).describe_difference():
+            if repeat := self._find_other_result(trials, calls):
                 # The results vary anyway, as when they contain the time.  Only new errors count.
                 raise_locally = local.output.exceptions.keys() | repeat.output.exceptions.keys()
                 problem = trials.describe_difference(
@@ -195,6 +195,16 @@ class ArchiveBuilder:
                     "string or on the order of a set: sort the set, or use hashlib"
                 )
         return trials, problem
+
+    def _find_other_result(self, trials: TrialPair, calls: Sequence[VolunteerCall]) -> Trial | None:
+        """Repeat *calls* locally until their result differs; a random one may recur by chance."""
+        affordable = int(_SAMPLE_SECONDS / max(trials.local.seconds, 0.01))
+        has_raised = bool(trials.remote.output.exceptions)  # which is seldom chance
+        for _ in range(1 if has_raised else max(1, min(affordable, _MAX_REPEATS))):
+            repeat = self._run_locally(calls)
+            if trials._replace(remote=repeat).describe_difference():
+                return repeat
+        return None
 
     def _varies_between_interpreters(
         self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], trials: TrialPair

@@ -10,6 +10,7 @@ import math
 import os
 
 from pyboinc.backends import Job
+from pyboinc.backends.simulated import JOBS_OF_A_POOL
 from pyboinc.config import Settings
 from pyboinc.worker.processes import LINUX
 
@@ -95,8 +96,10 @@ class JobSizes:
         return self._estimates_work and waiting >= self._MIN_CALLS_FOR_TIMING
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
-        if self._settings.backend == "simulated":  # real time must not decide anything there
-            return min(max(1, waiting // self._MIN_CALLS_FOR_TIMING), _MAX_CALLS)
+        if self._settings.backend == "simulated":
+            # The last call has a job of its own, in which it can save checkpoints.
+            jobs_left = max(1, JOBS_OF_A_POOL - 1 - pending_jobs)
+            return min(max(1, math.ceil((waiting - 1) / jobs_left)), _MAX_CALLS)
         is_lab = self._settings.backend == "lab"
         target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE

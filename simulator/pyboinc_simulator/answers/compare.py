@@ -8,9 +8,10 @@ listed with the reason.
 from __future__ import annotations
 
 import os
+import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from mimetypes import guess_type
 from pathlib import Path
 from typing import NamedTuple
@@ -19,13 +20,15 @@ from pyboinc.printed import excerpt_line
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
-from pyboinc_simulator.answers.lines import Change, LineDifference, compare_lines, shape_of
+from pyboinc_simulator.answers.lines import MASK, Change, LineDifference, compare_lines, shape_of
 
 PRINTED = "what it printed"
 
 _VARIES = "differs from run to run even without faults (a time, a host, random numbers)"
 _MAX_LINES_SHOWN = 4  # of each side
 _CONTEXT_CHARACTERS = 40
+
+_GENERATED_PATTERN = re.compile(r"(?:[^\W_]*\d[^\W_]*[-_:]?)+")
 
 _PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
 _CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80")
@@ -96,9 +99,34 @@ def compare(expected: Answer, actual: Answer, repeats: Sequence[Answer] = ()) ->
         comparison.compared.append(PRINTED)
         if expected.printed != actual.printed:
             _compare_printed(expected, actual, repeats, comparison)
+    expected, actual, *repeats = _with_stable_names(expected, actual, repeats)
     for path in sorted({*expected.files, *actual.files}):
         _compare_file(path, expected, actual, repeats, comparison)
     return comparison
+
+
+def _with_stable_names(expected: Answer, actual: Answer, repeats: Sequence[Answer]) -> list[Answer]:
+    """Rename files whose names vary by themselves, as runs/1700000000/a.csv, so that they match."""
+    varying = {_pattern_of(name) for one in repeats for name in expected.files.keys() ^ one.files}
+    counts = Counter(map(_pattern_of, expected.files))
+
+    def renamed(answer: Answer) -> Answer:
+        files, seen = {}, Counter[str]()
+        for name in sorted(answer.files, reverse=True):  # those of the last master come first
+            pattern = _pattern_of(name)
+            seen[pattern] += 1
+            if pattern not in varying or not counts[pattern]:
+                files[name] = answer.files[name]
+            elif seen[pattern] <= counts[pattern]:
+                number = f" ({seen[pattern]})" if counts[pattern] > 1 else ""
+                files[pattern + number] = answer.files[name]
+        return replace(answer, files=files)
+
+    return list(map(renamed, (expected, actual, *repeats)))
+
+
+def _pattern_of(name: str) -> str:
+    return _GENERATED_PATTERN.sub(MASK, name)
 
 
 def final_lines(answer: Answer) -> list[str]:
@@ -171,8 +199,10 @@ def _compare_file(
             comparison.mask(name)
         else:
             text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
+            is_leftover = old == REMOVED and actual.printed_earlier is not None
+            change = Change.LEFTOVER if is_leftover else Change.VALUE
             comparison.compared.append(name)
-            comparison.differences.append(Difference(name, Change.VALUE, (text,)))
+            comparison.differences.append(Difference(name, change, (text,)))
     else:
         _compare_contents(name, old, new, others, comparison)
 

@@ -47,7 +47,9 @@ class Change(IntEnum):
     """Floats differ by more than their last digits, as sums do after cancellation."""
     LAYOUT = 3
     """The bytes of a file differ, and its format does not tell whether the data does."""
-    VALUE = 4
+    LEFTOVER = 4
+    """A restarted program has left more files, such as a backup, and the expected ones too."""
+    VALUE = 5
 
 
 @dataclass

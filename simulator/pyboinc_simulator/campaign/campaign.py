@@ -251,7 +251,7 @@ class Campaign:
         try:
             directory = copy / self._program_in_copy
             with _temporary_modules(directory):
-                validator = Validator(directory, UserClasses(directory), self._max_output)
+                validator = Validator(directory, UserClasses(directory), self.slaves.max_output)
                 validator.add(self.slaves.modules)
                 yield validator
         finally:

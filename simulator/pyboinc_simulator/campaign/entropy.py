@@ -5,6 +5,7 @@ Two runs then make the same calls and can be compared.  ``secrets`` and ``os.ura
 
 from __future__ import annotations
 
+import os
 import random
 import sys
 from importlib import import_module
@@ -19,6 +20,7 @@ _STATE_BITS = 624 * 32
 def fix_entropy(number: int) -> None:
     """Seed ``random`` and numpy's generators from *number*, in place of the system's entropy."""
     source = random.Random(number)
+    os.register_at_fork(after_in_child=source.seed)  # or a pool's calls would all draw the same
     random.seed(source.getrandbits(_STATE_BITS))
     real_seed = random.Random.seed
 

@@ -164,8 +164,9 @@ class Project:
             self._slaves.watchdog.master_is_silent(time.monotonic() - silent_since, locate)
         return master.wait_for_message()
 
-    def _set_directory(self, path: str) -> None:
+    def _set_directory(self, path: str, max_output: int) -> None:
         self._directory = Path(path)
+        self._max_output = self._slaves.max_output = max_output  # the program may set it itself
         if not self.was_contacted:
             self.classes = UserClasses(self._directory)
             validator = Validator(self._directory, self.classes, self._max_output)
@@ -279,10 +280,10 @@ class Project:
         counts, outcomes = self._batch.counts(), self.world.run_until_outcome()
         if not outcomes:
             raise BackendError(
-                f"after {self.world.now / DAY:.0f} days of virtual time nothing happens any "
-                f"more, and {counts.queued} of {counts.total} jobs are not done: no remaining host "
-                "can do them within their delay bound; give hosts that stay longer or "
-                "are faster, or a longer --delay-bound"
+                f"after {self.world.now / DAY:.0f} days of virtual time nothing happens any more, "
+                f"and {counts.queued} of {counts.total} jobs are not done: no remaining host can "
+                "do them within their delay bound; give hosts that stay longer or are faster, or "
+                "a longer --delay-bound"
             )
         return outcomes
 

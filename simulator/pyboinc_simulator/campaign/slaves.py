@@ -120,7 +120,7 @@ class Slaves:
         self._directory = directory
         self._max_workers = workers
         self._isolation: Isolation = isolation
-        self._max_output = max_output
+        self.max_output = max_output
         self._exits: dict[DistinctJob, SlaveExit] = {}
         self._refusals: dict[DistinctJob, str | None] = {}
         self._queue: OrderedDict[DistinctJob, None] = OrderedDict()  # an ordered set
@@ -196,7 +196,7 @@ class Slaves:
                 job.archive,
                 job.slave,
                 job.input,
-                self._max_output,
+                self.max_output,
                 self._users_directory,
                 environment=processes.slave_environment() | self._environment,
                 timeout=None if self.debugger else timeout,
@@ -218,7 +218,7 @@ class Slaves:
 
     def read_output(self, slave_exit: SlaveExit) -> bytes:
         assert slave_exit.output_file is not None
-        return disk.read_bounded(slave_exit.output_file, self._max_output)
+        return disk.read_bounded(slave_exit.output_file, self.max_output)
 
     def check_output(self, job: DistinctJob, check: Callable[[bytes], str | None]) -> str | None:
         """Return why *check* refuses the output of *job*, if it does.  The answer is cached."""
@@ -247,7 +247,7 @@ class Slaves:
     def _send(self, worker: Worker, job: DistinctJob) -> None:
         slot = next(name for name in map(str, count()) if name not in self._running)
         directory = str(self._directory / "slots" / slot)
-        request = RunRequest(slot, directory, max_output=self._max_output, **job._asdict())
+        request = RunRequest(slot, directory, max_output=self.max_output, **job._asdict())
         if all(running.worker is not worker for running in self._running.values()):
             self._last_report_at[worker] = time.monotonic()
         self._running[request.name] = _Assignment(job, request, worker)
@@ -328,7 +328,7 @@ class Slaves:
 
     def _keep_output(self, request: RunRequest) -> str | None:
         try:
-            data = disk.read_bounded(f"{request.slot}/out", self._max_output)
+            data = disk.read_bounded(f"{request.slot}/out", self.max_output)
         except (FileNotFoundError, RejectedResult):
             return None
         path = self._directory / "outputs" / str(len(self._exits))

@@ -17,6 +17,8 @@ DEFAULT_TIMEOUT = 120.0
 NOTICE_SECONDS = 5.0
 POLL_SECONDS = 0.5
 
+_STILL_SUBMITTING_SECONDS = 30.0
+
 _HOPELESS_TIMEOUTS = 10
 """A job is not waited for if its own reports of progress predict this many timeouts."""
 
@@ -51,6 +53,9 @@ class Watchdog:
         self._has_notified = False
         self._run_began = time.monotonic()
 
+    def stop_notifying(self) -> None:
+        self._has_notified = True
+
     def begin_run(self) -> None:
         self._run_began = time.monotonic()
 
@@ -62,7 +67,7 @@ class Watchdog:
             cause = (
                 f"the program has not submitted or awaited a job for {span_text(seconds)}{where}"
             )
-            self._raise_or_notify(seconds, cause, "If it should end by itself, look there")
+            self._raise_or_notify(seconds, cause, "If it is stuck, look there")
 
     def job_is_running(self, slave: str, seconds: float, fraction_done: float) -> None:
         self.on_poll()
@@ -90,7 +95,7 @@ class Watchdog:
         cause = f"the program is still submitting jobs after {total:,} of them"
         if self.max_jobs is not None and total > self.max_jobs:
             raise NoEnd(cause)
-        if is_late and elapsed >= 2 * NOTICE_SECONDS and self.timeout is not None:
+        if is_late and elapsed >= _STILL_SUBMITTING_SECONDS and self.timeout is not None:
             cause += f" and {span_text(elapsed)}"
             if elapsed > _LONG_RUN_TIMEOUTS * self.timeout:
                 raise NoEnd(cause, f"{_SMALLER}; or wait for it, with a longer --timeout")

@@ -24,7 +24,7 @@ from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks.findings import Severity
 from pyboinc_simulator.checks.options import Options
 
-MIN_TIME_BUDGET = 30.0
+MIN_TIME_BUDGET = 60.0
 
 _STDERR_LINES_SHOWN = 20
 
@@ -95,6 +95,7 @@ _EFFECTS = {
     Change.POSITION: "values change places",
     Change.ROUNDING: "a float loses digits",
     Change.LAYOUT: "a binary file changes",
+    Change.LEFTOVER: "more files are left",
     Change.VALUE: "the answer changes",
 }
 
@@ -109,6 +110,7 @@ class Experiments:
         campaign.watchdog.timeout, campaign.watchdog.max_jobs = options.timeout, None
         with self.debugging(options.select == ("baseline",) and options.scenario is None):
             self.baseline = campaign.baseline()
+        campaign.watchdog.stop_notifying()  # the experiments take about as long
         self.not_compared: dict[str, str] = {}
         """All that any comparison has left out, with the reasons."""
         self.masked: dict[str, None] = {}
@@ -116,14 +118,20 @@ class Experiments:
         self.repeats: list[Run] = []
         self.budget = options.time_budget or max(MIN_TIME_BUDGET, self.baseline.seconds)
         self._deadline = time.monotonic() + self.budget
+        self._check_began = time.monotonic()
         self._run_seconds = 0.0  # of the latest run, in which jobs came from the cache
         self._has_new_run = False  # since the latest repeat
         self._runs: dict[tuple[Scenario, frozenset[str]], Run] = {}
 
     def require_time(self, seconds: float) -> None:
-        """Raise :class:`OutOfTime` unless the budget has *seconds* left."""
-        if self.options.scenario is None and time.monotonic() + seconds > self._deadline:
+        """Raise :class:`OutOfTime` unless the budget has *seconds* left for the current check."""
+        now = time.monotonic()
+        has_had_its_share = now - self._check_began > self._deadline - now  # half of what was left
+        if self.options.scenario is None and (now + seconds > self._deadline or has_had_its_share):
             raise OutOfTime
+
+    def begin_check(self) -> None:
+        self._check_began = time.monotonic()
 
     @contextmanager
     def outside_budget(self) -> Iterator[None]:
@@ -131,7 +139,9 @@ class Experiments:
         try:
             yield
         finally:
-            self._deadline += time.monotonic() - began
+            seconds = time.monotonic() - began
+            self._deadline += seconds
+            self._check_began += seconds
 
     @contextmanager
     def debugging(self, is_on: bool) -> Iterator[None]:

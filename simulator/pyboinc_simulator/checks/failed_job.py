@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from pyboinc.backends.simulated import JOBS_OF_A_POOL
 from pyboinc.errors import PyboincError
 from pyboinc_simulator.answers.as_lines import lines_of_file
 from pyboinc_simulator.answers.lines import Change, shape_of, words_of
@@ -19,9 +20,10 @@ NAME = "failed-job"
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
-    # Not an early job: in a large pool those have many calls, and are retried in halves.
+    # A large pool's jobs have many calls, and are retried in halves; its last has one.
     count = len(experiments.baseline.calls)
-    job = max(count // 2, count - 50)
+    is_grouped = experiments.baseline.uses_executor and count >= JOBS_OF_A_POOL
+    job = count - 1 if is_grouped else count // 2
     result.add(examine(experiments, Scenario.of(Event(Kind.FAILS, job))))
     result.exercised.append(f"job {job} fails for good")
 

@@ -49,6 +49,7 @@ class CheckResult:
     exercised: list[str] = field(default_factory=list)
     not_checked: list[str] = field(default_factory=list)
     seconds: float = 0.0
+    is_cut_short: bool = False
 
     def add(self, finding: Finding | None) -> bool:
         """Record *finding* unless it is None or known; return whether it is an error."""

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
-from pyboinc.app.shown_values import texts_of_job
+from pyboinc.app.shown_values import texts_of_job, tracebacks_in
 from pyboinc.errors import ConfigurationError
 from pyboinc.printed import excerpt_line
 from pyboinc_simulator.answers.as_lines import lines_of_output
@@ -112,7 +112,19 @@ class JobExperiments:
         expected = self.probe(job, base).output if base.traits else self.output_of(job)
         if expected is None or result.output == expected:
             return JobTrial(result)
-        # An output with few possible values may be random and still repeat itself a few times.
+        slave = self.calls[job].job.slave
+        if (raised := tracebacks_in(slave, result.output)) and not tracebacks_in(slave, expected):
+            stderr = end_of_stderr(self._campaign.as_original(next(iter(raised.values()))))
+            failed = replace(result, output=None)
+            needs_master = bool(tracebacks_in(slave, self.probe(job, base).output or b""))
+            return JobTrial(
+                failed, (f"{self.describe(job)}, raises:", *stderr), False, needs_master
+            )
+        return self._confirm(job, probe, base, expected)
+
+    def _confirm(self, job: int, probe: Probe, base: Probe, expected: bytes) -> JobTrial:
+        """Repeat both probes: an output with few values may be random, and recur by chance."""
+        result = self.probe(job, probe)
         repeats, trial = [Probe((Trait.FAST_CLOCK,))], JobTrial(result)
         for repetition in range(_CONFIRMATIONS):
             repeats += [base._replace(repetition=2 * repetition + number) for number in (1, 2)]

@@ -40,7 +40,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     if not done:
         result.not_checked.append("no job has succeeded")
         return
-    max_output = experiments.options.settings.max_output
+    max_output = experiments.campaign.slaves.max_output
 
     def memory(job: int) -> tuple[float, float]:
         return jobs.exit_of(job).memory, jobs.calls[job].limits.memory

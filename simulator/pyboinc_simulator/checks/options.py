@@ -32,7 +32,7 @@ class Options:
 
     ``hosts`` holds the ``--hosts`` values, ``flags`` the command-line form of ``settings``.
     ``select`` is empty for all checks.  ``time_budget`` and ``timeout`` are in seconds; without a
-    budget, the checks get as long as the baseline took, and at least half a minute.  ``debugger``
+    budget, the checks get as long as the baseline took, and at least a minute.  ``debugger``
     has the descriptors for a ``breakpoint()``, which stops only if one thing is being repeated.
     """
 

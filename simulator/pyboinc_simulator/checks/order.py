@@ -5,6 +5,8 @@ from __future__ import annotations
 from collections import Counter
 from contextlib import suppress
 
+from pyboinc.backends.simulated import JOBS_OF_A_POOL
+from pyboinc.printed import pluralize
 from pyboinc_simulator.answers.lines import Change
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
@@ -17,7 +19,7 @@ NAME = "order"
 _SHIFT = Scenario.of(Event(Kind.LAST, 0))
 """Moves every result by one place, and keeps the order among all but one."""
 
-_GROUPED_FROM = 200
+_SHUFFLES_IF_ADAPTIVE = 8
 
 _OTHER_JOBS_FIX = (
     "Derive new inputs from the result that causes them, not from shared state such as one random "
@@ -37,13 +39,15 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     if len(experiments.baseline.calls) < 2:
         result.not_checked.append("there is only one job")
         return
-    orders = {
-        "in reverse order": Event(Kind.REVERSED),
-        "in shuffled order": Event(Kind.SHUFFLED, number=experiments.options.seed),
-    }
-    for name, event in orders.items():
+    # What handlers submit may depend on a few particular results, which one shuffle rarely moves.
+    baseline, seed = experiments.baseline, experiments.options.seed
+    submissions = sum(one.times for one in baseline.last_exit.steps if one.step == "make jobs")
+    shuffles = _SHUFFLES_IF_ADAPTIVE if submissions > 1 and not baseline.uses_executor else 1
+    events = [Event(Kind.SHUFFLED, number=seed + number) for number in range(shuffles)]
+    for count, event in enumerate([Event(Kind.REVERSED), *events]):
         finding = examine(experiments, Scenario.of(event))
-        result.exercised.append(f"results {name}")
+        shuffled = f" and in {pluralize(count, 'shuffled order')}" if count else ""
+        result.exercised[:] = [f"results in reverse order{shuffled}"]
         if result.add(finding):
             return
 
@@ -110,7 +114,7 @@ def _describe_other_jobs(experiments: Experiments, run: Run | None) -> str:
     """Say so if *run* has submitted other jobs than the baseline because of its order."""
     baseline = experiments.baseline
     # How a large pool groups its calls depends on when they are submitted.
-    if run is None or (baseline.uses_executor and len(baseline.calls) >= _GROUPED_FROM):
+    if run is None or (baseline.uses_executor and len(baseline.calls) >= JOBS_OF_A_POOL):
         return ""
     new = _inputs(run) - _inputs(baseline)
     if not new or _inputs(experiments.run(Scenario())) != _inputs(baseline):

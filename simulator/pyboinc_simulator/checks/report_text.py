@@ -74,6 +74,8 @@ def summary(report: Report) -> str:
         f", {skipped} skipped" * bool(skipped)
     )
     text = f"{'FAILED' if report.failing else 'passed'}: {counts} in {checks}"
+    if cut_short := sum(result.is_cut_short for result in report.results.values()):
+        text += f"; the time budget has cut {cut_short} short"
     if not report.findings:
         text += "; every run gave the same answer as without faults"
     if report.findings and report.options.scenario is None:

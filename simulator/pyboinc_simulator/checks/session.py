@@ -146,11 +146,13 @@ def run_checks(
 def _timed(report: Report, name: str, experiments: Experiments) -> Iterator[CheckResult]:
     result = report.results.setdefault(name, CheckResult(name))
     began = time.monotonic()
+    experiments.begin_check()
     try:
         yield result
     except OutOfTime:
         budget = format_duration(experiments.budget)
         result.not_checked.append(f"the time budget of {budget} is used up; raise --time-budget")
+        result.is_cut_short = True
     result.seconds += time.monotonic() - began
 
 

@@ -28,6 +28,19 @@ _INVALID_ON_WINDOWS = re.compile(
     r'.*[<>:"|?*\x00-\x1f].*|.*[. ]|(con|nul|aux|prn|com[1-9]|lpt[1-9])(\..*)?', re.I | re.S
 )
 _UNIX_MODULES = frozenset({"fcntl", "grp", "pty", "pwd", "resource", "syslog", "termios"})
+_UNIX_NAMES = {
+    "os": {
+        "fork",
+        "getloadavg",
+        "getuid",
+        "killpg",
+        "mkfifo",
+        "nice",
+        "sched_getaffinity",
+        "uname",
+    },
+    "signal": {"SIGALRM", "SIGHUP", "SIGKILL", "SIGUSR1", "SIGUSR2", "alarm", "pause", "setitimer"},
+}
 
 _INEXACT_FUNCTIONS = (
     *("exp", "expm1", "log", "log1p", "log2", "log10", "sin", "cos", "tan", "sinh", "cosh", "tanh"),
@@ -68,14 +81,25 @@ def _use_other_encoding(observer: Observer) -> None:
     vars(io)["text_encoding"] = lambda encoding, stacklevel=2: encoding or "locale"
 
 
+class _WithoutUnixNames:
+    """Stands for a *module* in the user's code, and lacks what the module lacks on Windows."""
+
+    def __init__(self, module: Any, observer: Observer) -> None:
+        vars(self).update(_module=module, _observer=observer)
+
+    def __getattr__(self, name: str) -> Any:
+        if name in _UNIX_NAMES[self._module.__name__]:
+            self._observer.record_once(Trait.WINDOWS, f"{self._module.__name__}.{name}")
+            raise AttributeError(f"module {self._module.__name__!r} has no attribute {name!r}")
+        return getattr(self._module, name)
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        setattr(self._module, name, value)
+
+
 def _act_as_windows(observer: Observer) -> None:
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-        if event not in ("open", "os.mkdir", "os.rename", "os.fork") or not observer.location():
-            return
-        if event == "os.fork":
-            if _is_called_by_user(observer):
-                observer.record_once(Trait.WINDOWS, "os.fork")
-                raise AttributeError("module 'os' has no attribute 'fork'")
+        if event not in ("open", "os.mkdir", "os.rename") or not observer.location():
             return
         path = path_of(arguments[event == "os.rename"])
         if path is not None and _INVALID_ON_WINDOWS.fullmatch(os.path.basename(path)):
@@ -91,7 +115,9 @@ def _act_as_windows(observer: Observer) -> None:
         if name in _UNIX_MODULES and _is_called_by_user(observer):
             observer.record_once(Trait.WINDOWS, f"the module {name}")
             raise ModuleNotFoundError(f"No module named {name!r}", name=name)
-        return real_import(name, *arguments, **keywords)
+        module = real_import(name, *arguments, **keywords)
+        is_changed = module.__name__ in _UNIX_NAMES and _is_called_by_user(observer)
+        return _WithoutUnixNames(module, observer) if is_changed else module
 
     sys.addaudithook(on_event)
     builtins.__import__ = foreign_import
