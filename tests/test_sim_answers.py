@@ -254,6 +254,23 @@ def test_logarithm_is_not_a_log(tmp_path: Path, name: str) -> None:
     assert written(tmp_path, "1\n", "2\n", name=name).change is Change.VALUE
 
 
+def test_files_with_generated_names_are_compared_by_content(tmp_path: Path) -> None:
+    names = (f"runs/2026-{number}/table" for number in range(4))
+    old, same, other, repeat = (
+        answer_with(tmp_path / str(number), {name: content})
+        for number, (name, content) in enumerate(zip(names, "1121", strict=True))
+    )
+    assert compare(old, same, [repeat]).change is Change.NONE
+    assert compare(old, other, [repeat]).change is Change.VALUE
+
+
+def test_file_that_a_restart_leaves_behind_is_no_changed_value(tmp_path: Path) -> None:
+    old = answer_with(tmp_path / "old", {"table": "1"})
+    new = answer_with(tmp_path / "new", {"table": "1", "table.bak": "1"})
+    assert compare(old, Answer(files=new.files, printed_earlier=())).change is Change.LEFTOVER
+    assert compare(old, new).change is Change.VALUE
+
+
 def test_missing_or_extra_file_is_a_change_unless_its_name_varies(tmp_path: Path) -> None:
     old, new, repeat = (
         answer_with(tmp_path / time, {f"a-{time}.csv": "1", other: "1"})
@@ -261,7 +278,7 @@ def test_missing_or_extra_file_is_a_change_unless_its_name_varies(tmp_path: Path
     )
     comparison = compare(old, new, [repeat])
     assert [difference.where for difference in comparison.worst] == ["b.txt", "c.txt"]
-    assert comparison.masked == ["a-1700.csv", "a-1800.csv"]
+    assert "a-....csv" in comparison.compared
 
 
 def test_large_file_is_compared_without_being_kept(

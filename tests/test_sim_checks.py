@@ -353,6 +353,29 @@ def test_simulated_pool_groups_calls_whatever_time_they_take(tmp_path: Path) -> 
     assert sizes.calls_in_job(unknown_time, waiting=20_000, pending_jobs=0) >= 100
 
 
+def test_calls_that_make_their_own_generator_draw_different_numbers(tmp_path: Path) -> None:
+    """The master's entropy is fixed, and its forks must not inherit that."""
+    text = (
+        "import random\nfrom pyboinc import Executor\n"
+        "def draw(_):\n    return random.Random().random()\n"
+        "if __name__ == '__main__':\n    print(len(set(Executor().map(draw, range(2)))))\n"
+    )
+    report = simulate(write(tmp_path, {"app_master.py": text}), "--select=baseline")
+    assert (report["findings"], report["answer"]) == ([], ["2"])
+
+
+def test_output_limit_that_the_program_sets_is_held(tmp_path: Path) -> None:
+    files = program("output = bytes(950)", more="max_output=1000")
+    (finding,) = simulate(write(tmp_path, files), "--select=limits")["findings"]
+    assert (finding["check"], finding["severity"]) == ("limits", "warning")
+
+
+def test_job_that_uses_a_signal_of_unix_is_not_portable(tmp_path: Path) -> None:
+    files = program("import signal; signal.alarm(0); output = number")
+    (finding,) = simulate(write(tmp_path, files), "--select=portability")["findings"]
+    assert finding["scenario"] == "job 0 runs on a host with Windows"
+
+
 def test_answer_that_builds_on_an_earlier_run_is_an_error(tmp_path: Path) -> None:
     state = repr(str(tmp_path / "total"))
     (tmp_path / "total").write_text("0")
