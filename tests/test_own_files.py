@@ -32,10 +32,10 @@ import pytest
 
 from pyboinc import disk
 from pyboinc.errors import JobDirectoryError
-from pyboinc.worker import overlays
-from pyboinc.worker.files_in_place import ChangeApplier
-from pyboinc.worker.own_files import MAX_INLINE_BYTES, Change
-from pyboinc.worker.private_view import create_private_view
+from pyboinc.executor.private_files import overlays
+from pyboinc.executor.private_files.files_in_place import ChangeApplier
+from pyboinc.executor.private_files.own_files import MAX_INLINE_BYTES, Change
+from pyboinc.executor.private_files.private_view import create_private_view
 
 Call = Callable[[], object]
 Job = tuple[Any, list[Change]]

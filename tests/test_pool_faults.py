@@ -16,9 +16,9 @@ import pytest
 from masters import Place, Run
 
 import pyboinc
+from pyboinc.executor.program_copy import ProgramCopy
 from pyboinc.slave.files_left import files_in
 from pyboinc.worker.copy_socket import copy_address, is_same_user
-from pyboinc.worker.program_copy import ProgramCopy
 
 pytestmark = pytest.mark.unmeasured
 

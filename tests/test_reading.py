@@ -18,8 +18,8 @@ import pytest
 from masters import Place
 
 from pyboinc.app import content_key, file_digests
-from pyboinc.reuse.call_reads import first_change
-from pyboinc.reuse.call_recorder import CallRecorder, _ReportingArgv
+from pyboinc.executor.call_reads import first_change
+from pyboinc.executor.call_recorder import CallRecorder, _ReportingArgv
 from pyboinc.reuse.databases import committed_rows
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.listener import LISTENER

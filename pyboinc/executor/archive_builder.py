@@ -17,14 +17,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
 from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
-from pyboinc.executor.earlier_results import StoredArchive
-from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
-from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
-from pyboinc.master.caller import program_arguments
-from pyboinc.master.calls import Calls
-from pyboinc.printed import Remark, shorten_list
-from pyboinc.reuse.call_reads import (
+from pyboinc.executor.call_reads import (
     ARGUMENTS,
     INHERITED_PREFIX,
     VARIABLE_PREFIX,
@@ -32,6 +25,13 @@ from pyboinc.reuse.call_reads import (
     state_of,
     without_written,
 )
+from pyboinc.executor.earlier_results import StoredArchive
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.job_sizes import CallTime
+from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
+from pyboinc.master.caller import program_arguments
+from pyboinc.master.calls import Calls
+from pyboinc.printed import Remark, shorten_list
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE as FILES_LEFT_WARNING

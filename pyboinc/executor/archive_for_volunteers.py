@@ -30,11 +30,11 @@ from pyboinc.app.versions import slave_half
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.config.limits import format_size
 from pyboinc.credentials import environment, hide_environment, kind_of_named_value, redact
+from pyboinc.executor.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.master.caller import program_arguments
 from pyboinc.printed import Remark, shell_quote, shorten_list
-from pyboinc.reuse.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name

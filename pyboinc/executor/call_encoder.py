@@ -30,10 +30,10 @@ from pyboinc.codec.inspection import COLLECTIONS, MAPPINGS
 from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
 from pyboinc.codec.registry import Registry, new_rebuilder
 from pyboinc.errors import EncodeError
+from pyboinc.executor.call_recorder import looks_like_path
 from pyboinc.executor.pickles import is_local_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
 from pyboinc.executor.variable_pickler import is_users_path
-from pyboinc.reuse.call_recorder import looks_like_path
 from pyboinc.slave.calls import CALLS_BUDGET, PLAIN_TYPES, portable_paths
 from pyboinc.slave.calls.call_runner import EncodedNamespace, NamedClass, replace_items
 

@@ -20,9 +20,9 @@ from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.inbox import Submission
 from pyboinc.executor.job_output import JobOutput, unseal_output
+from pyboinc.executor.job_server import begin_job
 from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.jobdir import JobDirectory
-from pyboinc.worker.job_server import begin_job
 from pyboinc.worker.processes import exit_after
 
 SLOT_VARIABLE = "PYBOINC_REPLAY"

@@ -29,13 +29,14 @@ from typing import Any
 from pyboinc.app.bundle import Bundle
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.executor.call_pickler import CallPickler
+from pyboinc.executor.call_reads import Reads
+from pyboinc.executor.call_recorder import read_by_program
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner, writable_directories
 from pyboinc.executor.program_calls import Arguments, Call
+from pyboinc.executor.program_copy import ProgramCopy
 from pyboinc.executor.surroundings import hash_process_settings
 from pyboinc.master.caller import arguments_if_running
-from pyboinc.reuse.call_reads import Reads
-from pyboinc.reuse.call_recorder import read_by_program
 from pyboinc.reuse.function_keys import function_name, reach
 from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
@@ -43,7 +44,6 @@ from pyboinc.slave.calls import EDITION_FILE
 from pyboinc.slave.calls.random_streams import Streams
 from pyboinc.users_files import users_file
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
-from pyboinc.worker.program_copy import ProgramCopy
 
 
 class LiveFunction:

@@ -13,10 +13,10 @@ from pyboinc.app.shown_values import PICKLE_MARK
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
 from pyboinc.executor.pickles import loads, unseal
+from pyboinc.executor.private_files.own_files import Change
 from pyboinc.executor.program_calls import CallRecord
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave.calls import CALLS_BUDGET
-from pyboinc.worker.own_files import Change
 
 
 class JobOutput(NamedTuple):

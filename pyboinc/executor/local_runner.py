@@ -17,15 +17,15 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import slave
+from pyboinc.executor.call_recorder import CallRecorder
 from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
 from pyboinc.executor.pickles import dumps, load_saved_pickle, loads, seal
+from pyboinc.executor.private_files.private_view import PrivateView
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, CallRecord, is_plain, split_callable
 from pyboinc.executor.surroundings import write_surroundings
-from pyboinc.reuse.call_recorder import CallRecorder
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import Streams, seed_for_call
-from pyboinc.worker.private_view import PrivateView
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""

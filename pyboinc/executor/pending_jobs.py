@@ -18,8 +18,10 @@ from pyboinc.config.limits import limit_message
 from pyboinc.errors import JobsFailed
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.inherited_files import write_logs
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.local_runner import writable_directories
+from pyboinc.executor.private_files.files_in_place import ChangeApplier
 from pyboinc.executor.program_calls import Call, CallRecord
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
@@ -27,8 +29,6 @@ from pyboinc.master.batch import Batch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
 from pyboinc.printed import pluralize
-from pyboinc.worker.files_in_place import ChangeApplier
-from pyboinc.worker.inherited_files import write_logs
 
 _MAX_TIMEOUTS = 3
 """How often a local job with a single call may time out before the call fails."""

@@ -131,7 +131,17 @@ class _ArraySavingPickler(_Pickler):
         return None
 
 
+_MOVED_MODULES = {
+    "pyboinc.worker.own_files": "pyboinc.executor.private_files.own_files",
+    "pyboinc.worker.inherited_files": "pyboinc.executor.inherited_files",
+}
+"""Where the classes are now that the stored results of earlier releases name."""
+
+
 class _Unpickler(pickle.Unpickler):
+    def find_class(self, module: str, name: str) -> Any:
+        return super().find_class(_MOVED_MODULES.get(module, module), name)
+
     def persistent_load(self, path: str) -> Any:
         with open(path, "rb") as file:  # not cached: each call gets its own copy of an array
             return pickle.load(file)

@@ -11,9 +11,9 @@ from types import BuiltinFunctionType, FunctionType, MethodType, ModuleType
 from typing import Any, Literal, NamedTuple
 
 from pyboinc import codec
-from pyboinc.reuse.call_reads import Reads
+from pyboinc.executor.call_reads import Reads
+from pyboinc.executor.inherited_files import LogWrites
 from pyboinc.slave.calls import PLAIN_TYPES
-from pyboinc.worker.inherited_files import LogWrites
 
 Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 

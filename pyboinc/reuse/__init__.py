@@ -6,7 +6,7 @@ Would the program make different calls now?
 
 * ``listener.py`` observes what a process reads, and tells a recorder (``recorder.py``):
   ``program_reads.py`` for the program, ``handler_log.py`` for its result handlers, and
-  ``call_recorder.py`` for a call submitted to an executor.
+  ``executor/call_recorder.py`` for a call submitted to an executor.
 * ``fingerprint.py`` compares the program's code and reads with those of the earlier run.
 * ``object_keys.py`` hashes functions and values in memory, for executors and notebooks.
 

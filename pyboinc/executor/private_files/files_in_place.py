@@ -27,7 +27,13 @@ from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from pyboinc import disk
-from pyboinc.worker.own_files import MAX_INLINE_BYTES, WHOLE, Change, content_hash, hash_start
+from pyboinc.executor.private_files.own_files import (
+    MAX_INLINE_BYTES,
+    WHOLE,
+    Change,
+    content_hash,
+    hash_start,
+)
 
 _MISSING_FINGERPRINT = ""
 

@@ -22,9 +22,9 @@ from functools import partial
 from typing import Any
 
 from pyboinc.errors import PyboincError
+from pyboinc.executor.job_server import JobRunner, serve_jobs
 from pyboinc.worker import processes
 from pyboinc.worker.copy_socket import copy_address, is_same_user
-from pyboinc.worker.job_server import JobRunner, serve_jobs
 from pyboinc.worker.processes import exit_after, open_pidfd
 from pyboinc.worker.server_pipes import PipeEnds
 

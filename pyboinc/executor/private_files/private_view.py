@@ -21,11 +21,11 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import unquote
 
+from pyboinc.executor.inherited_files import LogCapture, replace_descriptor
+from pyboinc.executor.private_files import overlays
+from pyboinc.executor.private_files.own_files import Change, ChangeCollector
 from pyboinc.removal import remove
-from pyboinc.worker import overlays
 from pyboinc.worker.directory_watcher import DirectoryWatcher
-from pyboinc.worker.inherited_files import LogCapture, replace_descriptor
-from pyboinc.worker.own_files import Change, ChangeCollector
 from pyboinc.worker.processes import LINUX
 
 

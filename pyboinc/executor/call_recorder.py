@@ -21,16 +21,17 @@ from pathlib import Path, PurePath
 from typing import Any
 
 from pyboinc.app.file_digests import load_digests, save_digests
-from pyboinc.reuse import call_reads, os_hooks
-from pyboinc.reuse.call_reads import Reads, name_of_file, state_of
+from pyboinc.executor import call_reads
+from pyboinc.executor.call_reads import Reads, name_of_file, state_of
+from pyboinc.executor.inherited_files import list_open_files
+from pyboinc.executor.private_files.overlays import visible_path
+from pyboinc.executor.private_files.private_view import PrivateView
+from pyboinc.reuse import os_hooks
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.recorder import ReadKind, Recorder, file_signature, may_be_data
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc.users_files import is_users_file
-from pyboinc.worker.inherited_files import list_open_files
-from pyboinc.worker.overlays import visible_path
-from pyboinc.worker.private_view import PrivateView
 
 _MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
 _GLOB_ESCAPE_PATTERN = re.compile(r"\[([*?[])\]")  # what `glob.escape` makes of *, ? and [

@@ -17,10 +17,10 @@ from socket import socket
 from typing import Protocol, TextIO
 
 from pyboinc import slave
+from pyboinc.executor.private_files.private_view import PrivateView, create_private_view
 from pyboinc.slave.posix import memory_used
 from pyboinc.worker import processes, restarts, slave_faults
 from pyboinc.worker.framing import pack
-from pyboinc.worker.private_view import PrivateView, create_private_view
 from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
 from pyboinc.worker.slots import PRINTED_FILES, read_printed
 

@@ -16,7 +16,7 @@ from functools import partial
 from hashlib import blake2b, file_digest
 from typing import Literal, NamedTuple
 
-from pyboinc.worker.overlays import SCRATCH_MOUNT, Overlay, is_opaque
+from pyboinc.executor.private_files.overlays import SCRATCH_MOUNT, Overlay, is_opaque
 
 MAX_INLINE_BYTES = 1 << 20
 """How much file content a job's changes may hold inline; the rest is passed in files."""
