@@ -20,6 +20,7 @@ if TYPE_CHECKING:
     from pyboinc.errors import JobsFailed as JobsFailed
     from pyboinc.errors import PyboincError as PyboincError
     from pyboinc.executor.executor import Executor as Executor
+    from pyboinc.executor.executor import ProcessPoolExecutor as ProcessPoolExecutor
     from pyboinc.master.functions import pyboinc_call as pyboinc_call
     from pyboinc.master.functions import pyboinc_master as pyboinc_master
     from pyboinc.slave import pyboinc_fraction_done as pyboinc_fraction_done

@@ -30,6 +30,7 @@ MODULE_BY_NAME = {
     "Failure": "backends",
     "Job": "backends",
     "JobsFailed": "errors",
+    "ProcessPoolExecutor": "executor.executor",
     "PyboincError": "errors",
     "bitwise": "codec.agreement",
     "close_to": "codec.agreement",

@@ -52,6 +52,7 @@ class JobRunner(Protocol):
 
     writable_directories: list[str]
     state_directory: str
+    private_files: bool
 
     def run_job(self, job: slave.Instance, view: PrivateView | None) -> int:
         """Run *job*, and return the exit status; *view* is None if files can't be kept private."""
@@ -61,9 +62,10 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
     """Introduce this process on *connection*, then run jobs until the keeper closes the *pipes*."""
     _prepare_process(pipes, lifeline)
     state = runner.state_directory
-    view = create_private_view(
-        runner.writable_directories, [".pyboinc", state], f"{state}/{SCRATCH_DIRECTORY}"
-    )
+    view = None
+    if runner.private_files:
+        scratch = f"{state}/{SCRATCH_DIRECTORY}"
+        view = create_private_view(runner.writable_directories, [".pyboinc", state], scratch)
     job_lifeline, job_lifeline_writer = os.pipe()
     connection.sendall(pack((os.getpid(), memory_used())))
     connection.close()

@@ -48,6 +48,7 @@ class LocalRunner:
     """Gives each call its own numbers from the program's random generators."""
     state_directory: str
     writable_directories: list[str]
+    private_files: bool = True
 
     counts_named_files_as_read = True
     """Whether a file named in the arguments counts as read even if no read was observed."""
