@@ -21,6 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pyboinc.config.command_line import (
+    FlagSharing,
     as_argv,
     asks_for_help,
     flags_of_run,
@@ -42,6 +43,7 @@ from pyboinc.typed.spelling import find_misspelt, suggest_name
 
 __all__ = [
     "FILE_NAME",
+    "FlagSharing",
     "Settings",
     "as_argv",
     "asks_for_help",
@@ -182,6 +184,7 @@ def load(
     arguments: Mapping[str, object] | None = None,
     argv: Sequence[str] = (),
     environ: Mapping[str, str] | None = None,
+    sharing: FlagSharing | None = None,
 ) -> Settings:
     """Load the settings for a master whose file is in *job_directory*.
 
@@ -191,7 +194,9 @@ def load(
     """
     environ = os.environ if environ is None else environ
     from_arguments = _settings_from_arguments(arguments or {})
-    from_flags, notes_on_flags = settings_from_command_line(argv, already_set=from_arguments)
+    from_flags, notes_on_flags = settings_from_command_line(
+        argv, from_arguments, sharing or FlagSharing()
+    )
     file, notes_on_files = find_settings_file(Path(job_directory))
     sources = (
         from_arguments,

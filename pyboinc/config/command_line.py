@@ -3,11 +3,15 @@
 A flag is written ``--seed=7`` or ``--seed 7``, and never abbreviated.  A *switch* is a flag without
 a value, such as ``--quiet``.  All other arguments, and everything after ``--``, are not ours.
 
-On startup :func:`strip_flags_from_argv` hides our flags from the program's parser.  Later the
-settings are read from the :func:`original_arguments`.  If the program defines one of our flags as
-well, it always gets that flag, and we read it too unless
+On startup :func:`strip_flags_from_argv` hides our flags from the program.  A flag is given back as
+soon as the program is seen to define it (``parsers.py``).  Hand-written parsing can't be observed,
+so a flag that the source names stays as well (``program_flags.py``).
 
-* it has no value, or one that we can't parse;
+Later the settings are read from the :func:`original_arguments`.  The program always gets its own
+flags, and we read them too unless
+
+* the program uses a pool, and was seen to define the flag, which takes a value;
+* the flag has no value, or one that we can't use;
 * the setting is already set, by an argument of ``pyboinc_master`` or a flag of ``pyboinc run``; or
 * the setting ``yields_to_program``, as ``--verbose`` does.
 """
@@ -17,16 +21,17 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Container, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-from pyboinc.config.program_flags import ProgramFlags, scan_program_flags
+from pyboinc.config.program_flags import ProgramFlags, observed_flags, scan_program_flags
 from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters, unquoted
 from pyboinc.typed.spelling import find_misspelt
+from pyboinc.users_files import is_users_file
 
 _FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # -5 is a number
 
@@ -132,16 +137,63 @@ def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
     return given
 
 
+class _WatchedArgv(list[str]):
+    """``sys.argv`` without our flags; it gives a flag back when a parser that defines it reads it.
+
+    *program_flags* are the flags that were left in it from the start.
+    """
+
+    def __init__(self, program_flags: frozenset[str]) -> None:
+        super().__init__(sys.argv)
+        self._program_flags = program_flags
+
+    def observe(self, wanted: object = None) -> None:
+        """Note the flags of the running parsers, and *wanted*, which the program is looking for."""
+        from pyboinc.config.parsers import flags_of_running_parsers  # rarely needed
+
+        if not is_users_file(os.path.abspath(sys._getframe(2).f_code.co_filename)):
+            wanted = None  # a library is looking, and the program's parser may refuse the flag
+        flags = {wanted, *flags_of_running_parsers(_argv_before_stripping)}
+        observed_flags.update(flag for flag in BY_FLAG if flag in flags)
+        if super().__getitem__(slice(1, None)) == _argv_after_stripping:  # the program may edit it
+            not_ours = self._program_flags | observed_flags
+            with suppress(ConfigurationError):  # reported later, when the settings are loaded
+                words = split_argv(_argv_before_stripping, not_ours).others
+                self[1:] = _argv_after_stripping[:] = words
+
+    def __getitem__(self, index: Any) -> Any:
+        self.observe()
+        return super().__getitem__(index)
+
+    def __iter__(self) -> Iterator[str]:
+        self.observe()
+        return super().__iter__()
+
+    def __contains__(self, word: object) -> bool:
+        self.observe(str(word))
+        return super().__contains__(word)
+
+    def index(self, word: str, *bounds: Any) -> int:
+        self.observe(word)
+        return super().index(word, *bounds)
+
+    def __reduce_ex__(self, protocol: object) -> Any:
+        return list, (self[:],)  # multiprocessing pickles sys.argv for a spawned process
+
+
 def strip_flags_from_argv() -> None:
     """Remove from ``sys.argv`` those of PyBOINC's flags that the program does not define."""
     argv = sys.argv[1:]
+    if isinstance(sys.argv, _WatchedArgv):
+        return  # `pyboinc run` has done it
+    observed_flags.clear()
     if not any(word.partition("=")[0] in BY_FLAG for word in argv):
         return  # no need to scan the program
     program = scan_program_flags(include_unimported=True)
     if program.name:
-        with suppress(ConfigurationError):  # reported later, when the settings are loaded
-            sys.argv[1:] = split_argv(argv, not_ours=program.flags).others
-            _argv_before_stripping[:], _argv_after_stripping[:] = argv, sys.argv[1:]
+        _argv_before_stripping[:] = _argv_after_stripping[:] = argv
+        plain_argv, sys.argv = sys.argv, _WatchedArgv(program.flags)
+        plain_argv[:] = sys.argv[:]  # the program may have run `from sys import argv`
 
 
 def original_arguments() -> list[str]:
@@ -150,10 +202,21 @@ def original_arguments() -> list[str]:
     return list(_argv_before_stripping) if is_untouched else sys.argv[1:]
 
 
+class FlagSharing(NamedTuple):
+    """Decides whether PyBOINC reads a flag that the program has, too."""
+
+    yields_observed_flags: bool = False
+    """True for a pool: its program was written without PyBOINC's flags in mind."""
+    check_backend: Callable[[str], object] = str
+    """Raises ``ConfigurationError`` unless it is given the name of a backend."""
+
+
 def settings_from_command_line(
-    argv: Sequence[str], already_set: Iterable[str]
+    argv: Sequence[str], already_set: Iterable[str], sharing: FlagSharing
 ) -> tuple[dict[str, GivenValue], list[str]]:
     """Return the settings in :data:`flags_of_run` and *argv*, and warnings about *argv*."""
+    if isinstance(sys.argv, _WatchedArgv):  # from here on it is data that calls may depend on
+        sys.argv = sys.argv[:]
     program = scan_program_flags() if argv else ProgramFlags("")
     accepted = split_argv(flags_of_run).flags
     already_set = {*already_set, *(given.setting.name for given in accepted)}
@@ -162,19 +225,26 @@ def settings_from_command_line(
         if given.setting.flag not in program.flags:
             accepted.append(given)
         elif given.setting.name not in already_set and not given.setting.yields_to_program:
-            is_valid, note = _check_shared_flag(given, program.name)
+            is_valid, note = _check_shared_flag(given, program.name, sharing)
             notes.append(note)
             if is_valid:
                 accepted.append(given)
     return _settings_from_flags(accepted), notes
 
 
-def _check_shared_flag(given: GivenFlag, program: str) -> tuple[bool, str]:
-    """Return whether we can read a flag that *program* defines too, and a warning either way."""
+def _check_shared_flag(given: GivenFlag, program: str, sharing: FlagSharing) -> tuple[bool, str]:
+    """Return whether we read a flag that *program* defines too, and a warning either way."""
     flag = given.setting.flag
     conflict = f"{flag} is a flag of PyBOINC and of {program}"
+    if sharing.yields_observed_flags and flag in observed_flags and not given.setting.is_flag:
+        variable = given.setting.variables[0]
+        return False, f"{conflict}: only the program has read it; for PyBOINC, set {variable}"
     try:
-        given.setting.read(unquoted(given.text))
+        value = given.setting.read(unquoted(given.text))
+        if given.setting.name == "backend":
+            sharing.check_backend(str(value))
+    except ConfigurationError:
+        return False, f"{conflict}: PyBOINC ignores {given.text!r}, which is none of its backends"
     except ValueError as error:
         return False, f"{conflict}: PyBOINC ignores {given.text!r}, which {error}"
     advice = f"to give each its own value, type pyboinc run {flag} ... {program} {flag} ..."

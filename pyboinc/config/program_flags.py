@@ -1,7 +1,7 @@
 """Scans the source of the running program for its own flags, so that PyBOINC leaves them alone.
 
-We can't ask the program's parser, which usually does not exist yet.  So any string literal that
-looks like a flag counts, in the program and in those of the user's modules that it mentions.
+A loop over ``sys.argv`` has no parser that we could ask (``parsers.py``).  So any string literal
+that looks like a flag counts, in the program and in those of the user's modules that it mentions.
 """
 
 from __future__ import annotations
@@ -21,9 +21,12 @@ _QUOTED_FLAG_PATTERN = re.compile(r"""["'](--?[^\W\d_][\w-]*)""")
 _MAX_MODULES_PER_DIRECTORY = 200
 """Keeps the scan of unimported modules short in a huge directory; any others are ignored."""
 
+observed_flags: set[str] = set()
+"""Those of PyBOINC's flags that the running program was seen to define or to look for."""
+
 
 class ProgramFlags(NamedTuple):
-    """The name of a program, and the flags found in its source."""
+    """The name of a program, and the flags that were observed or found in its source."""
 
     name: str
     """The file name; empty if the process is not running a user's script, as in a notebook."""
@@ -46,7 +49,8 @@ def scan_program_flags(include_unimported: bool = False) -> ProgramFlags:
     if not os.path.isfile(main):
         return ProgramFlags("")
     text = "\n".join(_read_sources(main, include_unimported))
-    return ProgramFlags(os.path.basename(main), frozenset(_QUOTED_FLAG_PATTERN.findall(text)))
+    flags = frozenset({*_QUOTED_FLAG_PATTERN.findall(text), *observed_flags})
+    return ProgramFlags(os.path.basename(main), flags)
 
 
 def _read_sources(main: str, include_unimported: bool) -> list[str]:

@@ -25,6 +25,7 @@ from typing import Any, Protocol
 from pyboinc import config
 from pyboinc.app.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
+from pyboinc.backends.finding import find_backend
 from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.disk import crash_point
 from pyboinc.errors import Interrupted
@@ -80,14 +81,20 @@ class Batch:
     _submitter: Submitter
 
     def __init__(
-        self, path: Path, arguments: Mapping[str, Any], caller: Caller, owner: BatchOwner
+        self,
+        path: Path,
+        arguments: Mapping[str, Any],
+        caller: Caller,
+        owner: BatchOwner,
+        is_pool: bool = False,
     ) -> None:
         if config.asks_for_help(sys.argv[1:]):
             with exit_on_broken_pipe():
                 print(config.usage(sys.argv[0]))
             sys.exit()
         self.caller = caller
-        self.settings = config.load(path, arguments=arguments, argv=config.original_arguments())
+        argv, sharing = config.original_arguments(), config.FlagSharing(is_pool, find_backend)
+        self.settings = config.load(path, arguments=arguments, argv=argv, sharing=sharing)
         self.directory = JobDirectory(path)
         guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs)
         self.calls = Calls(self.directory, self.settings.include, guard)

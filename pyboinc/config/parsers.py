@@ -1,0 +1,105 @@
+"""Asks the program's command-line parser which flags it defines.
+
+Many parsers derive their flags from a function's parameters or from a text, so the source does not
+name them.  A parser is complete when it reads ``sys.argv``, and is then in a variable of one of the
+running functions.  Parsers are recognized by class name, so none of the libraries is imported.
+"""
+
+from __future__ import annotations
+
+import inspect
+import re
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator
+from contextlib import suppress
+from types import FrameType
+from typing import Any
+
+
+def flags_of_running_parsers(words: Collection[str]) -> set[str]:
+    """Return the flags of the parsers on the stack, and of their subcommands in *words*."""
+    flags: set[str] = set()
+    for frame in _frames_of_program():
+        for read, parser in _parsers_in(frame):
+            # Another version of a library may lack an attribute; the program must still run.
+            with suppress(AttributeError, TypeError, ValueError):
+                flags.update(read(parser, words))
+    return flags
+
+
+def _frames_of_program() -> Iterator[FrameType]:
+    """Yield the running frames, but not those of ``pyboinc run``, whose parser has our flags."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and frame.f_globals.get("__name__") != "pyboinc.master.program_runner":
+        yield frame
+        if frame.f_globals is vars(sys.modules["__main__"]) and frame.f_code.co_name == "<module>":
+            return  # above it is a debugger or a profiler, if anything
+        frame = frame.f_back
+
+
+def _parsers_in(frame: FrameType) -> Iterator[tuple[_Reader, Any]]:
+    variables = dict(frame.f_locals)
+    function = _package(frame.f_globals.get("__name__")), frame.f_code.co_name
+    if function in _READERS_BY_FUNCTION:
+        yield _READERS_BY_FUNCTION[function], variables
+    for value in variables.values():
+        for base in type(value).__mro__:
+            if read := _READERS_BY_CLASS.get((_package(base.__module__), base.__name__)):
+                yield read, value
+
+
+def _package(module: object) -> str:
+    return str(module).partition(".")[0]
+
+
+def _argparse_flags(parser: Any, words: Collection[str]) -> Iterator[str]:
+    for action in parser._actions:
+        yield from action.option_strings
+        for name, subparser in getattr(action, "_name_parser_map", {}).items():
+            if name in words:
+                yield from _argparse_flags(subparser, words)
+
+
+def _click_flags(command: Any, words: Collection[str]) -> Iterator[str]:
+    for parameter in command.params:
+        yield from (*parameter.opts, *parameter.secondary_opts)
+    for name, subcommand in getattr(command, "commands", {}).items():
+        if name in words:
+            yield from _click_flags(subcommand, words)
+
+
+def _docopt_flags(variables: dict[str, Any], _: object) -> list[str]:
+    return re.findall(r"--[\w-]+", variables.get("doc") or variables.get("docstring") or "")
+
+
+def _fire_flags(variables: dict[str, Any], words: Collection[str]) -> Iterator[str]:
+    """Yield the parameters of the component, and of the members that *words* lead to."""
+    component = variables.get("component") or sys.modules["__main__"]
+    components = [component]
+    for word in words:
+        name = word.replace("-", "_")
+        if isinstance(component, dict):
+            member = component.get(word, component.get(name))
+        else:
+            member = inspect.getattr_static(component, name, None)
+        if member is not None:
+            components.append(component := getattr(member, "__func__", member))
+    for function in filter(callable, components):
+        for name in inspect.signature(function).parameters:
+            yield "--" + name.replace("_", "-")
+
+
+_Reader = Callable[[Any, Collection[str]], Iterable[str]]
+
+_READERS_BY_CLASS: dict[tuple[str, str], _Reader] = {
+    ("argparse", "ArgumentParser"): _argparse_flags,
+    ("optparse", "OptionParser"): lambda parser, _: parser._long_opt,
+    ("click", "Command"): _click_flags,
+    ("typer", "Command"): _click_flags,  # typer has its own copy of click
+    ("absl", "FlagValues"): lambda values, _: [f"--{name}" for name in values],
+}
+
+_READERS_BY_FUNCTION: dict[tuple[str, str], _Reader] = {
+    ("docopt", "docopt"): _docopt_flags,
+    ("fire", "Fire"): _fire_flags,
+}

@@ -1,0 +1,152 @@
+"""A program's own flags reach it, whichever parser defines them."""
+
+from __future__ import annotations
+
+import pickle
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import ModuleType
+from typing import Any
+
+import pytest
+
+from pyboinc import config
+from pyboinc.backends.finding import find_backend
+from pyboinc.config import command_line
+from pyboinc.config.program_flags import observed_flags
+
+# No program names its flag in a string: only the parser knows it.
+PARSERS = {
+    "argparse": """
+import argparse
+parser = argparse.ArgumentParser()
+parser.add_argument("--" + "seed")
+seed = parser.parse_args().seed
+""",
+    "argparse subcommand": """
+import argparse, sys
+parser = argparse.ArgumentParser()
+commands = parser.add_subparsers()
+commands.add_parser("fit").add_argument("--" + "seed")
+commands.add_parser("plot").add_argument("--" + "hosts")
+seed = parser.parse_args(sys.argv[1:]).seed
+""",
+    "optparse": """
+import optparse
+parser = optparse.OptionParser()
+parser.add_option("--" + "seed")
+seed = parser.parse_args()[0].seed
+""",
+    "click subcommand": """
+import click
+group = click.Group()
+group.command("fit")(click.option("--" + "seed")(lambda seed: seed))
+group.command("plot")(click.option("--" + "hosts")(lambda hosts: hosts))
+seed = group.main(standalone_mode=False)
+""",
+    "typer": """
+import typer
+app = typer.Typer()
+@app.command()
+def main(seed: int = 0):
+    return seed
+seed = app(standalone_mode=False)
+""",
+    "absl": """
+import sys
+from absl import flags
+values = flags.FlagValues()
+flags.DEFINE_integer("seed", 0, "", flag_values=values)
+values(sys.argv)
+seed = values.seed
+""",
+    "fire": """
+import fire
+seed = fire.Fire(lambda seed=0: seed)
+""",
+    "fire subcommand": """
+import fire
+class Commands:
+    def fit(self, seed=0):
+        return seed
+seed = fire.Fire({"fit": Commands().fit, "plot": lambda hosts: hosts})
+""",
+    "docopt": """
+from docopt import docopt
+seed = docopt("Usage: fit.py [--seed=<n>]")["--" + "seed"]
+""",
+    "by hand": """
+import sys
+def option(name):
+    return sys.argv[sys.argv.index(f"--{name}") + 1] if f"--{name}" in sys.argv else None
+seed = option("seed")
+""",
+}
+
+Run = Callable[..., dict[str, Any]]
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
+    """Run a program in this process, as after its import of PyBOINC; return its variables."""
+    monkeypatch.setattr(command_line, "_argv_before_stripping", [])
+    monkeypatch.setattr(command_line, "_argv_after_stripping", [])
+
+    def run_program(source: str, *arguments: str) -> dict[str, Any]:
+        path = tmp_path / "fit.py"
+        path.write_text(source)
+        main = ModuleType("__main__")
+        main.__file__ = str(path)
+        monkeypatch.setitem(sys.modules, "__main__", main)
+        monkeypatch.setattr(sys, "argv", [str(path), *arguments])
+        config.strip_flags_from_argv()
+        exec(compile(source, str(path), "exec"), vars(main))
+        return vars(main)
+
+    yield run_program
+    observed_flags.clear()
+
+
+def load(directory: Path, is_pool: bool) -> config.Settings:
+    sharing = config.FlagSharing(is_pool, find_backend)
+    return config.load(directory, argv=config.original_arguments(), environ={}, sharing=sharing)
+
+
+@pytest.mark.parametrize("parser", PARSERS)
+def test_parser_gets_its_own_flag_and_none_of_ours(parser: str, run: Run, tmp_path: Path) -> None:
+    command = ["fit"] if "subcommand" in parser else []
+    variables = run(PARSERS[parser], *command, "--hosts", "3", "--seed", "5")
+
+    assert int(variables["seed"]) == 5
+    settings = load(tmp_path, is_pool=True)
+    assert (settings.seed, settings.hosts) == (None, 3)
+    assert "only the program has read it; for PyBOINC, set PYBOINC_SEED" in settings.notes[0]
+    assert (type(sys.argv), sys.argv[1:]) == (list, [*command, "--seed", "5"])
+
+
+def test_master_reads_a_shared_flag_too(run: Run, tmp_path: Path) -> None:
+    run(PARSERS["argparse"], "--seed", "5")
+
+    assert load(tmp_path, is_pool=False).seed == 5
+
+
+@pytest.mark.parametrize(("name", "backend"), [("numpy", "local"), ("boinc", "boinc")])
+def test_shared_backend_flag_is_read_only_if_it_names_a_backend(
+    name: str, backend: str, run: Run, tmp_path: Path
+) -> None:
+    run(PARSERS["argparse"].replace("seed", "backend"), "--backend", name)
+
+    assert load(tmp_path, is_pool=False).backend == backend
+
+
+def test_program_without_a_parser_does_not_see_our_flags(run: Run) -> None:
+    run("", "a.csv", "--seed", "5")
+
+    assert pickle.loads(pickle.dumps(sys.argv))[1:] == list(sys.argv)[1:] == ["a.csv"]
+
+
+def test_arguments_that_the_program_has_edited_are_left_alone(run: Run) -> None:
+    source = "import sys\nsys.argv.remove('a.csv')\n" + PARSERS["argparse"]
+
+    assert run(source, "a.csv", "--hosts", "3")["seed"] is None
