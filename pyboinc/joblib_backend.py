@@ -3,8 +3,8 @@
     with joblib.parallel_config(backend=PyboincBackend()):
         search.fit(X, y)
 
-The backend takes the keyword arguments of :class:`pyboinc.Executor`, and forwards each call to such
-an executor.  Results of earlier runs are therefore reused, even when other calls are new.
+The backend takes the keyword arguments of :class:`pyboinc.ProcessPoolExecutor`, and forwards each
+call to such an executor.  Results of earlier runs are therefore reused, even when others are new.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from typing import Any
 
 from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBackend
 
-from pyboinc.executor.executor import Executor
+from pyboinc.executor.executor import ProcessPoolExecutor
 
 _CLAIMED_PARALLEL_JOBS = 10_000
 """The parallelism that we report to joblib, so that it hands the executor many calls at once."""
@@ -35,7 +35,7 @@ _NOTE_ON_LOST_WRITES = (
 
 
 class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has no types
-    """Runs the calls of each ``joblib.Parallel`` on a :class:`pyboinc.Executor`."""
+    """Runs the calls of each ``joblib.Parallel`` on a :class:`pyboinc.ProcessPoolExecutor`."""
 
     supports_retrieve_callback = True
     default_n_jobs = -1
@@ -46,12 +46,12 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
 
     def effective_n_jobs(self, n_jobs: int) -> int:
         """Return the local parallelism, from which scikit-learn derives its number of threads."""
-        return 1 if n_jobs == 1 else os.cpu_count() or 1
+        return 1 if n_jobs == 1 else max(os.cpu_count() or 1, 2)  # with 1, joblib would not call us
 
     def configure(
         self, n_jobs: int = 1, parallel: Any = None, prefer: str | None = None, **_: object
     ) -> int:
-        """Create an executor for *parallel*, or fall back to threads if it prefers them.
+        """Prepare to run the calls of *parallel*, or fall back to threads if it prefers them.
 
         The steps of a single fit, such as the trees of a forest, prefer threads because they share
         memory.
@@ -59,8 +59,14 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
         if prefer == "threads":
             raise FallbackToBackend(ThreadingBackend(nesting_level=self.nesting_level))
         self.parallel = parallel
-        self._executor = Executor(**self._settings)
+        # Inside `with Parallel()`, joblib asks effective_n_jobs() how many calls to hand over.
+        if isinstance(limit := getattr(parallel, "pre_dispatch", None), str):
+            parallel.pre_dispatch = limit.replace("n_jobs", str(_CLAIMED_PARALLEL_JOBS))
         return 1 if n_jobs == 1 else _CLAIMED_PARALLEL_JOBS
+
+    def start_call(self) -> None:
+        """Create an executor for each call of a ``Parallel``: it must see the current variables."""
+        self._executor = ProcessPoolExecutor(**self._settings)
 
     def submit(
         self, func: Any, callback: Callable[[Future[Any]], object] | None = None
@@ -86,10 +92,8 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
     def abort_everything(self, ensure_ready: bool = True) -> None:
         """Cancel all calls; joblib asks for this after one of them raises an exception."""
         self._executor.shutdown(wait=False, cancel_futures=True)
-        if ensure_ready:
-            self._executor = Executor(**self._settings)
 
-    def terminate(self) -> None:
+    def stop_call(self) -> None:
         """Stop accepting calls.  The project stays up briefly, in case another search follows."""
         self._executor.shutdown(wait=False)
 

@@ -50,3 +50,30 @@ def test_a_copy_on_write_array_leaves_its_file_alone(tmp_path: Path) -> None:
     received = pickle.loads(pickle.dumps(_as_shared(array)))
     received[1] = 8
     assert (received.tolist(), path.read_bytes()) == ([7, 8, 0, 0], bytes(4))
+
+
+REUSED_PARALLEL = """
+import threading
+from joblib import Parallel, delayed
+from pyboinc.joblib_backend import PyboincBackend
+
+def energy(size):
+    return size * temperature
+
+def tasks():
+    for size in range(300):
+        # joblib reads the tasks that it has held back in the thread that reports a result.
+        assert threading.current_thread() is threading.main_thread()
+        yield delayed(energy)(size)
+
+with Parallel(2, PyboincBackend()) as parallel:
+    for temperature in (1, 10):
+        print(sum(parallel(tasks())))
+"""
+
+
+def test_reused_parallel_submits_all_calls_with_current_variables(tmp_path: Path) -> None:
+    """``GridSearchCV`` also calls one ``Parallel`` inside a ``with`` statement."""
+    place = Place(tmp_path, {"app.py": REUSED_PARALLEL})
+    ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+    assert (ran.code, ran.stdout) == (0, "44850\n448500\n"), ran.stderr
