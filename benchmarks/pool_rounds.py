@@ -1,10 +1,11 @@
-"""``pyboinc.Executor`` beside Python's own pool of processes, with the same program.
+"""``pyboinc.ProcessPoolExecutor`` beside Python's own pool of processes, with the same program.
 
     python benchmarks/pool_rounds.py [--rounds 5] [--work 10]
 
 Rounds of 40 calls that take no time, as a sampler makes thousands of them, show what a pool costs
-by itself; calls of 10 ms, 100 ms and 1 s what it adds to work.  Both pools do everything from
-nothing, in a fresh directory; the results of PyBOINC's are durable.
+by itself; calls of 10 ms, 100 ms and 1 s what it adds to work, and calls that each write a file
+what it costs to track files.  Both pools start from nothing, in a fresh directory; the results of
+PyBOINC's are durable.
 """
 
 from __future__ import annotations
@@ -20,9 +21,11 @@ _OURS, _PYTHONS = "pyboinc", "python"
 _FIRST, _LATER = 0, 1
 
 
-def seconds_of(pool: str, which: int, rounds: int, calls: int, seconds: float) -> float:
+def seconds_of(
+    pool: str, which: int, rounds: int, calls: int, seconds: float, writes: bool
+) -> float:
     """Return how long the first round of *calls* takes, or a later one."""
-    numbers = map(str, (cores(), rounds, calls, seconds))
+    numbers = map(str, (cores(), rounds, calls, seconds, int(writes)))
     found = run(["calls_of_a_pool.py", pool, *numbers], _TIME_LIMIT)
     return float(found[which])
 
@@ -33,13 +36,14 @@ def main() -> int:
     parser.add_argument("--rounds", type=int, default=5, help="turns for each (5)")
     parser.add_argument("--work", type=float, default=10, help="processor seconds of calls (10)")
     given = parser.parse_args()
-    kinds: dict[str, tuple[int, int, int, float]] = {
-        "first round of 40 tiny calls": (_FIRST, 1, 40, 0.0),
-        "later round of 40 tiny calls": (_LATER, 12, 40, 0.0),
+    kinds: dict[str, tuple[int, int, int, float, bool]] = {
+        "first round of 40 tiny calls": (_FIRST, 1, 40, 0.0, False),
+        "later round of 40 tiny calls": (_LATER, 12, 40, 0.0, False),
     }
     for name, seconds in (("10 ms", 0.01), ("100 ms", 0.1), ("1 s", 1.0)):
         calls = max(1, round(given.work / seconds))
-        kinds[f"calls of {name}"] = (_FIRST, 1, calls, seconds)
+        kinds[f"calls of {name}"] = (_FIRST, 1, calls, seconds, False)
+    kinds["calls of 10 ms, each a file"] = (*kinds["calls of 10 ms"][:4], True)
     print(f"medians of {given.rounds} interleaved rounds, {cores()} workers; in seconds")
     print(f"{'':28} {'PyBOINC':>8} {'Python':>8}")
     for name, kind in kinds.items():

@@ -68,7 +68,8 @@ def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
 def test_the_benchmark_of_pools_compares_with_that_of_python() -> None:
     """Small rounds and longer calls: the seconds of both pools, and their ratio."""
     printed = run("pool_rounds.py", "--rounds", "1", "--work", "0.1")
-    for name in ("first round of 40 tiny calls", "later round of 40 tiny calls", "calls of 10 ms"):
+    rounds = "first round of 40 tiny calls", "later round of 40 tiny calls"
+    for name in (*rounds, "calls of 10 ms", "calls of 10 ms, each a file"):
         assert re.search(rf"^{name} +[0-9.]+ +[0-9.]+  [0-9.]+ x$", printed, re.MULTILINE), printed
 
 

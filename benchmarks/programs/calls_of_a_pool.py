@@ -1,7 +1,7 @@
-"""``python calls_of_a_pool.py pyboinc|python WORKERS ROUNDS CALLS SECONDS``: calls in rounds.
+"""``python calls_of_a_pool.py pyboinc|python WORKERS ROUNDS CALLS SECONDS WRITES``.
 
-Prints the seconds of the first round, which has the start of the pool in it, and the median of the
-others.
+Runs calls in rounds; if WRITES is 1, each call writes a file.  Prints the seconds of the first
+round, which includes the start of the pool, and the median of the others.
 """
 
 import json
@@ -10,27 +10,31 @@ import sys
 import time
 
 if sys.argv[1] == "pyboinc":
-    from pyboinc import Executor as Pool
+    from pyboinc import ProcessPoolExecutor
 else:
-    from concurrent.futures import ProcessPoolExecutor as Pool
+    from concurrent.futures import ProcessPoolExecutor
 
 
-def work(number, seconds):
-    """Use a processor for so many *seconds*."""
+def work(number, seconds, writes):
+    """Use a processor for *seconds*, and optionally write a file."""
     end = time.process_time() + seconds
     while time.process_time() < end:
         pass
+    if writes:
+        with open(f"result_{number}.txt", "w", encoding="ascii") as file:
+            print(number, file=file)
     return number
 
 
 if __name__ == "__main__":
     workers, rounds, calls = map(int, sys.argv[2:5])
+    seconds, writes = float(sys.argv[5]), sys.argv[6] == "1"
     taken = []
-    with Pool(workers) as pool:
+    with ProcessPoolExecutor(workers) as pool:
         for first in range(0, rounds * calls, calls):
             numbers = range(first, first + calls)
             began = time.monotonic()
-            results = list(pool.map(work, numbers, [float(sys.argv[5])] * calls))
+            results = list(pool.map(work, numbers, [seconds] * calls, [writes] * calls))
             taken.append(time.monotonic() - began)
             assert results == list(numbers)
     print(json.dumps([taken[0], statistics.median(taken[1:] or taken)]))
