@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from pyboinc.in_slave import IN_SLOT as IN_SLOT
 from pyboinc.public_names import TYPE_CHECKING
-from pyboinc.public_names import __all__ as __all__
 from pyboinc.public_names import __dir__ as __dir__
 from pyboinc.public_names import __getattr__ as __getattr__
 from pyboinc.public_names import __version__ as __version__
@@ -21,6 +20,7 @@ if TYPE_CHECKING:
     from pyboinc.errors import PyboincError as PyboincError
     from pyboinc.executor.executor import Executor as Executor
     from pyboinc.executor.executor import ProcessPoolExecutor as ProcessPoolExecutor
+    from pyboinc.executor.pool import Pool as Pool
     from pyboinc.master.functions import pyboinc_call as pyboinc_call
     from pyboinc.master.functions import pyboinc_master as pyboinc_master
     from pyboinc.slave import pyboinc_fraction_done as pyboinc_fraction_done

@@ -17,9 +17,8 @@ def master_only_stub(name: str) -> Any:
 
     def refuse(*_: Any, **__: Any) -> Any:
         errors = import_module("pyboinc.errors")
-        kind = (
-            errors.NoMasterHere if name in ("pyboinc_master", "Executor") else errors.PyboincError
-        )
+        starts_master = name in ("pyboinc_master", "Executor", "Pool", "ProcessPoolExecutor")
+        kind = errors.NoMasterHere if starts_master else errors.PyboincError
         raise kind(
             name + " is for a master program, and was called in a slave, or in a module that a "
             "slave imports; what both need has its place in a module of its own"

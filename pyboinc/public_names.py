@@ -22,7 +22,7 @@ if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave
 
 __version__ = "0.1.0"
 
-_MASTER_MODULES = ("master.functions", "executor.executor")
+_MASTER_MODULES = ("master.functions", "executor.executor", "executor.pool")
 """The modules that only masters need, which are slow to import."""
 
 MODULE_BY_NAME = {
@@ -30,6 +30,7 @@ MODULE_BY_NAME = {
     "Failure": "backends",
     "Job": "backends",
     "JobsFailed": "errors",
+    "Pool": "executor.pool",
     "ProcessPoolExecutor": "executor.executor",
     "PyboincError": "errors",
     "bitwise": "codec.agreement",
@@ -45,10 +46,14 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-__all__ = list(MODULE_BY_NAME)
+_STANDARD_NAMES = ("Pool", "ProcessPoolExecutor")
+"""Names of the standard library, which ``from pyboinc import *`` must not take from a program."""
 
 
 def __getattr__(name: str) -> Any:
+    if name == "__all__":
+        taken = sys._getframe(1).f_globals.keys() & _STANDARD_NAMES
+        return [public for public in MODULE_BY_NAME if public not in taken]
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:

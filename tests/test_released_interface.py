@@ -398,6 +398,11 @@ def test_a_star_import_takes_no_other_names(interface: Any) -> None:
     names: dict[str, Any] = {}
     exec("from pyboinc import *", names)
     assert names.keys() >= set(interface["names"])
-    # Executor is the one name that a star import has gained.
-    others = names.keys() - {"__builtins__", "Executor", *interface["names"]}
-    assert {name for name in others if not name.startswith("pyboinc_")} == set()
+    # The pools are the only names that a star import has gained.
+    pools = {"Executor", "Pool", "ProcessPoolExecutor"}
+    others = names.keys() - {"__builtins__", *interface["names"]}
+    assert {name for name in others if not name.startswith("pyboinc_")} <= pools
+
+    names = {"Pool": "the program's", "ProcessPoolExecutor": "the program's"}
+    exec("from pyboinc import *", names)
+    assert names["Pool"] == names["ProcessPoolExecutor"] == "the program's"

@@ -1,0 +1,320 @@
+"""``pyboinc.Pool``: the interface of ``multiprocessing.Pool``, over ``ProcessPoolExecutor``.
+
+Each item is one call of the executor, so results are stored per item, whatever the chunk size.  The
+result objects are those of ``multiprocessing``.  As there, one thread fills them and runs the
+callbacks, and another reads the iterable of an ``imap``.
+"""
+
+from __future__ import annotations
+
+import logging
+import multiprocessing
+import multiprocessing.pool
+import threading
+import weakref
+from collections.abc import Callable, Iterable, Iterator, Sized
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from pyboinc.executor.executor import ProcessPoolExecutor
+from pyboinc.executor.program_calls import Arguments
+
+_MAX_CALLS_AHEAD = 10_000
+"""``imap`` stops reading its iterable, which may be endless, at this many unfinished calls."""
+
+_POLL_SECONDS = 0.05
+
+# multiprocessing's states, and the methods that fill its result objects, have no type stubs.
+_stdlib: Any = multiprocessing.pool
+
+_Function = Callable[..., Any]
+_Callback = Callable[[Any], object] | None
+_Outcome = tuple[bool, Any]
+"""Whether a call succeeded, and its result or exception."""
+
+
+class Pool(multiprocessing.pool.Pool):
+    """A drop-in replacement for ``multiprocessing.Pool`` that runs its calls as BOINC jobs.
+
+    Further keywords are those of :class:`~pyboinc.ProcessPoolExecutor`, such as settings.
+    """
+
+    def __init__(
+        self,
+        processes: int | None = None,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+        maxtasksperchild: int | None = None,
+        context: Any = None,
+        **settings: Any,
+    ) -> None:
+        self._state = _stdlib.INIT
+        if processes is not None and processes < 1:
+            raise ValueError("Number of processes must be at least 1")
+        if maxtasksperchild is not None and not (
+            isinstance(maxtasksperchild, int) and maxtasksperchild > 0
+        ):
+            raise ValueError("maxtasksperchild must be a positive int or None")
+        self._executor = ProcessPoolExecutor(
+            processes,
+            context,
+            initializer,
+            tuple(initargs) if initializer else (),
+            max_tasks_per_child=maxtasksperchild,
+            **settings,
+        )
+        self._processes = self._executor._max_workers  # libraries read it to split their work
+        self._cache: dict[int, object] = {}  # unfinished result objects register here
+        self._results = _ResultHandler(self._executor)
+        # Unfinished result objects keep their pool alive.
+        weakref.finalize(self, self._results.request_stop)
+        self._state = _stdlib.RUN
+
+    def __repr__(self) -> str:
+        return f"<pyboinc.Pool state={self._state} pool_size={self._processes}>"
+
+    def apply_async(
+        self,
+        func: _Function,
+        args: Iterable[Any] = (),
+        kwds: Any = None,
+        callback: _Callback = None,
+        error_callback: _Callback = None,
+    ) -> Any:
+        """Schedule ``func(*args, **kwds)``; return an ``AsyncResult``."""
+        _stdlib.Pool._check_running(self)
+        futures = self._submit(func, [args], 1, kwds)
+        result = _stdlib.ApplyResult(self, _guarded(callback), _guarded(error_callback))
+        self._results.watch(futures, result._set)
+        return result
+
+    def _map_async(
+        self,
+        func: _Function,
+        iterable: Iterable[Any],
+        mapper: object,
+        chunksize: int | None = None,
+        callback: _Callback = None,
+        error_callback: _Callback = None,
+    ) -> Any:
+        """Implement the inherited ``map``, ``starmap`` and their asynchronous forms."""
+        _stdlib.Pool._check_running(self)
+        rows = list(iterable if mapper is _stdlib.starmapstar else zip(iterable))
+        futures = self._submit(func, rows, max(chunksize or 1, 1))
+        callbacks = _guarded(callback), _guarded(error_callback)
+        result = _stdlib.MapResult(self, min(len(rows), 1), len(rows), *callbacks)
+        self._results.watch(futures, partial(_set_as_chunk, result))
+        return result
+
+    def imap(self, func: _Function, iterable: Iterable[Any], chunksize: int | None = 1) -> Any:
+        """Return an iterator over the results of *func* for the items of *iterable*, in order."""
+        return self._imap(_stdlib.IMapIterator, func, iterable, chunksize or 0)
+
+    def imap_unordered(
+        self, func: _Function, iterable: Iterable[Any], chunksize: int | None = 1
+    ) -> Any:
+        """Like :meth:`imap`, but yield each result as soon as it is ready."""
+        return self._imap(_stdlib.IMapUnorderedIterator, func, iterable, chunksize or 0)
+
+    def _imap(self, kind: Any, func: _Function, iterable: Iterable[Any], chunksize: int) -> Any:
+        _stdlib.Pool._check_running(self)
+        if chunksize < 1:
+            raise ValueError(f"Chunksize must be 1+, not {chunksize}")
+        self._executor._submit(func, [])  # takes the snapshot, before the program changes
+        result = kind(self)
+        # The next item of a generator may depend on an earlier result, so it is not read ahead.
+        chunks = max(_MAX_CALLS_AHEAD // chunksize, 1) if isinstance(iterable, Sized) else 1
+        batches = _batches_of_rows(iterable, chunks * chunksize)
+        self._results.start_feeder(partial(self._feed, result, func, batches, chunksize))
+        return result
+
+    def _feed(
+        self, result: Any, func: _Function, batches: Iterator[list[Any]], chunksize: int
+    ) -> None:
+        """Submit the calls of an ``imap``; an exception of its iterable becomes its last item."""
+        count = 0
+        try:
+            for rows in batches:
+                if not self._results.wait_for_room():
+                    return
+                self._results.watch(self._submit(func, rows, chunksize), result._set, count)
+                count += len(rows)
+        except BaseException as error:  # noqa: BLE001  # raised again by the iterator
+            self._results.watch([_failed(error)], result._set, count)
+            count += 1
+        result._set_length(count)
+
+    def _submit(
+        self, func: _Function, rows: list[Any], chunksize: int, keywords: Any = None
+    ) -> list[Future[Any]]:
+        """Submit one call for each row of positional arguments."""
+        try:
+            calls: list[Arguments] = [(tuple(row), dict(keywords or {})) for row in rows]
+        except TypeError as error:  # as in apply_async(f, 5); Python's pool raises it in get()
+            return [_failed(error) for _ in rows]
+        if chunksize == 1:
+            return self._executor._submit(func, calls)
+        futures = []
+        for start in range(0, len(calls), chunksize):
+            futures += self._executor._submit(func, calls[start : start + chunksize], object())
+        return futures
+
+    def close(self) -> None:
+        """Stop accepting calls; those that were submitted still run."""
+        if self._state == _stdlib.RUN:
+            self._state = _stdlib.CLOSE
+
+    def terminate(self) -> None:
+        """Stop the workers immediately.  Finished results are kept for the program's next run."""
+        self._state = _stdlib.TERMINATE
+        self._results.stop()
+
+    def join(self) -> None:
+        """Wait for the workers to exit, after :meth:`close` or :meth:`terminate`."""
+        if self._state == _stdlib.RUN:
+            raise ValueError("Pool is still running")
+        self._results.wait_until_idle()
+        self._results.stop()
+
+    def __exit__(self, kind: Any, error: BaseException | None, trace: Any) -> None:
+        try:
+            if isinstance(error, KeyboardInterrupt):  # the executor explains how to resume
+                self._results.request_stop()
+                self._executor.__exit__(kind, error, trace)
+        finally:
+            self.terminate()
+
+
+class _ResultHandler:
+    """Passes the outcomes of a pool's calls on, in a thread, and finally shuts *executor* down.
+
+    Callbacks can't run in the master's thread: they may be slow, submit calls or stop the pool.
+    """
+
+    def __init__(self, executor: ProcessPoolExecutor) -> None:
+        self._executor = executor
+        self._finished: SimpleQueue[tuple[Any, int, Future[Any]] | None] = SimpleQueue()
+        self._changed = threading.Condition()
+        self._unfinished = self._feeders = 0
+        self._is_stopped = False
+        self._thread = threading.Thread(target=self._run, name="pyboinc pool", daemon=False)
+        self._thread.start()
+
+    def watch(
+        self, futures: list[Future[Any]], deliver: Callable[[int, _Outcome], object], start: int = 0
+    ) -> None:
+        """Call *deliver* with the index and the outcome of each future, once it is done."""
+        with self._changed:
+            self._unfinished += len(futures)
+        for index, future in enumerate(futures, start):
+            future.add_done_callback(partial(self._enqueue, deliver, index))
+
+    def _enqueue(self, deliver: object, index: int, future: Future[Any]) -> None:
+        self._finished.put((deliver, index, future))
+
+    def start_feeder(self, feed: Callable[[], object]) -> None:
+        """Run *feed*, which submits calls, in a thread; the pool is not idle until it returns."""
+
+        def run() -> None:
+            feed()
+            with self._changed:
+                self._feeders -= 1
+                self._changed.notify_all()
+
+        with self._changed:
+            self._feeders += 1
+        threading.Thread(target=run, name="pyboinc imap", daemon=True).start()
+
+    def wait_for_room(self) -> bool:
+        """Wait until more calls may be submitted; return False if the pool has stopped."""
+        with self._changed:
+            self._changed.wait_for(lambda: self._is_stopped or self._unfinished < _MAX_CALLS_AHEAD)
+        return not self._is_stopped
+
+    def wait_until_idle(self) -> None:
+        with self._changed:
+            self._changed.wait_for(
+                lambda: self._is_stopped or self._unfinished == self._feeders == 0
+            )
+
+    def request_stop(self) -> None:
+        """Drop all outcomes from now on.  Takes no lock, so the garbage collector may call it."""
+        self._is_stopped = True
+        self._finished.put(None)
+
+    def stop(self) -> None:
+        self.request_stop()
+        if threading.current_thread() is not self._thread:  # a callback may terminate the pool
+            self._thread.join()
+
+    def _run(self) -> None:
+        while not self._is_stopped and not _has_program_ended():
+            with suppress(Empty):
+                self._deliver(self._finished.get(timeout=_POLL_SECONDS))
+        with self._changed:
+            self._is_stopped = True
+            self._changed.notify_all()
+        if self._unfinished:
+            self._executor.terminate_workers()
+        self._executor.shutdown(cancel_futures=True)
+
+    def _deliver(self, finished: tuple[Any, int, Future[Any]] | None) -> None:
+        if finished is None or self._is_stopped:
+            return
+        deliver, index, future = finished
+        error = future.exception()
+        with self._changed:
+            self._unfinished -= 1
+        deliver(index, (True, future.result()) if error is None else (False, error))
+        with self._changed:
+            self._changed.notify_all()
+
+
+def _has_program_ended() -> bool:
+    """Whether only our threads keep Python from exiting, which is when it terminates its pools."""
+    return not threading.main_thread().is_alive() and not any(
+        thread.is_alive() and not thread.daemon and not thread.name.startswith("pyboinc ")
+        for thread in threading.enumerate()
+    )
+
+
+def _batches_of_rows(items: Iterable[Any], size: int) -> Iterator[list[Any]]:
+    """Yield lists of up to *size* argument tuples; the items before an exception are not lost."""
+    rows = zip(items)
+    while True:
+        batch: list[Any] = []
+        try:
+            batch.extend(islice(rows, size))
+        finally:
+            if batch:
+                yield batch
+        if len(batch) < size:
+            return
+
+
+def _set_as_chunk(result: Any, index: int, outcome: _Outcome) -> None:
+    is_success, value = outcome
+    result._set(index, (True, [value]) if is_success else outcome)
+
+
+def _failed(error: BaseException) -> Future[Any]:
+    future: Future[Any] = Future()
+    future.set_exception(error)
+    return future
+
+
+def _guarded(callback: _Callback) -> _Callback:
+    """Wrap *callback* so that its exception is logged; Python's pool would hang instead."""
+
+    def call(value: Any) -> None:
+        try:
+            if callback is not None:
+                callback(value)
+        except BaseException:  # even sys.exit() must not end the thread
+            logging.getLogger("multiprocessing").exception("exception in callback %r", callback)
+
+    return call

@@ -1,0 +1,162 @@
+"""``pyboinc.Pool``: a script prints the same as with ``multiprocessing.Pool``."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+from typing import Any
+
+import pytest
+from masters import Place
+
+from pyboinc import Pool
+
+HEAD = """
+import itertools, multiprocessing, os, queue, threading, time
+from pyboinc import Pool
+
+def square(x):
+    return x * x
+
+def inverse(x):
+    return 1 / x
+
+def forever(_=None):
+    time.sleep(3600)
+
+def outcome(function, *arguments):
+    try:
+        return function(*arguments)
+    except Exception as error:
+        return type(error).__module__, type(error).__name__
+"""
+
+METHODS = """
+def begin(value):
+    global offset
+    offset = value
+
+def shifted(x, factor=1):
+    return factor * x + offset
+
+def broken():
+    yield from (1, 2)
+    raise KeyError
+
+with Pool(2, begin, [100]) as pool:
+    print(pool._processes, pool.apply(shifted, (1,), {"factor": 2}))
+    print(pool.map(square, iter(range(5))), pool.map(square, range(5), 2), pool.map(square, []))
+    print(pool.starmap(shifted, [(1, 2), [3]]), pool.starmap_async(pow, [(2, 3)]).get())
+    print(list(pool.imap(square, range(5), 2)), sorted(pool.imap_unordered(square, iter([1, 2]))))
+    print(list(pool.imap(square, [])), outcome(pool.map, square, broken()))
+    print(outcome(pool.map, inverse, [1, 0]), outcome(pool.apply, square, 5))
+    print(outcome(pool.imap, square, [], 0), outcome(pool.join))
+    for results in pool.imap(inverse, [1, 0, 2]), pool.imap(square, broken()):
+        print([outcome(next, results) for _ in range(4)])
+
+    seen = []
+    good = pool.map_async(square, [2], callback=seen.append, error_callback=print)
+    good.wait()
+    bad = pool.apply_async(inverse, [0], callback=print, error_callback=seen.append)
+    bad.wait()
+    print(seen, good.ready(), good.successful(), bad.successful())
+
+    # Each item depends on the previous result.
+    items = queue.SimpleQueue()
+    items.put(2)
+    for result in pool.imap(square, iter(items.get, 256)):
+        items.put(result)
+        print(result)
+
+    last = pool.imap(square, iter(range(3)))
+    pool.close()
+    print(outcome(pool.map, square, [1]))
+    pool.join()
+    print(list(last))
+"""
+
+TERMINATED = """
+with Pool(2) as pool:
+    result = pool.apply_async(forever)
+    print(outcome(result.get, 0.01), outcome(result.successful))
+    print(outcome(pool.imap(forever, [1]).next, 0.01))
+pool.join()
+print(result.ready())
+
+with Pool(2) as pool:
+    print(next(result for result in pool.imap(square, itertools.count()) if result > 50))
+
+pool = Pool(2)
+pool.apply_async(forever)
+pool.apply_async(square, [3], callback=lambda _: pool.terminate()).wait()
+pool.join()
+"""
+
+NEVER_CLOSED = """
+pool = Pool(2)
+pool.apply_async(forever)
+print(pool.apply(square, [3]))
+"""
+
+TWO_POOLS = """
+def process(_):
+    return os.getpid()
+
+with Pool(1, maxtasksperchild=1) as outer:
+    with Pool(1) as inner:
+        inner.apply_async(forever)
+    print(len(set(outer.map(process, range(3), 1))))
+"""
+
+
+def run(path: Path, source: str) -> Any:
+    place = Place(path, {"app.py": source})
+    ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+    assert ran.code == 0, ran.stderr
+    return ran
+
+
+def script(body: str) -> str:
+    """Return a program that runs *body*, with the start method that needs no main guard."""
+    return f"{HEAD}\nmultiprocessing.set_start_method('fork')\n{body}"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [METHODS, TERMINATED, NEVER_CLOSED, TWO_POOLS],
+    ids=["methods", "terminated", "never closed", "two pools"],
+)
+def test_script_prints_the_same_as_with_multiprocessing(body: str, tmp_path: Path) -> None:
+    original = script(body).replace("from pyboinc import", "from multiprocessing import")
+    expected = run(tmp_path / "python", original).stdout
+
+    assert run(tmp_path / "ours", script(body)).stdout == expected
+
+
+def test_second_run_reuses_results_whatever_the_method(tmp_path: Path) -> None:
+    head = "def stamp(x):\n    return os.urandom(8)\nwith Pool(2, quiet=True) as pool:\n    print"
+    calls = "(pool.map(stamp, range(4)) if 'MAP' in os.environ else [*pool.imap(stamp, range(4))])"
+    place = Place(tmp_path, {"app.py": script(head + calls)})
+    first, second = (
+        place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local", **more})
+        for more in ({"MAP": "1"}, {})
+    )
+
+    assert (first.code, first.stderr) == (0, "")
+    assert second.stdout == first.stdout
+
+
+def test_failing_callback_is_logged_and_the_pool_continues(tmp_path: Path) -> None:
+    body = "with Pool(1) as pool:\n    print(pool.apply_async(square, [0], None, inverse).get())"
+    ran = run(tmp_path, script(body))
+
+    assert ran.stdout == "0\n"
+    assert "ZeroDivisionError" in ran.stderr
+
+
+@pytest.mark.parametrize(
+    "arguments", [{"processes": 0}, {"maxtasksperchild": 0}, {"maxtasksperchild": "12"}]
+)
+def test_invalid_argument_is_refused(arguments: dict[str, Any]) -> None:
+    with pytest.raises(ValueError, match="must be"):
+        Pool(**arguments)
