@@ -16,7 +16,10 @@ import pytest
 from masters import Place, Run
 
 import pyboinc
+from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.executor.program_copy import ProgramCopy
+from pyboinc.executor.workers import WorkerOptions
+from pyboinc.slave.calls.random_streams import Streams
 from pyboinc.slave.files_left import files_in
 from pyboinc.worker.copy_socket import copy_address, is_same_user
 
@@ -346,34 +349,32 @@ def test_nothing_outlives_a_program_that_is_killed(tmp_path: Path) -> None:
     place.wait_for_processes()
 
 
-class Silent:
-    """What a copy is to do, for a test that has no jobs."""
-
-    folders: tuple[str, ...] = ()
-    state = ""
+def copy_without_jobs() -> ProgramCopy:
+    runner = LocalRunner(abs, None, Streams({}), "", [])
+    return ProgramCopy("archive", runner, WorkerOptions(), [], lambda *_: 0)
 
 
 def test_another_users_process_gets_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """It may connect to the copy, as anybody may; the copy forks no server for it."""
     with monkeypatch.context() as patch:
         patch.setattr(os, "getuid", lambda: 12_345)  # to the copy, we are somebody else then
-        copy = ProgramCopy("archive", Silent(), [], lambda _: 0)  # type: ignore[arg-type]
+        copy = copy_without_jobs()
     try:
         with socket.socket(socket.AF_UNIX) as connection:
             connection.connect(copy_address(os.getpid(), "archive"))
             assert is_same_user(connection)
             assert connection.recv(100) == b""
     finally:
-        copy.kill()
+        copy.stop()
 
 
 def test_the_copy_ends_with_its_pool() -> None:
     """It takes no ^C, which is for the program, and leaves nothing to wait for."""
-    copy = ProgramCopy("archive", Silent(), [], lambda _: 0)  # type: ignore[arg-type]
+    copy = copy_without_jobs()
     process = copy._pid
     os.kill(process, signal.SIGINT)
     os.kill(process, 0)
-    copy.kill()
+    copy.stop()
     with pytest.raises(ProcessLookupError):
         os.kill(process, 0)
 

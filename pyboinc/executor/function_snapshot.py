@@ -1,7 +1,8 @@
 """Takes a snapshot of the program when a function is first submitted to an ``Executor``.
 
 The program keeps running while its calls wait, so jobs can't rely on its current state.  Instead it
-is forked once per function, and each local job is forked from that idle *copy*.
+is forked, and local processes start from that idle *copy*.  Functions share a copy, and so its
+workers, as long as nothing that they refer to has changed since the fork.
 
 A function's digest covers only the code and variables that it refers to, but its results may depend
 on more.  So every job's archive stores the *edition*, a text that identifies the version of the
@@ -17,25 +18,31 @@ digest of one dependency of the function.
 
 from __future__ import annotations
 
+import json
 import os
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Iterable
 from functools import partial
+from glob import glob
 from hashlib import sha256
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
 from pyboinc.app.bundle import Bundle
+from pyboinc.app.file_digests import source_digest
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.executor.call_pickler import CallPickler
-from pyboinc.executor.call_reads import Reads
+from pyboinc.executor.call_reads import Reads, reads_of_modules, state_of
 from pyboinc.executor.call_recorder import read_by_program
+from pyboinc.executor.earlier_results import IMPORTS_FILE
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner, writable_directories
 from pyboinc.executor.program_calls import Arguments, Call
 from pyboinc.executor.program_copy import ProgramCopy
 from pyboinc.executor.surroundings import hash_process_settings
+from pyboinc.executor.workers import WorkerOptions
 from pyboinc.master.caller import arguments_if_running
 from pyboinc.reuse.function_keys import function_name, reach
 from pyboinc.reuse.hashing import digest, text_of
@@ -49,7 +56,7 @@ from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 class LiveFunction:
     """A function with the live objects that it depends on, and a runner for its local jobs.
 
-    *initializer* is called at the start of each job.  *directory* is the job directory.
+    *initializer* is called once in each process.  *directory* is the job directory.
     """
 
     def __init__(
@@ -62,12 +69,27 @@ class LiveFunction:
         self.directory = directory
         self.files_read = read_by_program(str(directory))
         self.dependencies = reach(function, initializer)
-        if self.dependencies.may_hold_file_data:  # of any file that has been read so far
+        self.key_of_objects = self.dependencies.key()
+        # Such objects may hold data, which their hashes lack, of any file read so far.
+        if self.dependencies.may_hold_file_data or self.dependencies.has_opaque_objects:
             for name, state in self.files_read.items():
                 self.dependencies.keys[name] = digest(state.encode())
         streams, state = Streams(self.dependencies.generators), str(directory / ".pyboinc")
         writable = writable_directories(directory)
         self.runner = runner_class(function, initializer, streams, state, writable)
+
+    def depend_on_files(self, patterns: Iterable[str]) -> None:
+        """Make all results depend on the files that match *patterns*, or are below a match."""
+        for pattern in patterns:
+            for name in chain(
+                *(
+                    glob(each, root_dir=self.directory, recursive=True)
+                    for each in (pattern, f"{pattern}/**")
+                )
+            ):
+                if (self.directory / name).is_file():
+                    state = state_of(os.path.join(os.curdir, name), str(self.directory))
+                    self.dependencies.keys[name] = digest(state.encode())
 
 
 class FunctionSnapshot:
@@ -84,30 +106,45 @@ class FunctionSnapshot:
         """The seed of each random generator that the function uses, by name."""
         parts = f"{self.state_directory}/parts"
         self._pickler = CallPickler(live.runner.function, live.dependencies, parts, call_counts)
-        self.edition = _format_edition(self._pickler.function_digest, number, live)
-        self.local_archive = _local_archive(self.name, self.edition)
-        self._copy: ProgramCopy | None = None
-
-    def fork_copy(self, live: LiveFunction) -> None:
-        self._copy = ProgramCopy(
-            f"{self.state_directory}/bundles/{self.local_archive.digest}",
-            live.runner,
-            list(live.dependencies.locks.values()),
-            partial(start_fresh_process, live.runner, live.dependencies),
+        self.edition, self.edition_without_comments = (
+            _format_edition(self._pickler.function_digest, number, live, program_digest)
+            for program_digest in _hash_program(live)
         )
+        self.has_shared_memory = live.dependencies.has_shared_memory
+        imports = reads_of_modules(list(sys.modules), str(live.directory))
+        self.local_archive = _local_archive(self.name, self.edition, imports)
+        self.copy: ProgramCopy | None = None
 
-    def kill_copy(self) -> None:
-        if self._copy:
-            self._copy.kill()
+    @property
+    def first_arguments(self) -> dict[str, str]:
+        return self._pickler.first_arguments
+
+    def start_copy(
+        self, live: LiveFunction, options: WorkerOptions, latest: ProgramCopy | None
+    ) -> None:
+        """Share the pool's *latest* copy of the program if that will do, or else fork one."""
+        archive = f"{self.state_directory}/bundles/{self.local_archive.digest}"
+        runner = live.runner
+        if (
+            latest
+            and not runner.private_files
+            and latest.adopt(archive, runner, live.key_of_objects)
+        ):
+            self.copy = latest
+            return
+        spawn = partial(start_fresh_process, archive, runner, options, live.dependencies)
+        locks = list(live.dependencies.locks.values())
+        self.copy = ProgramCopy(archive, runner, options, locks, spawn)
 
     def encode_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
         """Encode one call per item of *arguments* now, before the program can mutate them."""
         return self._pickler.pickle_calls(function, arguments)
 
 
-def _local_archive(name: str, edition: str) -> Bundle:
-    """Return the archive for local jobs.  It holds only the edition: the copy has the code."""
-    data = uncompressed_zip({EDITION_FILE: edition.encode()})
+def _local_archive(name: str, edition: str, imports: Reads) -> Bundle:
+    """Return the archive for local jobs.  It only describes the program: the copy has the code."""
+    files = {EDITION_FILE: edition, IMPORTS_FILE: json.dumps(imports)}
+    data = uncompressed_zip({file: text.encode() for file, text in files.items()})
     return Bundle(
         digest=sha256(data).hexdigest(),
         data=data,
@@ -120,9 +157,10 @@ def _local_archive(name: str, edition: str) -> Bundle:
     )
 
 
-def _format_edition(function_digest: bytes, number: int, live: LiveFunction) -> str:
+def _format_edition(
+    function_digest: bytes, number: int, live: LiveFunction, program_digest: str
+) -> str:
     dependencies = live.dependencies
-    program_digest = _hash_program(dependencies.modules, live.files_read)
     lines = [f"{function_digest.hex()} {number} {program_digest} {dependencies.clock_readings}"]
     lines += [f"{name} {value.hex()}" for name, value in sorted(dependencies.keys.items())]
     return "\n".join(lines) + "\n"
@@ -134,16 +172,24 @@ def changed_dependencies(old_edition: str, new_edition: str) -> list[str]:
     return [line.rpartition(" ")[0] for line in new_lines if line not in old_lines]
 
 
-def _hash_program(modules: Set[str], reads: Reads) -> str:
+def _hash_program(live: LiveFunction) -> list[str]:
     """Hash what may affect any function: the user's source files and process-wide settings.
 
-    The options of arbitrary *modules* can't be enumerated, but a program that sets them differently
+    The options of arbitrary modules can't be enumerated, but a program that sets them differently
     must have other command-line arguments or must have read other files.  So both are hashed too if
     the function uses a module whose settings are not tracked.
+
+    Return two hashes; the second ignores the comments of the sources in the job directory.
     """
     paths = {users_file(module) for module in list(sys.modules.values())} - {""}
-    contents = [Path(path).read_bytes() for path in sorted(paths) if os.path.isfile(path)]
-    if modules - MODULES_WITH_SETTINGS:
+    sources = {path: Path(path).read_bytes() for path in sorted(paths) if os.path.isfile(path)}
+    trees = [  # parsing whole packages elsewhere would take too long
+        source_digest(path, data).encode() if path.startswith(str(live.directory)) else data
+        for path, data in sources.items()
+    ]
+    inputs = []
+    if live.dependencies.modules - MODULES_WITH_SETTINGS:
         script = getattr(sys.modules["__main__"], "__file__", None) or ""
-        contents.append(text_of((arguments_if_running(script), sorted(reads.items()))))
-    return digest(*hash_process_settings().values(), *contents).hex()
+        inputs.append(text_of((arguments_if_running(script), sorted(live.files_read.items()))))
+    settings = hash_process_settings().values()
+    return [digest(*settings, *code, *inputs).hex() for code in (sources.values(), trees)]

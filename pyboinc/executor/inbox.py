@@ -30,6 +30,8 @@ class Inbox:
         self._changed = threading.Condition()
         self._submissions: list[Submission] = []
         self.expects_more = True
+        self.abandoned: list[tuple[Sequence[FunctionSnapshot], Sequence[Future[Any]]]] = []
+        """The functions and futures of each pool whose workers were terminated."""
 
     def put(self, submissions: Sequence[Submission]) -> None:
         with self._changed:

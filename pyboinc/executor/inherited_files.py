@@ -74,6 +74,13 @@ class LogCapture:
                 os.ftruncate(file.descriptor, offset)
         return writes
 
+    def stop(self) -> None:
+        """Stop capturing, and write to the real files what has not been taken."""
+        writes = self.take()
+        for descriptor in list(self._originals):
+            self.restore(descriptor)
+        write_logs(writes)
+
     def restore(self, descriptor: int) -> None:
         """Stop capturing *descriptor*, so that it refers to the real file again."""
         if descriptor in self._originals:

@@ -1,4 +1,4 @@
-"""The job server: a fork of the user's program that forks an ``Executor``'s jobs, one at a time.
+"""The job server: a fork of the user's program that forks jobs with private files, one at a time.
 
 It takes its orders from a *keeper*, which supervises one worker's jobs (see ``server_pipes.py``).
 Two *lifelines*, pipes whose closing makes the kernel kill a process, leave nothing behind: one
@@ -7,20 +7,21 @@ kills this server when its keeper dies, and the other kills the running job when
 
 from __future__ import annotations
 
-import ctypes
+import multiprocessing.util
 import os
-import re
 import signal
 import sys
 from functools import partial
 from socket import socket
-from typing import Protocol, TextIO
+from typing import Any, Protocol, TextIO
 
 from pyboinc import slave
+from pyboinc.executor.private_files.collisions import watch_for_collisions
 from pyboinc.executor.private_files.private_view import PrivateView, create_private_view
 from pyboinc.slave.posix import memory_used
 from pyboinc.worker import processes, restarts, slave_faults
 from pyboinc.worker.framing import pack
+from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
 from pyboinc.worker.slots import PRINTED_FILES, read_printed
 
@@ -29,19 +30,8 @@ SCRATCH_DIRECTORY = "own"
 
 _NO_RESULT = b"the call ended its process (os._exit, or another program?)\n"
 
-_THREADED_LIBRARY_PATTERN = re.compile(
-    r"/\S*(?:openblas|gomp|iomp|libomp|mkl_rt|blis)\S*\.so\S*$", re.MULTILINE
-)
-_THREAD_COUNT_SETTERS = (
-    "omp_set_num_threads",
-    "MKL_Set_Num_Threads",
-    "bli_thread_set_num_threads",
-    *(
-        f"{prefix}openblas_set_num_threads{suffix}"
-        for prefix in ("", "scipy_")
-        for suffix in ("", "64_", "_64")
-    ),
-)
+_HOOKS: Any = multiprocessing.util
+"""Has the functions that ``multiprocessing`` calls when one of its processes starts or ends."""
 
 is_in_job = False
 """Whether this process is running an ``Executor``'s job."""
@@ -52,7 +42,6 @@ class JobRunner(Protocol):
 
     writable_directories: list[str]
     state_directory: str
-    private_files: bool
 
     def run_job(self, job: slave.Instance, view: PrivateView | None) -> int:
         """Run *job*, and return the exit status; *view* is None if files can't be kept private."""
@@ -62,10 +51,8 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
     """Introduce this process on *connection*, then run jobs until the keeper closes the *pipes*."""
     _prepare_process(pipes, lifeline)
     state = runner.state_directory
-    view = None
-    if runner.private_files:
-        scratch = f"{state}/{SCRATCH_DIRECTORY}"
-        view = create_private_view(runner.writable_directories, [".pyboinc", state], scratch)
+    scratch = f"{state}/{SCRATCH_DIRECTORY}"
+    view = create_private_view(runner.writable_directories, [".pyboinc", state], scratch)
     job_lifeline, job_lifeline_writer = os.pipe()
     connection.sendall(pack((os.getpid(), memory_used())))
     connection.close()
@@ -77,48 +64,54 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
         if os.getppid() != server_pid:  # it died before the lifeline was armed
             return 1
         processes.close_all(pipes.orders, pipes.pids, pipes.statuses, lifeline, job_lifeline_writer)
-        _redirect_output(request.slot)
-        run_job = partial(runner.run_job, begin_job(request.slot, request.max_output), view)
-        restarts.kill_at(request.restart_point, request.slot)
-        return slave_faults.run(run_job, request.fault, request.salt)
+        redirect_output(request.slot)
+        if view is None:
+            watch_for_collisions(scratch)
+        _HOOKS._run_after_forkers()  # gives queues and managers their own threads and connections
+        status = run_request(runner, request, view)
+        run_multiprocessing_finalizers()
+        return status
 
     for request in read_orders(pipes):
+        if view:
+            view.prepare(request.name)
         pid = os.fork()
         if pid == 0:
             processes.exit_after(run_forked_job)
         status, peak_memory = wait_for_slave(pipes, request, pid)
-        if status:
-            os.write(pipes.stderr, read_printed(request.slot))
-            if os.waitstatus_to_exitcode(status) > 1:  # otherwise a traceback or signal says why
-                os.write(pipes.stderr, _NO_RESULT)
-        os.write(pipes.statuses, pack((status, peak_memory)))
+        report_end(pipes, request.slot, status, peak_memory)
         if view:
             view.reset()
 
 
 def _prepare_process(pipes: PipeEnds, lifeline: int) -> None:
-    signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     processes.kill_on_pipe_close(lifeline, os.getpid())
     processes.become_subreaper()
     processes.offer_to_oom_killer()
     processes.empty_stdin()
     os.dup2(pipes.stderr, 2)
-    _use_one_thread()
 
 
-def _use_one_thread() -> None:
-    """Limit each loaded numerical library to one thread, because a fork inherits no others."""
-    with open("/proc/self/maps", encoding="utf-8", errors="replace") as maps:
-        paths = set(_THREADED_LIBRARY_PATTERN.findall(maps.read()))
-    for path in paths:
-        library = ctypes.CDLL(path)
-        for name in _THREAD_COUNT_SETTERS:
-            if hasattr(library, name):
-                getattr(library, name)(1)
-    for name in ("torch", "numba"):
-        if name in sys.modules:
-            sys.modules[name].set_num_threads(1)
+def run_request(runner: JobRunner, request: RunRequest, view: PrivateView | None) -> int:
+    """Run a job in this process, with the faults that *request* asks for."""
+    run_job = partial(runner.run_job, begin_job(request.slot, request.max_output), view)
+    restarts.kill_at(request.restart_point, request.slot)
+    return slave_faults.run(run_job, request.fault, request.salt)
+
+
+def report_end(pipes: PipeEnds, slot: str, wait_status: int, peak_memory: int) -> None:
+    """Tell the keeper how the job in *slot* has ended, and what it printed if it failed."""
+    if wait_status:
+        os.write(pipes.stderr, read_printed(slot))
+        if os.waitstatus_to_exitcode(wait_status) > 1:  # otherwise a traceback or signal says why
+            os.write(pipes.stderr, _NO_RESULT)
+    os.write(pipes.statuses, pack((wait_status, peak_memory)))
+
+
+def run_multiprocessing_finalizers() -> None:
+    """Flush this process's queues and remove its temporary files, before it exits."""
+    _HOOKS._run_finalizers()
 
 
 def begin_job(slot: str, max_output: int) -> slave.Instance:
@@ -130,15 +123,16 @@ def begin_job(slot: str, max_output: int) -> slave.Instance:
     return job
 
 
-def _redirect_output(slot: str) -> None:
+def redirect_output(slot: str) -> None:
     """Redirect stdout and stderr to files, so that the output of two jobs never interleaves."""
     for standard_descriptor, name in enumerate(PRINTED_FILES, start=1):
         flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND
         descriptor = os.open(f"{slot}/{name}", flags, 0o600)
         os.dup2(descriptor, standard_descriptor)
         os.close(descriptor)
-    # A notebook's own streams need a thread, which this fork does not have.
-    sys.stdout, sys.stderr = _open_stream(1), _open_stream(2)
+    if not is_in_job:  # later jobs keep the streams that an initializer may have set
+        # A notebook's own streams need a thread, which this fork does not have.
+        sys.stdout, sys.stderr = _open_stream(1), _open_stream(2)
 
 
 def _open_stream(descriptor: int) -> TextIO:

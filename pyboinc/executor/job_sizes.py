@@ -151,7 +151,8 @@ class LocalJobSizes(JobSizes):
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
         """Return the limits that the user has not set; as in any pool, jobs may use all memory."""
         settings = self._settings
-        defaults = {"memory": float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))}
+        memory = float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES"))
+        defaults = {"memory": memory, "disk": memory}  # a slot holds only output, which is loaded
         if not settings.failure_rate and not settings.fault:  # no faults are injected
             defaults["max_errors"] = self._MAX_ERRORS
         unset = {name: defaults[name] for name in defaults if settings.origin(name) == "default"}

@@ -1,4 +1,4 @@
-"""Executes the calls of one job on this computer, in a fork of the user's program.
+"""Executes the calls of one job on this computer, in a process made from the user's program.
 
 Besides each call's result, the runner records what the call read, printed and wrote.  The program
 uses this record to reproduce the side effects, and to decide in later runs whether the result is
@@ -7,31 +7,43 @@ still valid.
 
 from __future__ import annotations
 
+import io
 import os
+import pickle
 import signal
 import sys
 import traceback
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, field, replace
+from functools import cache, cached_property
 from pathlib import Path
-from typing import Any
+from typing import IO, Any, cast
 
 from pyboinc import slave
 from pyboinc.executor.call_recorder import CallRecorder
 from pyboinc.executor.exceptions import append_advice, error_from_traceback, rebuild_exception
-from pyboinc.executor.pickles import dumps, load_saved_pickle, loads, seal
+from pyboinc.executor.inherited_files import LogCapture
+from pyboinc.executor.pickles import copier, dumps, load_saved_pickle, loads, seal
 from pyboinc.executor.private_files.private_view import PrivateView
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, CallRecord, is_plain, split_callable
 from pyboinc.executor.surroundings import write_surroundings
+from pyboinc.reuse.function_keys import reach
+from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
-from pyboinc.slave.calls.random_generators import generators_in
-from pyboinc.slave.calls.random_streams import Streams, seed_for_call
+from pyboinc.slave.calls.random_generators import GeneratorAdapter, adapt, generators_in
+from pyboinc.slave.calls.random_streams import Streams, seed_for_call, state_digest
+from pyboinc.worker.run_request import RunRequest
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
 
-_MAX_PRINTED_BYTES = 1 << 20
-"""The most output per call and stream that is passed on to the program."""
+_FINISHED_CALLS_FILE = "finished_calls"
+"""The file in a slot with the pickled record of each call that a worker has finished."""
+
+_MAX_SHOWN_BYTES = 1 << 14
+
+_load_once = cache(load_saved_pickle)
 
 
 def writable_directories(job_directory: Path) -> list[str]:
@@ -39,8 +51,18 @@ def writable_directories(job_directory: Path) -> list[str]:
 
 
 @dataclass
+class _ProcessState:
+    """What lasts from job to job in one process, and is shared by the runners of all functions."""
+
+    recorder: CallRecorder | None = None
+    logs: LogCapture | None = None
+    generators: list[tuple[GeneratorAdapter, str]] = field(default_factory=list)
+    """The random generators that the program does not have, with their digests."""
+
+
+@dataclass
 class LocalRunner:
-    """Runs a job: calls *initializer* once, then *function* for each of the job's calls."""
+    """Runs jobs: calls *initializer* once in each process, then *function* for each call."""
 
     function: Callable[..., Any]
     initializer: Callable[[], object] | None
@@ -49,6 +71,8 @@ class LocalRunner:
     state_directory: str
     writable_directories: list[str]
     private_files: bool = True
+    """Whether each job is a fork with private files, rather than one of many in a worker."""
+    process: _ProcessState = field(default_factory=_ProcessState)
 
     counts_named_files_as_read = True
     """Whether a file named in the arguments counts as read even if no read was observed."""
@@ -59,44 +83,131 @@ class LocalRunner:
         """Execute the calls of *job*; *view* keeps their writes private until they are accepted."""
         if view:
             view.begin_job()
-        records = self._execute_calls(job, view)
+        path = f"{job.slot}/{_FINISHED_CALLS_FILE}"
+        with nullcontext() if self.private_files else open(path, "wb") as journal:
+            records = self._execute_calls(job, view, journal)
         slave.set_current(job)  # each call has made itself the current job
         if job.alter_output is not None:  # an injected fault: a wrong result
             alter, job.alter_output = job.alter_output, None
             records = [_alter_result(record, alter) for record in records]
         file_changes = view.take_changes() if view else []
-        are_bare_values = all(record == CallRecord("plain", record.value) for record in records)
-        if are_bare_values and not file_changes:
-            job.return_output(([record.value for record in records], {}))
-        else:
-            job.return_output((seal(self.state_directory, (records, file_changes)), {}))
+        self._return_output(job, records, file_changes)
         return 0
 
-    def _execute_calls(self, job: slave.Instance, view: PrivateView | None) -> list[CallRecord]:
+    def _return_output(self, job: slave.Instance, records: list[CallRecord], changes: Any) -> None:
+        max_bytes = job.max_output * 3 // 4  # leaves room for the encoding
+        are_bare_values = all(record == CallRecord("plain", record.value) for record in records)
+        if are_bare_values and not changes and sum(map(_size_of, records)) < max_bytes // 4:
+            job.return_output(([record.value for record in records], {}))
+            return
+
+        def summary(name: str) -> list[CallRecord]:
+            saved = CallRecord("plain", f"saved in .pyboinc/{name}")
+            are_shown = len(records) * _MAX_SHOWN_BYTES < max_bytes
+            return [
+                CallRecord(each.kind, each.value)
+                if are_shown and _size_of(each) < _MAX_SHOWN_BYTES // 4
+                else saved
+                for each in records
+            ]
+
+        job.return_output((seal(self.state_directory, (records, changes), max_bytes, summary), {}))
+
+    def return_finished_calls(self, request: RunRequest) -> bool:
+        """Write an output for a worker that died; return False if it had finished no call.
+
+        Those calls have changed real files, so they must not run again.
+        """
+        records: list[CallRecord] = []
+        with suppress(OSError, EOFError, pickle.UnpicklingError):  # the last record may be torn
+            file = io.BytesIO(Path(request.slot, _FINISHED_CALLS_FILE).read_bytes())
+            while True:
+                records.append(pickle.load(file))
+        with suppress(OSError):
+            if records:
+                job = slave.Instance(request.slot, slave.ModuleRegistry(()), request.max_output)
+                self._return_output(job, records, [])
+                return True
+        return False
+
+    def pickle_function(self) -> bytes:
+        """Serialize the function for :meth:`with_function` in another process."""
+        return dumps((self.function, self.random_streams.digests))
+
+    def without_function(self) -> LocalRunner:
+        """Return the part of this runner that a spawned worker gets when it starts."""
+        return replace(self, function=cast(Any, None), random_streams=cast(Any, None))
+
+    def with_function(self, pickled: bytes) -> LocalRunner:
+        """Return a runner for another function in this process."""
+        function, digests = loads(pickled)
+        named: dict[str, Any] = {}
+        if digests.keys() - Streams({}).digests.keys():  # the function has generators of its own
+            known = {id(adapter.generator) for adapter, _ in self.process.generators}
+            for name, item in reach(function, self.initializer).generators.items():
+                program_name = name.replace("__mp_main__", "__main__")
+                if id(item) not in known and program_name in digests:
+                    named[program_name] = item
+                elif id(item) not in known:
+                    self.process.generators.append((adapt(item), state_digest(item)))
+        streams = Streams(named)
+        streams.digests.update({name: digests[name] for name in digests.keys() & streams.digests})
+        return replace(self, function=function, random_streams=streams)
+
+    def _begin_process(self, view: PrivateView | None) -> CallRecorder:
+        """Start to record, and call the initializer; this is done once in each process."""
+        recorder = CallRecorder(os.path.dirname(self.state_directory), view)
+        self.process.logs = view.logs if view else None
+        if not self.private_files:  # a reused call must write to the program's open files again
+            self.process.logs = logs = LogCapture()
+            logs.start()
+            for event in ("fcntl.flock", "fcntl.lockf"):
+                recorder.audit_hooks[event] = lambda descriptor, *_: logs.restore(descriptor)
+        recorder.install()
+        if self.initializer is not None:
+            modules = {name for name in list(sys.modules) if is_users_module(name)}
+            self.random_streams.run_initializer(self.initializer, modules)
+            recorder.end_initializer()
+        return recorder
+
+    def end_process(self) -> None:
+        """Let the exit handlers of a worker write to the program's open files."""
+        if self.process.logs:
+            self.process.logs.stop()
+
+    @cached_property
+    def _copy_function(self) -> Callable[[], Any]:
+        """Gives each call of a worker its own copy of a partial's data, as Python's pools do."""
+        return (lambda: self.function) if self.private_files else copier(self.function)
+
+    def _execute_calls(
+        self, job: slave.Instance, view: PrivateView | None, journal: IO[bytes] | None
+    ) -> list[CallRecord]:
         """Execute calls until none is left, the output is half full, or one writes a file."""
         keys, job_input = job.get_input()
         calls, _ = calls_and_attachments(job_input)
-        recorder = CallRecorder(os.path.dirname(self.state_directory), view)
-        recorder.install()
-        if self.initializer is not None:
-            self.initializer()
+        self.random_streams.local_generators = self.process.generators
+        recorder = self.process.recorder = self.process.recorder or self._begin_process(view)
+        logs = self.process.logs
         records: list[CallRecord] = []
         output_bytes = 0
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
             slave.set_current(CallInstance(job, position, len(calls)))  # for progress reports
             self.random_streams.begin(key)
             kind, value = self._execute_call(content, key, recorder)
-            printed, logged = self._take_printed(), view.logs.take() if view else {}
+            printed, logged = self._take_printed(), logs.take() if logs else {}
             seeds = self.random_streams.used_seeds()
             records.append(CallRecord(kind, value, recorder.end_call(), seeds, printed, logged))
             if len(calls) > 1:
                 job.fraction_done((position + 1) / len(calls))
-            output_bytes += len(value) if type(value) is bytes else PLAIN_VALUE_BYTES
-            output_bytes += sum(map(len, logged.values()))
+            output_bytes += _size_of(records[-1])
             # Ending the job after a write attributes all written files to its last call.
             has_written = view is not None and view.has_written()
             if has_written or output_bytes > job.max_output // 2 or self.was_interrupted:
                 break
+            if journal is not None and len(records) < len(calls):
+                journal.write(pickle.dumps(records[-1]))
+                journal.flush()
         return records
 
     def _execute_call(self, content: Any, key: bytes, recorder: CallRecorder) -> tuple[Any, Any]:
@@ -104,9 +215,10 @@ class LocalRunner:
             if type(content) is bytes:
                 function, arguments, keywords = self._unpickle_call(content, key)
             else:
-                function, arguments, keywords = self.function, content, {}
+                function, arguments, keywords = self._copy_function(), content, {}
+            recorder.begin_call(function)
             if self.counts_named_files_as_read:
-                recorder.watch_arguments([*arguments, *keywords.values()])
+                recorder.watch_arguments([function, *arguments, *keywords.values()])
             result = function(*arguments, **keywords)
             if is_plain(result):
                 return "plain", result
@@ -118,7 +230,8 @@ class LocalRunner:
     def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Any, Any, Any]:
         """Return a call's function and arguments; reseed generators that other calls also got."""
         function_path, arguments, keywords, generator_states = loads(content)
-        function = load_saved_pickle(function_path) if function_path else self.function
+        load = _load_once if self.private_files else load_saved_pickle
+        function = load(function_path) if function_path else self._copy_function()
         if generator_states:
             generators = generators_in((function, arguments, keywords))
             for generator, state in zip(generators, generator_states, strict=True):
@@ -155,15 +268,18 @@ class _TrialTimeout(BaseException):
 
 def _take_text(descriptor: int, stream: Any) -> str:
     stream.flush()
-    size = os.fstat(descriptor).st_size
-    if not size:
+    if not os.fstat(descriptor).st_size:
         return ""
     with open(f"/proc/self/fd/{descriptor}", "rb") as file:  # *descriptor* is write-only
-        text = file.read(_MAX_PRINTED_BYTES).decode("utf-8", "replace")
+        text = file.read().decode("utf-8", "replace")
     os.ftruncate(descriptor, 0)
-    if size > _MAX_PRINTED_BYTES:
-        text += f"\n[... {size - _MAX_PRINTED_BYTES:,} bytes left out ...]\n"
     return text
+
+
+def _size_of(record: CallRecord) -> int:
+    """Estimate the bytes that a call adds to an output."""
+    size = len(record.value) if isinstance(record.value, str | bytes) else PLAIN_VALUE_BYTES
+    return size + sum(map(len, record.printed)) + sum(map(len, record.logged.values()))
 
 
 def _alter_result(record: CallRecord, alter: Callable[[Any], Any]) -> CallRecord:

@@ -12,6 +12,7 @@ import sys
 from dataclasses import dataclass, field, replace
 from typing import Any, cast
 
+from pyboinc import disk
 from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.local import LocalBackend
 from pyboinc.config.limits import limit_message
@@ -20,8 +21,11 @@ from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.inherited_files import write_logs
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local_runner import writable_directories
+from pyboinc.executor.private_files.collisions import find_collision, forget_collision
 from pyboinc.executor.private_files.files_in_place import ChangeApplier
+from pyboinc.executor.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.program_calls import Call, CallRecord
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
@@ -41,6 +45,7 @@ class _PendingJob:
     """The calls that the program is waiting for, by position in the job."""
     timeout_failure: Failure | None = None
     """Set if the job was cancelled because it kept timing out."""
+    was_held_back: bool = False
 
 
 class PendingJobs:
@@ -54,7 +59,12 @@ class PendingJobs:
         self._files = ChangeApplier(
             writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
         )
+        self._scratch = directory.state / SCRATCH_DIRECTORY
         self._jobs: dict[int, _PendingJob] = {}
+        self._undecided_jobs: dict[int, tuple[_PendingJob, JobOutput, int]] = {}
+        """Jobs held back until a later one shows whether they wrote mere scratch files.  Each has
+        its output, and the last sequence that may have overlapped with it."""
+        self._serial_queues: set[CallQueue] = set()
         self._failed_jobs: set[int] = set()
         self._outputs: dict[int, JobOutput] = {}
         """The outputs of finished jobs; emptied if all their results were delivered."""
@@ -67,6 +77,33 @@ class PendingJobs:
 
     def add(self, sequence: int, queue: CallQueue, calls: list[Call]) -> None:
         self._jobs[sequence] = _PendingJob(queue, dict(enumerate(calls)))
+
+    def may_start(self, queue: CallQueue) -> bool:
+        """Whether *queue* may get another job; after a conflict it has one at a time."""
+        return queue not in self._serial_queues or not self._has_job(queue)
+
+    def _has_job(self, queue: CallQueue) -> bool:
+        return any(job.queue is queue for job in self._jobs.values())
+
+    def recover_files(self) -> None:
+        """Apply what the jobs of a killed run wrote, and remove what else it left."""
+        last_attempts = {job.sequence: job for job in find_unfinished(self._scratch, True)}
+        for job in last_attempts.values():
+            if self.earlier.read_output(job.sequence) is None:
+                self._files.apply_unfinished(job, will_be_redone=True)
+            job.forget()
+        forget_collision(self._scratch)
+        if (
+            not self._directory.collect_arrivals()
+        ):  # unhandled outputs may still need files in there
+            disk.remove_tree(self._scratch)
+
+    def abandon(self, queue: CallQueue) -> None:
+        """Cancel the jobs of *queue*; their outcomes are not delivered."""
+        sequences = [sequence for sequence, job in self._jobs.items() if job.queue is queue]
+        for sequence in sequences:
+            self._jobs[sequence].calls.clear()
+        self._batch.backend.withdraw(sequences)
 
     # Reusing earlier jobs.
 
@@ -120,33 +157,79 @@ class PendingJobs:
         index = self._directory.program.call_of(sequence)
         assert index is not None
         if arrival.kind != OUTPUT:
+            queue = self._jobs[sequence].queue
             self._split_or_fail(sequence, replace(outcome, index=index))
+            self._decide_jobs(queue, sequence)
             return
         job, call_count = self._jobs[sequence], len(outcome.results)
         # The program may yet ask for the other calls of an earlier job.
         are_all_awaited = all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
         self._deliver_output(sequence, outcome)  # before measuring: the program may be waiting
+        self._decide_jobs(job.queue, sequence)
+        if path := find_collision(self._scratch):
+            self._batch.warn_once(
+                f"calls overwrite {path} at the same time, and this system has no private files "
+                "(see pyboinc doctor): results may be wrong; give each call its own file name"
+            )
         name, _, _extension = arrival.file.rpartition(".")
         details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         job.queue.call_time.record_job(details, call_count)
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         job = self._jobs.pop(sequence)
-        calls = job.calls.values()
-        if output.file_changes and not any(call.is_spot_check for call in calls):
-            is_reused = any(call.is_reused for call in calls)
-            if not self._files.try_apply(str(sequence), output.file_changes, is_reused):
-                for call in calls:  # their files are outdated
-                    call.is_reused = False
-                    job.queue.waiting.append(call)
-                return
+        if output.file_changes and not self._apply_files(sequence, job, output):
+            return
         for position, call in job.calls.items():
             if position < len(output.results):
                 self._deliver_result(job.queue, call, output, position)
             else:  # the job ended before this call, so its next job must be smaller
                 call.max_calls_in_job = len(output.results) or call.max_calls_in_job
                 self._retry(job.queue, call)
+
+    def _apply_files(self, sequence: int, job: _PendingJob, output: JobOutput) -> bool:
+        """Apply the files that *job* wrote; return False if it is held back or redone instead."""
+        calls, queue = job.calls.values(), job.queue
+        if any(call.is_spot_check for call in calls):
+            return True
+        is_reused = any(call.is_reused for call in calls)
+        conflict = self._files.find_conflict(str(sequence), output.file_changes, is_reused)
+        if conflict is None:
+            if self._files.try_apply(str(sequence), output.file_changes, is_reused):
+                return True
+        elif conflict.is_certain:
+            if queue not in self._serial_queues:
+                self._serial_queues.add(queue)
+                self._batch.warn_once(
+                    f"calls of {queue.name}() update {conflict.name} at the same time, so one is "
+                    "redone and the rest run one at a time; to share real files, use "
+                    "ProcessPoolExecutor"
+                )
+        elif not is_reused and not job.was_held_back:
+            job.was_held_back = True
+            self._undecided_jobs[sequence] = job, output, max([sequence, *self._jobs])
+            return False
+        for call in reversed(calls):
+            if call.is_reused and conflict:  # an earlier run may have redone it already
+                self._retry(queue, call)
+            else:
+                call.is_reused = False
+                queue.waiting.appendleft(call)
+        return False
+
+    def _decide_jobs(self, queue: CallQueue, finished: int) -> None:
+        """Deliver or redo each held-back job once a later one has *finished*, or none will."""
+        for sequence, (job, output, last_overlapping) in list(self._undecided_jobs.items()):
+            if job.queue is queue and (finished > last_overlapping or not self._expects_job(queue)):
+                del self._undecided_jobs[sequence]
+                self._jobs[sequence] = job
+                self._deliver_output(sequence, output)
+
+    def _expects_job(self, queue: CallQueue) -> bool:
+        if self._has_job(queue):
+            return True
+        # Once a call is started, the program cannot cancel it.
+        return any(not call.future.done() and call.start() for call in queue.waiting)
 
     def _deliver_result(
         self, queue: CallQueue, call: Call, output: JobOutput, position: int
@@ -165,9 +248,15 @@ class PendingJobs:
 
     def _judge_spot_check(self, queue: CallQueue, output: JobOutput | None, position: int) -> None:
         is_trusted = queue.matcher.judge(output, position)
-        if is_trusted is not None:
-            queue.new_calls += queue.matcher.end_check()
-        if is_trusted is False:
+        call, *others = queue.matcher.end_check()
+        queue.new_calls += others
+        # A call that has changed real files must not run twice.  Private files were discarded.
+        if output and not output.file_changes and (output.real_writes(position) or not is_trusted):
+            if call.start():
+                self._deliver_result(queue, call, output, position)
+        else:
+            queue.new_calls.insert(0, call)
+        if not is_trusted:
             name = queue.name
             self._batch.tell(f"{name}() is computed anew: it gives another result than before")
 
@@ -188,10 +277,21 @@ class PendingJobs:
             elif call.is_spot_check:
                 self._judge_spot_check(job.queue, None, 0)
             else:
+                self._keep_files_of(sequence)
                 cause = group_by_cause([failure])[0].text
                 replay = f"{failure.replay}{directory_suffix(self._directory.path)}"
                 text = f"{job.queue.name}() failed: {cause} (try it here: {replay})"
                 call.future.set_exception(JobsFailed(text, (failure,)))
+
+    def _keep_files_of(self, sequence: int) -> None:
+        """Apply what the last attempt at a failed job wrote."""
+        attempts = [
+            job for job in find_unfinished(self._scratch, False) if job.sequence == sequence
+        ]
+        if attempts:
+            self._files.apply_unfinished(attempts[-1], will_be_redone=False)
+        for attempt in attempts:
+            attempt.forget()
 
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""

@@ -10,11 +10,13 @@ from __future__ import annotations
 import hmac
 import io
 import marshal
+import mmap
+import os
 import pickle
 import secrets
 import sys
 import types
-from functools import cache
+from collections.abc import Callable
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -24,10 +26,14 @@ from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
 from pyboinc.reuse.object_keys import closure_of
+from pyboinc.reuse.stand_ins import is_shared_memory
+from pyboinc.slave.calls.random_generators import is_generator
+from pyboinc.worker.processes import open_file_in_memory
 
 _PROTOCOL = 5
 _KEY_FILE = "key"
 _LARGE_ARRAY_BYTES = 1 << 14
+_MAPPED_ARRAY_BYTES = 1 << 20
 
 
 def dumps(value: Any, array_directory: str | None = None) -> bytes:
@@ -51,8 +57,16 @@ def create_secret_key(state_directory: Path) -> None:
         disk.publish(state_directory / _KEY_FILE, secrets.token_bytes(32))
 
 
-def seal(state_directory: str, value: Any) -> bytes:
+def seal(state_directory: str, value: Any, max_bytes: int, summary: Callable[[str], Any]) -> bytes:
+    """Pickle and sign the pair *value*.
+
+    If that needs more than *max_bytes*, it is saved to a file.  The pair that is then signed is the
+    *summary* for that file's name, which commands display, and the name.
+    """
     data = dumps(value)
+    if len(data) > max_bytes:
+        name = os.path.relpath(save_pickle(data, f"{state_directory}/parts"), state_directory)
+        data = dumps((summary(name), name))
     return PICKLE_MARK + _signature(state_directory, data) + data
 
 
@@ -61,6 +75,14 @@ def unseal(state_directory: str, data: bytes) -> Any:
     actual_seal, pickled = data[:SEAL_BYTES], data[SEAL_BYTES:]
     if not hmac.compare_digest(actual_seal, PICKLE_MARK + _signature(state_directory, pickled)):
         raise RejectedResult("it was not written by a job of this program")
+    value = loads(pickled)
+    if type(value[1]) is not str:
+        return value
+    path = Path(state_directory, value[1])
+    pickled = path.read_bytes() if path.is_file() else b""
+    if sha256(pickled).hexdigest() != path.name:
+        path.unlink(missing_ok=True)  # so that the job can save it again
+        raise RejectedResult(f"its results in {path} are missing or damaged")
     return loads(pickled)
 
 
@@ -114,9 +136,56 @@ def save_pickle(data: bytes, directory: str) -> str:
     return str(path)
 
 
-@cache
 def load_saved_pickle(path: str) -> Any:
-    return pickle.loads(Path(path).read_bytes())
+    return loads(Path(path).read_bytes())
+
+
+def copier(function: Any) -> Callable[[], Any]:
+    """Return a callable that makes copies of *function* and the data that is bound to it.
+
+    The copies share code, random generators and shared memory.  If some other part can't be
+    pickled, *function* itself is returned each time.
+    """
+    shared: list[Any] = []
+    descriptor = -1
+    spans: list[slice] = []
+
+    def is_in_band(buffer: pickle.PickleBuffer) -> bool:
+        """Put large arrays into a file, of which a copy-on-write mapping is nearly free."""
+        nonlocal descriptor
+        if buffer.raw().nbytes < _MAPPED_ARRAY_BYTES:
+            return True
+        descriptor = descriptor if spans else open_file_in_memory("arrays")
+        with open(descriptor, "wb", closefd=False) as file:
+            start = file.seek(-(-file.tell() // mmap.PAGESIZE) * mmap.PAGESIZE)  # aligned
+            spans.append(slice(start, start + file.write(buffer.raw())))
+        return False
+
+    class Pickler(pickle.Pickler):
+        def persistent_id(self, value: Any) -> int | None:
+            is_code = isinstance(value, types.FunctionType | types.ModuleType | type)
+            if not (is_code or is_generator(value) or is_shared_memory(value)):
+                return None
+            shared.append(value)
+            return len(shared) - 1
+
+    class Unpickler(pickle.Unpickler):
+        def persistent_load(self, index: int) -> Any:
+            return shared[index]
+
+    def load() -> Any:
+        arrays = memoryview(mmap.mmap(descriptor, 0, access=mmap.ACCESS_COPY) if spans else b"")
+        return Unpickler(io.BytesIO(data), buffers=[arrays[span] for span in spans]).load()
+
+    try:
+        file = io.BytesIO()
+        Pickler(file, _PROTOCOL, buffer_callback=is_in_band).dump(function)
+        data = file.getvalue()
+        if load() is not function:
+            return load
+    except Exception:  # noqa: BLE001  # pickling the user's objects may raise anything
+        pass
+    return lambda: function
 
 
 class _ArraySavingPickler(_Pickler):

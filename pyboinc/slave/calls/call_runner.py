@@ -40,6 +40,7 @@ from .call_results import CallResults
 from .random_generators import generators_in
 from .random_streams import seed_for_call
 from .script import ImportedProgram
+from .unsent_files import UnsentFiles
 
 Call = Union[Tuple[Any, ...], bytes]
 
@@ -58,6 +59,8 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     """
     os.environ.setdefault(IN_SLOT, job.slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
+    unsent = UnsentFiles(program.manifest["local_files"], program.directory)
+    unsent.install()
     program.import_modules()  # first, because the pickles refer to these modules
     reader = VariableReader(program.directory)
     function, initializer = reader.load_and_assign(read_bytes(f"{archive}/{VARIABLES_FILE}"))
@@ -73,7 +76,8 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     working_directory = os.getcwd()
     files_before = files_in(working_directory)
     if initializer is not None:
-        initializer()
+        with unsent.checking():
+            streams.run_initializer(initializer, program.module_names)
     # In a trial run, an audit hook records what these two see, to compare it with the submitter.
     sys.audit("pyboinc.function", function, initializer)
     for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
@@ -82,7 +86,9 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
         try:
             own_function, args, kwargs = decoder.decode_call(call, key)
             # The function comes with the call, or with the archive, or as the first argument.
-            results.add_result((own_function or function or _call_first_argument)(*args, **kwargs))
+            with unsent.checking():
+                result = (own_function or function or _call_first_argument)(*args, **kwargs)
+            results.add_result(result)
         except _HOST_ERRORS:
             raise
         except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool

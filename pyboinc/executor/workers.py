@@ -1,0 +1,230 @@
+"""Runs a pool's local jobs in long-lived ``multiprocessing`` processes, on the real file system.
+
+The *copy* of the program (``program_copy.py``) starts these workers, and passes them the jobs that
+*keepers* order (``server_pipes.py``).  A keeper enforces one job's limits at a time, and exits when
+the pool is idle.  Workers belong to the pool: any of them runs any of its functions for any keeper.
+"""
+
+from __future__ import annotations
+
+import multiprocessing
+import os
+import resource
+import signal
+import sys
+import traceback
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from multiprocessing.connection import Connection
+from typing import Any, NamedTuple
+
+from pyboinc.executor import job_server
+from pyboinc.executor.local_runner import LocalRunner
+from pyboinc.slave.posix import memory_used
+from pyboinc.worker import processes, slave_faults
+from pyboinc.worker.framing import Receiver, pack
+from pyboinc.worker.run_request import RunRequest
+from pyboinc.worker.server_pipes import PipeEnds
+
+_FAILED = 1 << 8
+"""The wait status of a process that exits with 1."""
+
+
+class WorkerOptions(NamedTuple):
+    """How a pool starts and replaces its workers; without a *context* they are forked."""
+
+    context: Any = None
+    max_workers: int | None = None
+    max_jobs_per_worker: int | None = None
+
+    @property
+    def forks(self) -> bool:
+        return self.context is None or self.context.get_start_method() == "fork"
+
+
+class _Order(NamedTuple):
+    request: RunRequest
+    keeper: PipeEnds
+
+
+class _Worker:
+    """A running worker process, and the order that it is executing, if any."""
+
+    def __init__(self, runner: LocalRunner, options: WorkerOptions, first_archive: str) -> None:
+        context = options.context or multiprocessing.get_context("fork")
+        self.connection, worker_end = multiprocessing.Pipe()
+        self.archives = {first_archive} if options.forks else set()
+        """The archives whose functions the worker has."""
+        self.order: _Order | None = None
+        self.jobs_left = options.max_jobs_per_worker or sys.maxsize
+        # Locks and queues in `initargs` can be pickled only as arguments of a Process.
+        inherited = runner if options.forks else runner.without_function()
+        self.process: Any = context.Process(target=_work, args=(worker_end, inherited, first_archive))
+        with worker_end:
+            self.process.start()
+
+    def retire(self) -> None:
+        """Ask the process to run its exit handlers and exit."""
+        self.jobs_left = 0
+        with suppress(OSError):  # it has died
+            self.connection.send(None)
+
+    def send_signal(self, number: int) -> None:
+        with suppress(ProcessLookupError):
+            processes.signal_group(self.process.pid, number)
+
+
+class Workers:
+    """The workers of one pool, whose first function is that of *runner*, in *first_archive*."""
+
+    def __init__(self, runner: LocalRunner, options: WorkerOptions, first_archive: str) -> None:
+        self.functions: dict[str, bytes] = {}
+        """The functions that workers do not inherit, pickled, by archive."""
+        self._runner = runner
+        self._start_worker = partial(_Worker, runner, options, first_archive)
+        self._max_workers = options.max_workers or sys.maxsize
+        self._shared_memory = memory_used() if options.forks else 0
+        self._workers: list[_Worker] = []
+        self._keepers: dict[PipeEnds, Receiver] = {}
+        self._waiting: deque[_Order] = deque()
+
+    def add_keeper(self, pipes: PipeEnds) -> bytes:
+        """Accept orders on *pipes*; return the greeting that the keeper waits for."""
+        self._keepers[pipes] = Receiver()
+        return pack((os.getpid(), self._shared_memory))
+
+    def handlers(self) -> dict[Any, Callable[[], object]]:
+        """Return what to call when each descriptor is readable; :meth:`update` must follow."""
+        handlers: dict[Any, Callable[[], object]] = {}
+        for worker in self._workers:
+            if not worker.connection.closed:
+                handlers[worker.connection] = partial(self._read_reply, worker)
+            handlers[worker.process.sentinel] = partial(worker.process.join, 0)
+        return handlers | {
+            pipes.orders: partial(self._read_order, pipes) for pipes in self._keepers
+        }
+
+    def update(self) -> None:
+        """Clean up after processes that have ended, and start the jobs that have a worker."""
+        for worker in [worker for worker in self._workers if worker.process.exitcode is not None]:
+            self._remove(worker)
+        _reap_children_except({worker.process.pid for worker in self._workers})
+        while self._waiting and sum(bool(each.order) for each in self._workers) < self._max_workers:
+            order = self._waiting.popleft()
+            try:
+                self._start_job(order)
+            except Exception:  # noqa: BLE001  # pickling the user's objects may raise anything
+                with suppress(BrokenPipeError):
+                    os.write(order.keeper.pids, b"0\n")
+                    os.write(order.keeper.stderr, traceback.format_exc(limit=-3).encode())
+                    os.write(order.keeper.statuses, pack((_FAILED, 0)))
+
+    def stop(self, signal_number: int | None) -> None:
+        """Wait for all workers to exit, after sending them a signal if one is given."""
+        for worker in self._workers:
+            if signal_number or worker.order:  # nobody waits for that job
+                worker.send_signal(signal_number or signal.SIGKILL)
+            worker.retire()
+        for worker in self._workers:
+            worker.process.join()
+
+    def _read_order(self, keeper: PipeEnds) -> None:
+        if data := os.read(keeper.orders, 1 << 16):
+            requests = self._keepers[keeper].unpack(data)
+            self._waiting += [_Order(RunRequest(**fields), keeper) for fields in requests]
+            return
+        del self._keepers[keeper]
+        processes.close_all(*keeper)
+        self._waiting = deque(order for order in self._waiting if order.keeper is not keeper)
+        for worker in self._workers:
+            if worker.order and worker.order.keeper is keeper:  # no job runs unsupervised
+                worker.order, worker.jobs_left = None, 0
+                worker.send_signal(signal.SIGKILL)
+
+    def _start_job(self, order: _Order) -> None:
+        worker = next((each for each in self._workers if each.jobs_left and not each.order), None)
+        if worker is None:
+            worker = self._start_worker()
+            self._workers.append(worker)
+        archive = order.request.program_directory
+        function = None
+        if archive not in worker.archives:
+            function = self.functions.get(archive) or self._runner.pickle_function()
+            worker.archives.add(archive)
+        worker.order = order
+        with suppress(OSError):  # the death of the keeper or the worker is handled when it is seen
+            os.write(order.keeper.pids, b"%d\n" % worker.process.pid)
+            worker.connection.send((order.request, function))
+            if order.request.suspended:
+                slave_faults.suspend(worker.process.pid)
+
+    def _read_reply(self, worker: _Worker) -> None:
+        try:
+            peak_kilobytes = worker.connection.recv()
+        except (EOFError, OSError):  # the process is ending
+            worker.connection.close()
+            worker.jobs_left = 0
+            return
+        order, worker.order = worker.order, None
+        if order is None:
+            return
+        worker.jobs_left -= 1
+        # A process's peak never falls, so it would be held against the following jobs too.
+        if (
+            not worker.jobs_left
+            or peak_kilobytes * 1024 - self._shared_memory > order.request.memory
+        ):
+            worker.retire()
+        with suppress(BrokenPipeError):
+            job_server.report_end(order.keeper, order.request.slot, 0, peak_kilobytes)
+
+    def _remove(self, worker: _Worker) -> None:
+        self._workers.remove(worker)
+        code = worker.process.exitcode
+        with suppress(ProcessLookupError):
+            os.killpg(worker.process.pid, signal.SIGKILL)  # the programs that its calls started
+        worker.connection.close()
+        worker.process.close()
+        if worker.order:
+            request, keeper = worker.order
+            status = -code if code < 0 else code << 8
+            # An injected restart repeats the whole job, as on a volunteer's computer.
+            if not request.restart_point and self._runner.return_finished_calls(request):
+                status = 0
+            with suppress(BrokenPipeError):
+                job_server.report_end(keeper, request.slot, status, 0)
+
+
+def _reap_children_except(pids: set[int]) -> None:
+    """Reap the job servers and the adopted orphans that have exited."""
+    with suppress(ChildProcessError):
+        options = os.WEXITED | os.WNOHANG | os.WNOWAIT
+        while (child := os.waitid(os.P_ALL, 0, options)) and child.si_pid not in pids:
+            os.waitpid(child.si_pid, 0)
+
+
+def _work(connection: Connection, first_runner: LocalRunner, first_archive: str) -> None:
+    """In a worker: run the jobs that arrive on *connection*, until None does."""
+    os.setpgid(0, 0)
+    copy = multiprocessing.parent_process()
+    assert copy is not None
+    processes.kill_on_pipe_close(copy.sentinel, os.getpid(), whole_group=True)
+    if not copy.is_alive():  # it died before the lifeline was armed
+        return
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    processes.offer_to_oom_killer()
+    stdout, stderr = os.dup(1), os.dup(2)
+    runners = {first_archive: first_runner}
+    while message := connection.recv():
+        request, function = message
+        job_server.redirect_output(request.slot)
+        if function is not None:
+            runners[request.program_directory] = first_runner.with_function(function)
+        job_server.run_request(runners[request.program_directory], request, view=None)
+        processes.flush_streams()
+        os.dup2(stdout, 1)  # for threads and exit handlers: the slot goes to another job
+        os.dup2(stderr, 2)
+        connection.send(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
+    first_runner.end_process()

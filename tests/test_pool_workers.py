@@ -1,0 +1,326 @@
+"""The local workers of ``ProcessPoolExecutor``: long-lived processes of ``multiprocessing``."""
+
+from __future__ import annotations
+
+import os
+import sys
+import threading
+from functools import partial
+from pathlib import Path
+
+import numpy
+import pytest
+from masters import Place, Run
+
+from pyboinc.errors import RejectedResult
+from pyboinc.executor.pickles import copier, create_secret_key, seal, unseal
+
+HEADER = """
+import multiprocessing, os, sys, threading
+from functools import partial
+from pyboinc import Executor, ProcessPoolExecutor
+"""
+
+
+def place_with(tmp_path: Path, script: str) -> Place:
+    return Place(tmp_path / "job", {"fit.py": HEADER + script})
+
+
+def run(place: Place, *arguments: str) -> Run:
+    environ = {"PYBOINC_BACKEND": "local", "PYBOINC_WORKERS": "2"}
+    return place.run(command=[sys.executable, "fit.py", *arguments], environ=environ)
+
+
+def lines_of(place: Place, *arguments: str) -> list[str]:
+    ran = run(place, *arguments)
+    assert ran.code == 0, ran
+    return ran.stdout.splitlines()
+
+
+SHARED_BY_FUNCTIONS = """
+import random
+from multiprocessing.util import Finalize
+
+rng = random.Random(1)
+
+def begin(starts, events):
+    global seen
+    seen = []
+    with starts.get_lock():
+        starts.value += 1
+    Finalize(None, events.put, ["exited"], exitpriority=100)
+
+def remember(item):
+    seen.append(item)
+    return multiprocessing.current_process().name
+
+def recall(_):
+    return len(seen), rng.random()
+
+if __name__ == "__main__":
+    context = multiprocessing.get_context(sys.argv[1])
+    starts, events = context.Value("i"), context.Queue()
+    with ProcessPoolExecutor(1, context, begin, (starts, events)) as pool:
+        print(*set(pool.map(remember, range(5))))
+        counts, draws = zip(*pool.map(recall, range(3)))
+        print(*counts, len(set(draws)))
+    print(starts.value, events.get_nowait())
+"""
+
+
+@pytest.mark.parametrize("name", ["Fork", "Spawn", "ForkServer"])
+def test_worker_serves_all_functions_until_shutdown(tmp_path: Path, name: str) -> None:
+    place = place_with(tmp_path, SHARED_BY_FUNCTIONS)
+    assert lines_of(place, name.lower()) == [f"{name}Process-1", "5 5 5 3", "1 exited"]
+    place.wait_for_processes()
+
+
+CHANGED_VARIABLE = """
+from concurrent.futures import ThreadPoolExecutor
+
+rate, lock, threads = 1, threading.Lock(), ThreadPoolExecutor(1)
+
+def first(x):
+    with lock:
+        return threads.submit(abs, rate * x).result()
+
+def second(x):
+    return rate * x
+
+def nested(x):
+    with ProcessPoolExecutor(1, multiprocessing.get_context("fork")) as pool:
+        return pool.submit(second, x).result()
+
+first(0)
+with ProcessPoolExecutor(1) as pool:
+    with lock:
+        print(pool.submit(first, 2).result())
+    rate = 10
+    print(pool.submit(second, 2).result(), pool.submit(nested, 3).result())
+    buffered = pool.map(second, [4, 5], buffersize=2)
+print(*buffered)
+"""
+
+
+def test_function_sees_the_program_as_at_its_first_call(tmp_path: Path) -> None:
+    """Its locks are free there, and its thread pools work."""
+    assert lines_of(place_with(tmp_path, CHANGED_VARIABLE)) == ["2", "20 30", "40 50"]
+
+
+RECYCLED = """
+from collections import Counter
+
+def pid(_):
+    return os.getpid()
+
+with ProcessPoolExecutor(1, max_tasks_per_child=2) as pool:
+    print(*Counter(pool.map(pid, range(6))).values())
+    print(*Counter(pool.map(pid, range(12), chunksize=3)).values())
+"""
+
+
+def test_worker_is_replaced_after_max_tasks(tmp_path: Path) -> None:
+    assert lines_of(place_with(tmp_path, RECYCLED)) == ["2 2 2", "6 6"]
+
+
+INITIALIZER_GENERATOR = """
+import random
+
+def begin():
+    global rng
+    rng = random.Random(7)
+
+def draw(_):
+    return rng.random()
+
+with ProcessPoolExecutor(2, initializer=begin) as pool:
+    print(*pool.map(draw, range(int(sys.argv[1]))), sep="\\n")
+"""
+
+
+def test_generator_of_initializer_has_a_stream_per_call(tmp_path: Path) -> None:
+    place = place_with(tmp_path, INITIALIZER_GENERATOR)
+    first, resumed = lines_of(place, "4"), lines_of(place, "8")
+    assert (resumed[:4], len(set(resumed))) == (first, 8)
+
+
+LARGE = """
+def repeat(data, count):
+    print("x" * count)
+    return data * count
+
+with ProcessPoolExecutor(1, max_output="100kB") as pool:
+    print(len(pool.submit(repeat, b"ab", 2_000_000).result()))
+"""
+
+
+def test_results_and_output_of_any_size_are_delivered_and_reused(tmp_path: Path) -> None:
+    place = place_with(tmp_path, LARGE)
+    assert lines_of(place) == ["x" * 2_000_000, "4000000"]
+    again = run(place)
+    assert again.stdout.split() == ["x" * 2_000_000, "4000000"]
+    assert "earlier run" in again.stderr
+
+
+def test_damaged_large_result_is_rejected(tmp_path: Path) -> None:
+    create_secret_key(tmp_path)
+    sealed = seal(str(tmp_path), (bytes(1000), []), 100, str)
+    assert unseal(str(tmp_path), sealed) == (bytes(1000), [])
+    (saved,) = (tmp_path / "parts").iterdir()
+    saved.write_bytes(b"damaged")
+    with pytest.raises(RejectedResult, match="missing or damaged"):
+        unseal(str(tmp_path), sealed)
+    assert not saved.exists()
+
+
+BAD_CALLS = """
+def call(what):
+    with open("calls.txt", "a") as file:
+        print(what, file=file)
+    if what == "exit":
+        os._exit(4)
+    if what == "memory":
+        return len(bytearray(300 << 20))
+    return (each for each in what) if what == "generator" else what
+
+with ProcessPoolExecutor(1, memory="100MB") as pool:
+    results = pool.map(call, ["a", "b", "exit"], chunksize=3)
+    print(next(results), next(results))
+    for future in [pool.submit(call, what) for what in ("exit", "generator")]:
+        print(future.exception())
+    print(pool.submit(call, "memory").exception())
+    print(pool.submit(call, "c").result())
+"""
+
+
+def test_bad_call_fails_alone_and_finished_calls_are_not_repeated(tmp_path: Path) -> None:
+    place = place_with(tmp_path, BAD_CALLS)
+    first, exited, unpicklable, memory, last = lines_of(place)
+    assert (first, last) == ("a b", "c")
+    assert "exit status 4" in exited
+    assert "cannot pickle 'generator'" in unpicklable
+    assert "memory limit 100 MB reached" in memory
+    calls = (place / "calls.txt").read_text().split()
+    assert [call for call in calls if len(call) == 1] == ["a", "b", "c"]
+
+
+CANNOT_START = """
+with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), lambda: None) as pool:
+    print(pool.submit(abs, -1).exception())
+"""
+
+
+def test_worker_that_cannot_start_fails_the_future(tmp_path: Path) -> None:
+    (line,) = lines_of(place_with(tmp_path, CANNOT_START))
+    assert "pickle" in line
+
+
+EXCEPTION_IN_BLOCK = """
+def append(items, item):
+    items.append(item)
+    return len(items)
+
+try:
+    with ProcessPoolExecutor(1) as pool:
+        function = partial(append, [])
+        futures = [pool.submit(function, item) for item in "abc"]
+        raise KeyError
+except KeyError:
+    print(*[future.result(0) for future in futures])
+"""
+
+
+def test_exit_after_exception_waits_and_calls_get_their_own_data(tmp_path: Path) -> None:
+    assert lines_of(place_with(tmp_path, EXCEPTION_IN_BLOCK)) == ["1 1 1"]
+
+
+def test_copies_of_a_partial_have_their_own_arrays() -> None:
+    rng = numpy.random.default_rng(1)
+    copy = copier(partial(print, numpy.zeros(200_001), numpy.ones(200_000), numpy.zeros(3), rng))
+    for array in copy().args[:3]:
+        array += 5
+    *arrays, generator = copy().args
+    assert ([array.sum() for array in arrays], generator) == ([0, 200_000, 0], rng)
+
+
+def test_partial_that_cannot_be_pickled_is_not_copied() -> None:
+    function = partial(print, threading.Lock())
+    assert copier(function)() is function
+
+
+TERMINATED = """
+def block(gate):
+    open(gate, "w").close()
+    threading.Event().wait()
+
+pool = ProcessPoolExecutor(1)
+future = pool.submit(block, sys.argv[1])
+open(sys.argv[1]).close()
+getattr(pool, sys.argv[2])()
+print(type(future.exception()).__name__)
+with ProcessPoolExecutor(1) as pool:
+    print(pool.submit(abs, -1).result())
+"""
+
+
+@pytest.mark.parametrize("method", ["terminate_workers", "kill_workers"])
+def test_ending_workers_breaks_only_their_pool(tmp_path: Path, method: str) -> None:
+    os.mkfifo(tmp_path / "gate")
+    place = place_with(tmp_path, TERMINATED)
+    assert lines_of(place, str(tmp_path / "gate"), method) == ["BrokenProcessPool", "1"]
+    place.wait_for_processes()
+
+
+KILLED = """
+import subprocess
+
+def call(gate):
+    child = subprocess.Popen(["sleep", "1000"], start_new_session=True)
+    open(gate, "w").close()
+    child.wait()
+
+with ProcessPoolExecutor(1) as pool:
+    pool.submit(call, sys.argv[1])
+    open(sys.argv[1]).close()
+    os.kill(os.getpid(), 9)
+"""
+
+
+def test_workers_do_not_outlive_a_killed_program(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "gate")
+    place = place_with(tmp_path, KILLED)
+    assert run(place, str(tmp_path / "gate")).killed
+    place.wait_for_processes()
+
+
+QUEUE = """
+queue = multiprocessing.get_context("fork").Queue()
+
+def send(item):
+    queue.put(item)
+
+queue.put(0)  # starts a thread that forks lack
+with globals()[sys.argv[1]](2) as pool:
+    list(pool.map(send, [1, 2, 3]))
+print(*sorted(queue.get(timeout=30) for _ in range(4)))
+"""
+
+
+@pytest.mark.parametrize("name", ["ProcessPoolExecutor", "Executor"])
+def test_calls_can_use_the_programs_queue(tmp_path: Path, name: str) -> None:
+    assert lines_of(place_with(tmp_path, QUEUE), name) == ["0 1 2 3"]
+
+
+OPEN_FILE = """
+def write(item):
+    print(item, file=rows, flush=True)
+
+with open("rows.txt", "w") as rows, ProcessPoolExecutor(2) as pool:
+    list(pool.map(write, "abc"))
+print(*sorted(open("rows.txt").read().split()))
+"""
+
+
+def test_rows_in_an_inherited_file_are_there_after_each_run(tmp_path: Path) -> None:
+    place = place_with(tmp_path, OPEN_FILE)
+    assert [lines_of(place), lines_of(place)] == [["a b c"], ["a b c"]]
