@@ -25,6 +25,7 @@ from pyboinc.cli.options import PROJECT_DIRECTORY, directory_argument, echo
 from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
+from pyboinc.executor.private_files.private_view import supports_private_files
 from pyboinc.jobdir import locks
 from pyboinc.printed import shell_quote
 
@@ -173,6 +174,16 @@ def check_storage(path: Path) -> Iterator[Finding]:
         yield Finding.ok("locks hold (flock)")
     else:
         yield Finding.fault("locks do not hold (flock)", "move the directory to a local disk")
+    yield check_private_files(path)
+
+
+def check_private_files(path: Path) -> Finding:
+    if supports_private_files(str(path)):
+        return Finding.ok("each call of an Executor has private files")
+    return Finding.note(
+        "no private files for the calls of an Executor: an overlay cannot be mounted here",
+        "calls write to the real files: give each call its own file names",
+    )
 
 
 def file_system_of(path: Path, mounts: Path = Path("/proc/self/mounts")) -> str:

@@ -7,20 +7,38 @@ directories through a private overlay file system, so every event there belongs 
 from __future__ import annotations
 
 import ctypes
+import errno
 import fcntl
 import os
 import re
 import struct
 from collections.abc import Iterable, Iterator
+from enum import IntEnum
 from itertools import islice
 from pathlib import Path
 
 from pyboinc.users_files import is_users_file
 
-# From Linux's inotify.h.
-_IN_MODIFY, _IN_OPEN, _IN_MOVED_TO, _IN_CREATE, _IN_ISDIR = 0x2, 0x20, 0x80, 0x100, 0x40000000
+
+class Event(IntEnum):
+    """The constants ``IN_*`` of Linux's inotify.h."""
+
+    ACCESS = 0x1
+    MODIFY = 0x2
+    CLOSE_WRITE = 0x8
+    CLOSE_NOWRITE = 0x10
+    OPEN = 0x20
+    MOVED_FROM = 0x40
+    MOVED_TO = 0x80
+    CREATE = 0x100
+    DELETE = 0x200
+    Q_OVERFLOW = 0x4000
+    MASK_ADD = 0x20000000
+    ISDIR = 0x40000000
+
+
 _EVENT_HEADER = struct.Struct("iIII")
-_WRITES = _IN_MODIFY | _IN_MOVED_TO | _IN_CREATE
+_WRITES = Event.MODIFY | Event.MOVED_TO | Event.CREATE
 
 _MAX_DIRECTORIES = 1000
 """The limit on watched directories; each one adds a few microseconds to every job."""
@@ -37,13 +55,12 @@ def _walk_directories(roots: Iterable[str]) -> Iterator[str]:
 class DirectoryWatcher:
     """Reports the files that are opened in *roots* and their subdirectories.
 
-    This is a best effort: if inotify is unavailable or its queue overflows, events are missed.
     Create it once and let successive forked jobs share it: closing an inotify instance takes 10 ms.
     """
 
     def __init__(self, roots: Iterable[str]) -> None:
         self._directories = list(islice(_walk_directories(roots), _MAX_DIRECTORIES))
-        self._libc = ctypes.CDLL(None)
+        self._libc = ctypes.CDLL(None, use_errno=True)
         self._descriptor: int = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         if 0 <= self._descriptor <= 2:  # a standard stream is closed; don't occupy its number
             standard = self._descriptor
@@ -51,20 +68,39 @@ class DirectoryWatcher:
             os.close(standard)
         self._identity = _identity(self._descriptor)
         self._watches: dict[int, str] = {}
+        self.has_missed_events = False
+        """Whether inotify has run out of instances, watches or room in its queue."""
 
-    def start(self, watch_writes: bool = False) -> None:
+    def start(self, watch_writes: bool = False, events: int = Event.OPEN) -> None:
+        self.has_missed_events = self._descriptor < 0
         for directory in self._directories:
-            self.watch(directory, watch_writes)
+            self.watch(directory, watch_writes, events)
 
-    def watch(self, directory: str, watch_writes: bool) -> None:
+    def watch(self, directory: str, watch_writes: bool = False, events: int = Event.OPEN) -> None:
         """Watch one more *directory*, but not its subdirectories."""
-        mask = _IN_OPEN | _WRITES if watch_writes else _IN_OPEN
+        mask = Event.MASK_ADD | events | (_WRITES if watch_writes else 0)
         watch = self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), mask)
         if watch >= 0:
             self._watches[watch] = directory
+        elif ctypes.get_errno() == errno.ENOSPC:
+            self.has_missed_events = True
+
+    def watch_tree(self, root: str, events: int) -> list[str]:
+        """Watch the new directory *root* and those below it; return the files already there."""
+        files: list[str] = []
+        if not os.path.basename(root).startswith("."):
+            for directory in _walk_directories([root]):
+                self.watch(directory, events=events)
+                names = next(os.walk(directory), ("", [], []))[2]
+                files += [os.path.join(directory, name) for name in names]
+        return files
 
     def read_events(self) -> Iterator[tuple[str, bool]]:
         """Yield the path of each file that was opened or written, and whether it was written."""
+        return ((path, bool(event & _WRITES)) for path, event in self.read_raw_events())
+
+    def read_raw_events(self, of_directories: bool = False) -> Iterator[tuple[str, int]]:
+        """Yield the path and the :class:`Event` of each use of a file."""
         # The program may have closed the descriptor and reused its number for another file.
         while self._identity and _identity(self._descriptor) == self._identity:
             try:
@@ -75,9 +111,9 @@ class DirectoryWatcher:
                 watch, mask, _, length = _EVENT_HEADER.unpack_from(data)
                 end = _EVENT_HEADER.size + length
                 name, data = data[_EVENT_HEADER.size : end].rstrip(b"\0"), data[end:]
-                if name and not mask & _IN_ISDIR and watch in self._watches:
-                    path = os.path.join(self._watches[watch], os.fsdecode(name))
-                    yield path, bool(mask & _WRITES)
+                self.has_missed_events |= mask == Event.Q_OVERFLOW
+                if name and (of_directories or not mask & Event.ISDIR) and watch in self._watches:
+                    yield os.path.join(self._watches[watch], os.fsdecode(name)), mask
 
     def stop(self) -> None:
         """Remove all watches and discard pending events.

@@ -21,12 +21,13 @@ import os
 import shutil
 import stat
 from collections import defaultdict
-from collections.abc import Container, Sequence
+from collections.abc import Collection, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, NamedTuple
 
 from pyboinc import disk
+from pyboinc.executor.private_files.conflicts import Conflict, FileHistory
 from pyboinc.executor.private_files.own_files import (
     MAX_INLINE_BYTES,
     WHOLE,
@@ -34,6 +35,7 @@ from pyboinc.executor.private_files.own_files import (
     content_hash,
     hash_start,
 )
+from pyboinc.executor.private_files.unfinished_jobs import UnfinishedJob
 
 _MISSING_FINGERPRINT = ""
 
@@ -47,6 +49,39 @@ class ChangeApplier:
     def __init__(self, roots: Sequence[str], journal_path: Path) -> None:
         self._roots = [os.path.realpath(root) for root in roots]
         self._journal = WriteJournal(journal_path)
+        self._history = FileHistory()
+
+    def find_conflict(
+        self, job: str, changes: Sequence[Change], is_reused: bool
+    ) -> Conflict | None:
+        """Return the reason why the *changes* of *job* might undo those of another job, if any."""
+        conflicts = []
+        for write in self._plan(job, [each for each in changes if each.may_need_old_content]):
+            if not is_reused:
+                conflicts.append(self._history.find_conflict(write.path, write.change))
+            # Nothing is known of what overlapped with it, and it may have been rejected then.
+            elif write.change.basis == "read" or (
+                job not in self._journal.jobs and os.path.lexists(write.path)
+            ):
+                conflicts.append(Conflict(write.change.name, is_certain=False))
+        return max(filter(None, conflicts), key=lambda each: each.is_certain, default=None)
+
+    def apply_unfinished(self, job: UnfinishedJob, will_be_redone: bool) -> None:
+        """Apply what *job* wrote before it died.
+
+        If it *will_be_redone* and has only appended, it has no state to resume from.  It will then
+        append the same again, so nothing is applied.
+        """
+        if not all(self._roots[index : index + 1] == [root] for index, root in job.roots):
+            return  # the directory was copied or moved since
+        name = f"unfinished {job.began_at}"
+        changes = [change for change in job.changes() if change.kind != "shared"]
+        if not will_be_redone or any(
+            each.kind == "file" and not each.is_append for each in changes
+        ):
+            self._apply(
+                name, [each for each in self._plan(name, changes) if not each.is_outdated()]
+            )
 
     def try_apply(self, job: str, changes: Sequence[Change], is_reused: bool = False) -> bool:
         """Apply the *changes* of *job*; if it must run again, change nothing and return False.
@@ -58,7 +93,13 @@ class ChangeApplier:
         lost_shared = is_reused and any(write.change.kind == "shared" for write in writes)
         if lost_shared or any(write.is_outdated() for write in writes):
             return False
+        self._apply(job, writes)
+        return True
+
+    def _apply(self, job: str, writes: Sequence[_Write]) -> None:
         for write in writes:
+            is_from_job = bool(self._journal.jobs_present(write.file_id, write.path))
+            self._history.before_change(write.path, write.change, is_from_job)
             if write.change.kind == "removed":
                 disk.remove_tree(Path(write.path))
         self._record(job, writes)
@@ -66,13 +107,13 @@ class ChangeApplier:
             planned_offset = write.offset
             with disk.wrap_os_errors("write", write.path):
                 write.perform()
+            self._history.after_change(write.path)
             if write.offset != planned_offset:  # the program itself appended to the file just now
                 self._record(job, [write])
         for write in reversed(writes):  # restrict directories last, once their files are written
             mode = write.change.mode
             if write.change.kind == "folder" and (mode & stat.S_IRWXU) != stat.S_IRWXU:
                 os.chmod(write.path, mode)
-        return True
 
     def _plan(self, job: str, changes: Sequence[Change]) -> list[_Write]:
         writes = []
@@ -225,6 +266,8 @@ class WriteJournal:
         self._path = path
         self._segments: dict[str, dict[str, Segment]] = defaultdict(dict)  # by job, oldest first
         self._first_lost: dict[str, Segment] = {}
+        self.jobs: set[str] = set()
+        """The jobs whose changes were ever applied."""
         data = path.read_bytes() if path.exists() else b""
         end = data.rfind(b"\n") + 1
         if end < len(data):  # a kill left the last line incomplete
@@ -233,7 +276,7 @@ class WriteJournal:
             file, kept, *segment = json.loads(line)
             self._add(file, kept, Segment(*segment))
 
-    def jobs_present(self, file: str, path: str) -> Container[str]:
+    def jobs_present(self, file: str, path: str) -> Collection[str]:
         """Return the jobs whose segments *file*, which is at *path*, still has; forget the others.
 
         Segments before the last intact one count as present, even if later jobs overwrote them.
@@ -272,6 +315,7 @@ class WriteJournal:
             segments.popitem()
         segments.pop(segment.job, None)  # so that it becomes the last one
         segments[segment.job] = segment
+        self.jobs.add(segment.job)
         self._first_lost.pop(file, None)
 
 

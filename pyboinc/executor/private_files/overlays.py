@@ -146,6 +146,10 @@ def visible_path(path: str) -> str:
     return path
 
 
+def is_in_lower_layer(path: str) -> bool:
+    return path.startswith(f"{_MOUNT_ROOT}/lower")
+
+
 def refresh(overlay: Overlay) -> None:
     """Drop an overlay's cached entries, so that it shows the real directory's current content."""
     _mount("", overlay.path, _MS_REMOUNT)

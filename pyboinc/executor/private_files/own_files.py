@@ -16,7 +16,12 @@ from functools import partial
 from hashlib import blake2b, file_digest
 from typing import Literal, NamedTuple
 
-from pyboinc.executor.private_files.overlays import SCRATCH_MOUNT, Overlay, is_opaque
+from pyboinc.executor.private_files.overlays import (
+    SCRATCH_MOUNT,
+    Overlay,
+    is_in_lower_layer,
+    is_opaque,
+)
 
 MAX_INLINE_BYTES = 1 << 20
 """How much file content a job's changes may hold inline; the rest is passed in files."""
@@ -25,6 +30,10 @@ WHOLE = -1
 """The ``offset`` of a change that replaces the whole file."""
 
 content_hash = partial(blake2b, digest_size=16)
+
+Basis = Literal["none", "read", "existence", "unobserved"]
+"""What a job knew of a file before it changed it: nothing, its content, or whether it exists.
+"unobserved" is for a C library or subprocess that wrote without reading."""
 
 
 class Change(NamedTuple):
@@ -49,6 +58,16 @@ class Change(NamedTuple):
     """The data, or for large data the path of a file named ``DIGEST-RANDOM``."""
     base_digest: str = ""
     """The digest of the old content, if the job wrote it again unchanged before any new data."""
+    basis: Basis = "none"
+    began_at: int = 0
+    """When the job began, as ``time.time_ns()``."""
+
+    @property
+    def may_need_old_content(self) -> bool:
+        """Whether the change might be another if the job had found the file otherwise."""
+        if self.is_append:  # it may have been rewritten with additions
+            return self.basis == "read" and bool(self.base_digest)
+        return self.basis != "none"
 
     @property
     def is_append(self) -> bool:
@@ -67,10 +86,14 @@ class ChangeCollector:
     """Reads one job's changes from upper layers, moving large content to *scratch*.
 
     *append_offsets* has the original size of each file that the job opened for appending.
+    *mounted_at* is how this process sees *scratch*.
     """
 
-    def __init__(self, scratch: str, append_offsets: Mapping[str, int]) -> None:
+    def __init__(
+        self, scratch: str, append_offsets: Mapping[str, int], mounted_at: str = SCRATCH_MOUNT
+    ) -> None:
         self._scratch = scratch
+        self._mounted_at = mounted_at
         self._append_offsets = append_offsets
         self._inline_bytes_left = MAX_INLINE_BYTES
 
@@ -83,7 +106,7 @@ class ChangeCollector:
             file_type, mode = stat.S_IFMT(status.st_mode), stat.S_IMODE(status.st_mode)
             if file_type == stat.S_IFCHR:  # a whiteout: the overlay's marker for a deleted file
                 yield Change("removed", overlay.position, name)
-            elif file_type == stat.S_IFLNK and (target := os.readlink(upper)) == lower:
+            elif file_type == stat.S_IFLNK and is_in_lower_layer(target := os.readlink(upper)):
                 yield Change("shared", overlay.position, name)
             elif file_type == stat.S_IFLNK:
                 yield Change("link", overlay.position, name, content=target)
@@ -123,7 +146,7 @@ class ChangeCollector:
                 self._inline_bytes_left -= length
                 return file.read()
             name = f"{file_digest(file, content_hash).hexdigest()}-{secrets.token_hex(8)}"
-            destination = f"{SCRATCH_MOUNT}/{name}"  # how this process sees the scratch directory
+            destination = f"{self._mounted_at}/{name}"
             if start == 0:
                 os.rename(upper, destination)
             else:
@@ -141,7 +164,7 @@ def hash_start(path: str, size: int) -> str:
 
 
 def _have_same_start(path: str, other: str, size: int) -> bool:
-    if min(os.path.getsize(path), os.path.getsize(other)) < size:
+    if not os.path.isfile(other) or min(os.path.getsize(path), os.path.getsize(other)) < size:
         return False
     return all(map(bytes.__eq__, _read_blocks(path, size), _read_blocks(other, size)))
 

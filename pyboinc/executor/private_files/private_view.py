@@ -1,6 +1,7 @@
 """Gives each job a private view of the program's directories, so that its writes can be undone.
 
     job server:  view = create_private_view(directories, [".pyboinc"], scratch)
+    job server:  view.prepare(instance_name)
     job:         view.begin_job()
                  changes = view.take_changes()  # sent with the result
     job server:  view.reset()
@@ -16,17 +17,24 @@ import secrets
 import shutil
 import sys
 import threading
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+import time
+import warnings
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
 from typing import Any
 from urllib.parse import unquote
 
 from pyboinc.executor.inherited_files import LogCapture, replace_descriptor
-from pyboinc.executor.private_files import overlays
+from pyboinc.executor.private_files import overlays, unfinished_jobs
+from pyboinc.executor.private_files.file_use import FileUses
 from pyboinc.executor.private_files.own_files import Change, ChangeCollector
 from pyboinc.removal import remove
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 from pyboinc.worker.processes import LINUX
+
+_MIN_POLLS = 4
+"""A job that asks for a missing file this often is taken to be waiting for it."""
 
 
 def create_private_view(
@@ -42,24 +50,52 @@ def create_private_view(
     if not LINUX:
         return None
     watcher = DirectoryWatcher(directories)  # before mounting: overlays must stay untouched
-    child = os.fork()
-    if child == 0:  # try it in a child first: a failed setup can't be undone
-        is_usable = False
+    uses = FileUses(directories)
+    create = partial(PrivateView, directories, shared, scratch, watcher, uses)
+    # Try it in a child first: a failed setup can't be undone.
+    return create() if _succeeds_in_fork(lambda: create().run_self_test()) else None
+
+
+def supports_private_files(directory: str) -> bool:
+    """Whether jobs in the writable *directory* would get a private view; leaves nothing there."""
+    scratch = f"{directory}/.pyboinc-{secrets.token_hex(4)}"
+    try:
+        return _succeeds_in_fork(
+            lambda: create_private_view([directory], [scratch], f"{scratch}/own") is not None
+        )
+    finally:
+        if os.path.exists(scratch):
+            remove(scratch)
+
+
+def _succeeds_in_fork(test: Callable[[], bool]) -> bool:
+    with warnings.catch_warnings():
+        warnings.simplefilter("ignore", DeprecationWarning)  # the child uses no other thread
+        child = os.fork()
+    if child == 0:
+        has_succeeded = False
         try:
-            is_usable = PrivateView(directories, shared, scratch, watcher).run_self_test()
+            has_succeeded = test()
         finally:
-            os._exit(0 if is_usable else 1)
-    _, status = os.waitpid(child, 0)
-    return PrivateView(directories, shared, scratch, watcher) if status == 0 else None
+            os._exit(0 if has_succeeded else 1)
+    return os.waitpid(child, 0)[1] == 0
 
 
 class PrivateView:
     """The private files of one job at a time; raises ``OSError`` if mounting is not allowed."""
 
     def __init__(
-        self, roots: Sequence[str], shared: Sequence[str], scratch: str, watcher: DirectoryWatcher
+        self,
+        roots: Sequence[str],
+        shared: Sequence[str],
+        scratch: str,
+        watcher: DirectoryWatcher,
+        uses: FileUses,
     ) -> None:
         self._watcher = watcher
+        self._uses = uses
+        self._instance = ""
+        self._began_at = 0
         self._working_directory = os.getcwd()
         self._scratch = f"{os.path.realpath(scratch)}/{secrets.token_hex(8)}"
         os.makedirs(self._scratch)
@@ -68,12 +104,13 @@ class PrivateView:
         os.chdir("/")  # an overlay does not refresh a working directory
         # Only jobs use these, each in its own fork, so they start empty for every job.
         self.logs = LogCapture()
-        self._hook = SharingHook(self.logs)
+        self._hook = SharingHook(self.logs, uses)
 
     def run_self_test(self) -> bool:
         """Act as a job; return False if new directories look like replaced ones (Linux < 5.15)."""
         self.begin_job()
-        self._watcher.stop()
+        self._stop_watching()
+        unfinished_jobs.record_end()
         for overlay in self._overlays:
             with suppress(PermissionError):
                 os.mkdir(f"{overlay.path}/.pyboinc-new")
@@ -81,13 +118,38 @@ class PrivateView:
                     return False
         return bool(self._overlays)
 
+    def prepare(self, instance: str) -> None:
+        """In the job server: name the *instance* that is about to be forked."""
+        self._instance = instance
+
     def begin_job(self) -> None:
         """Start a job in this process: it sees the current files, and its writes are private."""
+        self._began_at = time.time_ns()
+        unfinished_jobs.record_start(self._instance, self._overlays)
         os.chdir(self._working_directory)
         overlays.drop_capabilities()
         self.logs.start()
         self._watcher.start()
+        self._uses.start()
         sys.addaudithook(self._hook.on_audit_event)
+
+    def on_lookup(self, path: str) -> None:
+        """Note that the job asks whether *path* exists; share it if the job is waiting for it.
+
+        The overlay remembers that a file is missing, so a stop file would never appear.  A job with
+        a subprocess may be waiting for that one's output instead.
+        """
+        if paths := overlays.locate(path):
+            self._uses.lookups[paths.visible] += 1
+            is_polled = self._uses.lookups[paths.visible] >= _MIN_POLLS
+            is_hidden = is_polled and not any(map(os.path.lexists, (paths.visible, paths.upper)))
+            if is_hidden and os.path.isfile(paths.lower) and not _has_subprocess():
+                _share(paths)
+
+    @property
+    def has_missed_reads(self) -> bool:
+        """Whether :meth:`opened_files` may be incomplete."""
+        return self._watcher.has_missed_events
 
     def has_written(self) -> bool:
         return any(os.listdir(overlay.upper) for overlay in self._overlays)
@@ -108,20 +170,33 @@ class PrivateView:
     def take_changes(self) -> list[Change]:
         """Return and discard what the job wrote; call this when the job ends."""
         collector = ChangeCollector(self._scratch, self._hook.append_offsets)
-        changes = [change for overlay in self._overlays for change in collector.changes_in(overlay)]
+        self._uses.read_events()
+        with self._hook.paused():
+            changes = [
+                change._replace(began_at=self._began_at)
+                for overlay in self._overlays
+                for change in self._uses.with_basis(overlay, collector.changes_in(overlay))
+            ]
+        unfinished_jobs.record_end()
         self._empty_upper_layers()
         return changes
 
     def reset(self) -> None:
-        """In the job server: discard whatever the last job left.
+        """In the job server: empty the view, and keep aside what a job that died has written.
 
         Nothing accesses the overlays between jobs, so the next job still sees up-to-date files.
         Refreshing them at its start instead would take longer than many calls do.
         """
-        self._watcher.stop()
+        self._stop_watching()
+        if self.has_written():
+            unfinished_jobs.set_aside(self._overlays)
         self._empty_upper_layers()
         for overlay in self._overlays:
             overlays.refresh(overlay)
+
+    def _stop_watching(self) -> None:
+        self._watcher.stop()
+        self._uses.watcher.stop()
 
     def _empty_upper_layers(self) -> None:
         for overlay in self._overlays:
@@ -142,13 +217,14 @@ class SharingHook:
         created or truncated                         private
 
     It can't see C libraries or subprocesses.  Files that they modify count as rewritten, so if two
-    jobs do so concurrently, only one change survives.
+    jobs do so concurrently, one is redone (see ``conflicts.py``).
     """
 
-    def __init__(self, logs: LogCapture) -> None:
+    def __init__(self, logs: LogCapture, uses: FileUses) -> None:
         self.append_offsets: dict[str, int] = {}
         """The original size of each file that was opened for appending."""
         self._logs = logs
+        self._uses = uses
         self._has_locked = False
         self._thread_state = threading.local()
         self._handlers: dict[str, Callable[..., None]] = {
@@ -158,26 +234,37 @@ class SharingHook:
             "fcntl.flock": self._on_lock,
             "fcntl.lockf": self._on_lock,
             "os.rename": self._on_rename,
+            "os.chdir": self._on_chdir,
+            "subprocess.Popen": lambda _program, _words, cwd, _: self._on_chdir(cwd or "."),
         }
 
     def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         handler = self._handlers.get(event)
         if handler is None or getattr(self._thread_state, "is_handling", False):
             return
+        # An unusable path, such as a TCP address, is left to the operation itself.
+        with self.paused(), suppress(OSError, ValueError, TypeError):
+            handler(*arguments)
+
+    @contextmanager
+    def paused(self) -> Iterator[None]:
+        """Ignore this thread's events inside this context."""
         self._thread_state.is_handling = True
         try:
-            handler(*arguments)
-        except (OSError, ValueError, TypeError):
-            pass  # not a usable path, such as a TCP address: leave it to the operation itself
+            yield
         finally:
             self._thread_state.is_handling = False
 
+    def _on_chdir(self, directory: Any) -> None:
+        self._uses.watch(os.path.realpath(os.fsdecode(directory)))
+
     def _on_open(self, path: Any, _mode: Any, flags: int) -> None:
-        writes = flags & (os.O_WRONLY | os.O_RDWR)
-        if not (writes or self._has_locked) or flags & os.O_EXCL or isinstance(path, int):
-            return
-        paths = overlays.locate(path)
+        paths = None if isinstance(path, int) else overlays.locate(path)
         if paths is None:
+            return
+        self._uses.on_open(paths, flags)
+        writes = flags & (os.O_WRONLY | os.O_RDWR)
+        if not (writes or self._has_locked) or flags & os.O_EXCL:
             return
         is_private, is_real = os.path.lexists(paths.upper), os.path.lexists(paths.lower)
         is_in_place = not flags & (os.O_TRUNC | os.O_APPEND)
@@ -188,10 +275,14 @@ class SharingHook:
             _share(paths)
         elif flags & os.O_APPEND and paths.visible not in self.append_offsets:
             if not is_real:
-                self.append_offsets[paths.visible] = 0
+                self._record_append(paths.visible, 0)
             elif not is_private:
                 with open(paths.visible, "ab") as file:  # copies it up, which fixes its size
-                    self.append_offsets[paths.visible] = file.tell()
+                    self._record_append(paths.visible, file.tell())
+
+    def _record_append(self, path: str, size: int) -> None:
+        self.append_offsets[path] = size
+        unfinished_jobs.record_append(path, size)
 
     def _on_connect(self, *arguments: Any) -> None:
         path = os.fsdecode(arguments[-1])
@@ -209,14 +300,24 @@ class SharingHook:
             _share(paths)
             replace_descriptor(descriptor, os.open(paths.lower, os.O_RDWR | os.O_CREAT, 0o666))
 
-    def _on_rename(self, source: Any, *_: Any) -> None:
+    def _on_rename(self, source: Any, target: Any, *_: Any) -> None:
         """Copy a directory before a rename: an overlay can only rename those in its upper layer."""
+        if not os.path.islink(target) and (replaced := overlays.locate(target)):
+            self._uses.record(replaced.visible, "none")
         paths = overlays.locate(source)
         if paths and not os.path.islink(source) and os.path.isdir(paths.lower):
             copy = f"{paths.visible}.{secrets.token_hex(4)}"
             shutil.copytree(paths.visible, copy, symlinks=True)
             remove(paths.visible)
             os.rename(copy, paths.visible)
+
+
+def _has_subprocess() -> bool:
+    try:
+        os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
+    except ChildProcessError:
+        return False
+    return True
 
 
 def _share(paths: overlays.LayerPaths) -> None:

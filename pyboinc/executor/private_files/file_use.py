@@ -1,0 +1,99 @@
+"""Observes whether a job needed the old content of the files that it changes.
+
+That tells a scratch file, which calls may overwrite in any order, from a table that they update.
+The first use of a file decides.  Python's uses are audit events, and ``inotify`` reports those of
+C libraries and subprocesses.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from types import FrameType
+
+from pyboinc.executor.private_files.overlays import LayerPaths, Overlay
+from pyboinc.executor.private_files.own_files import Basis, Change
+from pyboinc.worker.directory_watcher import DirectoryWatcher, Event
+
+_FIRST_USES: dict[int, Basis] = {
+    Event.ACCESS: "read",
+    Event.MOVED_FROM: "read",
+    Event.MODIFY: "unobserved",
+    Event.CREATE: "unobserved",
+    Event.MOVED_TO: "unobserved",
+    Event.DELETE: "none",
+}
+_EVENTS = sum(_FIRST_USES) | Event.CLOSE_NOWRITE
+
+
+class FileUses:
+    """The first use of each file under *roots* by one job; each job has its own forked copy."""
+
+    def __init__(self, roots: Sequence[str]) -> None:
+        # The watcher for reads is not shared, because these many events could overflow its queue.
+        self.watcher = DirectoryWatcher(roots)
+        self.lookups: Counter[str] = Counter()
+        """How often the job has asked for each file, which may not exist."""
+        self._first: dict[str, Basis] = {}
+        self._being_hashed: set[str] = set()
+
+    def start(self) -> None:
+        self.watcher.start(events=_EVENTS)
+
+    def watch(self, directory: str) -> None:
+        """Also watch *directory*, which may be newer than the job server."""
+        self.watcher.watch(directory, events=_EVENTS)
+
+    def on_open(self, paths: LayerPaths, flags: int) -> None:
+        path = paths.visible
+        if path in self._first:
+            return
+        if flags & os.O_EXCL:
+            self.lookups[path] += 1
+        if flags & (os.O_TRUNC | os.O_EXCL):
+            self.watch(os.path.dirname(path))
+            self.record(path, "none")
+        elif _is_called_by_recorder():
+            self.read_events()
+            self._being_hashed.add(path)
+        elif os.path.exists(path):
+            self.record(path, "read")
+        else:
+            self.lookups[path] += 1
+
+    def record(self, path: str, basis: Basis) -> None:
+        self.read_events()  # they came first
+        self._first.setdefault(path, basis)
+
+    def read_events(self) -> None:
+        for path, event in self.watcher.read_raw_events():
+            if event == Event.CLOSE_NOWRITE:
+                self._being_hashed.discard(path)
+            elif event in _FIRST_USES and path not in self._being_hashed:
+                self._first.setdefault(path, _FIRST_USES[event])
+
+    def with_basis(self, overlay: Overlay, changes: Iterable[Change]) -> Iterator[Change]:
+        """Yield the *changes* of *overlay*, each with what it is based on."""
+        removed: tuple[str, ...] = ()
+        for change in changes:
+            path = f"{overlay.path}/{change.name}"
+            basis = self._first.get(path)
+            if change.kind == "removed":
+                removed += (f"{change.name}/",) if os.path.isdir(path) else ()
+            elif change.kind != "file" or change.name.startswith(removed):
+                basis = None
+            elif basis is None:  # it was mapped into memory, or its events were missed
+                basis = "read" if os.path.exists(f"{overlay.lower}/{change.name}") else "unobserved"
+            elif basis == "none" and path in self.lookups:
+                basis = "existence"
+            yield change._replace(basis=basis or "none")
+
+
+def _is_called_by_recorder() -> bool:
+    """Whether PyBOINC, rather than the call, is opening a file in order to hash it."""
+    frame: FrameType | None = sys._getframe()
+    while frame and not str(frame.f_globals.get("__name__")).startswith("pyboinc.reuse."):
+        frame = frame.f_back
+    return frame is not None

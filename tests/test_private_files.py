@@ -1,0 +1,171 @@
+"""An ``Executor`` loses no write: overlapping calls, dead calls, and systems without overlays."""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+import pytest
+from masters import Place, Run
+
+from pyboinc.cli import doctor
+from pyboinc.cli.doctor_findings import Status
+from pyboinc.executor.private_files import overlays
+from pyboinc.worker.directory_watcher import DirectoryWatcher
+
+SCRIPT = """
+import multiprocessing, os, signal, subprocess, time
+from pathlib import Path
+from pyboinc import Executor
+
+arrived = [multiprocessing.Event(), multiprocessing.Event()]
+
+def meet(number):
+    # Makes the first two calls overlap.
+    if number < 2:
+        arrived[number].set()
+    assert all(event.wait(60) for event in arrived)
+
+def shell(command):
+    return subprocess.check_output(command, shell=True, text=True)
+
+def call(number):
+    with open("../calls", "a") as log:
+        print(number, file=log)
+    {call}
+
+if __name__ == "__main__":
+    {before}
+    with Executor(2) as pool:
+        futures = [pool.submit(call, number) for number in range({count})]
+        print(*(type(f.exception()).__name__ if f.exception() else f.result() for f in futures))
+"""
+
+
+def place_with(tmp_path: Path, call: str, before: str = "", count: int = 4) -> Place:
+    script = SCRIPT.format(call=call.replace("\n", "\n    "), before=before, count=count)
+    return Place(tmp_path / "job", {"fit.py": script})
+
+
+def run(place: Place) -> Run:
+    return place.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
+
+
+UPDATES = {
+    "by Python": (
+        'Path("table").write_text("0")',
+        'old = int(Path("table").read_text())\nPath("table").write_text(str(old + 1))',
+        "4",
+    ),
+    "if it exists": (
+        "",
+        'old = int(Path("table").read_text()) if os.path.exists("table") else 0\n'
+        'Path("part").write_text(str(old + 1))\nos.replace("part", "table")',
+        "4",
+    ),
+    "by a program": ("", "shell('n=$(cat table || echo 0); printf $((n + 1)) > table')", "4"),
+    "in place, unread": (
+        'Path("table").write_text("....")',
+        'shell(f"printf {number} | dd of=table bs=1 seek={number} conv=notrunc status=none")',
+        "0123",
+    ),
+}
+
+
+@pytest.mark.parametrize("how", UPDATES)
+def test_overlapping_updates_are_all_kept(tmp_path: Path, how: str) -> None:
+    before, update, expected = UPDATES[how]
+    place = place_with(tmp_path, f"{update}\nmeet(number)", before)
+    result = run(place)
+    assert (place / "table").read_text() == expected, result
+    warnings = [line for line in result.stderr.splitlines() if "ProcessPoolExecutor" in line]
+    assert ["update table at the same time" in line for line in warnings] == [True], result
+
+
+def test_rerun_does_not_apply_a_rejected_update(tmp_path: Path) -> None:
+    before, update, expected = UPDATES["by Python"]
+    # Events are in shared memory, which would keep results from being reused.
+    wait = 'while len(Path("../calls").read_text().split()) < 2: time.sleep(0.01)'
+    place = place_with(tmp_path, f"{update}\n{wait}", before)
+    for _ in range(2):
+        result = run(place)
+        assert (place / "table").read_text() == expected, result
+
+
+@pytest.mark.parametrize(
+    "write",
+    ['Path("out").write_text(str(number))', 'shell(f"echo {number} > out")'],
+    ids=["by Python", "by a program"],
+)
+def test_calls_that_share_a_scratch_file_run_once(tmp_path: Path, write: str) -> None:
+    result = run(place_with(tmp_path, f'{write}\nmeet(number)\nreturn int(shell("cat out"))'))
+    assert result.stdout == "0 1 2 3\n", result
+    assert "ProcessPoolExecutor" not in result.stderr
+    assert sorted((tmp_path / "calls").read_text().split()) == list("0123")
+
+
+def test_running_call_sees_a_stop_file(tmp_path: Path) -> None:
+    call = """os.path.exists("STOP")
+meet(number)
+if number == 0:
+    Path("STOP").touch()
+while not os.path.exists("STOP"):
+    time.sleep(0.01)
+return number"""
+    assert run(place_with(tmp_path, call, count=2)).stdout == "0 1\n"
+
+
+def test_files_of_a_crashed_call_are_kept_once(tmp_path: Path) -> None:
+    call = """Path("state").write_text("step 3")
+with open("rows", "a") as file:
+    file.write("row")
+os.kill(os.getpid(), signal.SIGSEGV)"""
+    place = place_with(tmp_path, call, count=1)
+    assert run(place).stdout == "JobsFailed\n"
+    assert [(place / name).read_text() for name in ("state", "rows")] == ["step 3", "row"]
+
+
+@pytest.mark.parametrize("has_state", [True, False])
+def test_call_resumes_from_its_files_after_a_kill(tmp_path: Path, has_state: bool) -> None:
+    """A call that has only appended starts again, so its rows must not be there twice."""
+    call = f"""if os.path.exists("state"):
+    return "resumed"
+with open("rows", "a") as file:
+    file.write("row")
+if {has_state}:
+    Path("state").touch()
+if not os.path.exists("../killed"):
+    Path("../killed").touch()
+    os.kill(int(os.environ["PROGRAM"]), signal.SIGKILL)
+    signal.pause()"""
+    place = place_with(tmp_path, call, 'os.environ["PROGRAM"] = str(os.getpid())', count=1)
+    assert run(place).killed
+    place.wait_for_processes()
+    assert run(place).stdout == ("resumed\n" if has_state else "None\n")
+    assert (place / "rows").read_text() == "row"
+
+
+def test_collision_is_reported_without_overlays(tmp_path: Path) -> None:
+    before = "from pyboinc.executor.private_files import overlays; del overlays.enter_namespace"
+    result = run(place_with(tmp_path, 'Path("out").write_text("x")\nmeet(number)', before))
+    assert result.stderr.count("out at the same time, and this system has no private") == 1, result
+
+
+def test_doctor_reports_whether_there_are_private_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert doctor.check_private_files(tmp_path).status is Status.OK
+    monkeypatch.delattr(overlays, "enter_namespace")
+    assert doctor.check_private_files(tmp_path).text.startswith("no private files")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_watcher_knows_that_its_queue_overflowed(tmp_path: Path) -> None:
+    watcher = DirectoryWatcher([str(tmp_path)])
+    watcher.start()
+    assert not watcher.has_missed_events
+    for number in range(int(Path("/proc/sys/fs/inotify/max_queued_events").read_text()) + 1):
+        os.close(os.open(tmp_path / str(number % 2), os.O_CREAT))
+    watcher.stop()
+    assert watcher.has_missed_events
