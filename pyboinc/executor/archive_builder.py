@@ -22,17 +22,19 @@ from pyboinc.executor.call_reads import (
     INHERITED_PREFIX,
     VARIABLE_PREFIX,
     first_change,
+    inputs_to_send,
     state_of,
-    without_written,
 )
 from pyboinc.executor.earlier_results import StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
 from pyboinc.printed import Remark, shorten_list
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
+from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE as FILES_LEFT_WARNING
 from pyboinc.worker.processes import LINUX
@@ -117,7 +119,7 @@ class ArchiveBuilder:
 
     def _candidate_needs(self, first_call: VolunteerCall, local: Trial) -> Iterator[Needs]:
         """Yield what the *local* trial was seen to need, then what it may have used unobserved."""
-        reads = without_written(local.output.records[0].reads) if local.output.records else {}
+        reads = inputs_to_send(local.output.records[0].reads) if local.output.records else {}
         use_counts = self.function.encoder.use_counts
         named_files = {self.function.program.recorded_name(path): path for path in first_call.files}
         # A file that only this call names is sent with the call, not in the archive.
@@ -133,7 +135,15 @@ class ArchiveBuilder:
             needs = replace(needs, sends_named_files=True)
             yield needs
         if program_arguments() and not needs.sends_arguments:  # definitions may depend on them
-            yield replace(needs, sends_arguments=True)
+            needs = replace(needs, sends_arguments=True)
+            yield needs
+        # A variable that cannot be sent, such as a database connection, opens its file again there.
+        if self.function.unsent_variables and (opened := self._open_files()):
+            yield replace(needs, reads=dict.fromkeys(opened, "") | needs.reads)
+
+    def _open_files(self) -> list[str]:
+        paths = {file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR)}
+        return sorted(map(self.function.program.recorded_name, filter(may_be_data, paths)))
 
     def _output_directories(self, local: Trial) -> list[str]:
         """Return the directories that the trial wrote to, except those that it created."""

@@ -38,7 +38,9 @@ from pyboinc.printed import Remark, shell_quote, shorten_list
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
+from pyboinc.slave.calls.unsent_files import hash_of_name
 
+_MAX_LOCAL_FILES = 100_000
 _MAX_FILES_SHOWN = 5
 _MAX_CHARACTERS_SHOWN = 30
 _LINE_WIDTH = 110
@@ -125,6 +127,13 @@ def pack_bundle(
     notes = [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
     files = program.sources | data_files
     manifest = _manifest(function, needs, data_files)
+    local_files = list(islice(program.local_files(), _MAX_LOCAL_FILES))
+    manifest["local_files"] = b"".join(map(hash_of_name, local_files))
+    if len(local_files) == _MAX_LOCAL_FILES:
+        notes.append(
+            f"there are more than {_MAX_LOCAL_FILES:,} files near the script: a call that misses "
+            "one on another computer may not be noticed, so name those it needs with include"
+        )
     sizes = {program.display_name(name): len(files[name]) for name in files}
     sections = {
         "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
@@ -220,6 +229,7 @@ def _manifest(
     program = function.program
     return program.manifest() | {
         "name": function.name,
+        "imports": function.imports,
         "arguments": program_arguments() if needs.sends_arguments else [],
         "environment": _environment(needs),
         "generator_states": dict(function.live.runner.random_streams.digests),

@@ -11,14 +11,14 @@ import inspect
 import os
 import posixpath
 import sys
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import zip_longest
 from pathlib import Path
 from threading import Lock
-from types import ModuleType
+from types import FunctionType, ModuleType
 from typing import Any
 
 from pyboinc.app.credential_guard import CredentialSearch, Finding
@@ -36,6 +36,7 @@ from pyboinc.slave.calls.random_streams import state_digest
 from pyboinc.users_files import is_users_file, users_file
 
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
+_JOB_DIRECTORY_ENTRIES = ("new", "old", "pyboinc_checkpoint")
 
 
 @dataclass(eq=False, kw_only=True)
@@ -106,6 +107,27 @@ class ProgramFiles:
             "packages": self.installed_packages(),
         }
 
+    def local_files(self) -> Iterator[str]:
+        """Yield the user's files near the script, and the directories that have any."""
+        roots = {self.job_directory, self.working_directory}
+        pending = deque(sorted(roots))
+        while pending:  # breadth first, as there may be too many to list
+            directory = pending.popleft()
+            try:
+                names = sorted(name for name in os.listdir(directory) if not _is_generated(name))
+            except OSError:
+                continue
+            if names:
+                yield relative_name(directory, self.job_directory)
+            for name in names:
+                path = os.path.join(directory, name)
+                if directory == self.job_directory and name in _JOB_DIRECTORY_ENTRIES:
+                    continue
+                if not os.path.isdir(path):
+                    yield relative_name(path, self.job_directory)
+                elif path not in roots and is_users_file(path):
+                    pending.append(path)
+
     def recorded_name(self, path: str) -> str:
         """Return *path* as recorded reads spell it: relative if it is in the job directory."""
         return path.removeprefix(os.path.join(self.job_directory, ""))
@@ -142,6 +164,8 @@ class FunctionForVolunteers(FunctionSnapshot):
         self._search = CredentialSearch()
         self._parameters = _positional_parameters(self._plain_function)
         self._variables_of_definitions: dict[VariableName, Any] = {}
+        self.imports: dict[str, list[str]] = {}
+        """What the script has imported under each name that calls use: module, then attributes."""
         self.pickled_variables, self.unsent_variables = pickle_with_variables(
             (self._plain_function, live.runner.initializer), live.dependencies, str(live.directory)
         )
@@ -248,6 +272,7 @@ class FunctionForVolunteers(FunctionSnapshot):
             revision = self.encoder.definition_count()
             definitions = dict(self.encoder.definitions)
             dependencies = find_dependencies(definitions, "")
+            self.imports = _imports(self.live.dependencies.names_read | dependencies.names_read)
             for name in self.live.dependencies.variables:  # these are in the other pickle
                 dependencies.variables.pop(name, None)
             dependencies.variables.update(self.package_settings)
@@ -264,6 +289,22 @@ class FunctionForVolunteers(FunctionSnapshot):
                 name: value for name, value in dependencies.variables.items() if name not in unsent
             }
             self.definitions_revision = revision  # set last: the pickle has at least this many
+
+
+def _is_generated(name: str) -> bool:
+    return name.startswith(".") or name == "__pycache__"
+
+
+def _imports(names: Iterable[str]) -> dict[str, list[str]]:
+    """Return the origins of the modules, functions and classes that the script has as *names*."""
+    imports = {}
+    for name in sorted(names):
+        value: Any = vars(sys.modules["__main__"]).get(name)
+        if issubclass(type(value), ModuleType):
+            imports[name] = [value.__name__]
+        elif issubclass(type(value), FunctionType | type) and value.__module__ != "__main__":
+            imports[name] = [str(value.__module__), *value.__qualname__.split(".")]
+    return imports
 
 
 def _positional_parameters(function: Any) -> list[str]:

@@ -16,6 +16,8 @@ import sys
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from functools import reduce
+from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from types import ModuleType
@@ -72,6 +74,7 @@ class ImportedProgram:
             import_script(script, manifest["package"])
             for module in modules:
                 __import__(module)
+            _add_late_imports(manifest["imports"])
 
     def _set_up_process(self, script: str) -> None:
         os.chdir(self.path_of(self.manifest["working_directory"]))
@@ -81,6 +84,17 @@ class ImportedProgram:
         sys.argv[:] = [script, *self.manifest["arguments"]]
         sys.path[:0] = map(self.path_of, self.manifest["import_path"])
         sys.dont_write_bytecode = True
+
+
+def _add_late_imports(imports: Mapping[str, Sequence[str]]) -> None:
+    """Bind the names that the script imports only under ``if __name__ == "__main__"``."""
+    variables = vars(sys.modules["__main__"])
+    for name, (module, *attributes) in imports.items():
+        if name not in variables:
+            try:
+                variables[name] = reduce(getattr, attributes, import_module(module))
+            except Exception as error:  # noqa: BLE001  # a package may raise anything
+                skipped_statements.append(f"import {module}: {type(error).__name__}: {error}")
 
 
 def _copy_files(source: str, target: str, executable: Sequence[str]) -> None:
@@ -201,7 +215,10 @@ class _StandInFinder:
         self._packages = packages
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        if name.partition(".")[0] not in self._packages:
+        package, dot, _ = name.partition(".")
+        # An installed package finds its own modules, perhaps with a finder that comes after this.
+        is_installed = dot and not isinstance(sys.modules.get(package), _StandIn)
+        if is_installed or package not in self._packages:
             return None
         return ModuleSpec(name, self)  # type: ignore[arg-type]  # it has a loader's methods
 

@@ -1,0 +1,111 @@
+"""Fails a call that looks for a file which exists on the user's computer but was not sent.
+
+A call that treats such a file as optional would silently return another result.  The archive lists
+the user's files by hash, so volunteers are not shown their names.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from contextlib import contextmanager, suppress
+from functools import wraps
+from hashlib import sha256
+from pathlib import Path
+from types import FrameType, TracebackType
+from typing import Any, Callable, Iterator
+
+from pyboinc.errors import SlaveError
+
+from .portable_paths import relative_name
+
+_HASH_BYTES = 8
+_AUDITED_LOOKUPS = ("open", "os.listdir", "os.scandir")
+# These have no audit event.  Depending on the system and version, they bypass ``os.stat``.
+_OTHER_LOOKUPS = (
+    (os, ("stat", "access")),
+    (os.path, ("exists", "isfile", "isdir")),
+    (Path, ("exists", "is_file", "is_dir")),
+)
+
+
+def hash_of_name(name: str) -> bytes:
+    return sha256(name.encode("utf-8", "backslashreplace")).digest()[:_HASH_BYTES]
+
+
+class UnsentFiles:
+    """Watches for the files with these *hashes* of their names relative to *directory*."""
+
+    def __init__(self, hashes: bytes, directory: str) -> None:
+        self._hashes = {hashes[at : at + _HASH_BYTES] for at in range(0, len(hashes), _HASH_BYTES)}
+        self._directory = directory
+        self._missed: dict[str, TracebackType | None] = {}
+        self._created: set[str] = set()
+
+    def install(self) -> None:
+        """Observe lookups from now on; call this before the script imports functions by name."""
+        if not self._hashes:
+            return
+        sys.addaudithook(self._on_audit_event)
+        for owner, names in _OTHER_LOOKUPS:
+            for name in names:
+                setattr(owner, name, self._observed(getattr(owner, name)))
+
+    @contextmanager
+    def checking(self) -> Iterator[None]:
+        """Raise ``SlaveError`` if this context misses a file, unless it then creates that file."""
+        self._missed.clear()
+        yield
+        for path, traceback in list(self._missed.items()):
+            if path not in self._created and not os.path.lexists(path):
+                name = relative_name(path, self._directory)
+                raise SlaveError(
+                    f"the call looked for {name}, which exists on your computer but was not sent: "
+                    f"give the pool include=[{os.path.dirname(name) or name!r}]"
+                ).with_traceback(traceback)
+
+    def _observed(self, function: Callable[..., Any]) -> Callable[..., Any]:
+        @wraps(function)
+        def observed(*arguments: Any, **keywords: Any) -> Any:
+            if arguments and keywords.get("dir_fd") is None:
+                self._on_lookup(arguments[0], creates=False)
+            return function(*arguments, **keywords)
+
+        for name in ("dir_fd", "effective_ids", "fd", "follow_symlinks"):
+            functions = getattr(os, "supports_" + name)
+            if function in functions:
+                functions.add(observed)
+        return observed
+
+    def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
+        if event in _AUDITED_LOOKUPS:
+            self._on_lookup(arguments[0], event == "open" and bool(arguments[2] & os.O_CREAT))
+
+    def _on_lookup(self, file: Any, creates: bool) -> None:
+        with suppress(OSError, TypeError, ValueError):  # a descriptor, or no usable path
+            path = os.path.abspath(os.fsdecode(file))
+            if hash_of_name(relative_name(path, self._directory)) not in self._hashes:
+                return
+            if creates:
+                self._created.add(path)
+            elif path not in self._missed and not _exists(path):
+                caller = sys._getframe(2)
+                if not caller.f_code.co_filename.startswith("<frozen importlib"):  # on sys.path
+                    self._missed[path] = _traceback_to(caller)
+
+
+def _exists(path: str) -> bool:
+    """Like ``os.path.lexists``, which may itself be observed."""
+    with suppress(OSError):
+        os.lstat(path)
+        return True
+    return False
+
+
+def _traceback_to(frame: FrameType | None) -> TracebackType | None:
+    """Return a traceback from the call's function down to *frame*."""
+    traceback = None
+    while frame is not None and frame.f_globals.get("__package__") != __package__:
+        traceback = TracebackType(traceback, frame, frame.f_lasti, frame.f_lineno)
+        frame = frame.f_back
+    return traceback

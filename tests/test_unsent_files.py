@@ -1,0 +1,87 @@
+"""What a pool's call needs on volunteers' computers besides the files that the first call reads."""
+
+from __future__ import annotations
+
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+from masters import Place
+from test_pools_at_volunteers import run
+
+from pyboinc.slave.calls.script import _StandInFinder
+
+OPTIONAL = """
+import os
+from pathlib import Path
+from pyboinc import Executor
+
+def correction(number):
+    name = f"corrections/{number}.txt"
+    if number == 1:
+        return os.path.exists(name)
+    if number == 2:
+        return Path(name).is_file()
+    if number == 3:
+        try:
+            return Path(name).read_text()
+        except OSError:
+            return 0
+    if number == 4:  # an output of an earlier run, which the call writes again
+        if not os.path.exists("output.txt"):
+            Path("output.txt").touch()
+    return os.path.exists(name)
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        for number in range(6):  # one by one, so that only the first is tried locally
+            future = pool.submit(correction, number)
+            print(future.exception() or future.result())
+"""
+
+
+def test_call_that_misses_a_local_file_fails(tmp_path: Path) -> None:
+    files = [f"corrections/{number}.txt" for number in (1, 2, 3)]
+    place = Place(tmp_path / "job", {"fit.py": OPTIONAL, "output.txt": ""})
+    (place / "corrections").mkdir()
+    for name in files:
+        (place / name).write_text("5")
+    missed = [
+        f"the call looked for {name}, which exists on your computer but was not sent: "
+        "give the pool include=['corrections']"
+        for name in files
+    ]
+    assert run(place, "fit.py").stdout.splitlines() == ["False", *missed, "False", "False"]
+
+
+LATE_IMPORTS = """
+import sqlite3
+from pyboinc import Executor
+
+db = sqlite3.connect("rates.db")
+
+def scaled(number):
+    return math.floor(Fraction(number, 2)) * db.execute("select rate from rates").fetchone()[0]
+
+if __name__ == "__main__":
+    import math
+    from fractions import Fraction
+
+    with Executor() as pool:
+        print(list(pool.map(scaled, range(4))))
+    db.close()
+"""
+
+
+def test_open_database_and_imports_under_main_are_available(tmp_path: Path) -> None:
+    place = Place(tmp_path / "job", {"fit.py": LATE_IMPORTS})
+    with closing(sqlite3.connect(place / "rates.db")) as connection:
+        connection.executescript("create table rates(rate); insert into rates values (5)")
+    assert run(place, "fit.py").stdout == "[0, 0, 5, 5]\n"
+
+
+@pytest.mark.parametrize(("module", "gets_stand_in"), [("absent", True), ("pytest.absent", False)])
+def test_installed_package_gets_no_stand_in_modules(module: str, gets_stand_in: bool) -> None:
+    """Cantera, for one, finds its modules with a finder that it appends to ``sys.meta_path``."""
+    assert (_StandInFinder(["absent", "pytest"]).find_spec(module) is not None) == gets_stand_in
