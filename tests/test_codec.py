@@ -229,6 +229,13 @@ def test_newer_numpys_orders_are_read(order: str) -> None:
     assert made.shape == value.shape and (made == value).all()
 
 
+def test_string_dtype_is_refused_with_advice() -> None:
+    """The pickle is that of ``StringDType()``, which numpy 1 cannot create."""
+    data = b"\x80\x02cnumpy._core._internal\n_convert_to_stringdtype_kwargs\nK\x01\x85R."
+    with pytest.raises(RejectedResult, match=r"StringDType cannot be sent: send array\.astype"):
+        decode(data, Registry({}))
+
+
 def test_arrays_have_at_most_32_dimensions() -> None:
     """Arrays: as many as every numpy of today can have, and not one more."""
     back = decode(encode(np.zeros((1,) * 32)), Registry({}))

@@ -220,6 +220,11 @@ def _make_masked(context: LoadContext, args: tuple[Any, ...]) -> Any:
     return array
 
 
+def _refuse_string_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
+    # Volunteers may have numpy 1, which lacks this type.
+    raise Refusal("numpy's StringDType cannot be sent: send array.astype(object), or a list")
+
+
 _RECARRAY_CLASS = Constructor("numpy.recarray", refuse_call)
 CONSTRUCTORS: dict[tuple[str, str], Constructor] = {
     ("numpy", "record"): RECORD_CLASS,
@@ -232,6 +237,9 @@ CONSTRUCTORS: dict[tuple[str, str], Constructor] = {
     ("numpy.core.multiarray", "_reconstruct"): Constructor("numpy._reconstruct", _reconstruct),
     ("numpy.core.multiarray", "scalar"): Constructor("numpy.scalar", _make_scalar),
     ("numpy.core.numeric", "_frombuffer"): Constructor("numpy._frombuffer", _frombuffer),
+    ("numpy._core._internal", "_convert_to_stringdtype_kwargs"): Constructor(
+        "numpy.dtypes.StringDType", _refuse_string_dtype
+    ),
     # numpy 2 renamed its package `core`.
     ("numpy._core.multiarray", "_reconstruct"): Constructor("numpy._reconstruct", _reconstruct),
     ("numpy._core.multiarray", "scalar"): Constructor("numpy.scalar", _make_scalar),
