@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import subprocess
 import sys
 from pathlib import Path
 from typing import Any
@@ -128,22 +129,36 @@ def script(body: str) -> str:
 )
 def test_script_prints_the_same_as_with_multiprocessing(body: str, tmp_path: Path) -> None:
     original = script(body).replace("from pyboinc import", "from multiprocessing import")
-    expected = run(tmp_path / "python", original).stdout
+    expected = subprocess.check_output([sys.executable, "-c", original], text=True, timeout=60)
 
-    assert run(tmp_path / "ours", script(body)).stdout == expected
+    assert run(tmp_path, script(body)).stdout == expected
 
 
 def test_second_run_reuses_results_whatever_the_method(tmp_path: Path) -> None:
-    head = "def stamp(x):\n    return os.urandom(8)\nwith Pool(2, quiet=True) as pool:\n    print"
-    calls = "(pool.map(stamp, range(4)) if 'MAP' in os.environ else [*pool.imap(stamp, range(4))])"
-    place = Place(tmp_path, {"app.py": script(head + calls)})
+    body = "with Pool(2) as pool:\n    print(*getattr(pool, sys.argv[1])(square, range(4)))"
+    place = Place(tmp_path, {"app.py": script(f"import sys\n{body}")})
     first, second = (
-        place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local", **more})
-        for more in ({"MAP": "1"}, {})
+        place.run(command=[sys.executable, "app.py", name], environ={"PYBOINC_BACKEND": "local"})
+        for name in ("map", "imap")
     )
 
-    assert (first.code, first.stderr) == (0, "")
-    assert second.stdout == first.stdout
+    assert first.stdout == second.stdout == "0 1 4 9\n"
+    assert "calls are those of an earlier run" in second.stderr
+
+
+def test_pool_inside_a_call_is_that_of_multiprocessing(tmp_path: Path) -> None:
+    body = """
+from pyboinc import ProcessPoolExecutor
+
+def total(count):
+    with Pool(1, quiet=True) as pool:
+        return sum(pool.map(square, range(count)))
+
+with ProcessPoolExecutor(1) as executor:
+    print(executor.submit(total, 4).result())
+"""
+
+    assert run(tmp_path, script(body)).stdout == "14\n"
 
 
 def test_failing_callback_is_logged_and_the_pool_continues(tmp_path: Path) -> None:

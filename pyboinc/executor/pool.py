@@ -8,7 +8,6 @@ callbacks, and another reads the iterable of an ``imap``.
 from __future__ import annotations
 
 import logging
-import multiprocessing
 import multiprocessing.pool
 import threading
 import weakref
@@ -20,8 +19,10 @@ from itertools import islice
 from queue import Empty, SimpleQueue
 from typing import Any
 
+from pyboinc.executor import job_server
 from pyboinc.executor.executor import ProcessPoolExecutor
 from pyboinc.executor.program_calls import Arguments
+from pyboinc.executor.program_copy import MASTER_THREAD_NAME
 
 _MAX_CALLS_AHEAD = 10_000
 """``imap`` stops reading its iterable, which may be endless, at this many unfinished calls."""
@@ -42,6 +43,13 @@ class Pool(multiprocessing.pool.Pool):
 
     Further keywords are those of :class:`~pyboinc.ProcessPoolExecutor`, such as settings.
     """
+
+    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+        if job_server.is_in_job and cls is Pool:  # the enclosing call is the job
+            names = "processes", "initializer", "initargs", "maxtasksperchild", "context"
+            standard = {name: kwargs[name] for name in names if name in kwargs}
+            return multiprocessing.pool.Pool(*args, **standard)
+        return super().__new__(cls)
 
     def __init__(
         self,
@@ -139,9 +147,11 @@ class Pool(multiprocessing.pool.Pool):
         count = 0
         try:
             for rows in batches:
-                if not self._results.wait_for_room():
-                    return
-                self._results.watch(self._submit(func, rows, chunksize), result._set, count)
+                self._results.wait_for_room()
+                with self._results.stop_lock:
+                    if self._results.is_stopped:
+                        return
+                    self._results.watch(self._submit(func, rows, chunksize), result._set, count)
                 count += len(rows)
         except BaseException as error:  # noqa: BLE001  # raised again by the iterator
             self._results.watch([_failed(error)], result._set, count)
@@ -200,8 +210,10 @@ class _ResultHandler:
         self._finished: SimpleQueue[tuple[Any, int, Future[Any]] | None] = SimpleQueue()
         self._changed = threading.Condition()
         self._unfinished = self._feeders = 0
-        self._is_stopped = False
-        self._thread = threading.Thread(target=self._run, name="pyboinc pool", daemon=False)
+        self.is_stopped = False
+        self.stop_lock = threading.Lock()
+        """Held by a feeder while it submits, so that no call arrives after the workers end."""
+        self._thread = threading.Thread(target=self._run, name=MASTER_THREAD_NAME, daemon=False)
         self._thread.start()
 
     def watch(
@@ -229,21 +241,20 @@ class _ResultHandler:
             self._feeders += 1
         threading.Thread(target=run, name="pyboinc imap", daemon=True).start()
 
-    def wait_for_room(self) -> bool:
-        """Wait until more calls may be submitted; return False if the pool has stopped."""
+    def wait_for_room(self) -> None:
+        """Wait until more calls may be submitted, or the pool has stopped."""
         with self._changed:
-            self._changed.wait_for(lambda: self._is_stopped or self._unfinished < _MAX_CALLS_AHEAD)
-        return not self._is_stopped
+            self._changed.wait_for(lambda: self.is_stopped or self._unfinished < _MAX_CALLS_AHEAD)
 
     def wait_until_idle(self) -> None:
         with self._changed:
             self._changed.wait_for(
-                lambda: self._is_stopped or self._unfinished == self._feeders == 0
+                lambda: self.is_stopped or self._unfinished == self._feeders == 0
             )
 
     def request_stop(self) -> None:
         """Drop all outcomes from now on.  Takes no lock, so the garbage collector may call it."""
-        self._is_stopped = True
+        self.is_stopped = True
         self._finished.put(None)
 
     def stop(self) -> None:
@@ -252,18 +263,18 @@ class _ResultHandler:
             self._thread.join()
 
     def _run(self) -> None:
-        while not self._is_stopped and not _has_program_ended():
+        while not self.is_stopped and not _has_program_ended():
             with suppress(Empty):
                 self._deliver(self._finished.get(timeout=_POLL_SECONDS))
-        with self._changed:
-            self._is_stopped = True
+        with self.stop_lock, self._changed:
+            self.is_stopped = True
             self._changed.notify_all()
         if self._unfinished:
             self._executor.terminate_workers()
         self._executor.shutdown(cancel_futures=True)
 
     def _deliver(self, finished: tuple[Any, int, Future[Any]] | None) -> None:
-        if finished is None or self._is_stopped:
+        if finished is None or self.is_stopped:
             return
         deliver, index, future = finished
         error = future.exception()
@@ -277,7 +288,7 @@ class _ResultHandler:
 def _has_program_ended() -> bool:
     """Whether only our threads keep Python from exiting, which is when it terminates its pools."""
     return not threading.main_thread().is_alive() and not any(
-        thread.is_alive() and not thread.daemon and not thread.name.startswith("pyboinc ")
+        thread.is_alive() and not thread.daemon and thread.name != MASTER_THREAD_NAME
         for thread in threading.enumerate()
     )
 
