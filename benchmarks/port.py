@@ -41,8 +41,11 @@ PORTS = {
         ),
     ),
     "pyboinc": (
-        "from pyboinc import Executor\n",
-        "    with Executor() as pool:\n        results = list(pool.map(measure, temperatures))\n",
+        "from pyboinc import ProcessPoolExecutor\n",
+        (
+            "    with ProcessPoolExecutor() as pool:\n"
+            "        results = list(pool.map(measure, temperatures))\n"
+        ),
     ),
 }
 """What each port imports, and what it has instead of the loop."""

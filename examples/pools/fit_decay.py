@@ -4,7 +4,7 @@ import math
 
 from scipy.optimize import differential_evolution
 
-from pyboinc import Executor
+from pyboinc import ProcessPoolExecutor
 
 HOURS = range(0, 48, 4)
 COUNTS = [1012, 822, 640, 529, 426, 338, 285, 240, 199, 171, 151, 138]
@@ -18,7 +18,7 @@ def misfit(parameters):
 
 
 if __name__ == "__main__":
-    with Executor() as pool:
+    with ProcessPoolExecutor() as pool:
         fit = differential_evolution(
             misfit,
             bounds=[(5, 20), (500, 1500), (0, 200)],

@@ -2,7 +2,7 @@
 
 from tqdm import tqdm
 
-from pyboinc import Executor
+from pyboinc import ProcessPoolExecutor
 
 STEP = 0.001
 
@@ -21,7 +21,7 @@ def farthest(speed):
 
 if __name__ == "__main__":
     speeds = [1 + n / 100 for n in range(30)]
-    with Executor() as pool:
+    with ProcessPoolExecutor() as pool:
         distances = list(tqdm(pool.map(farthest, speeds), total=len(speeds)))
     for n in range(0, len(speeds), 10):
         print(f"speed {speeds[n]:.2f}: as far as {distances[n]:.3f}")
