@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import pyboinc
 from pyboinc.errors import PyboincError
+from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.users_files import is_users_file
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
@@ -33,6 +34,8 @@ class Crash(NamedTuple):
     kind: str
     location: str
     is_deliberate: bool
+    call_traceback: str = ""
+    """The traceback from the job, if a pool's call raised the exception."""
 
 
 class MasterReport(NamedTuple):
@@ -135,7 +138,8 @@ class MasterObserver:
         locations = [self._location(frame.f_code.co_filename, line) for frame, line in frames]
         is_deliberate = isinstance(error, PyboincError) or _was_raised_by_user(error)
         location = next(filter(None, reversed(locations)), "")
-        self._crash = Crash(type(error).__name__, location, is_deliberate)
+        from_call = str(error.__cause__) if isinstance(error.__cause__, SlaveTraceback) else ""
+        self._crash = Crash(type(error).__name__, location, is_deliberate, from_call)
 
     def report(
         self, killed_before: str | None, steps: list[tuple[str, str, int]], outside: Iterable[str]

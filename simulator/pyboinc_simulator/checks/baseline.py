@@ -135,7 +135,7 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
     # The master may have stopped before it heard of all.
     count = max(len(baseline.failures), len(jobs.calls) - len(jobs.succeeded()))
     evidence = end_of_stderr(failure.stderr or failure.cause)
-    fix = "Make the slave work for this input, or do not submit it"
+    fix = "Fix the slave for this input, or give it what it lacks; else do not submit the job"
     if jobs.exit_of(job).output_file is not None:  # so the validator has refused it
         evidence = (*(f"  {line}" for line in lines_of_output(jobs.output_of(job))[:3]), *evidence)
         fix = "If this output is right, let validate in app_types.py accept it; else fix the slave"
@@ -146,7 +146,7 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
     )
     cause = "" if evidence[-1].strip() == failure.cause else failure.cause
     if has_worked(baseline):
-        cause = "the program catches that, and ends as if no result were missing"
+        cause = "the master catches the failure, and ends as if no result were missing"
     return Finding(
         NAME,
         Severity.ERROR,
@@ -163,12 +163,13 @@ def _failed_program(baseline: Run) -> Finding | None:
     ended = baseline.last_exit
     if has_worked(baseline):
         return None
+    crash = ended.crash
     return Finding(
         NAME,
         Severity.ERROR,
         f"without faults the program ends with {exit_text(ended.exit_code)}",
         evidence=("it said:", *end_of_stderr(ended.stderr)),
-        location=ended.crash.location if ended.crash else "",
+        location=(line_at_fault(crash.call_traceback) or crash.location) if crash else "",
         fix=next(iter(_advice(baseline)), "Fix that first: the other checks need a run that works"),
     )
 
