@@ -60,8 +60,10 @@ UPDATES = {
     ),
     "if it exists": (
         "",
-        'old = int(Path("table").read_text()) if os.path.exists("table") else 0\n'
-        'Path("part").write_text(str(old + 1))\nos.replace("part", "table")',
+        (
+            'old = int(Path("table").read_text()) if os.path.exists("table") else 0\n'
+            'Path("part").write_text(str(old + 1))\nos.replace("part", "table")'
+        ),
         "4",
     ),
     "by a program": ("", "shell('n=$(cat table || echo 0); printf $((n + 1)) > table')", "4"),
@@ -150,6 +152,37 @@ def test_collision_is_reported_without_overlays(tmp_path: Path) -> None:
     before = "from pyboinc.executor.private_files import overlays; del overlays.enter_namespace"
     result = run(place_with(tmp_path, 'Path("out").write_text("x")\nmeet(number)', before))
     assert result.stderr.count("out at the same time, and this system has no private") == 1, result
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "del overlays.enter_namespace",  # as in a setgid directory of another group
+        "DirectoryWatcher.has_missed_events = property(lambda _: True, lambda *_: None)",
+    ],
+    ids=["no overlay", "no inotify"],
+)
+def test_file_that_only_a_program_reads_is_never_stale(tmp_path: Path, fault: str) -> None:
+    script = f"""
+import subprocess
+from pyboinc import Executor
+from pyboinc.executor.private_files import overlays
+from pyboinc.worker.directory_watcher import DirectoryWatcher
+
+def call():
+    return int(subprocess.check_output("cat ra*", shell=True))
+
+if __name__ == "__main__":
+    {fault}
+    if {"DirectoryWatcher" in fault}:
+        DirectoryWatcher.watch = lambda *_, **__: None
+    with Executor(1) as pool:
+        print(pool.submit(call).result())
+"""
+    place = Place(tmp_path / "job", {"fit.py": script})
+    for rate in "12":
+        (place / "rate").write_text(rate)
+        assert run(place).stdout == f"{rate}\n"
 
 
 def test_doctor_reports_whether_there_are_private_files(
