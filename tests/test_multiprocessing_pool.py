@@ -41,7 +41,7 @@ def shifted(x, factor=1):
     return factor * x + offset
 
 def broken():
-    yield from (1, 2)
+    yield from (1, 2, 3)
     raise KeyError
 
 with Pool(2, begin, [100]) as pool:
@@ -53,7 +53,9 @@ with Pool(2, begin, [100]) as pool:
     print(outcome(pool.map, inverse, [1, 0]), outcome(pool.apply, square, 5))
     print(outcome(pool.imap, square, [], 0), outcome(pool.join))
     for results in pool.imap(inverse, [1, 0, 2]), pool.imap(square, broken()):
-        print([outcome(next, results) for _ in range(4)])
+        print([outcome(next, results) for _ in range(5)])
+    results = pool.imap(square, broken(), 2)
+    print([outcome(next, results) for _ in range(3)])
 
     seen = []
     good = pool.map_async(square, [2], callback=seen.append, error_callback=print)

@@ -136,7 +136,7 @@ class Pool(multiprocessing.pool.Pool):
         result = kind(self)
         # The next item of a generator may depend on an earlier result, so it is not read ahead.
         chunks = max(_MAX_CALLS_AHEAD // chunksize, 1) if isinstance(iterable, Sized) else 1
-        batches = _batches_of_rows(iterable, chunks * chunksize)
+        batches = _batches_of_rows(iterable, chunks, chunksize)
         self._results.start_feeder(partial(self._feed, result, func, batches, chunksize))
         return result
 
@@ -293,17 +293,21 @@ def _has_program_ended() -> bool:
     )
 
 
-def _batches_of_rows(items: Iterable[Any], size: int) -> Iterator[list[Any]]:
-    """Yield lists of up to *size* argument tuples; the items before an exception are not lost."""
+def _batches_of_rows(items: Iterable[Any], chunks: int, chunksize: int) -> Iterator[list[Any]]:
+    """Yield lists of up to *chunks* chunks of argument tuples.
+
+    As in Python's pool, an exception of *items* discards only the chunk that was being read.
+    """
     rows = zip(items)
     while True:
         batch: list[Any] = []
         try:
-            batch.extend(islice(rows, size))
+            while len(batch) < chunks * chunksize and (chunk := list(islice(rows, chunksize))):
+                batch += chunk
         finally:
             if batch:
                 yield batch
-        if len(batch) < size:
+        if len(batch) < chunks * chunksize:
             return
 
 
