@@ -10,13 +10,19 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import Callable
+from concurrent.futures.process import BrokenProcessPool
 from typing import Any
 
+from pyboinc import errors
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import PyboincError, RejectedResult
 
 _SILENT_EXCEPTIONS = SystemExit, KeyboardInterrupt, GeneratorExit
 """Raising one of these from a future would end the program without an explanation."""
+
+
+class JobsFailed(errors.JobsFailed, BrokenProcessPool):
+    """A call's process died.  Scripts catch that by Python's name, though this pool still works."""
 
 
 class SlaveTraceback(PyboincError):

@@ -16,9 +16,9 @@ from pyboinc import disk
 from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.local import LocalBackend
 from pyboinc.config.limits import limit_message
-from pyboinc.errors import JobsFailed
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.inherited_files import write_logs
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.job_server import SCRATCH_DIRECTORY
@@ -93,9 +93,7 @@ class PendingJobs:
                 self._files.apply_unfinished(job, will_be_redone=True)
             job.forget()
         forget_collision(self._scratch)
-        if (
-            not self._directory.collect_arrivals()
-        ):  # unhandled outputs may still need files in there
+        if not self._directory.collect_arrivals():  # unhandled outputs may need files in there
             disk.remove_tree(self._scratch)
 
     def abandon(self, queue: CallQueue) -> None:
