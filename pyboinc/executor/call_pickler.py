@@ -59,6 +59,8 @@ class CallPickler:
         self._call_counts = call_counts
         self._first_state: bytes | None = None  # the digest of a callable object at its first call
         self._generators_passed: dict[int, Any] = {}  # by id
+        self.first_arguments: dict[str, str] = {}
+        """The hashes of the objects in the first call with any, to name one that always differs."""
 
     def pickle_calls(self, function: Any, arguments: Iterable[Arguments]) -> list[Call]:
         """Return one call per item of *arguments*; a call that can't be pickled has failed.
@@ -97,8 +99,18 @@ class CallPickler:
         except Exception as error:  # noqa: BLE001  # pickling the user's objects may raise anything
             return _failed_call(error)
         dependencies = find_dependencies((arguments, keywords), "call", self._names_read)
+        if not self.first_arguments:
+            self.first_arguments = self._hash_objects({**dict(enumerate(arguments, 1)), **keywords})
         key = self._unique_key(saved.digest + self._hash_dependencies(dependencies) + seeds)
         return Call(content, key, needs_reseeding=bool(states))
+
+    def _hash_objects(self, arguments: dict[Any, Any]) -> dict[str, str]:
+        dependencies = Dependencies(self._names_read)
+        for name, value in arguments.items():
+            if not is_plain(value):
+                dependencies.add_by_attribute(f"its argument {name}", value)
+        hashes = {name: key.hex() for name, key in dependencies.keys.items()}
+        return hashes or {"its arguments": ""}
 
     def _track_generators(self, value: object) -> tuple[list[str], bytes]:
         """Record the random generators in *value*; return the states to reseed, and bytes to hash.

@@ -1,40 +1,50 @@
 """Records what a function call reads, so that an executor knows when its cached result is stale.
 
-Calls run in a fork of the program.  ``listener.py`` reports what Python code reads there, and
-``call_reads.py`` describes the list that is produced.  C libraries read files without an event, so
-files that are named in a call's arguments are checked after the call as well.
+``listener.py`` reports what Python code reads and writes, and ``call_reads.py`` describes the list
+that is produced.  C libraries use files without an event, so the program's directories are watched,
+and files that are named in a call's arguments are checked after the call as well.
 
-The fork may see the user's directories through an *overlay* file system (a ``PrivateView``).  What
-a call writes then goes to a private copy, which is returned with its result.
+The process may see the user's directories through an *overlay* file system (a ``PrivateView``).
+What a call writes then goes to a private copy, which is returned with its result.
 """
 
 from __future__ import annotations
 
 import os
+import pickle
 import re
+import shutil
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from functools import cache
 from glob import escape
 from importlib.util import source_from_cache
 from pathlib import Path, PurePath
+from types import FunctionType, SimpleNamespace
 from typing import Any
 
 from pyboinc.app.file_digests import load_digests, save_digests
 from pyboinc.executor import call_reads
 from pyboinc.executor.call_reads import Reads, name_of_file, state_of
+from pyboinc.executor.file_journal import FileJournal
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.private_files.overlays import visible_path
 from pyboinc.executor.private_files.private_view import PrivateView
+from pyboinc.executor.unobserved_files import UnobservedFiles
+from pyboinc.executor.worker_memory import WorkerMemory
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.recorder import ReadKind, Recorder, file_signature, may_be_data
+from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.files_left import LOG_FILE_NAME
-from pyboinc.users_files import is_users_file
+from pyboinc.users_files import is_shared_folder, is_users_file
 
 _MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
 _GLOB_ESCAPE_PATTERN = re.compile(r"\[([*?[])\]")  # what `glob.escape` makes of *, ? and [
+_UNOBSERVED = ""  # counts as one file: how many were opened by other calls varies
 _SHELL_SEPARATOR_PATTERN = re.compile(r"[\s'\"=<>|;&()]+")
 
 
@@ -47,6 +57,7 @@ class CallRecorder(Recorder):
             "socket.connect": self._on_connect,
             "subprocess.Popen": self._on_subprocess,
             "mmap.__new__": self._on_mmap,
+            "ctypes.dlopen": self.on_library,
             "os.system": lambda command: self._on_subprocess("sh", [command]),
             "os.posix_spawn": lambda path, words, _: self._on_subprocess(path, words),
         }
@@ -55,19 +66,53 @@ class CallRecorder(Recorder):
         self._listener = Listener(self)
         # Taken now, because a call may change the working directory.
         self._initial_directory = state_of(call_reads.WORKING_DIRECTORY, self._root)
-        # These five describe the current call; when it ends, each path gets its entry in `_reads`.
-        # `written` outlasts the call, because the files that it wrote are still there for the next.
+        self._initial_search_path = os.get_exec_path()
+        self._modules = set(sys.modules)  # the job's archive lists these
+        self._journal = FileJournal(job_directory)
+        self._unobserved: UnobservedFiles | None = None
+        # Each job with an overlay is a new process, whose calls all depend on the earlier ones.
+        self._memory = WorkerMemory(job_directory) if overlay is None else None
+        self._reset()
+
+    def _reset(self) -> None:
+        """Prepare for the next call.  When it ends, each path gets its entry in ``_reads``."""
         self._started_at = time.time_ns()
         self._reads: Reads = {}
+        self._files_read: set[str] = set()
         self._changed_paths: dict[str, None] = {}  # an ordered set
+        self._temporary_files: set[str] = set()  # written by a solver, and removed by the call
+        self._sizes_before_append: dict[str, int] = {}
         self._watched_paths: dict[str, object] = {}  # read or changed?  The old signature tells
         self._listed_variables: set[str] = set()  # not looked up since the call listed them
+        if self._overlay is None:  # otherwise nobody else can change the files that it wrote
+            self.written = set()
 
     def install(self) -> None:
         """Start recording, for the rest of this process's life."""
         LISTENER.recorder = None  # disable the recorder that this fork inherited from the program
+        if self._overlay is None:
+            directories = dict.fromkeys([os.path.dirname(self._root), os.getcwd()])
+            self._unobserved = UnobservedFiles(directories, self._journal)
+            self._journal.record_opens(is_program=False)
         sys.argv = _ReportingArgv(sys.argv, lambda: self._add_read(call_reads.ARGUMENTS))
         self._listener.install()
+
+    def end_initializer(self) -> None:
+        """Count what was read so far for every call.  Each new process repeats its writes."""
+        if self._memory is not None:
+            with self._listener.paused_in_this_thread():
+                self._collect_reads()
+            outputs = {*map(self._name_of, self._changed_paths)}
+            self._memory.keep({name: self._reads[name] for name in self._reads.keys() - outputs})
+            self._reset()
+
+    def begin_call(self, function: Any) -> None:
+        with self._listener.paused_in_this_thread():
+            if self._unobserved is not None:
+                self._unobserved.take()  # opened by others while this process was idle
+                self._started_at = time.time_ns()
+            if self._memory is not None:
+                self._memory.begin_call(function)
 
     def _name_of(self, path: str) -> str:
         return name_of_file(path.removeprefix(self._root))
@@ -79,6 +124,8 @@ class CallRecorder(Recorder):
     # During a call.
 
     def on_read(self, kind: ReadKind, name: str) -> None:
+        if self._overlay is not None and kind in (ReadKind.MATCHES, ReadKind.METADATA):
+            self._overlay.on_lookup(_GLOB_ESCAPE_PATTERN.sub(r"\1", name))
         if kind is ReadKind.ENVIRONMENT:
             self._on_variable(name)
         elif kind is ReadKind.LINK_TARGET:
@@ -86,6 +133,7 @@ class CallRecorder(Recorder):
         elif kind is ReadKind.MATCHES:
             self._add_read(self._name_of_pattern(name.removeprefix(self._root)))
         else:
+            self._files_read.add(name)
             self._add_read(self._name_of(name))
 
     def _on_variable(self, name: str) -> None:
@@ -110,9 +158,26 @@ class CallRecorder(Recorder):
             path = visible_path(path)  # the name that the program uses, rather than the overlay's
             self._watched_paths[path] = file_signature(path)
 
+    def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
+        if path not in self.written and _is_output(path, self._root):
+            if appends:
+                self._sizes_before_append[path] = (file_signature(path) or (0, 0))[1]
+            elif not also_reads and self._name_of(path) not in self._reads:
+                self._record_replacement(path)
+        if not appends:
+            self._sizes_before_append.pop(path, None)
+        super().on_write(path, also_reads, appends)
+
+    def on_rename(self, source: str, target: str) -> None:
+        self.on_write(target, also_reads=False, appends=False)
+
+    def _record_replacement(self, path: str) -> None:
+        if os.path.isfile(path) and not (self._overlay and self._overlay.is_untouched(path)):
+            self._journal.append("replaced", [path])
+
     def on_change(self, path: str) -> None:
         self.written.add(path)
-        if may_be_data(path) and not LOG_FILE_NAME.search(path.removeprefix(self._root)):
+        if _is_output(path, self._root):
             self._changed_paths[path] = None
 
     def on_relative_path(self, path: str) -> None:
@@ -120,11 +185,25 @@ class CallRecorder(Recorder):
             self._reads.setdefault(call_reads.WORKING_DIRECTORY, self._initial_directory)
 
     def watch_arguments(self, arguments: Iterable[Any]) -> None:
-        """Watch the files that *arguments* name: a C library may use them without an event."""
+        """Watch the files named anywhere in *arguments*, which a C library may use unobserved."""
         with self._listener.paused_in_this_thread():
-            for path in map(os.path.abspath, filter(_may_name_file, arguments)):
-                if _is_data_or_script(path) and path not in self.written:
-                    self._watched_paths.setdefault(path, file_signature(path))
+            for argument in arguments:
+                if isinstance(argument, str | PurePath):
+                    self._watch_path(str(argument))
+                elif type(argument) not in PLAIN_TYPES and type(argument) is not FunctionType:
+                    for text in filter(os.path.exists, _NameFinder().find(argument)):
+                        self._watch_path(text)
+
+    def _watch_path(self, text: str) -> None:
+        if not looks_like_path(text) or not os.path.isdir(os.path.dirname(text) or "."):
+            return
+        path = os.path.abspath(text)
+        if not _is_data_or_script(path) or path in self.written:
+            return
+        if not os.path.isdir(path):
+            self._watched_paths.setdefault(path, file_signature(path))
+        elif self._unobserved is not None and not is_shared_folder(path):
+            self._unobserved.watch(path)
 
     def _on_connect(self, _socket: Any, address: Any) -> None:
         if isinstance(address, tuple):
@@ -140,12 +219,15 @@ class CallRecorder(Recorder):
     def _on_subprocess(
         self, program: Any, arguments: Any = (), cwd: Any = None, environment: Any = None
     ) -> None:
-        """Record a subprocess's inputs: files named in its command line, and the environment."""
+        """Record the programs and files that a command line names, and the environment."""
         words = {os.fsdecode(program)}
         if arguments and not isinstance(arguments, str | bytes):
             for word in map(os.fsdecode, arguments):
                 words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
         self.watch_arguments(os.path.join(os.fsdecode(cwd or ""), word) for word in words)
+        search_path = os.get_exec_path(environment) if environment else os.get_exec_path()
+        for word in words:
+            self._add_program(word, os.fsdecode(cwd or ""), search_path)
         if cwd is None:  # the subprocess inherits the working directory
             self.on_relative_path(os.getcwd())
         if (
@@ -154,27 +236,77 @@ class CallRecorder(Recorder):
             for name in (os_hooks.ALL_VARIABLES, *os_hooks.variable_names()):
                 self._add_read(call_reads.INHERITED_PREFIX + name)
 
+    def _add_program(self, word: str, directory: str, search_path: list[str]) -> None:
+        command = os.path.join(directory, word) if os.sep in word else word
+        path = os.path.abspath(shutil.which(command, path=os.pathsep.join(search_path)) or "")
+        if os.path.isfile(path) and path not in self.written:
+            if os.sep not in word and search_path == self._initial_search_path:
+                self._add_read(call_reads.PROGRAM_PREFIX + word)  # the next run searches again
+            elif path not in self._watched_paths:
+                self._add_read(call_reads.name_of_program(path, self._root))
+
     # After a call.
 
     def end_call(self) -> Reads:
         """Return the reads of the call that has just ended, and prepare for the next."""
         with self._listener.paused_in_this_thread():
-            for opened in self._overlay.opened_files() if self._overlay is not None else ():
-                path = source_from_cache(opened) if opened.endswith(".pyc") else opened
-                if _is_data_or_script(path) and path not in self.written:
-                    self._add_unobserved_read(path)
-            for path, signature in self._watched_paths.items():
-                if file_signature(path) == signature or self._is_untouched_by_call(path):
-                    self._add_unobserved_read(path)
-                elif self._name_of(path) not in self._reads:
-                    self._changed_paths[path] = None
-            for path in filter(os.path.exists, self._changed_paths):
+            self._collect_reads()
+            for path in self._changed_paths:
                 self._add_changed_file(path)
-        reads = self._reads
-        self._reads, self._changed_paths, self._watched_paths = {}, {}, {}
-        self._listed_variables = set()
-        self._started_at = time.time_ns()
+            reads = self._reads
+            if self._memory is not None:
+                files = self._files_read - self._changed_paths.keys()
+                self._journal.append("used", files - {_UNOBSERVED})
+                reads |= self._memory.end_call(call_reads.split_writes(reads)[0], len(files))
+        self._reset()
         return reads
+
+    def _collect_reads(self) -> None:
+        """Add the reads and changes for which there was no event."""
+        if len(sys.modules) != len(self._modules):
+            modules, known = set(sys.modules), self._modules
+            self._modules = modules
+            imported = call_reads.reads_of_modules(modules - known, self._root)
+            self._reads |= imported
+            if self._memory is not None:  # later calls find them in sys.modules
+                self._memory.keep(imported)
+        for path, signature in self._watched_paths.items():
+            if file_signature(path) == signature or self._is_untouched_by_call(path):
+                if signature is not None:
+                    self._files_read.add(path)
+                self._add_unobserved_read(path)
+            elif self._name_of(path) not in self._reads:
+                self._changed_paths[path] = None
+        if self._overlay is not None:
+            opened: dict[str, bool] | None = dict.fromkeys(self._overlay.opened_files(), False)
+            if self._overlay.has_missed_reads:
+                self._reads[call_reads.UNWATCHED] = call_reads.UNKNOWN
+        else:
+            opened = self._unobserved.take() if self._unobserved is not None else {}
+        if opened is None:
+            self._reads[call_reads.UNWATCHED] = call_reads.UNKNOWN
+        for file, was_written in (opened or {}).items():
+            is_bytecode = file.endswith(".pyc") and "/__pycache__/" in file
+            path = source_from_cache(file) if is_bytecode else file
+            if _is_data_or_script(path) and path not in self.written:
+                self._add_opened_file(path, was_written and not is_bytecode)
+            elif was_written:
+                self._temporary_files.add(path)
+
+    def _add_opened_file(self, path: str, was_written: bool) -> None:
+        """Record a file that a C library or another program has opened."""
+        name = self._name_of(path)
+        if self._overlay is not None:
+            self._add_unobserved_read(path)
+        elif was_written or _has_changed_since(path, self._started_at):
+            if _is_output(path, self._root):
+                self._changed_paths[path] = None
+                if name in self._reads and self._reads[name] == state_of(name, self._root):
+                    self._record_replacement(path)  # a solver's output, which the call then read
+        elif name not in self._reads:
+            self._files_read.add(_UNOBSERVED)
+            self._journal.append("used", [path])
+            self._add_read(call_reads.OPENED_PREFIX + path.removeprefix(self._root))
 
     def _is_untouched_by_call(self, path: str) -> bool:
         """Whether the overlay proves that any change to *path* was made by another process."""
@@ -186,25 +318,69 @@ class CallRecorder(Recorder):
         If another process has changed it meanwhile, nobody knows which version the call saw.
         """
         self._add_read(self._name_of(path))
-        is_untouched = os.path.exists(path) and self._is_untouched_by_call(path)
-        if is_untouched and os.stat(path).st_ctime_ns > self._started_at:
+        if self._is_untouched_by_call(path) and _has_changed_since(path, self._started_at):
             self._reads[self._name_of(path)] = call_reads.UNKNOWN
 
     def _add_changed_file(self, path: str) -> None:
         """Record what must hold for a file that the call changed when its result is reused.
 
-        A file that the call also read must be as the call left it, and any other must exist.  If
-        the result carries a copy of the file, the state before the call will do as well.
+        If the result carries a copy of the file, that matters only if the call also read it, and
+        the state before the call will do as well.
         """
         name = self._name_of(path)
-        result_has_copy = self._overlay is not None and self._overlay.has_private_copy(path)
-        if name in self._reads:
-            # Others may add files to a directory.
-            state = call_reads.EXISTS if os.path.isdir(path) else state_of(name, self._root)
-            self._reads[name] = f"{self._reads[name]}|{state}" if result_has_copy else state
-        elif not result_has_copy:
-            created = call_reads.CREATED_PREFIX + path.removeprefix(self._root)
-            self._reads[created] = call_reads.EXISTS
+        if self._overlay is not None and self._overlay.has_private_copy(path):
+            if name in self._reads:
+                state = call_reads.EXISTS if os.path.isdir(path) else state_of(name, self._root)
+                self._reads[name] += f"|{state}"
+            return
+        if os.path.isdir(path):
+            state = call_reads.EXISTS
+        elif not os.path.isfile(path):
+            if path not in self.written or name in self._reads:
+                self._journal.record_write(path)  # other calls may have seen it while it existed
+            if path in self._temporary_files:
+                self._reads.pop(name, None)
+            return
+        elif path in self._sizes_before_append:
+            state = call_reads.appended_state(path, self._sizes_before_append[path])
+        else:
+            state = self._journal.record_write(path)
+        self._reads.pop(name, None)
+        self._reads[call_reads.CREATED_PREFIX + path.removeprefix(self._root)] = state
+
+
+def _is_output(path: str, root: str) -> bool:
+    return may_be_data(path) and not LOG_FILE_NAME.search(path.removeprefix(root))
+
+
+def _has_changed_since(path: str, time_ns: int) -> bool:
+    try:
+        return os.stat(path).st_ctime_ns > time_ns
+    except OSError:
+        return False
+
+
+class _NameFinder(pickle.Pickler):
+    """Finds the texts that may name a file in everything that a value's pickle would contain."""
+
+    def __init__(self) -> None:
+        # Neither the pickle nor the data of arrays is kept.
+        super().__init__(SimpleNamespace(write=len), 5, buffer_callback=lambda _: False)
+        self._names: set[str] = set()
+
+    def find(self, value: Any) -> set[str]:
+        with suppress(Exception):  # the user's objects may raise anything
+            self.dump(value)
+        return set(filter(looks_like_path, self._names))
+
+    def persistent_id(self, value: Any) -> Any:
+        if issubclass(type(value), str | PurePath):
+            self._names.add(str(value))
+        elif type(value).__name__ == "ndarray" and value.dtype.kind == "U":
+            self._names.update(value.ravel().tolist())
+        elif not issubclass(type(value), FunctionType | type):
+            return None
+        return 0
 
 
 class _ReportingArgv(list[str]):
@@ -238,11 +414,19 @@ class _ReportingArgv(list[str]):
         return list, (list(self),)
 
 
+@cache
+def _record_unobserved_reads_once() -> None:
+    """Record what C libraries have read for the program; later events include those of calls."""
+    with LISTENER.paused():
+        pass
+
+
 def read_by_program(job_directory: str) -> Reads:
     """Return what the program's own process has read so far, or has open.
 
     Files that it wrote are excluded, and so are databases, which calls may write to.
     """
+    _record_unobserved_reads_once()
     opened = (file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR))
     paths = {*PROGRAM_READS.names[ReadKind.CONTENT], *filter(_is_data_or_script, opened)}
     paths.difference_update(PROGRAM_READS.written, PROGRAM_READS.databases.signatures)
@@ -265,9 +449,3 @@ def _is_data_or_script(path: str) -> bool:
 def looks_like_path(text: str) -> bool:
     """Whether *text* is worth looking up in the file system."""
     return len(text) < _MAX_PATH_LENGTH and "\0" not in text and ("." in text or "/" in text)
-
-
-def _may_name_file(argument: Any) -> bool:
-    if not isinstance(argument, str | PurePath) or not looks_like_path(str(argument)):
-        return False
-    return os.path.isdir(os.path.dirname(argument) or ".") and not os.path.isdir(argument)

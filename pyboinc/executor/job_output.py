@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.app.shown_values import PICKLE_MARK
 from pyboinc.errors import RejectedResult
+from pyboinc.executor.call_reads import APPENDED_MARK, EXISTS, split_writes
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
 from pyboinc.executor.pickles import loads, unseal
 from pyboinc.executor.private_files.own_files import Change
@@ -42,14 +43,19 @@ class JobOutput(NamedTuple):
             # Skip directories: creating one is only a change if it did not exist yet.
             files = [change for change in self.file_changes if change.kind != "folder"]
             digests |= {f"file {file.name}": key_of(file.content_or_digest()) for file in files}
+        for name, state in self.real_writes(position).items():
+            # Of a file that was appended to, only the new part is this call's.
+            own_part = state.rpartition(" ")[2] if state.startswith(APPENDED_MARK) else state
+            digests[name] = own_part.encode()
         if result is None and len(digests) == 1 and self.records:
             record = self.records[position]
             digests["printed"] = key_of([record.printed, record.logged])
         return digests
 
-    def is_random(self, position: int) -> bool:
-        """Whether the call used a random generator that the program did not seed."""
-        return bool(self.records) and not all(self.records[position].seeds_drawn.values())
+    def real_writes(self, position: int) -> dict[str, str]:
+        """Return the states of the real files, other than directories, that a call wrote."""
+        _, writes = split_writes(self.records[position].reads if self.records else {})
+        return {name: state for name, state in writes.items() if state != EXISTS}
 
 
 Unpack = Callable[[Any], JobOutput]
@@ -80,7 +86,12 @@ def unseal_output(state_directory: str, data: bytes) -> JobOutput:
     results: list[Any] = []
     exceptions: dict[int, BaseException] = {}
     for position, record in enumerate(records):
-        value = record.value if record.kind == "plain" else loads(record.value)
+        try:
+            value = record.value if record.kind == "plain" else loads(record.value)
+        except Exception as unpickling_error:  # noqa: BLE001  # from the user's code; fails one call
+            exceptions[position] = unpickling_error
+            results.append(None)
+            continue
         if record.kind == "raised":
             error, traceback_text = value
             error.__cause__ = SlaveTraceback(traceback_text)

@@ -2,25 +2,26 @@
 
 A result belongs to an *edition*: the version of the program that computed it.  An edit that leaves
 the function's own code and variables alone may or may not affect its results.  So one call of an
-unknown edition is computed again, as a *spot check*, while the other calls wait:
-
-    same result                                  the edition is trusted, also in later runs
-    different, and a second repeat differs too   trusted: the function is not deterministic
-    different, and a second repeat agrees        all results of that edition are discarded
+unknown edition is computed again, as a *spot check*, while the other calls wait.  If it gives the
+same result, the edition is trusted, also in later runs.  Otherwise all its results are recomputed,
+even if the function merely varies.  Editions that differ only in comments need no check.
 """
 
 from __future__ import annotations
 
+import json
 from collections import deque
 from collections.abc import Container
 from concurrent.futures import Future
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
+from pyboinc import disk
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.function_snapshot import FunctionSnapshot, changed_dependencies
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import Call
+from pyboinc.jobdir.archive_store import write_if_changed
 from pyboinc.printed import shorten_list
 from pyboinc.reuse.function_keys import display_name
 from pyboinc.reuse.hashing import digest
@@ -31,9 +32,6 @@ _PASSED_CHECKS_FILE = "checked"
 _MAX_CANDIDATES = 1000
 _MAX_NAMES_SHOWN = 3
 
-_FAILED_JOB_DIGESTS = {"failure": b""}
-"""Stands for the output of a failed job: unlike any result, but equal to another failure."""
-
 
 @dataclass
 class SpotCheck:
@@ -43,7 +41,6 @@ class SpotCheck:
     edition_digest: str
     expected: dict[str, bytes]
     """The digests of what the call produced in the earlier run."""
-    first_repeat: dict[str, bytes] | None = None
     postponed: list[Call] = field(default_factory=list)
 
 
@@ -64,7 +61,12 @@ class ResultMatcher:
     def __post_init__(self) -> None:
         self._edition_digest = digest(self.function.edition.encode()).hex()
         self._checks_path = Path(self.function.state_directory, _PASSED_CHECKS_FILE)
+        code_digest = digest(self.function.edition_without_comments.encode()).hex()
+        if code_digest not in self._equivalent_editions(self._edition_digest):
+            self._link_editions(code_digest, self._edition_digest)
+            self._link_editions(self._edition_digest, code_digest)
         self._is_trusted = dict.fromkeys(self._equivalent_editions(self._edition_digest), True)
+        self._changed_arguments = self._compare_first_arguments()
         self._owes_explanation = True  # until an earlier result is found
 
     def best_candidate_first(self, calls: list[Call]) -> list[Call]:
@@ -92,10 +94,12 @@ class ResultMatcher:
             if job.edition_digest not in self._is_trusted and (self.check or job.is_finished):
                 return None
             self.earlier.claim(call.key, earlier)  # if it is unusable, this discards it
-            can_resume = job.edition_digest == self._edition_digest or not self.jobs_need_copy
+            has_copy = job.archive_digest == self.function.local_archive.digest
+            can_resume = has_copy or not self.jobs_need_copy
             if self._is_trusted.get(job.edition_digest) and (job.is_finished or can_resume):
                 self._owes_explanation = False
                 if earlier.sequence not in failed_jobs:
+                    self.earlier.adopt_writes(earlier)
                     return earlier
         return None
 
@@ -110,35 +114,28 @@ class ResultMatcher:
                 return False
             edition_digest = self.earlier.summary(earlier).edition_digest
             self.check = SpotCheck(call, edition_digest, output.digests(earlier.position))
-            self.waiting.append(_repeat_of(call))
+            self.waiting.append(replace(call, future=Future(), chunk=None, is_spot_check=True))
             self._owes_explanation = False
         self.check.postponed.append(call)
         return True
 
-    def judge(self, output: JobOutput | None, position: int = 0) -> bool | None:
-        """Judge the spot check by its job's *output*, which is None if the job failed.
-
-        Return whether the edition is trusted, or None if the call was queued for a second repeat.
-        """
+    def judge(self, output: JobOutput | None, position: int = 0) -> bool:
+        """Return whether the edition is trusted, given the *output* of the check, if any."""
         check = self.check
         assert check is not None
-        actual = output.digests(position) if output else _FAILED_JOB_DIGESTS
         # Files that only the earlier call wrote are ignored: this time they already existed.
-        differences = {item for item in actual.items() if item not in check.expected.items()}
-        if not differences or (output and output.is_random(position)):
-            is_trusted = True
-        elif check.first_repeat is None:
-            check.first_repeat = actual
-            self.waiting.appendleft(_repeat_of(check.call))
-            return None
-        else:
-            is_trusted = differences.isdisjoint(check.first_repeat.items())
+        is_trusted = (
+            output is not None and output.digests(position).items() <= check.expected.items()
+        )
         editions = self._equivalent_editions(check.edition_digest)
-        self._is_trusted |= dict.fromkeys(editions, is_trusted)
+        self._is_trusted = dict.fromkeys(editions, is_trusted) | self._is_trusted
         if is_trusted:
-            with self._checks_path.open("a", encoding="ascii") as file:
-                file.write(f"{check.edition_digest} {self._edition_digest}\n")
+            self._link_editions(check.edition_digest, self._edition_digest)
         return is_trusted
+
+    def _link_editions(self, old_digest: str, new_digest: str) -> None:
+        with self._checks_path.open("a", encoding="ascii") as file:
+            file.write(f"{old_digest} {new_digest}\n")
 
     def end_check(self) -> list[Call]:
         check, self.check = self.check, None
@@ -150,15 +147,29 @@ class ResultMatcher:
             return None
         self._owes_explanation = False
         name, edition = self.function.name, self.function.edition
+        if self.function.has_shared_memory:
+            return f"{name}() is computed anew: it uses memory that processes share"
         # Several functions may have one name: the most similar one is taken to be this one.
         last_editions = self.earlier.last_editions(self.function.local_archive.slave)
         changes = [changed_dependencies(last, edition) for last in last_editions]
-        changed = min(changes, key=len, default=None)
+        changed = min(changes, key=len, default=None) or self._changed_arguments
         if not changed:
             return None
         root_causes = [dependency for dependency in changed if dependency != name] or changed
         names = shorten_list(list(dict.fromkeys(map(display_name, root_causes))), _MAX_NAMES_SHOWN)
         return f"{name}() is computed anew: since the last run {names} changed"
+
+    def _compare_first_arguments(self) -> list[str]:
+        """Save the hashes of the first call's objects; return those that the last run lacked."""
+        current = self.function.first_arguments
+        if not current:
+            return []
+        function_id = self.function.edition.split(" ")[:2]
+        path = Path(self.function.state_directory, "parts", "-".join(["arguments", *function_id]))
+        previous = json.loads(path.read_bytes()) if path.exists() else current
+        disk.make_directory(path.parent)
+        write_if_changed(path, json.dumps(current).encode())
+        return [name for name in current if previous.get(name) != current[name]]
 
     def _find_unchecked(self, call: Call) -> EarlierCall | None:
         earlier = self.earlier.find(call.key, self.function.seeds, self._is_trusted)
@@ -178,7 +189,3 @@ class ResultMatcher:
                 found.add(current)
                 pending += [old for old, _, new in passed_checks if new == current]
         return found
-
-
-def _repeat_of(call: Call) -> Call:
-    return replace(call, future=Future(), chunk=None, is_spot_check=True)

@@ -114,6 +114,9 @@ class Listener:
             if is_outermost:
                 self._paused_threads.discard(thread)
 
+    def is_paused_in_this_thread(self) -> bool:
+        return self.recorder is None or get_ident() in self._paused_threads
+
     def watch_folder(self, directory: str) -> None:
         """Start inotify on the tree under *directory*; :meth:`extend_watch` adds others."""
         with self.paused_in_this_thread():

@@ -40,6 +40,8 @@ AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__modul
 _IGNORED_CLASS_ATTRIBUTES = AUTOMATIC_ATTRIBUTES | {
     "__annotations__",
     "__annotations_cache__",
+    "__annotate__",
+    "__annotate_func__",  # Python 3.14 compiles annotations to a function
     "__firstlineno__",
     "__static_attributes__",
     "__slotnames__",  # Python sets it when an instance is first copied
@@ -48,6 +50,7 @@ _GENERATOR_STAND_IN = b"random numbers"
 _LOCK_TYPES = ("_thread.lock", "_thread.RLock")
 _DYNAMIC_LOOKUPS = {"vars", "getattr", "globals", "eval", "exec", "import_module", "__import__"}
 """Functions that let code look up objects by computed names."""
+_ATTRIBUTE_LOOKUPS = {"vars", "__dict__", "getattr", "attrgetter", "eval", "exec", "format"}
 
 
 def key_of(value: Any) -> bytes:
@@ -85,9 +88,12 @@ class Dependencies:
         """Whether shared memory was reached, in which a call might leave its result."""
         self.may_hold_file_data = False
         """Whether a cache or an open file may hold something that the program has read."""
+        self.has_opaque_objects = False
+        """Whether a package decides what the pickle of an object omits, such as a file's data."""
 
         # The state of the search.
         self._ignores_clock = ignores_clock
+        self._modules_being_added: list[types.ModuleType] = []
         self._queue: list[types.FunctionType | type] = []
         self._names_by_id: dict[int, tuple[Any, str]] = {}  # with the object, to reserve its id
         self._name_counts: Counter[str] = Counter()
@@ -107,11 +113,16 @@ class Dependencies:
             self._add_queued()
 
     def _add_command_line_options(self) -> None:
-        """Add only the options that are read, so that a new ``--output`` changes no key."""
-        reads_all = "vars" in self.names_read or "__dict__" in self.names_read
+        """Add only the options that are read, so that a new ``--output`` changes no key.
+
+        All are added if the code may find them in another way than by their names.
+        """
+        reads_all = not self.names_read.isdisjoint(_ATTRIBUTE_LOOKUPS)
         for number, options in enumerate(self.argparse_objects):  # the list may grow meanwhile
+            is_namespace = type(options).__name__ == "Namespace"
+            is_passed_on = is_namespace and self.names_read.isdisjoint(vars(options))
             for option, value in vars(options).items():
-                if reads_all or option in self.names_read:
+                if reads_all or is_passed_on or option in self.names_read:
                     self._add_value(f"arguments {number}.{option}", value)
 
     def add_dynamic_lookups(self) -> None:
@@ -273,8 +284,10 @@ class Dependencies:
         self.register(module)  # hashes the package of an installed module
         if not is_users_module(module.__name__):
             self._add_module_settings(module, sorted(names))
-        elif names and module.__name__ != importer:
+        elif names and module.__name__ != importer and module not in self._modules_being_added:
+            self._modules_being_added.append(module)  # modules may import each other
             self._add_globals(frozenset(names), attributes, vars(module))
+            self._modules_being_added.pop()
 
     def _add_module_settings(self, module: types.ModuleType, names: Iterable[str]) -> None:
         """Add the plain values that the program may have set in an installed *module*.
@@ -352,6 +365,7 @@ class _KeyPickler(pickle.Pickler):
         if cls.__module__ == "argparse":
             found.argparse_objects.append(value)
             return (b"arguments",)
+        found.has_opaque_objects = found.has_opaque_objects or _is_opaque(cls)
         if (content := stand_ins.content_of(value)) is not None:
             return content
         class_name = f"{cls.__module__}.{cls.__qualname__}"
@@ -365,6 +379,16 @@ class _KeyPickler(pickle.Pickler):
                 found.may_hold_file_data = True
                 return class_name.encode(), getattr(value, "__dict__", None)
         return None
+
+
+def _is_opaque(cls: type[Any]) -> bool:
+    """Whether *cls* is a package's, and is not pickled as the plain sum of its attributes."""
+    package = str(cls.__module__).partition(".")[0]
+    is_known = package in sys.stdlib_module_names or package in ("numpy", "pyboinc")
+    if is_known or is_users_module(cls.__module__):
+        return False
+    methods = "__reduce__", "__reduce_ex__", "__getstate__"
+    return any(getattr(cls, name) is not getattr(object, name) for name in methods)
 
 
 def _reduce_generator(generator: Any) -> tuple[Any, ...]:

@@ -15,6 +15,7 @@ from contextlib import suppress
 from functools import cache
 from hashlib import sha256
 from importlib.machinery import PathFinder
+from importlib.util import find_spec
 from pathlib import Path
 
 from pyboinc.reuse.hashing import digest
@@ -30,6 +31,17 @@ def imported_packages() -> set[str]:
     """Return the top-level names of all that this process has imported for the user."""
     names = {name.partition(".")[0] for name in list(sys.modules)}
     return {name for name in names - _USED_BY_PYBOINC if not name.startswith("_")}
+
+
+def is_installed_package(name: str) -> bool:
+    """Whether *name* in ``sys.modules`` is a top-level package that the user has installed."""
+    if "." in name or name in sys.stdlib_module_names or name in _USED_BY_PYBOINC:
+        return False
+    spec = getattr(sys.modules.get(name), "__spec__", None)
+    # Aliases and generated modules can't be found again by their name.
+    if spec is None or spec.name != name or not spec.has_location:
+        return False
+    return not is_users_file(os.path.abspath(spec.origin))
 
 
 def installed_versions(names: Iterable[str]) -> dict[str, str]:
@@ -70,14 +82,21 @@ def _version_of(name: str) -> str | None:
 
 @cache
 def hash_of_package(package: str, *, portable: bool = False) -> bytes:
-    """Return a hash of an imported package's RECORD, which lists the hash of each of its files.
+    """Return a hash of a package's RECORD, which lists the hash of each of its files.
 
     A package without a RECORD is identified by the content of its main file.  A *portable* hash
     does not depend on where the package was installed, or by which installer.
     """
-    module = sys.modules.get(package)
-    path = getattr(module, "__file__", None) or next(iter(getattr(module, "__path__", [])), "")
-    site_packages = Path(path).parent.parent if hasattr(module, "__path__") else Path(path).parent
+    if package in sys.modules:
+        file = getattr(sys.modules[package], "__file__", None)
+        directories = getattr(sys.modules[package], "__path__", None)
+    else:
+        spec = find_spec(package)
+        if spec is None:
+            return b""
+        file, directories = spec.origin, spec.submodule_search_locations
+    path = file or next(iter(directories or []), "")
+    site_packages = Path(path).parent if directories is None else Path(path).parent.parent
     # Matches a line of a RECORD that lists "package.py" or a file in "package/".
     line_pattern = re.compile(rb"^%b(\.py|/[^.,]+.*)," % re.escape(package).encode(), re.MULTILINE)
     records = list(site_packages.glob("*.dist-info/RECORD"))

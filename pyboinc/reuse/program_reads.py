@@ -69,6 +69,7 @@ class ProgramReads(Recorder):
             "builtins.input/result": lambda answer: self.terminal_input.append(str(answer)),
             "socket.connect": self._on_connect,
             "subprocess.Popen": self._on_subprocess,
+            "ctypes.dlopen": self.on_library,
         }
         self.names: dict[ReadKind, set[str]] = {kind: set() for kind in ReadKind}
         """The paths, glob patterns and environment variables that were read."""

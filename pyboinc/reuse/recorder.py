@@ -47,6 +47,11 @@ class Recorder:
     def on_database(self, path: str) -> None:
         """An SQLite database is opened or created."""
 
+    def on_library(self, name: str | None) -> None:
+        """``ctypes`` loads a shared library."""
+        if name and os.path.isfile(name) and may_be_data(os.path.abspath(name)):
+            self.on_read(ReadKind.CONTENT, os.path.abspath(name))
+
     def on_change(self, path: str) -> None:
         """A path is created or changed.  By default, the next three hooks end up here."""
 

@@ -13,6 +13,7 @@ import threading
 import time
 import types
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import datetime
 from hashlib import sha256
 from pathlib import Path
@@ -31,9 +32,39 @@ _VIEW_TYPES: dict[type, Callable[[Any], Any]] = {
 }
 
 
+def _compiled_function(function: Any) -> Any:
+    return {name: item for name, item in function._reduce_states().items() if name != "uuid"}
+
+
+def _fit_parameters(parameters: Any) -> Any:
+    state = parameters.__reduce__()[2]
+    return state["params"], sorted(state["unique_symbols"].items())
+
+
+_PACKAGE_TYPES: dict[str, Callable[[Any], Any]] = {
+    "numba.ReduceMixin": _compiled_function,
+    "xarray.CachingFileManager": lambda manager: manager.__getstate__()[:4],  # what it opens
+    "xarray.SerializableLock": lambda _: None,
+    "omegaconf.Container": lambda config: sys.modules["omegaconf"].OmegaConf.to_container(
+        config, resolve=True
+    ),
+    "lmfit.Parameters": _fit_parameters,
+}
+"""The content of objects whose pickles have a random ID, a time, or the order of a set.
+
+An entry only saves time: without it, results are recomputed and a message names the value.
+"""
+
+
+@functools.cache
+def _content_getter(cls: type) -> Callable[[Any], Any] | None:
+    names = (f"{str(base.__module__).partition('.')[0]}.{base.__name__}" for base in cls.__mro__)
+    return next((_PACKAGE_TYPES[name] for name in names if name in _PACKAGE_TYPES), None)
+
+
 def content_of(value: Any) -> tuple[Any, ...] | None:
-    """Return the content that matters of a view, descriptor, array or thread; otherwise None."""
-    cls = type(value)
+    """Return the content that matters of *value*, or None if its pickle will do."""
+    cls: Any = type(value)
     if cls in _VIEW_TYPES:
         return (_VIEW_TYPES[cls](value),)
     if isinstance(value, _DESCRIPTOR_TYPES):
@@ -45,6 +76,9 @@ def content_of(value: Any) -> tuple[Any, ...] | None:
         return b"condition", value._lock  # type: ignore[attr-defined]
     if isinstance(value, threading.Thread):
         return (b"thread",)
+    if get_content := _content_getter(cls):
+        with suppress(Exception):  # another version of the package, or an incomplete object
+            return cls, get_content(value)
     return None
 
 

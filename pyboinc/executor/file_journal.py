@@ -1,0 +1,160 @@
+"""Records how one run's calls change real files, so that the next run can check those files.
+
+A result is reused only while the files that its call wrote are as the *run* left them, which may
+differ from how the call left them.  The program and its workers append JSON lines to one journal::
+
+    ["replaced", NAME]            a call starts the file over: earlier writes to it no longer count
+    ["left", NAME, STATE, WRITE]  the file has STATE and holds WRITE, the state that a call recorded
+    ["used", NAME]                the file is read, so the writes so far must stay as they are now
+    ["opened", NAME]              Python opens the file; see ``unobserved_files.py``
+
+The next run folds these into ``["expect", NAME, WRITE, STATE]`` lines.  A write without such a line
+expects its own state, so losing the journal costs only recomputation.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+import sys
+from collections import defaultdict
+from collections.abc import Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from zlib import crc32
+
+from pyboinc import disk
+from pyboinc.executor.call_reads import (
+    ANY_STATE,
+    APPENDED_MARK,
+    CREATED_PREFIX,
+    EXISTS,
+    Reads,
+    quick_state,
+)
+from pyboinc.reuse.listener import LISTENER
+from pyboinc.users_files import is_users_file
+
+_FILE_NAME = ".pyboinc/files"
+
+_recording: set[tuple[int, str]] = set()
+
+
+class FileJournal:
+    """The journal of *job_directory*; files in that directory have relative names."""
+
+    def __init__(self, job_directory: str) -> None:
+        self._root = os.path.join(job_directory, "")
+        self._path = self._root + _FILE_NAME
+        self._expected: dict[tuple[str, str], str] = {}
+        self._offset = 0
+
+    def append(self, kind: str, paths: Iterable[str], *fields: str) -> None:
+        lines = [json.dumps([kind, path.removeprefix(self._root), *fields]) for path in paths]
+        if lines:
+            with suppress(FileNotFoundError), open(self._path, "ab", buffering=0) as file:
+                file.write("\n".join([*lines, ""]).encode())
+
+    def record_write(self, path: str) -> str:
+        """Record and return the state in which a call leaves *path*."""
+        try:
+            with open(self._path, "ab", buffering=0) as file:
+                # The last line about a file must have its latest state.
+                fcntl.lockf(file, fcntl.LOCK_EX, 1, crc32(os.fsencode(path)))
+                state = quick_state(path)
+                self.append("left", [path], state, state)
+        except OSError:  # the file system has no locks
+            return quick_state(path)
+        return state
+
+    def record_opens(self, is_program: bool) -> None:
+        """From now on, record the files that Python opens in this process, but not in its forks."""
+        pid = os.getpid()
+        if (pid, self._path) in _recording:  # a notebook may begin many runs
+            return
+        _recording.add((pid, self._path))
+
+        def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
+            if event != "open" or isinstance(arguments[0], int) or os.getpid() != pid:
+                return
+            with suppress(OSError, TypeError, ValueError):  # open() itself reports these
+                path = os.path.abspath(os.fsdecode(arguments[0]))
+                if "/.pyboinc/" in path or not is_users_file(path):
+                    return
+                if arguments[2] & os.O_CREAT or os.access(path, os.F_OK):
+                    is_users = is_program and not LISTENER.is_paused_in_this_thread()
+                    with LISTENER.paused_in_this_thread():
+                        self.append("opened", [path])
+                        if is_users:
+                            self.append("used", [path])
+
+        sys.addaudithook(on_audit_event)
+
+    def new_lines(self, kind: str) -> list[str]:
+        """Return the paths in the lines of this *kind* that were added since the last call."""
+        try:
+            size = os.path.getsize(self._path)
+        except FileNotFoundError:
+            return []
+        if size <= self._offset:  # it shrinks when another run begins
+            self._offset = size
+            return []
+        with open(self._path, "rb") as file:
+            file.seek(self._offset)
+            data = file.read().rpartition(b"\n")[0]
+        self._offset += len(data) + bool(data)
+        return [os.path.join(self._root, line[1]) for line in _parse(data) if line[0] == kind]
+
+    def load(self) -> None:
+        """Fold the lines of the last run."""
+        data = Path(self._path).read_bytes() if os.path.exists(self._path) else b""
+        writes: dict[str, list[str]] = defaultdict(list)
+        last_states: dict[str, str] = {}
+
+        def settle(name: str, state: str) -> None:
+            self._expected |= {(name, write): state for write in writes.pop(name, ())}
+
+        for kind, name, *fields in _parse(data):
+            if kind == "expect":
+                self._expected[name, fields[0]] = fields[1]
+            elif kind == "left":
+                last_states[name] = fields[0]
+                writes[name].append(fields[1])
+            elif kind != "opened" and name in writes:
+                settle(name, ANY_STATE if kind == "replaced" else last_states[name])
+        for name in list(writes):
+            settle(name, last_states[name])
+
+    def begin_run(self) -> None:
+        """Replace the lines of the last run with what :meth:`load` has made of them."""
+        lines = [
+            json.dumps(["expect", name, write, state]) + "\n"
+            for (name, write), state in self._expected.items()
+            if state != write
+        ]
+        if os.path.exists(self._path):
+            disk.publish(Path(self._path), "".join(lines).encode())
+        self.record_opens(is_program=True)
+
+    def with_expected_states(self, writes: Reads) -> Reads:
+        """Return the states in which their run left the files that a call *writes*."""
+        return {
+            name: self._expected.get((name.removeprefix(CREATED_PREFIX), write), write)
+            for name, write in writes.items()
+        }
+
+    def adopt(self, writes: Reads) -> None:
+        """Count the *writes* of a reused call as this run's, so that others may build on them."""
+        for name, state in self.with_expected_states(writes).items():
+            if state not in (ANY_STATE, EXISTS) and not state.startswith(APPENDED_MARK):
+                self.append("left", [name.removeprefix(CREATED_PREFIX)], state, writes[name])
+
+
+def _parse(data: bytes) -> list[list[str]]:
+    lines = []
+    for line in data.splitlines():
+        with suppress(ValueError):  # a kill or a full disk may have torn it
+            lines.append(json.loads(line))
+    return lines

@@ -1,0 +1,59 @@
+"""Finds the real files that C libraries and other programs open during a call.
+
+inotify reports every open in a directory, but not the process.  The program and its workers record
+the opens of their Python code in the file journal.  Each open beyond those counts for all calls
+that were running: some of them are then recomputed needlessly, but none is missed.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+
+from pyboinc.executor.file_journal import FileJournal
+from pyboinc.worker.directory_watcher import DirectoryWatcher, Event
+
+_WRITES = Event.CLOSE_WRITE | Event.CREATE
+
+_EVENTS = Event.OPEN | _WRITES | Event.CLOSE_NOWRITE
+"""Closes are included because inotify merges equal events that follow one another."""
+
+
+class UnobservedFiles:
+    """Watches the trees under *directories*."""
+
+    def __init__(self, directories: Iterable[str], journal: FileJournal) -> None:
+        self._journal = journal
+        self._watcher = DirectoryWatcher(directories)
+        self._watcher.start(events=_EVENTS)
+        journal.new_lines("opened")  # these have no events
+        self._is_blind = self._watcher.has_missed_events
+        self._announced: Counter[str] = Counter()  # in the journal, but not opened yet
+
+    def watch(self, directory: str) -> None:
+        self._watcher.watch(directory, events=_EVENTS)
+
+    def take(self) -> dict[str, bool] | None:
+        """Return the files opened since the last call, and whether each was opened for writing.
+
+        Return None if the system has run out of resources for watching.
+        """
+        opens: Counter[str] = Counter()
+        written = set()
+        for path, event in self._watcher.read_raw_events(of_directories=True):
+            if not event & Event.ISDIR:
+                opens[path] += event == Event.OPEN
+                if event & _WRITES:
+                    written.add(path)
+            elif event & Event.CREATE:
+                for file in self._watcher.watch_tree(path, _EVENTS):
+                    opens[file] += 1
+                    written.add(file)
+        # A line precedes its open, so it may be read before the event, but never after it.
+        announced = Counter(self._journal.new_lines("opened"))
+        opens -= self._announced
+        self._announced = announced - opens
+        has_missed, self._watcher.has_missed_events = self._watcher.has_missed_events, False
+        if has_missed or self._is_blind:
+            return None
+        return {path: path in written for path in opens - announced}

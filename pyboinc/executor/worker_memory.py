@@ -1,0 +1,121 @@
+"""Decides which reads of its earlier calls a long-lived worker may have cached for later ones.
+
+A call's reads count for all later calls of its worker if either sign of a cache is observed:
+
+* the call changed the program's variables, as filling a ``dict`` or an ``lru_cache`` does;
+* a later call read fewer files, as when a package has a cache of its own.
+
+Those reads are saved as a linked list of files, each named by its digest.  A result holds only the
+name of the last one, so its size does not grow with the number of calls before it.
+"""
+
+from __future__ import annotations
+
+import gc
+import json
+import os
+import sys
+from collections import defaultdict
+from contextlib import suppress
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+from pyboinc.executor.call_reads import EARLIER_READS, SERVER_REPLY, UNKNOWN, Reads
+from pyboinc.reuse.hashing import digest
+from pyboinc.reuse.object_keys import is_users_module
+from pyboinc.slave.calls import PLAIN_TYPES
+
+_MAX_OBJECTS = 5000
+_MAX_ITEMS = 200
+
+
+class WorkerMemory:
+    """The reads of the calls that this process has run in *job_directory*."""
+
+    def __init__(self, job_directory: str) -> None:
+        self._job_directory = job_directory
+        self._saved: set[tuple[str, str]] = set()
+        self._inherited: Reads = {EARLIER_READS: ""}
+        self._unsaved: set[tuple[str, str]] = set()
+        self._by_file_count: dict[int, set[tuple[str, str]]] = defaultdict(set)
+        self._modules: list[str] = []
+        self._module_count = 0
+        self._function: Any = None
+        self._variables: int | None = None
+        self._expects_reads = True  # otherwise examining the variables is wasted time
+
+    def keep(self, reads: Reads) -> None:
+        """Count *reads* for all later calls."""
+        self._unsaved.update(reads.items())
+
+    def begin_call(self, function: Any) -> None:
+        self._function = function
+        self._variables = self._hash_variables() if self._expects_reads else None
+
+    def end_call(self, reads: Reads, file_count: int) -> Reads:
+        """Return the entries that a call inherits; it made *reads*, of *file_count* files."""
+        for count in [count for count in self._by_file_count if count > file_count]:
+            self._unsaved |= self._by_file_count.pop(count)
+        if new_reads := sorted(self._unsaved - self._saved):
+            self._save(new_reads)
+        self._unsaved = set()
+        if reads and (self._variables is None or self._variables != self._hash_variables()):
+            self.keep(reads)
+        else:
+            self._by_file_count[file_count].update(reads.items())
+        self._function, self._expects_reads = None, bool(reads)
+        return self._inherited if reads or self._saved else {}
+
+    def _save(self, reads: list[tuple[str, str]]) -> None:
+        data = json.dumps([self._inherited[EARLIER_READS], reads]).encode()
+        path = _path_of(self._job_directory, digest(data).hex())
+        with suppress(OSError):  # without the file, the results that name it are recomputed
+            os.makedirs(path.parent, exist_ok=True)
+            path.write_bytes(data)
+        self._saved.update(reads)
+        self._inherited |= {name: state for name, state in reads if state == SERVER_REPLY}
+        self._inherited[EARLIER_READS] = path.name
+
+    def _hash_variables(self) -> int | None:
+        """Hash the identities of what the program's variables hold; None if that is too much."""
+        if len(sys.modules) != self._module_count:
+            self._module_count = len(sys.modules)
+            self._modules = [name for name in list(sys.modules) if is_users_module(name)]
+        namespaces = [getattr(sys.modules.get(name), "__dict__", {}) for name in self._modules]
+        found = [self._function]
+        for namespace in namespaces:
+            found += [value for name, value in list(namespace.items()) if name[:2] != "__"]
+        seen, sizes = {id(vars(sys.modules["builtins"])), *map(id, namespaces)}, []
+        for item in found:  # the list grows meanwhile
+            cls = type(item)
+            if cls in PLAIN_TYPES or id(item) in seen or issubclass(cls, ModuleType | CodeType):
+                continue
+            seen.add(id(item))
+            if cls in (list, tuple, dict, set) and len(item) > _MAX_ITEMS:
+                sizes.append(len(item))
+            elif _may_hold_cache(item):
+                found += gc.get_referents(item)
+            if len(found) > _MAX_OBJECTS:
+                return None
+        return hash((*map(id, found), *sizes))
+
+
+def _may_hold_cache(item: Any) -> bool:
+    """Whether *item* is the user's function or class, or data other than a pool of the program."""
+    if issubclass(type(item), FunctionType | type):
+        return is_users_module(str(item.__module__))
+    return not str(type(item).__module__).startswith(("pyboinc.", "concurrent.", "logging"))
+
+
+def load_earlier_reads(job_directory: str, name: str) -> tuple[str, list[Reads]]:
+    """Return the name of the link before the link *name*, if any, and the reads in this one."""
+    try:
+        previous, reads = json.loads(_path_of(job_directory, name).read_bytes())
+    except (OSError, ValueError):
+        return "", [{"the record of what a worker read": UNKNOWN}]
+    return previous, [{read: state} for read, state in reads]
+
+
+def _path_of(job_directory: str, name: str) -> Path:
+    return Path(job_directory, ".pyboinc", "parts", "reads", name)
