@@ -48,8 +48,25 @@ ALLOWED = {
             "between a program and its jobs on this computer; what comes back has a seal, and only "
             "this user can read its key"
         )
-        for use in ("marshal.loads", "pickle.load", "pickle.loads", "pickle.Unpickler")
+        for use in ("marshal.loads", "pickle.load", "pickle.Unpickler")
     },
+    **{
+        (f"pyboinc/executor/{file}.py", f"multiprocessing.{name}"): (
+            "between a program and its own workers, over pipes that nobody else has"
+        )
+        for file, names in {
+            "executor": ["*"],
+            "fresh_import": ["Connection"],
+            "job_server": ["*"],
+            "pool": ["*"],
+            "program_copy": ["*", "Connection", "wait"],
+            "workers": ["*", "Connection"],
+        }.items()
+        for name in names
+    },
+    ("pyboinc/executor/local_runner.py", "pickle.load"): (
+        "what the program's own worker has just saved in a slot, which only this user can write to"
+    ),
     ("pyboinc/executor/fresh_import.py", "pickle.load"): (
         "what a program tells the process that it has started to do its jobs, through a pipe"
     ),

@@ -39,6 +39,7 @@ THIRD_PARTY = {
     "pyboinc.master": {"rich"},
     "pyboinc.codec": {"numpy", "pandas"},
     "pyboinc.worker": {"numpy"},
+    "pyboinc.executor": {"threadpoolctl"},
     "pyboinc.backends.served": {"aiohttp", "cryptography"},
     "pyboinc.lab": {"aiohttp"},
     "pyboinc.backends.boinc": {"pymysql"},

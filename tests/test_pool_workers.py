@@ -162,6 +162,16 @@ def test_results_and_output_of_any_size_are_delivered_and_reused(tmp_path: Path)
     assert "earlier run" in again.stderr
 
 
+LARGE_ARGUMENTS = """
+with ProcessPoolExecutor(1) as pool:
+    print(*pool.map(len, [bytes(70 << 20), bytearray(5 << 20)]))
+"""
+
+
+def test_arguments_may_exceed_the_limit_on_inputs(tmp_path: Path) -> None:
+    assert lines_of(place_with(tmp_path, LARGE_ARGUMENTS)) == [f"{70 << 20} {5 << 20}"]
+
+
 def test_damaged_large_result_is_rejected(tmp_path: Path) -> None:
     create_secret_key(tmp_path)
     sealed = seal(str(tmp_path), (bytes(1000), []), 100, str)
@@ -224,14 +234,16 @@ try:
     with ProcessPoolExecutor(1) as pool:
         function = partial(append, [])
         futures = [pool.submit(function, item) for item in "abc"]
+        chunks = pool.map(function, "defg", chunksize=2)
         raise KeyError
 except KeyError:
-    print(*[future.result(0) for future in futures])
+    print(*[future.result(0) for future in futures], *chunks)
 """
 
 
 def test_exit_after_exception_waits_and_calls_get_their_own_data(tmp_path: Path) -> None:
-    assert lines_of(place_with(tmp_path, EXCEPTION_IN_BLOCK)) == ["1 1 1"]
+    """As in Python, the calls of a chunk share one copy."""
+    assert lines_of(place_with(tmp_path, EXCEPTION_IN_BLOCK)) == ["1 1 1 1 2 1 2"]
 
 
 def test_copies_of_a_partial_have_their_own_arrays() -> None:

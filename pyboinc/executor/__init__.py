@@ -1,4 +1,4 @@
-"""``pyboinc.Executor``, the *pool*: runs calls of the user's functions as BOINC jobs.
+"""The *pool* (``ProcessPoolExecutor``, ``Pool`` and ``Executor``): runs calls as BOINC jobs.
 
 A call passes through these modules, in order:
 
@@ -8,7 +8,9 @@ A call passes through these modules, in order:
 * ``session.py`` runs the master, ``pool_master.py``, in a thread fed by ``inbox.py``;
 * ``result_matcher.py`` looks for a valid result of an earlier run (``earlier_results.py``);
 * otherwise ``call_queue.py`` groups calls into jobs (``job_sizes.py``);
-* ``local_runner.py`` executes the call in the job's process, a fork of the copy;
+* the copy (``program_copy.py``) passes the job to a long-lived worker (``workers.py``) or, for
+  private files, to a fork of its own (``job_server.py``);
+* ``local_runner.py`` executes the call in that process;
 * ``pending_jobs.py`` sets the future's result or exception (``job_output.py``).
 
 Volunteers' computers have no copy of the program, so they need more steps:

@@ -22,7 +22,8 @@ from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_for_volunteers import VolunteerCall
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.program_calls import Call, encode_job_input
+from pyboinc.executor.pickles import dumps, save_pickle
+from pyboinc.executor.program_calls import SHARED_FUNCTION, Call, encode_job_input
 from pyboinc.executor.result_matcher import ResultMatcher
 
 _MAX_BYTES_FOR_LATER_JOBS = MAX_ARCHIVE_BYTES // 4
@@ -41,6 +42,7 @@ class CallQueue:
     def __init__(self, function: FunctionSnapshot, earlier: EarlierResults) -> None:
         self.name = function.name
         self._local_archive = function.local_archive
+        self._parts_directory = f"{function.state_directory}/parts"
         self.new_calls: list[Call] = []
         """Calls that have not been looked up in the *earlier* results yet."""
         self.waiting: deque[Call] = deque()
@@ -66,11 +68,23 @@ class CallQueue:
 
     def input_size(self, call: Call) -> int:
         """Estimate how many bytes *call* adds to the input of its job."""
-        length = len(call.content)
-        return length if type(call.content) is bytes else length * _ESTIMATED_BYTES_PER_ARGUMENT
+        if isinstance(call.content, bytes):
+            return len(call.content)
+        texts = sum(len(item) for item in call.content if isinstance(item, str | bytes))
+        return texts + len(call.content) * _ESTIMATED_BYTES_PER_ARGUMENT
 
     def prepare_job(self, calls: Sequence[Call]) -> tuple[Bundle, bytes]:
-        return self._local_archive, encode_job_input(self.name, calls, {})
+        attachments = {SHARED_FUNCTION: b""} if all(call.shares_function for call in calls) else {}
+        calls = [self._save_if_large(call) for call in calls]
+        return self._local_archive, encode_job_input(self.name, calls, attachments)
+
+    def _save_if_large(self, call: Call) -> Call:
+        """Replace a call that could exceed the limit on inputs by the path of a file with it."""
+        if self.input_size(call) <= _MAX_INPUT_BYTES:
+            return call
+        content = call.content
+        pickled = content if isinstance(content, bytes) else dumps(("", content, {}, []))
+        return replace(call, content=dumps((save_pickle(pickled, self._parts_directory), (), {})))
 
 
 def _may_join(call: Call, job: Sequence[Call], max_calls: int) -> bool:

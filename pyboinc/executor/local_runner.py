@@ -26,7 +26,13 @@ from pyboinc.executor.exceptions import append_advice, error_from_traceback, reb
 from pyboinc.executor.inherited_files import LogCapture
 from pyboinc.executor.pickles import copier, dumps, load_saved_pickle, loads, seal
 from pyboinc.executor.private_files.private_view import PrivateView
-from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, CallRecord, is_plain, split_callable
+from pyboinc.executor.program_calls import (
+    PLAIN_VALUE_BYTES,
+    SHARED_FUNCTION,
+    CallRecord,
+    is_plain,
+    split_callable,
+)
 from pyboinc.executor.surroundings import write_surroundings
 from pyboinc.reuse.function_keys import reach
 from pyboinc.reuse.object_keys import is_users_module
@@ -34,16 +40,14 @@ from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments,
 from pyboinc.slave.calls.random_generators import GeneratorAdapter, adapt, generators_in
 from pyboinc.slave.calls.random_streams import Streams, seed_for_call, state_digest
 from pyboinc.worker.run_request import RunRequest
+from pyboinc.worker.slots import FINISHED_CALLS
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
 
-_FINISHED_CALLS_FILE = "finished_calls"
-"""The file in a slot with the pickled record of each call that a worker has finished."""
-
 _MAX_SHOWN_BYTES = 1 << 14
 
-_load_once = cache(load_saved_pickle)
+_Loader = Callable[[str], Any]
 
 
 def writable_directories(job_directory: Path) -> list[str]:
@@ -83,7 +87,7 @@ class LocalRunner:
         """Execute the calls of *job*; *view* keeps their writes private until they are accepted."""
         if view:
             view.begin_job()
-        path = f"{job.slot}/{_FINISHED_CALLS_FILE}"
+        path = f"{job.slot}/{FINISHED_CALLS}"
         with nullcontext() if self.private_files else open(path, "wb") as journal:
             records = self._execute_calls(job, view, journal)
         slave.set_current(job)  # each call has made itself the current job
@@ -120,7 +124,7 @@ class LocalRunner:
         """
         records: list[CallRecord] = []
         with suppress(OSError, EOFError, pickle.UnpicklingError):  # the last record may be torn
-            file = io.BytesIO(Path(request.slot, _FINISHED_CALLS_FILE).read_bytes())
+            file = io.BytesIO(Path(request.slot, FINISHED_CALLS).read_bytes())
             while True:
                 records.append(pickle.load(file))
         with suppress(OSError):
@@ -177,15 +181,23 @@ class LocalRunner:
 
     @cached_property
     def _copy_function(self) -> Callable[[], Any]:
-        """Gives each call of a worker its own copy of a partial's data, as Python's pools do."""
         return (lambda: self.function) if self.private_files else copier(self.function)
+
+    def _load_function(self, path: str) -> Any:
+        """Return a new copy of the function saved at *path*, or else of this runner's.
+
+        As in Python's pools, what a call changes in a partial's data is gone for the next call.
+        """
+        return load_saved_pickle(path) if path else self._copy_function()
 
     def _execute_calls(
         self, job: slave.Instance, view: PrivateView | None, journal: IO[bytes] | None
     ) -> list[CallRecord]:
         """Execute calls until none is left, the output is half full, or one writes a file."""
         keys, job_input = job.get_input()
-        calls, _ = calls_and_attachments(job_input)
+        calls, attachments = calls_and_attachments(job_input)
+        is_shared = self.private_files or SHARED_FUNCTION in attachments
+        load: _Loader = cache(self._load_function) if is_shared else self._load_function
         self.random_streams.local_generators = self.process.generators
         recorder = self.process.recorder = self.process.recorder or self._begin_process(view)
         logs = self.process.logs
@@ -194,7 +206,7 @@ class LocalRunner:
         for position, (key, content) in enumerate(zip(split_keys(keys), calls, strict=True)):
             slave.set_current(CallInstance(job, position, len(calls)))  # for progress reports
             self.random_streams.begin(key)
-            kind, value = self._execute_call(content, key, recorder)
+            kind, value = self._execute_call(content, key, recorder, load)
             printed, logged = self._take_printed(), logs.take() if logs else {}
             seeds = self.random_streams.used_seeds()
             records.append(CallRecord(kind, value, recorder.end_call(), seeds, printed, logged))
@@ -210,12 +222,14 @@ class LocalRunner:
                 journal.flush()
         return records
 
-    def _execute_call(self, content: Any, key: bytes, recorder: CallRecorder) -> tuple[Any, Any]:
+    def _execute_call(
+        self, content: Any, key: bytes, recorder: CallRecorder, load: _Loader
+    ) -> tuple[Any, Any]:
         try:
             if type(content) is bytes:
-                function, arguments, keywords = self._unpickle_call(content, key)
+                function, arguments, keywords = self._unpickle_call(content, key, load)
             else:
-                function, arguments, keywords = self._copy_function(), content, {}
+                function, arguments, keywords = load(""), content, {}
             recorder.begin_call(function)
             if self.counts_named_files_as_read:
                 recorder.watch_arguments([function, *arguments, *keywords.values()])
@@ -227,11 +241,13 @@ class LocalRunner:
             self._on_error(error)
             return "raised", _pickle_exception(error)
 
-    def _unpickle_call(self, content: bytes, key: bytes) -> tuple[Any, Any, Any]:
+    def _unpickle_call(self, content: bytes, key: bytes, load: _Loader) -> tuple[Any, Any, Any]:
         """Return a call's function and arguments; reseed generators that other calls also got."""
-        function_path, arguments, keywords, generator_states = loads(content)
-        load = _load_once if self.private_files else load_saved_pickle
-        function = load(function_path) if function_path else self._copy_function()
+        parts = loads(content)
+        if len(parts) == 3:  # a large call is saved in a file
+            parts = load_saved_pickle(parts[0])
+        function_path, arguments, keywords, generator_states = parts
+        function = load(function_path)
         if generator_states:
             generators = generators_in((function, arguments, keywords))
             for generator, state in zip(generators, generator_states, strict=True):

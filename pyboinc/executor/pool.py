@@ -112,7 +112,7 @@ class Pool(multiprocessing.pool.Pool):
         """Implement the inherited ``map``, ``starmap`` and their asynchronous forms."""
         _stdlib.Pool._check_running(self)
         rows = list(iterable if mapper is _stdlib.starmapstar else zip(iterable))
-        futures = self._submit(func, rows, max(chunksize or 1, 1))
+        futures = self._submit(func, rows, None if chunksize is None else max(chunksize, 1))
         callbacks = _guarded(callback), _guarded(error_callback)
         result = _stdlib.MapResult(self, min(len(rows), 1), len(rows), *callbacks)
         self._results.watch(futures, partial(_set_as_chunk, result))
@@ -159,15 +159,15 @@ class Pool(multiprocessing.pool.Pool):
         result._set_length(count)
 
     def _submit(
-        self, func: _Function, rows: list[Any], chunksize: int, keywords: Any = None
+        self, func: _Function, rows: list[Any], chunksize: int | None, keywords: Any = None
     ) -> list[Future[Any]]:
         """Submit one call for each row of positional arguments."""
         try:
             calls: list[Arguments] = [(tuple(row), dict(keywords or {})) for row in rows]
         except TypeError as error:  # as in apply_async(f, 5); Python's pool raises it in get()
             return [_failed(error) for _ in rows]
-        if chunksize == 1:
-            return self._executor._submit(func, calls)
+        if chunksize is None or chunksize == 1:
+            return self._executor._submit(func, calls, is_chunked=chunksize is None)
         futures = []
         for start in range(0, len(calls), chunksize):
             futures += self._executor._submit(func, calls[start : start + chunksize], object())

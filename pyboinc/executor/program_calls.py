@@ -20,6 +20,9 @@ Arguments = tuple[tuple[Any, ...], dict[str, Any]]
 PLAIN_VALUE_BYTES = 9
 """The estimated encoded size of a plain value, such as a number."""
 
+SHARED_FUNCTION = "shared function"
+"""The name of an empty attachment that marks a local job whose calls may share their function."""
+
 _MAX_PLAIN_INT_BITS = 1 << 13
 """Well below the 4300 digits beyond which Python refuses to convert an ``int`` to text."""
 
@@ -39,6 +42,8 @@ class Call:
     chunk: object = None
     """Calls with the same ``chunk`` object share a job; None leaves the grouping open."""
     max_calls_in_job: int = 1 << 15
+    shares_function: bool = False
+    """Whether the calls of a job may use one copy of a partial's data, as those of a chunk do."""
     is_reused: bool = False
     is_spot_check: bool = False
     """Whether it only repeats an earlier call, to test that earlier results are still valid."""
