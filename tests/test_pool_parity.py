@@ -1,0 +1,41 @@
+"""Behaviour of ``ProcessPoolExecutor`` that CPython's own tests exercise."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+from masters import Place
+
+PROGRAM = """
+import os
+from concurrent.futures.process import BrokenProcessPool
+
+import first
+from pyboinc import JobsFailed, ProcessPoolExecutor
+
+class Unloadable:
+    def __reduce__(self):
+        return int, ("not a number",)
+
+def work(number):
+    if number == 1:
+        os._exit(1)
+    return Unloadable() if number == 2 else first.second.first.VALUE
+
+with ProcessPoolExecutor(1) as pool:
+    good, crashed, unloadable, last = (pool.submit(work, number) for number in range(4))
+    assert isinstance(crashed.exception(), BrokenProcessPool)
+    assert isinstance(crashed.exception(), JobsFailed)
+    assert isinstance(unloadable.exception(), ValueError)
+    print(good.result(), last.result())
+"""
+
+
+def test_crash_and_unloadable_result_fail_only_their_own_calls(tmp_path: Path) -> None:
+    """The function also refers to two modules that import each other."""
+    modules = {"first.py": "import second\nVALUE = 7\n", "second.py": "import first\n"}
+    place = Place(tmp_path, {"app.py": PROGRAM, **modules})
+    ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+
+    assert (ran.code, ran.stdout) == (0, "7 7\n"), ran.stderr
