@@ -109,8 +109,8 @@ def _explain(trial: JobTrial, plain: ProbeResult, probe: Probe) -> tuple[str, st
         )
     if trial.has_failed:
         return (
-            "the code that runs only when the job finds a checkpoint, or its own files, fails",
-            "Read the checkpoint in the form in which it is saved, and expect files that are there",
+            "the code that resumes the job fails; a job that is never interrupted does not run it",
+            "Load the same fields that are saved, and allow for files that the killed job has left",
         )
     appended = [one for one in result.observed(Step.WRITE) if one.details["mode"] == "append"]
     if appended:
@@ -155,9 +155,9 @@ def _changed_variables(result: ProbeResult, plain: ProbeResult) -> str:
         if before.get(name) != value and actual.get(name, value) != value
     ]
     texts = [
-        f"{name} differs"
+        f"`{name}` differs"
         if expected[name][0] == "#"
-        else f"{name} is {actual[name]} and should be {expected[name]}"
+        else f"`{name}` is {actual[name]} and should be {expected[name]}"
         for name in names
     ]
     return f"; at its next checkpoint {shorten_list(texts, _MAX_VARIABLES_SHOWN)}" if texts else ""

@@ -109,8 +109,8 @@ def _explain(experiments: Experiments, files: dict[str, FileUse], trial: Trial) 
         )
     return (
         (
-            "a restart after the end does no harm, so the restarted master takes what the killed "
-            f"one has written only in part for complete; {confirmed}"
+            "the restarted master treats a partly written file as complete: a restart "
+            "after the end does no harm, and {confirmed}"
         ),
         "Write under another name, and rename the file when it is complete",
     )

@@ -96,17 +96,18 @@ def _explain(experiments: Experiments, trial: Trial) -> tuple[str, str]:
     if experiments.still_shows(_SHIFT, Change.VALUE):
         return (
             (
-                "moving all results by one place is enough, so the program takes a result's place "
-                "among the arrivals for its job, or relies on which one is the first or the last"
+                "it happens as soon as every result moves by one place. So the program assumes "
+                "that the n-th result belongs to the n-th job, or relies on the first or the last "
+                "result"
             ),
             "Tie each result to its job by job.index, job.input or its future",
         )
     return (
         (
-            "moving all results by one place changes nothing, so it matters which of two "
-            "particular results comes first, as when they are equally good and the first is kept"
+            "it happens only if particular results swap places. That points to a tie that the "
+            "first result wins, or to a decision that is made before all results are there"
         ),
-        "Break ties by the job's input, and let no result wait for another",
+        "Break ties by the job's input, and decide only when all relevant results have arrived",
     )
 
 

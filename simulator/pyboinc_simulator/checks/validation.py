@@ -108,8 +108,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     else:
         title = f"{rule} accepts an output that is far off"
         cause = (
-            "it finds that the wrong output agrees with a right one, so the quorum does not stop "
-            "it: its tolerance is as large as the value, or it does not look at this number"
+            "compare says that the wrong output agrees with a right one: either its absolute "
+            "tolerance is as large as the value, or it ignores this number"
         )
         fix = (
             "Compare every number that the answer uses, by a relative tolerance: "
