@@ -97,11 +97,14 @@ def test_rerun_does_not_apply_a_rejected_update(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     "write",
-    ['Path("out").write_text(str(number))', 'shell(f"echo {number} > out")'],
+    [
+        'os.makedirs("work", exist_ok=True); Path("work/out").write_text(str(number))',
+        'shell(f"mkdir -p work; echo {number} > work/out")',
+    ],
     ids=["by Python", "by a program"],
 )
 def test_calls_that_share_a_scratch_file_run_once(tmp_path: Path, write: str) -> None:
-    result = run(place_with(tmp_path, f'{write}\nmeet(number)\nreturn int(shell("cat out"))'))
+    result = run(place_with(tmp_path, f'{write}\nmeet(number)\nreturn int(shell("cat work/out"))'))
     assert result.stdout == "0 1 2 3\n", result
     assert "ProcessPoolExecutor" not in result.stderr
     assert sorted((tmp_path / "calls").read_text().split()) == list("0123")

@@ -11,9 +11,10 @@ import os
 import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from itertools import islice
 from types import FrameType
 
-from pyboinc.executor.private_files.overlays import LayerPaths, Overlay
+from pyboinc.executor.private_files.overlays import LayerPaths, Overlay, locate
 from pyboinc.executor.private_files.own_files import Basis, Change
 from pyboinc.worker.directory_watcher import DirectoryWatcher, Event
 
@@ -26,6 +27,7 @@ _FIRST_USES: dict[int, Basis] = {
     Event.DELETE: "none",
 }
 _EVENTS = sum(_FIRST_USES) | Event.CLOSE_NOWRITE
+_MAX_ENTRIES = 1000
 
 
 class FileUses:
@@ -36,15 +38,28 @@ class FileUses:
         self.watcher = DirectoryWatcher(roots)
         self.lookups: Counter[str] = Counter()
         """How often the job has asked for each file, which may not exist."""
+        self._working_directories: set[str] = set()
         self._first: dict[str, Basis] = {}
         self._being_hashed: set[str] = set()
+        self._new_directories: list[str] = []  # they had nothing that the job could have read
 
     def start(self) -> None:
         self.watcher.start(events=_EVENTS)
 
     def watch(self, directory: str) -> None:
         """Also watch *directory*, which may be newer than the job server."""
-        self.watcher.watch(directory, events=_EVENTS)
+        if locate(f"{directory}/any"):  # elsewhere, other processes would fill the queue
+            self.watcher.watch(directory, events=_EVENTS)
+
+    def on_subprocess(self, directory: str) -> None:
+        """Watch the working *directory* of a subprocess, and the directories in it."""
+        if directory not in self._working_directories:
+            self._working_directories.add(directory)
+            self.watch(directory)
+            with os.scandir(directory) as entries:
+                for entry in islice(entries, _MAX_ENTRIES):
+                    if entry.is_dir():
+                        self.watch(os.path.realpath(entry))
 
     def on_open(self, paths: LayerPaths, flags: int) -> None:
         path = paths.visible
@@ -68,8 +83,10 @@ class FileUses:
         self._first.setdefault(path, basis)
 
     def read_events(self) -> None:
-        for path, event in self.watcher.read_raw_events():
-            if event == Event.CLOSE_NOWRITE:
+        for path, event in self.watcher.read_raw_events(of_directories=True):
+            if event == Event.CREATE | Event.ISDIR:
+                self._new_directories.append(f"{path}/")
+            elif event == Event.CLOSE_NOWRITE:
                 self._being_hashed.discard(path)
             elif event in _FIRST_USES and path not in self._being_hashed:
                 self._first.setdefault(path, _FIRST_USES[event])
@@ -77,6 +94,7 @@ class FileUses:
     def with_basis(self, overlay: Overlay, changes: Iterable[Change]) -> Iterator[Change]:
         """Yield the *changes* of *overlay*, each with what it is based on."""
         removed: tuple[str, ...] = ()
+        new = tuple(self._new_directories)
         for change in changes:
             path = f"{overlay.path}/{change.name}"
             basis = self._first.get(path)
@@ -85,7 +103,8 @@ class FileUses:
             elif change.kind != "file" or change.name.startswith(removed):
                 basis = None
             elif basis is None:  # it was mapped into memory, or its events were missed
-                basis = "read" if os.path.exists(f"{overlay.lower}/{change.name}") else "unobserved"
+                is_real = os.path.exists(f"{overlay.lower}/{change.name}")
+                basis = "read" if is_real and not path.startswith(new) else "unobserved"
             elif basis == "none" and path in self.lookups:
                 basis = "existence"
             yield change._replace(basis=basis or "none")

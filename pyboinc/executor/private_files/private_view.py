@@ -234,8 +234,10 @@ class SharingHook:
             "fcntl.flock": self._on_lock,
             "fcntl.lockf": self._on_lock,
             "os.rename": self._on_rename,
-            "os.chdir": self._on_chdir,
-            "subprocess.Popen": lambda _program, _words, cwd, _: self._on_chdir(cwd or "."),
+            "os.chdir": self._on_directory,
+            "os.mkdir": self._on_directory,
+            "os.system": self._on_subprocess,
+            "subprocess.Popen": self._on_subprocess,
         }
 
     def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
@@ -255,8 +257,11 @@ class SharingHook:
         finally:
             self._thread_state.is_handling = False
 
-    def _on_chdir(self, directory: Any) -> None:
+    def _on_directory(self, directory: Any, *_: Any) -> None:
         self._uses.watch(os.path.realpath(os.fsdecode(directory)))
+
+    def _on_subprocess(self, _program: Any, _words: Any = (), cwd: Any = None, *_: Any) -> None:
+        self._uses.on_subprocess(os.path.realpath(os.fsdecode(cwd or ".")))
 
     def _on_open(self, path: Any, _mode: Any, flags: int) -> None:
         paths = None if isinstance(path, int) else overlays.locate(path)
