@@ -1,4 +1,4 @@
-"""Behaviour of ``ProcessPoolExecutor`` that CPython's own tests exercise."""
+"""Behaviour of ``ProcessPoolExecutor`` and ``Pool`` at the edges: bad calls, and settings."""
 
 from __future__ import annotations
 
@@ -39,3 +39,14 @@ def test_crash_and_unloadable_result_fail_only_their_own_calls(tmp_path: Path) -
     ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
 
     assert (ran.code, ran.stdout) == (0, "7 7\n"), ran.stderr
+
+
+def test_fresh_run_accepts_a_declared_file_outside_the_job_directory(tmp_path: Path) -> None:
+    mesh = tmp_path / "mesh"
+    mesh.write_text("1")
+    pool = f"Pool(1, include=[{str(mesh)!r}], fresh=True)"
+    program = f"from pyboinc import Pool\nwith {pool} as pool:\n    print(pool.map(abs, [-1]))\n"
+    place = Place(tmp_path / "job", {"app.py": program})
+    for _ in range(2):
+        ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+        assert (ran.code, ran.stdout) == (0, "[1]\n"), ran.stderr

@@ -102,7 +102,8 @@ class BatchOpener:
     def _check_settings(self) -> None:
         """Raise if a new batch could not start, so that the old one is not set aside in vain."""
         path, settings = self.directory.path, self.settings
-        IncludedFiles(path.resolve(), settings.include)  # raises if a pattern can't be used
+        if not self.for_executor:  # a local pool may declare files outside the job directory
+            IncludedFiles(path.resolve(), settings.include)  # raises if a pattern can't be used
         open_backend = find_backend(backend_name(settings))
         with closing(open_backend(JobDirectory(path, read_only=True), settings)) as backend:
             backend.check_settings()
