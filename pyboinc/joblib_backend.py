@@ -16,6 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from itertools import count
 from mmap import mmap
+from multiprocessing import get_context
 from typing import Any
 
 from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBackend
@@ -42,7 +43,8 @@ class PyboincBackend(ParallelBackendBase):  # type: ignore[misc]  # joblib has n
 
     def __init__(self, nesting_level: int | None = None, **settings: Any) -> None:
         super().__init__(nesting_level=nesting_level)
-        self._settings = settings
+        # joblib's scripts need no `if __name__` guard, so workers must not import them.
+        self._settings = {"mp_context": get_context("fork"), **settings}
 
     def effective_n_jobs(self, n_jobs: int) -> int:
         """Return the local parallelism, from which scikit-learn derives its number of threads."""

@@ -64,6 +64,7 @@ ALLOWED = {
         }.items()
         for name in names
     },
+    ("pyboinc/joblib_backend.py", "multiprocessing.get_context"): "only chooses a start method",
     ("pyboinc/executor/local_runner.py", "pickle.load"): (
         "what the program's own worker has just saved in a slot, which only this user can write to"
     ),

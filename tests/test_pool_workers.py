@@ -283,6 +283,28 @@ def test_ending_workers_breaks_only_their_pool(tmp_path: Path, method: str) -> N
     place.wait_for_processes()
 
 
+CANCELLED = """
+from concurrent.futures import as_completed
+
+def read(path):
+    open(path).close()
+
+pool = ProcessPoolExecutor(1)
+futures = [pool.submit(read, path) for path in [sys.argv[1], *[__file__] * 9]]
+pool.shutdown(wait=False)
+futures[-1].cancel()
+open(sys.argv[1], "w").close()
+print(sum(future.cancelled() for future in as_completed(futures)))
+"""
+
+
+def test_cancelled_future_completes_after_shutdown_without_waiting(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "gate")
+    place = place_with(tmp_path, CANCELLED)
+    assert lines_of(place, str(tmp_path / "gate")) == ["1"]
+    place.wait_for_processes()
+
+
 KILLED = """
 import subprocess
 

@@ -62,7 +62,8 @@ class CallQueue:
             if calls and (input_bytes > _MAX_INPUT_BYTES or not _may_join(call, calls, max_calls)):
                 break
             self.waiting.popleft()
-            if not call.future.done() and call.start():
+            # Starting a cancelled call is what tells `wait` and `as_completed` about it.
+            if (call.future.cancelled() or not call.future.done()) and call.start():
                 calls.append(call)
         return calls
 

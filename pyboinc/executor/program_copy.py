@@ -158,6 +158,8 @@ class CopyServer:
                     handlers[ready]()
                 self._workers.update()
         finally:
+            for listener in self._listeners:
+                listener.close()
             processes.kill_children()  # including those that calls started in separate sessions
             job_server.run_multiprocessing_finalizers()
 
