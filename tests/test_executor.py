@@ -363,11 +363,11 @@ class Counted(Script):
     """A script of which the calls that were computed are known, by a file beside its folder."""
 
     def __init__(self, path: Path, text: str = COUNTED) -> None:
-        super().__init__(path / "job", text.format(log=str(path / "computed")))
+        super().__init__(path / "job", text.format(log=str(path / "computed.log")))
 
     def computed(self, calls: int, killed_at: int = -1) -> tuple[str, list[int]]:
         """Run it for so many calls; return what it printed, and the arguments computed."""
-        log = self.path.parent / "computed"
+        log = self.path.parent / "computed.log"
         log.write_text("")
         ran = self.go(str(calls), str(killed_at))
         assert ran.code == 0 or killed_at >= 0, ran.stderr
@@ -543,6 +543,7 @@ def test_says_which_value_differs_in_each_run(tmp_path: Path) -> None:
     said = re.findall(r"pyboinc: (\S+ is computed anew: .+)", script.go().stderr)
     assert said == [
         "use() is computed anew: since the last run MODEL.made changed",
+        "apply() is computed anew: since the last run its argument 1.made changed",
         "Model.at() is computed anew: since the last run its object.made changed",
     ]
 

@@ -109,7 +109,7 @@ if __name__ == "__main__":
 
 
 def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
-    """A comment costs one call; what no key sees is found; random numbers stay what they were.
+    """An unrelated edit costs one call; what no key sees is found; random numbers stay what they were.
 
     What a call has printed is shown in each run, once.
     """
@@ -118,7 +118,7 @@ def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
     place = Place(tmp_path / "job", {"fit.py": text})
     runs = []
     more_precise = text.replace("digits = 5", "digits = 6")
-    for edited in (text, f"# a comment\n{text}", more_precise, more_precise):
+    for edited in (text, f"LABEL = 1\n{text}", more_precise, more_precise):
         (place / "fit.py").write_text(edited)
         log.write_text("")
         ran = run(place)
@@ -135,7 +135,7 @@ def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
     (thirds, draws, *_), *_ = runs
     others = "= 0.333333 0.666667 1.0"
     assert runs[:2] == [("= 0.33333 0.66667 1.0", draws, 3, 3), (thirds, draws, 1, 1)]
-    assert runs[2:] == [(others, draws, 5, 1), (others, draws, 0, 0)]
+    assert runs[2:] == [(others, draws, 3, 1), (others, draws, 0, 0)]
 
 
 EDITED_MEANWHILE = """

@@ -77,7 +77,8 @@ def test_the_same_package_in_another_environment(tmp_path: Path) -> None:
     assert (same.stdout, reasons(same)) == ("2 4 Bob\n", [])
     assert set((place / "old").iterdir()) == outputs
 
-    changed = ["period() is computed anew: since the last run package swing changed"]
+    reason = "is computed anew: since the last run package swing changed"
+    changed = [f"period() {reason}", f"name() {reason}"]
     patched = run(place, PYTHONPATH=install(tmp_path / "patched", "pip", factor=3))
     assert (patched.stdout, reasons(patched), reused(patched)) == ("3 6 Bob\n", changed, 0)
     rebuilt = run(place, PYTHONPATH=install(tmp_path / "rebuilt", "pip", program="another ELF"))

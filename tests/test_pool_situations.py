@@ -1159,7 +1159,7 @@ if __name__ == "__main__":
 
 
 def test_what_is_compared_of_an_earlier_result(tmp_path: Path) -> None:
-    """Large files and printed texts, but not a time; a file that a call finds is no difference."""
+    """Large files and printed texts; after a comment, nothing."""
     place = place_of(tmp_path, WRITES)
     assert run(place, ",").stdout == "left,right\n" * 3 + "0 1 2 3\n"
     assert run(place, ";").stdout == "left;right\n" * 3 + "0 1 2 3\n"

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import json
 import os
+import subprocess
+import sys
 from collections import Counter
 from hashlib import sha256
 from pathlib import Path
@@ -16,6 +18,7 @@ from subprocess import CompletedProcess
 import pytest
 from cli_apps import python, typed
 from masters import Place
+from measuring import unmeasured
 from released_data import COMMITS, FIRST, LATER, WITH_LABS, unpack
 from served_masters import serve, stop
 
@@ -68,6 +71,13 @@ class Released:
     def run(self, *flags: str, script: str = "app_master.py") -> CompletedProcess[str]:
         """Type the command that began the batch."""
         return python(script, "--workers=1", *flags, cwd=self.path)
+
+    def run_pool(self) -> CompletedProcess[str]:
+        """Run ``measure.py`` in a new interpreter: the modules of the tests would be an edit."""
+        command = [sys.executable, "measure.py", "--workers=1"]
+        return subprocess.run(
+            command, cwd=self.path, env=unmeasured(), capture_output=True, text=True, check=False
+        )
 
     def printed(self) -> str:
         """What the program printed when the release ran it."""
@@ -213,7 +223,7 @@ def test_what_no_run_could_make_again_stays(commit: str, name: str, tmp_path: Pa
 def test_finished_pool_is_not_recomputed(commit: str, name: str, tmp_path: Path) -> None:
     """Released: results, and files that calls wrote, keep their random texts."""
     released = Released(commit, name, tmp_path)
-    assert ended(released.run(script="measure.py")) == (0, released.printed())
+    assert ended(released.run_pool()) == (0, released.printed())
 
 
 @pytest.mark.parametrize("commit", WITH_LABS)
@@ -222,7 +232,7 @@ def test_pool_restores_deleted_files(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "pool_with_files", tmp_path)
     for number in range(4):
         (released.path / f"sample_{number}.txt").unlink()
-    assert ended(released.run(script="measure.py")) == (0, released.printed())
+    assert ended(released.run_pool()) == (0, released.printed())
 
 
 @pytest.mark.parametrize("commit", WITH_LABS)
@@ -230,7 +240,7 @@ def test_pool_recomputes_after_its_input_file_changed(commit: str, tmp_path: Pat
     """Released: a stored result still depends on the file that its call read."""
     released = Released(commit, "pool_with_files", tmp_path)
     (released.path / "factor.txt").write_text("5")
-    code, printed = ended(released.run(script="measure.py"))
+    code, printed = ended(released.run_pool())
     assert (code, printed.split()[::2]) == (0, ["0", "5", "10", "15"])
 
 
@@ -238,7 +248,7 @@ def test_pool_recomputes_after_its_input_file_changed(commit: str, tmp_path: Pat
 def test_killed_pool_resumes(commit: str, tmp_path: Path) -> None:
     """Released: results from before the kill are reused, and the others are computed."""
     released = Released(commit, "pool_killed", tmp_path)
-    code, printed = ended(released.run(script="measure.py"))
+    code, printed = ended(released.run_pool())
     assert (code, printed.split()[::2]) == (0, [str(number**2) for number in range(10)])
     assert printed.splitlines()[:4] == released.printed().splitlines()
 
@@ -259,8 +269,9 @@ def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
     script = released.path / "measure.py"
     script.write_text(script.read_text().replace("range(10)", "range(12)"))
     second = released.run(script="measure.py")
-    # One result is computed again, as the program was edited.
-    assert second.stdout.splitlines()[1:10] == first.stdout.splitlines()[1:]
+    # The program was edited, and a spot check cannot confirm results that vary.
+    assert "measure() is computed anew: it gives another result than before" in second.stderr
+    assert [line.split()[0] for line in second.stdout.splitlines()[:10]] == numbers[0]
     assert [line.split()[0] for line in second.stdout.splitlines()[10:]] == ["35", "38"]
     assert "earlier version" not in second.stderr
     assert released.outcomes() > before

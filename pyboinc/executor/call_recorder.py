@@ -335,6 +335,10 @@ class CallRecorder(Recorder):
             return
         if os.path.isdir(path):
             state = call_reads.EXISTS
+            # Another call may have made the parent just as `os.makedirs` looked for it.
+            parent = self._name_of(os.path.dirname(path))
+            if self._reads.get(parent) == call_reads.MISSING:
+                del self._reads[parent]
         elif not os.path.isfile(path):
             if path not in self.written or name in self._reads:
                 self._journal.record_write(path)  # other calls may have seen it while it existed

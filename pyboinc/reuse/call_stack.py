@@ -58,7 +58,8 @@ class Request(NamedTuple):
         if not self.library_frames:
             return self.in_import
         module, function = self.library_frames[0]
-        return module in ("glob", "pathlib") and function != "iterdir"
+        is_glob = module in ("glob", "pathlib") and function != "iterdir"
+        return is_glob or module == "importlib"  # which looks for installed distributions
 
     @property
     def is_import(self) -> bool:
