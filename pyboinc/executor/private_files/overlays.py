@@ -155,6 +155,11 @@ def refresh(overlay: Overlay) -> None:
     _mount("", overlay.path, _MS_REMOUNT)
 
 
+def unlink_unobserved(path: str) -> None:
+    """Remove *path* without an audit event, which would count as a write of the running call."""
+    _call_c_function("unlink", os.fsencode(path))
+
+
 def drop_capabilities() -> None:
     """Drop the capabilities that this process has in its user namespace.
 

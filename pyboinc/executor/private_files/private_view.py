@@ -30,6 +30,7 @@ from pyboinc.executor.private_files import overlays, unfinished_jobs
 from pyboinc.executor.private_files.file_use import FileUses
 from pyboinc.executor.private_files.own_files import Change, ChangeCollector
 from pyboinc.removal import remove
+from pyboinc.users_files import is_users_file
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 from pyboinc.worker.processes import LINUX
 
@@ -327,7 +328,8 @@ def _has_subprocess() -> bool:
 
 def _share(paths: overlays.LayerPaths) -> None:
     """Put a link to the real file in the job's view; unlike a mount, it can be replaced."""
+    is_users_file(paths.visible)  # caches the answer: the link will lead to a system directory
     os.makedirs(os.path.dirname(paths.lower), exist_ok=True)
     with suppress(FileNotFoundError):
-        os.unlink(paths.visible)
+        overlays.unlink_unobserved(paths.visible)
     os.symlink(paths.lower, paths.visible)
