@@ -305,6 +305,23 @@ def test_cancelled_future_completes_after_shutdown_without_waiting(tmp_path: Pat
     place.wait_for_processes()
 
 
+DROPPED = """
+from multiprocessing.util import Finalize
+
+def begin():
+    Finalize(None, lambda: open(sys.argv[1], "w").close(), exitpriority=0)
+
+future = ProcessPoolExecutor(1, initializer=begin).submit(abs, -1)
+open(sys.argv[1]).close()
+print(future.result())
+"""
+
+
+def test_workers_of_a_dropped_pool_exit_when_done(tmp_path: Path) -> None:
+    os.mkfifo(tmp_path / "gate")
+    assert lines_of(place_with(tmp_path, DROPPED), str(tmp_path / "gate")) == ["1"]
+
+
 KILLED = """
 import subprocess
 
