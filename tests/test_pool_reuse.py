@@ -4,10 +4,15 @@ from __future__ import annotations
 
 import os
 import sys
+from argparse import Namespace
 from pathlib import Path
+from uuid import uuid4
 
 import pytest
 from masters import Place
+
+from pyboinc.executor.surroundings import find_dependencies
+from pyboinc.reuse.object_keys import key_of
 
 HEADER = """
 import functools, json, os, random, subprocess, sys, time
@@ -294,3 +299,47 @@ print(*run(dose, range(3)))
     for doses in ("1 1 1", "1 1 9"):
         script.write("doses.txt", doses)
         assert script.run(PYTHONPATH=str(site))[0] == doses
+
+
+def test_quorum_compares_results_rather_than_what_workers_recorded(tmp_path: Path) -> None:
+    text = """
+@functools.cache
+def load(x):
+    return Path(f"{x}.txt").read_text()
+
+def work(x):
+    with open("rows.csv", "a") as rows:
+        print(x, file=rows)
+    return load(x % 2)
+
+print(*run(work, range(4), workers=2, quorum=2))
+"""
+    assert Script(tmp_path, text, {"0.txt": "a", "1.txt": "b"}).run()[0] == "a b a b"
+
+
+@pytest.mark.parametrize("lookup", ["getattr(options, name)", "str(options)"])
+def test_option_that_is_not_read_by_name_changes_the_key(lookup: str) -> None:
+    names_read = compile(lookup, "", "eval").co_names
+    first, second = (
+        find_dependencies(Namespace(rate=rate), "call", names_read).key() for rate in (1, 2)
+    )
+    assert first != second
+
+
+def test_compiled_function_has_one_key_in_every_run() -> None:
+    """The class has the interface of numba's functions, which get a random ID."""
+
+    def key(function: object) -> bytes:
+        states = {"uuid": str(uuid4()), "py_func": function}
+        return key_of(dispatcher(states))
+
+    members = {"__module__": "numba.core.serialize", "_reduce_states": dict.copy}
+    dispatcher = type("ReduceMixin", (dict,), members)
+    assert key(abs) == key(abs) != key(len)
+
+
+def test_annotations_of_python_3_14_are_not_part_of_a_key() -> None:
+    def key(annotate: object) -> bytes:
+        return key_of(type("Point", (), {"__module__": "__main__", "__annotate_func__": annotate}))
+
+    assert key(lambda _: 1) == key(lambda _: 2)

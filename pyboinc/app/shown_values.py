@@ -151,6 +151,25 @@ def _read_results(output: bytes) -> _CallResults:
     return _CallResults(returned, tracebacks)
 
 
+def are_same_local_results(output: bytes, other: bytes) -> bool:
+    """Whether two outputs of a local job of calls have the same results and private files.
+
+    What else a worker records of a call depends on its earlier calls, and on other workers.
+    """
+    try:
+        return _local_results(output) == _local_results(other)
+    except _SHAPE_ERRORS:
+        return False
+
+
+def _local_results(output: bytes) -> str:
+    returned, _ = decode_for_display(output)
+    if type(returned) is list:
+        return repr(([("plain", value) for value in returned], []))
+    records, files = decode_for_display(returned[SEAL_BYTES:])
+    return repr(([tuple(record.args[:2]) for record in records], [file.args for file in files]))
+
+
 def _results_of_local_calls(records: Sequence[Any]) -> _CallResults:
     """Extract the results from placeholders for the executor's ``CallRecord`` tuples."""
     returned, tracebacks = [], {}

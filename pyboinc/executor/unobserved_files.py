@@ -2,7 +2,7 @@
 
 inotify reports every open in a directory, but not the process.  The program and its workers record
 the opens of their Python code in the file journal.  Each open beyond those counts for all calls
-that were running: some of them are then recomputed needlessly, but none is missed.
+that were running: some of them may then be recomputed needlessly.
 """
 
 from __future__ import annotations

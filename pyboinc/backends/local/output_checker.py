@@ -10,9 +10,11 @@ from __future__ import annotations
 from hashlib import sha256
 
 from pyboinc.app.output_rules import ValidatorProtocol
+from pyboinc.app.shown_values import are_same_local_results
 from pyboinc.backends.local.records import StoredJob
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.project import Output
+from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 
 
 class OutputChecker:
@@ -50,7 +52,12 @@ class OutputChecker:
         if digest == other_digest:
             return True
         data, other_data = self._read(job, digest), self._read(job, other_digest)
-        return data is not None and other_data is not None and self._rules.same(data, other_data)
+        if data is None or other_data is None:
+            return False
+        is_local = job.details.slave.endswith(PROGRAM_SLAVE_ENDING)
+        return self._rules.same(data, other_data) or (
+            is_local and are_same_local_results(data, other_data)
+        )
 
     def forget(self, job: StoredJob) -> None:
         for result in job.results:
