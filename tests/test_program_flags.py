@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -150,3 +151,36 @@ def test_arguments_that_the_program_has_edited_are_left_alone(run: Run) -> None:
     source = "import sys\nsys.argv.remove('a.csv')\n" + PARSERS["argparse"]
 
     assert run(source, "a.csv", "--hosts", "3")["seed"] is None
+
+
+POOL = """
+import sys, typer
+from pyboinc import Pool
+
+def main(backend: str = "", memory: int = 0):
+    with Pool(1) as pool:
+        print(backend, *pool.map(abs, [-memory]), len(sys.argv))
+
+typer.run(main)
+"""
+
+
+def test_pool_does_not_read_the_programs_flags(tmp_path: Path) -> None:
+    """This needs a new interpreter, because the import of the pool starts the observation."""
+    (tmp_path / "fit.py").write_text(POOL)
+    command = [sys.executable, "fit.py", "--backend", "boinc", "--memory", "3"]
+    ran = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+
+    assert (ran.returncode, ran.stdout) == (0, "boinc 3 5\n"), ran.stderr
+
+
+def test_master_removes_our_flags_after_a_pool_was_imported(
+    run: Run, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    run("")
+    monkeypatch.setattr(sys, "argv", ["fit.py", "--hosts", "3"])
+    config.watch_argv()
+    assert sys.argv[1:] == ["--hosts", "3"]
+
+    config.strip_flags_from_argv()
+    assert (sys.argv[1:], config.original_arguments()) == ([], ["--hosts", "3"])

@@ -30,6 +30,7 @@ from pyboinc.config.command_line import (
     split_argv,
     strip_flags_from_argv,
     usage,
+    watch_argv,
 )
 from pyboinc.config.limits import LIMIT_READERS, Limits
 from pyboinc.config.readers import format_value
@@ -53,6 +54,7 @@ __all__ = [
     "split_argv",
     "strip_flags_from_argv",
     "usage",
+    "watch_argv",
 ]
 
 _DEFAULT_ORIGIN = "default"

@@ -3,9 +3,10 @@
 A flag is written ``--seed=7`` or ``--seed 7``, and never abbreviated.  A *switch* is a flag without
 a value, such as ``--quiet``.  All other arguments, and everything after ``--``, are not ours.
 
-On startup :func:`strip_flags_from_argv` hides our flags from the program.  A flag is given back as
-soon as the program is seen to define it (``parsers.py``).  Hand-written parsing can't be observed,
-so a flag that the source names stays as well (``program_flags.py``).
+A master calls :func:`strip_flags_from_argv` to hide our flags from the program.  A flag is given
+back as soon as the program is seen to define it (``parsers.py``).  Hand-written parsing can't be
+observed, so a flag that the source names stays as well (``program_flags.py``).  A pool only
+observes, with :func:`watch_argv`.
 
 Later the settings are read from the :func:`original_arguments`.  The program always gets its own
 flags, and we read them too unless
@@ -31,7 +32,7 @@ from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters, unquoted
 from pyboinc.typed.spelling import find_misspelt
-from pyboinc.users_files import is_users_file
+from pyboinc.users_files import is_users_file, main_file
 
 _FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # -5 is a number
 
@@ -140,12 +141,12 @@ def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
 class _WatchedArgv(list[str]):
     """``sys.argv`` without our flags; it gives a flag back when a parser that defines it reads it.
 
-    *program_flags* are the flags that were left in it from the start.
+    *kept_flags* are the flags that were left in it from the start.
     """
 
-    def __init__(self, program_flags: frozenset[str]) -> None:
+    def __init__(self, kept_flags: frozenset[str]) -> None:
         super().__init__(sys.argv)
-        self._program_flags = program_flags
+        self.kept_flags = kept_flags
 
     def observe(self, wanted: object = None) -> None:
         """Note the flags of the running parsers, and *wanted*, which the program is looking for."""
@@ -156,7 +157,7 @@ class _WatchedArgv(list[str]):
         flags = {wanted, *flags_of_running_parsers(_argv_before_stripping)}
         observed_flags.update(flag for flag in BY_FLAG if flag in flags)
         if super().__getitem__(slice(1, None)) == _argv_after_stripping:  # the program may edit it
-            not_ours = self._program_flags | observed_flags
+            not_ours = self.kept_flags | observed_flags
             with suppress(ConfigurationError):  # reported later, when the settings are loaded
                 words = split_argv(_argv_before_stripping, not_ours).others
                 self[1:] = _argv_after_stripping[:] = words
@@ -183,17 +184,30 @@ class _WatchedArgv(list[str]):
 
 def strip_flags_from_argv() -> None:
     """Remove from ``sys.argv`` those of PyBOINC's flags that the program does not define."""
-    argv = sys.argv[1:]
-    if isinstance(sys.argv, _WatchedArgv):
+    if not isinstance(sys.argv, _WatchedArgv):
+        observed_flags.clear()
+    elif sys.argv.kept_flags != BY_FLAG.keys():
         return  # `pyboinc run` has done it
-    observed_flags.clear()
-    if not any(word.partition("=")[0] in BY_FLAG for word in argv):
-        return  # no need to scan the program
-    program = scan_program_flags(include_unimported=True)
-    if program.name:
-        _argv_before_stripping[:] = _argv_after_stripping[:] = argv
-        plain_argv, sys.argv = sys.argv, _WatchedArgv(program.flags)
-        plain_argv[:] = sys.argv[:]  # the program may have run `from sys import argv`
+    if _has_our_flags():  # otherwise there is no need to scan the program
+        program = scan_program_flags(include_unimported=True)
+        if program.name:
+            _replace_argv(program.flags)
+
+
+def watch_argv() -> None:
+    """Observe which of PyBOINC's flags the program defines, but remove none; this is for pools."""
+    if not _argv_before_stripping and _has_our_flags() and main_file():
+        _replace_argv(frozenset(BY_FLAG))
+
+
+def _has_our_flags() -> bool:
+    return any(word.partition("=")[0] in BY_FLAG for word in sys.argv[1:])
+
+
+def _replace_argv(kept_flags: frozenset[str]) -> None:
+    _argv_before_stripping[:] = _argv_after_stripping[:] = sys.argv[1:]
+    old_argv, sys.argv = sys.argv, _WatchedArgv(kept_flags)
+    old_argv[:] = sys.argv[:]  # the program may have run `from sys import argv`
 
 
 def original_arguments() -> list[str]:
