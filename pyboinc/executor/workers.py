@@ -61,7 +61,9 @@ class _Worker:
         self.jobs_left = options.max_jobs_per_worker or sys.maxsize
         # Locks and queues in `initargs` can be pickled only as arguments of a Process.
         inherited = runner if options.forks else runner.without_function()
-        self.process: Any = context.Process(target=_work, args=(worker_end, inherited, first_archive))
+        self.process: Any = context.Process(
+            target=_work, args=(worker_end, inherited, first_archive)
+        )
         with worker_end:
             self.process.start()
 
