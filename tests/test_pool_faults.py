@@ -109,7 +109,7 @@ if __name__ == "__main__":
 
 
 def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
-    """An unrelated edit costs one call; what no key sees is found; random numbers stay what they were.
+    """An unrelated edit costs one call; what no key sees is found; random numbers stay the same.
 
     What a call has printed is shown in each run, once.
     """
