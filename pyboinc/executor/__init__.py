@@ -10,7 +10,8 @@ A call passes through these modules, in order:
 * otherwise ``call_queue.py`` groups calls into jobs (``job_sizes.py``);
 * the copy (``program_copy.py``) passes the job to a long-lived worker (``workers.py``) or, for
   private files, to a fork of its own (``job_server.py``);
-* ``local_runner.py`` executes the call in that process;
+* ``local_runner.py`` executes the call in that process, and ``call_recorder.py`` records what it
+  uses (``file_journal.py``, ``unobserved_files.py``, ``worker_memory.py``);
 * ``pending_jobs.py`` sets the future's result or exception (``job_output.py``).
 
 Volunteers' computers have no copy of the program, so they need more steps:

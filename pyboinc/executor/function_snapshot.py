@@ -34,7 +34,7 @@ from pyboinc.app.bundle import Bundle
 from pyboinc.app.file_digests import source_digest
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.executor.call_pickler import CallPickler
-from pyboinc.executor.call_reads import Reads, reads_of_modules, state_of
+from pyboinc.executor.call_reads import VARIABLE_PREFIX, Reads, reads_of_modules, state_of
 from pyboinc.executor.call_recorder import read_by_program
 from pyboinc.executor.earlier_results import IMPORTS_FILE
 from pyboinc.executor.fresh_import import start_fresh_process
@@ -70,9 +70,11 @@ class LiveFunction:
         self.files_read = read_by_program(str(directory))
         self.dependencies = reach(function, initializer)
         self.key_of_objects = self.dependencies.key()
-        # Such objects may hold data, which their hashes lack, of any file read so far.
-        if self.dependencies.may_hold_file_data or self.dependencies.has_opaque_objects:
-            for name, state in self.files_read.items():
+        # Caches and opaque objects may hold data, which their hashes lack, of any file read so far.
+        for name, state in self.files_read.items():
+            is_file = not name.startswith(VARIABLE_PREFIX)
+            is_opaque = is_file and self.dependencies.has_opaque_objects
+            if is_opaque or self.dependencies.may_hold_file_data:
                 self.dependencies.keys[name] = digest(state.encode())
         streams, state = Streams(self.dependencies.generators), str(directory / ".pyboinc")
         writable = writable_directories(directory)
