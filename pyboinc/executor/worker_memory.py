@@ -21,7 +21,7 @@ from pathlib import Path
 from types import CodeType, FunctionType, ModuleType
 from typing import Any
 
-from pyboinc.executor.call_reads import EARLIER_READS, SERVER_REPLY, UNKNOWN, Reads
+from pyboinc.executor.call_reads import EARLIER_READS, SERVER_REPLY, UNKNOWN, VARIABLE_PREFIX, Reads
 from pyboinc.reuse.hashing import digest
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.slave.calls import PLAIN_TYPES
@@ -60,11 +60,13 @@ class WorkerMemory:
         if new_reads := sorted(self._unsaved - self._saved):
             self._save(new_reads)
         self._unsaved = set()
-        if reads and (self._variables is None or self._variables != self._hash_variables()):
+        # Environment variables and the like are few, so keeping them beats examining variables.
+        has_paths = not all(name.startswith(VARIABLE_PREFIX) for name in reads)
+        if not has_paths or self._variables is None or self._variables != self._hash_variables():
             self.keep(reads)
         else:
             self._by_file_count[file_count].update(reads.items())
-        self._function, self._expects_reads = None, bool(reads)
+        self._function, self._expects_reads = None, has_paths
         return self._inherited if reads or self._saved else {}
 
     def _save(self, reads: list[tuple[str, str]]) -> None:
