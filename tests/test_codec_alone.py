@@ -34,6 +34,9 @@ ALLOWED = {
     ("benchmarks/programs/plain_replay.py", "pickle.loads"): (
         "the other side of the comparison, on files that the benchmark itself has made"
     ),
+    ("simulator/pyboinc_simulator/answers/as_lines.py", "numpy.load"): (
+        "with allow_pickle=False, on files that the user's own program has written"
+    ),
     ("examples/pools/search_grid.py", "joblib.*"): (
         "parallel_config alone, which says who does the calls; outputs come by our executor"
     ),
