@@ -257,25 +257,19 @@ FAULTS = {FaultKind.WRONG: 0.15, FaultKind.LATE: 0.15}
 
 
 def _emulated(path: Path, seed: int) -> States:
-    """By processes.  A late answer may still come before the other: then it is another story."""
-    for number, one in enumerate(seeds(seed)):
-        place = place_of(path / f"emulated-{number}", 3600.0)
-        (place / "go").touch()
-        # Two are enough: nothing waits behind the one that does not end.
-        flags = ("--workers=2", f"--seed={one}", "--fault=wrong=0.15,late=0.15")
-        command = (sys.executable, "app_master.py", *flags)
-        # Python is started, and not forked: so the server is known by its command.
-        lab = Lab(place, place.start(command=command, environ={"PYTHONNODEBUGRANGES": "1"}))
-        _wait_for_all_but_one(lab, len(STORY))
-        lab.until(
-            "the late answer is there", lambda at=place: not _has(at, "late", NO_REPLY, STORY)
-        )
-        cancel(lab)
-        assert ended(lab).stdout == told(STORY)
-        first = "select instance from result where workunit % 8 = 4 order by received_time limit 1"
-        if place.select(first) == [(1,)]:
-            return states(place, STORY)
-    raise AssertionError("seeds never end")
+    """By processes."""
+    place = place_of(path / "emulated", 3600.0)
+    (place / "go").touch()
+    # Two are enough: nothing waits behind the one that does not end.
+    flags = ("--workers=2", f"--seed={next(seeds(seed))}", "--fault=wrong=0.15,late=0.15")
+    command = (sys.executable, "app_master.py", *flags)
+    # Python is started, and not forked: so the server is known by its command.
+    lab = Lab(place, place.start(command=command, environ={"PYTHONNODEBUGRANGES": "1"}))
+    _wait_for_all_but_one(lab, len(STORY))
+    lab.until("the late answer is there", lambda: not _has(place, "late", NO_REPLY, STORY))
+    cancel(lab)
+    assert ended(lab).stdout == told(STORY)
+    return states(place, STORY)
 
 
 def _simulated(path: Path, seed: int) -> States:

@@ -3,7 +3,7 @@
 Whether a job needs another instance depends on the order of its events, such as a late report and
 the failure of its replacement.  So events are applied in *rounds*: once all instances that the job
 has so far were sent and have ended, in the order of their numbers.  That may create instances for
-the next round.  A late report opens the round after its deadline.
+the next round.  A late report closes the round after its deadline.
 
 A server that is killed loses the events that wait, and runs their instances again.  Rounds are
 therefore used only if faults are injected.
@@ -32,7 +32,9 @@ class Rounds:
         waiting = self._waiting.setdefault(job_id, {})
         waiting[instance] = list(events)
         while waiting and self._is_complete(job_id):
-            for number in sorted(waiting):
+            results = self._emulator.job(job_id).results
+            late = {one.instance for one in results if one.server_state == ServerState.OVER}
+            for number in sorted(waiting.keys() - late) + sorted(waiting.keys() & late):
                 waiting[number].pop(0)()
                 if not waiting[number]:
                     del waiting[number]
