@@ -47,7 +47,7 @@ VERBS = (
 EXIT_CODES = """\b
 Exit codes:
   0    all jobs are handled, or the command did what was asked
-  1    a job or a handler failed
+  1    a job, a handler or a check failed
   2    wrong usage or configuration
   3    not finished yet, or another process holds the directory
   4    the checkpoint does not match the program, or the job directory was copied
