@@ -62,7 +62,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         scenario,
         trial.evidence,
         trial.location,
-        cause="the program catches the failure, goes on as if the job had no result or a made-up "
+        cause="the program catches the failure, continues as if the job had no result or a made-up "
         "one, and ends normally without a word about it",
         fix="Let JobsFailed stop the program, compute the job locally, or report what is missing",
     )

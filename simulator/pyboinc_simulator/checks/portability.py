@@ -63,7 +63,7 @@ _MEANINGS: dict[str, _Meaning] = {
         "Write `compare = pyboinc.close_to(relative=1e-9)` in app_types.py",
     ),
     Trait.ALL_FILES: _Meaning(
-        "it looks for {}, which you have and which is not sent, and goes on without it; given the "
+        "it looks for {}, which exists here but is not sent, and continues without it; given the "
         "file, it returns another output",
         "Name the file, or its directory, in include=[...]",
     ),
