@@ -58,6 +58,7 @@ MANIFEST = {
     "environment": {"TZ": "UTC"},
     "generator_states": {},
     "executable": [],
+    "local_files": b"",
     "output_folders": ["notes"],
 }
 
