@@ -59,6 +59,7 @@ MANIFEST = {
     "generator_states": {},
     "executable": [],
     "local_files": b"",
+    "imports": {},
     "output_folders": ["notes"],
 }
 
