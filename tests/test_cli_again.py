@@ -42,7 +42,12 @@ def app(done: Path, tmp_path: Path) -> Path:
 
 def files(directory: Path) -> dict[str, bytes]:
     paths = [path for path in directory.rglob("*") if path.is_file()]
-    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
+    # Even a read-only SQLite connection creates an index and an empty log, which hold no data.
+    return {
+        str(path.relative_to(directory)): path.read_bytes()
+        for path in paths
+        if not path.name.endswith("-shm") and (path.stat().st_size or path.suffix != ".sqlite-wal")
+    }
 
 
 def killed_before_each_step(
