@@ -6,13 +6,16 @@ import os
 import sys
 from argparse import Namespace
 from pathlib import Path
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
 from masters import Place
 
 from pyboinc.executor.surroundings import find_dependencies
+from pyboinc.executor.unobserved_files import UnobservedFiles
 from pyboinc.reuse.object_keys import key_of
+from pyboinc.worker.directory_watcher import DirectoryWatcher
 
 HEADER = """
 import functools, json, os, random, subprocess, sys, time
@@ -343,3 +346,16 @@ def test_annotations_of_python_3_14_are_not_part_of_a_key() -> None:
         return key_of(type("Point", (), {"__module__": "__main__", "__annotate_func__": annotate}))
 
     assert key(lambda _: 1) == key(lambda _: 2)
+
+
+def test_directory_created_while_a_worker_starts_watching_is_watched(tmp_path, monkeypatch):
+    watch = DirectoryWatcher.watch
+
+    def watch_after_another_worker(self, *arguments, **keywords):
+        (tmp_path / "runs").mkdir(exist_ok=True)
+        watch(self, *arguments, **keywords)
+
+    monkeypatch.setattr(DirectoryWatcher, "watch", watch_after_another_worker)
+    files = UnobservedFiles([str(tmp_path)], SimpleNamespace(new_lines=lambda _: []))
+    (tmp_path / "runs/field.csv").touch()
+    assert files.take() == {str(tmp_path / "runs/field.csv"): True}

@@ -24,8 +24,9 @@ class UnobservedFiles:
 
     def __init__(self, directories: Iterable[str], journal: FileJournal) -> None:
         self._journal = journal
-        self._watcher = DirectoryWatcher(directories)
-        self._watcher.start(events=_EVENTS)
+        self._watcher = DirectoryWatcher([])
+        self._watcher.start()
+        self._watcher.watch_roots(directories, _EVENTS)
         journal.new_lines("opened")  # these have no events
         self._is_blind = self._watcher.has_missed_events
         self._announced: Counter[str] = Counter()  # in the journal, but not opened yet

@@ -45,11 +45,13 @@ _MAX_DIRECTORIES = 1000
 
 
 def _walk_directories(roots: Iterable[str]) -> Iterator[str]:
-    for root in roots:
-        for directory, names, _ in os.walk(root):
-            yield directory
-            visible = [name for name in names if not name.startswith(".")]
-            names[:] = [name for name in visible if is_users_file(os.path.join(directory, name))]
+    """Yield each directory before listing it, so that a watch misses no new subdirectory."""
+    for root in filter(os.path.isdir, roots):
+        yield root
+        names = next(os.walk(root), ("", [], []))[1]
+        visible = [os.path.join(root, name) for name in names if not name.startswith(".")]
+        children = [path for path in visible if is_users_file(path) and not os.path.islink(path)]
+        yield from _walk_directories(children)
 
 
 class DirectoryWatcher:
@@ -84,6 +86,11 @@ class DirectoryWatcher:
             self._watches[watch] = directory
         elif ctypes.get_errno() == errno.ENOSPC:
             self.has_missed_events = True
+
+    def watch_roots(self, roots: Iterable[str], events: int) -> None:
+        """Watch the trees under *roots*, in which others may be creating directories."""
+        for directory in islice(_walk_directories(roots), _MAX_DIRECTORIES):
+            self.watch(directory, events=events)
 
     def watch_tree(self, root: str, events: int) -> list[str]:
         """Watch the new directory *root* and those below it; return the files already there."""
