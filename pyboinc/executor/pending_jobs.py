@@ -195,18 +195,18 @@ class PendingJobs:
         if conflict is None:
             if self._files.try_apply(str(sequence), output.file_changes, is_reused):
                 return True
-        elif conflict.is_certain:
-            if queue not in self._serial_queues:
-                self._serial_queues.add(queue)
-                self._batch.warn_once(
-                    f"calls of {queue.name}() update {conflict.name} at the same time, so one is "
-                    "redone and the rest run one at a time; to share real files, use "
-                    "ProcessPoolExecutor"
-                )
-        elif not is_reused and not job.was_held_back:
+        elif not (is_reused or conflict.is_certain or job.was_held_back):
             job.was_held_back = True
             self._undecided_jobs[sequence] = job, output, max([sequence, *self._jobs])
             return False
+        elif not is_reused and queue not in self._serial_queues:
+            self._serial_queues.add(queue)
+            update = "update" if conflict.is_certain else "may update"
+            self._batch.warn_once(
+                f"calls of {queue.name}() {update} {conflict.name} at the same time, so one is "
+                "redone and the rest run one at a time; to share real files, use "
+                "ProcessPoolExecutor"
+            )
         for call in reversed(calls):
             if call.is_reused and conflict:  # an earlier run may have redone it already
                 self._retry(queue, call)
