@@ -71,7 +71,7 @@ def test_a_call_that_spoils_its_process_fails_alone(tmp_path: Path) -> None:
             r"the call ended its process \(os._exit, or another program\?\) \(exit status 4\)",
             r"ended by signal 11",
             r'memory limit 100 MB reached( \(it used \d+ MB\))?; give memory="\w+" in the program',
-            r'disk limit 20 MB reached( \(it used \d+ MB\))?; give disk="\w+" in the program',
+            r'disk limit 20 MB reached( \(it used [\d.]+ \w+\))?; give disk="\w+" in the program',
         ],
         strict=True,
     ):
