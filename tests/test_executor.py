@@ -919,6 +919,7 @@ def test_two_scripts_in_a_folder_at_a_time(tmp_path: Path) -> None:
         second = script.go("shapes.py", ".")
         assert (second.code, second.stdout) == (3, "")
         assert "wait for it to end or stop it" in second.stderr
+        assert "directory=" in second.stderr
         elsewhere = script.go("/dev/null", "new folder")
         assert elsewhere.stdout == "6 \n", elsewhere.stderr
         gate.write("open")
