@@ -255,6 +255,34 @@ print(len(list(Path().glob("runs/*/field.csv"))))
     assert (answer, "3" in computed) == ("6", True)
 
 
+@pytest.mark.parametrize("private_files", [False, True])
+def test_output_of_the_program_counts_only_for_calls_that_may_have_opened_it(
+    tmp_path: Path, private_files: bool
+) -> None:
+    """Each call is given a file that the program rewrites after its calls, but for the last."""
+    text = f"""
+def work(task):
+    name, settings = task
+    note(name)
+    if name == "opens":
+        subprocess.check_output("cat read.c*", shell=True)
+
+files = dict(ignores="out.csv", opens="read.csv", outside="../out.csv", link="link", edited="a.csv")
+for name, file in files.items():
+    run(work, [(name, dict(file=Path(file).absolute()))], private_files={private_files})
+for file in list(files.values())[:-1]:
+    Path(file).write_text(str(time.time()))
+"""
+    names = "out.csv", "read.csv", "a.csv", "../out.csv", "../target"
+    script = Script(tmp_path, text)
+    for name in names:
+        script.write(name, "0")
+    (script.place / "link").symlink_to("../target")
+    script.run()
+    script.write("a.csv", "1")
+    assert script.run()[1] == "edited link opens outside"
+
+
 def test_inconclusive_spot_check_recomputes_each_call_once(tmp_path: Path) -> None:
     """A comment needs no check, and an unseeded generator repeats its numbers in one."""
     text = """

@@ -10,6 +10,7 @@ a name, which is also fit for messages, to a *state*.  A prefix tells what kind 
     "written plot.png": "60303a"         a real file that the call wrote; see ``file_journal.py``
     "written rows.csv": "+ 80 fd61 a4e6" one that it appended to: its size, end, and the new part
     "opened mesh.h5":   "9f86d0"         a file that was opened during the call, but not by Python
+    "unopened out.csv": "9f86d0"         a file that an argument names, and that was never opened
     "the package scipy": "a665a4"        an installed package
     "the program gmx":  "b3a8e0"         a program that it started, or an extension module
     "$RATE":            "fcde2b2e"       an environment variable; only a digest is stored
@@ -43,7 +44,8 @@ INHERITED_PREFIX = "$ inherited "
 PACKAGE_PREFIX = "the package "
 PROGRAM_PREFIX = "the program "
 OPENED_PREFIX = "opened "
-_LOCAL_PREFIXES = (CREATED_PREFIX, OPENED_PREFIX, PACKAGE_PREFIX, PROGRAM_PREFIX)
+UNOPENED_PREFIX = "unopened "
+_LOCAL_PREFIXES = (CREATED_PREFIX, OPENED_PREFIX, UNOPENED_PREFIX, PACKAGE_PREFIX, PROGRAM_PREFIX)
 _PREFIXES = (PATTERN_PREFIX, LINK_PREFIX, *_LOCAL_PREFIXES, INHERITED_PREFIX, VARIABLE_PREFIX)
 
 ARGUMENTS = "$ the program's arguments"
@@ -196,7 +198,7 @@ def describe_change(name: str) -> str:
         return f"the variable {name.removeprefix(VARIABLE_PREFIX)} was changed"
     if name.startswith(CREATED_PREFIX):
         return f"{name.removeprefix(CREATED_PREFIX)} is not as the last run left it"
-    name = name.removeprefix(OPENED_PREFIX)
+    name = name.removeprefix(OPENED_PREFIX).removeprefix(UNOPENED_PREFIX)
     if name == UNWATCHED:
         return "the last run could not watch the folder (raise the fs.inotify limits)"
     return f"{name} were changed" if name.startswith(PATTERN_PREFIX) else f"{name} was changed"

@@ -70,6 +70,7 @@ class CallRecorder(Recorder):
         self._modules = set(sys.modules)  # the job's archive lists these
         self._journal = FileJournal(job_directory)
         self._unobserved: UnobservedFiles | None = None
+        self._ever_opened: set[str] = set()  # this process may have cached them, or kept them open
         # Each job with an overlay is a new process, whose calls all depend on the earlier ones.
         self._memory = WorkerMemory(job_directory) if overlay is None else None
         self._reset()
@@ -157,6 +158,7 @@ class CallRecorder(Recorder):
         if os.path.isfile(path):
             path = visible_path(path)  # the name that the program uses, rather than the overlay's
             self._watched_paths[path] = file_signature(path)
+            self._ever_opened.add(path)
 
     def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
         if path not in self.written and _is_output(path, self._root):
@@ -224,7 +226,9 @@ class CallRecorder(Recorder):
         if arguments and not isinstance(arguments, str | bytes):
             for word in map(os.fsdecode, arguments):
                 words |= {word, *_SHELL_SEPARATOR_PATTERN.split(word)}  # it may be a shell command
-        self.watch_arguments(os.path.join(os.fsdecode(cwd or ""), word) for word in words)
+        paths = [os.path.join(os.fsdecode(cwd or ""), word) for word in words]
+        self.watch_arguments(paths)
+        self._ever_opened.update(self._watched_paths.keys() & map(os.path.abspath, paths))
         search_path = os.get_exec_path(environment) if environment else os.get_exec_path()
         for word in words:
             self._add_program(word, os.fsdecode(cwd or ""), search_path)
@@ -270,13 +274,6 @@ class CallRecorder(Recorder):
             self._reads |= imported
             if self._memory is not None:  # later calls find them in sys.modules
                 self._memory.keep(imported)
-        for path, signature in self._watched_paths.items():
-            if file_signature(path) == signature or self._is_untouched_by_call(path):
-                if signature is not None:
-                    self._files_read.add(path)
-                self._add_unobserved_read(path)
-            elif self._name_of(path) not in self._reads:
-                self._changed_paths[path] = None
         if self._overlay is not None:
             opened: dict[str, bool] | None = dict.fromkeys(self._overlay.opened_files(), False)
             if self._overlay.has_missed_reads:
@@ -285,6 +282,12 @@ class CallRecorder(Recorder):
             opened = self._unobserved.take() if self._unobserved is not None else {}
         if opened is None:
             self._reads[call_reads.UNWATCHED] = call_reads.UNKNOWN
+        self._ever_opened.update(self._files_read, opened or ())
+        for path, signature in self._watched_paths.items():
+            if file_signature(path) == signature or self._is_untouched_by_call(path):
+                self._add_named_file(path, exists=signature is not None)
+            elif self._name_of(path) not in self._reads:
+                self._changed_paths[path] = None
         for file, was_written in (opened or {}).items():
             is_bytecode = file.endswith(".pyc") and "/__pycache__/" in file
             path = source_from_cache(file) if is_bytecode else file
@@ -292,6 +295,23 @@ class CallRecorder(Recorder):
                 self._add_opened_file(path, was_written and not is_bytecode)
             elif was_written:
                 self._temporary_files.add(path)
+
+    def _add_named_file(self, path: str, exists: bool) -> None:
+        """Record a file that the call was given, and whether it is certain that it was not read."""
+        name = self._name_of(path)
+        is_unopened = exists and name not in self._reads and self._was_never_opened(path)
+        if exists:
+            self._files_read.add(path)
+        self._add_unobserved_read(path)
+        if is_unopened:
+            unopened = call_reads.UNOPENED_PREFIX + path.removeprefix(self._root)
+            self._reads[unopened] = self._reads.pop(name)
+
+    def _was_never_opened(self, path: str) -> bool:
+        """Whether opens of *path* are observed, and this process and the program had none."""
+        opened = self._ever_opened, PROGRAM_READS.names[ReadKind.CONTENT], PROGRAM_READS.written
+        watcher = self._overlay or self._unobserved
+        return not any(path in paths for paths in opened) and bool(watcher and watcher.covers(path))
 
     def _add_opened_file(self, path: str, was_written: bool) -> None:
         """Record a file that a C library or another program has opened."""

@@ -7,6 +7,7 @@ differ from how the call left them.  The program and its workers append JSON lin
     ["left", NAME, STATE, WRITE]  the file has STATE and holds WRITE, the state that a call recorded
     ["used", NAME]                the file is read, so the writes so far must stay as they are now
     ["opened", NAME]              Python opens the file; see ``unobserved_files.py``
+    ["output", NAME]              the program itself writes the file, in this or an earlier run
 
 The next run folds these into ``["expect", NAME, WRITE, STATE]`` lines.  A write without such a line
 expects its own state, so losing the journal costs only recomputation.
@@ -31,6 +32,7 @@ from pyboinc.executor.call_reads import (
     APPENDED_MARK,
     CREATED_PREFIX,
     EXISTS,
+    UNOPENED_PREFIX,
     Reads,
     quick_state,
 )
@@ -49,6 +51,7 @@ class FileJournal:
         self._root = os.path.join(job_directory, "")
         self._path = self._root + _FILE_NAME
         self._expected: dict[tuple[str, str], str] = {}
+        self._outputs: set[str] = set()
         self._offset = 0
 
     def append(self, kind: str, paths: Iterable[str], *fields: str) -> None:
@@ -89,6 +92,8 @@ class FileJournal:
                         self.append("opened", [path])
                         if is_users:
                             self.append("used", [path])
+                        if is_users and arguments[2] & (os.O_WRONLY | os.O_RDWR):
+                            self.append("output", [path])
 
         sys.addaudithook(on_audit_event)
 
@@ -119,6 +124,8 @@ class FileJournal:
         for kind, name, *fields in _parse(data):
             if kind == "expect":
                 self._expected[name, fields[0]] = fields[1]
+            elif kind == "output":
+                self._outputs.add(name)
             elif kind == "left":
                 last_states[name] = fields[0]
                 writes[name].append(fields[1])
@@ -134,9 +141,19 @@ class FileJournal:
             for (name, write), state in self._expected.items()
             if state != write
         ]
+        lines += [json.dumps(["output", name]) + "\n" for name in sorted(self._outputs)]
         if os.path.exists(self._path):
             disk.publish(Path(self._path), "".join(lines).encode())
         self.record_opens(is_program=True)
+
+    def without_outputs(self, reads: Reads) -> Reads:
+        """Leave out the program's own outputs, if a call was only given their names."""
+        return {
+            name: state
+            for name, state in reads.items()
+            if not name.startswith(UNOPENED_PREFIX)
+            or name.removeprefix(UNOPENED_PREFIX) not in self._outputs
+        }
 
     def with_expected_states(self, writes: Reads) -> Reads:
         """Return the states in which their run left the files that a call *writes*."""

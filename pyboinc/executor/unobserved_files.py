@@ -34,6 +34,10 @@ class UnobservedFiles:
     def watch(self, directory: str) -> None:
         self._watcher.watch(directory, events=_EVENTS)
 
+    def covers(self, path: str) -> bool:
+        """Whether :meth:`take` would report *path*."""
+        return self._watcher.covers(path)
+
     def take(self) -> dict[str, bool] | None:
         """Return the files opened since the last call, and whether each was opened for writing.
 

@@ -87,6 +87,10 @@ class DirectoryWatcher:
         elif ctypes.get_errno() == errno.ENOSPC:
             self.has_missed_events = True
 
+    def covers(self, path: str) -> bool:
+        """Whether opening the file *path* causes an event; for a link, it is the target's."""
+        return os.path.dirname(path) in self._watches.values() and not os.path.islink(path)
+
     def watch_roots(self, roots: Iterable[str], events: int) -> None:
         """Watch the trees under *roots*, in which others may be creating directories."""
         for directory in islice(_walk_directories(roots), _MAX_DIRECTORIES):

@@ -164,6 +164,10 @@ class PrivateView:
         paths = overlays.locate(path)
         return paths is not None and not os.path.lexists(paths.upper)
 
+    def covers(self, path: str) -> bool:
+        """Whether :meth:`opened_files` would report *path*."""
+        return self._watcher.covers(path) and self.is_untouched(path)
+
     def opened_files(self) -> set[str]:
         """Return the untouched files that were opened since the last call."""
         return {path for path, _ in self._watcher.read_events() if self.is_untouched(path)}
