@@ -375,3 +375,83 @@ print(*sorted(open("rows.txt").read().split()))
 def test_rows_in_an_inherited_file_are_there_after_each_run(tmp_path: Path) -> None:
     place = place_with(tmp_path, OPEN_FILE)
     assert [lines_of(place), lines_of(place)] == [["a b c"], ["a b c"]]
+
+
+BARRIER = """
+import pyboinc
+
+def begin(barrier):
+    barrier.wait(timeout=30)
+
+if __name__ == "__main__":
+    multiprocessing.set_start_method(sys.argv[2])
+    barrier = multiprocessing.Barrier(int(sys.argv[3]) or 2)  # PYBOINC_WORKERS is 2
+    make_pool = getattr(pyboinc, sys.argv[1])
+    with make_pool(int(sys.argv[3]) or None, initializer=begin, initargs=[barrier]) as pool:
+        print(*pool.map(abs, [-1]), *pool.map(abs, range(-4, 0)))
+"""
+
+
+@pytest.mark.parametrize("arguments", ["Pool fork 3", "Pool spawn 2", "ProcessPoolExecutor fork 0"])
+def test_all_workers_run_the_initializer_for_one_call(tmp_path: Path, arguments: str) -> None:
+    assert lines_of(place_with(tmp_path, BARRIER), *arguments.split()) == ["1 4 3 2 1"]
+
+
+BLOCKED_INITIALIZER = """
+from pyboinc import Pool
+
+def begin():
+    if multiprocessing.current_process().name.endswith("-2"):
+        threading.Event().wait()
+
+with Pool(2, begin) as pool:
+    print(pool.apply(abs, [-1]))
+"""
+
+
+def test_terminated_pool_does_not_wait_for_an_initializer(tmp_path: Path) -> None:
+    assert lines_of(place_with(tmp_path, BLOCKED_INITIALIZER)) == ["1"]
+
+
+FAILING_INITIALIZER = """
+with ProcessPoolExecutor(3, initializer=int, initargs=["no number"]) as pool:
+    print("no number" in str(pool.submit(abs, 1).exception()))
+"""
+
+
+def test_error_of_initializer_is_reported_by_any_worker(tmp_path: Path) -> None:
+    assert lines_of(place_with(tmp_path, FAILING_INITIALIZER)) == ["True"]
+
+
+RESUMED = """
+import secrets, pyboinc
+
+def measure(x):
+    if x == 2:
+        open("../gate").close()
+    with open(f"{x}.txt", "w") as file:
+        file.write(token := secrets.token_hex())  # a repeated call would draw another
+    return token
+
+with getattr(pyboinc, sys.argv[1])(2) as pool:
+    for x, token in enumerate(getattr(pool, sys.argv[2])(measure, range(3))):
+        print(token, flush=True)
+        if x == 1 and not os.path.isfile("../gate"):
+            os.kill(os.getpid(), 9)
+"""
+
+
+@pytest.mark.parametrize("arguments", ["ProcessPoolExecutor map", "Pool imap"])
+def test_killed_program_resumes_with_its_results_and_files(tmp_path: Path, arguments: str) -> None:
+    gate, place = tmp_path / "gate", place_with(tmp_path, RESUMED)
+    os.mkfifo(gate)  # the last call blocks on it
+    killed = run(place, *arguments.split())
+    assert killed.killed
+    place.wait_for_processes()
+    gate.unlink()
+    gate.touch()
+
+    tokens = lines_of(place, *arguments.split())
+
+    assert tokens[:2] == killed.stdout.split()
+    assert tokens == [(place / f"{x}.txt").read_text() for x in range(3)]

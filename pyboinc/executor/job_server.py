@@ -114,10 +114,15 @@ def run_multiprocessing_finalizers() -> None:
     _HOOKS._run_finalizers()
 
 
-def begin_job(slot: str, max_output: int) -> slave.Instance:
-    """Mark this process as running the job in the working directory *slot*; return that job."""
+def enter_job_process() -> None:
+    """Mark this process as one that runs the user's calls."""
     global is_in_job
     is_in_job = True
+
+
+def begin_job(slot: str, max_output: int) -> slave.Instance:
+    """Mark this process as running the job in the working directory *slot*; return that job."""
+    enter_job_process()
     job = slave.Instance(slot, slave.ModuleRegistry(()), max_output)  # no classes: it uses pickles
     slave.set_current(job)
     return job
@@ -130,6 +135,11 @@ def redirect_output(slot: str) -> None:
         descriptor = os.open(f"{slot}/{name}", flags, 0o600)
         os.dup2(descriptor, standard_descriptor)
         os.close(descriptor)
+    open_streams()
+
+
+def open_streams() -> None:
+    """Give this process its own ``sys.stdout`` and ``sys.stderr``, before its first job."""
     if not is_in_job:  # later jobs keep the streams that an initializer may have set
         # A notebook's own streams need a thread, which this fork does not have.
         sys.stdout, sys.stderr = _open_stream(1), _open_stream(2)

@@ -174,6 +174,12 @@ class LocalRunner:
             recorder.end_initializer()
         return recorder
 
+    def initialize(self) -> None:
+        """Call the initializer in a worker that has no job yet, and perhaps no function."""
+        streams = Streams({})
+        streams.local_generators = self.process.generators
+        self.process.recorder = replace(self, random_streams=streams)._begin_process(None)
+
     def end_process(self) -> None:
         """Let the exit handlers of a worker write to the program's open files."""
         if self.process.logs:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import multiprocessing.pool
+import signal
 import threading
 import weakref
 from collections.abc import Callable, Iterable, Iterator, Sized
@@ -75,6 +76,10 @@ class Pool(multiprocessing.pool.Pool):
             max_tasks_per_child=maxtasksperchild,
             **settings,
         )
+        if (
+            initializer
+        ):  # unless it is joined, a pool does not wait for an idle worker's initializer
+            self._executor._exit_signal = signal.SIGTERM
         self._processes = self._executor._max_workers  # libraries read it to split their work
         self._cache: dict[int, object] = {}  # unfinished result objects register here
         self._results = _ResultHandler(self._executor)
@@ -187,6 +192,8 @@ class Pool(multiprocessing.pool.Pool):
         """Wait for the workers to exit, after :meth:`close` or :meth:`terminate`."""
         if self._state == _stdlib.RUN:
             raise ValueError("Pool is still running")
+        if self._state == _stdlib.CLOSE:
+            self._executor._exit_signal = None
         self._results.wait_until_idle()
         self._results.stop()
 

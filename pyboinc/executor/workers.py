@@ -38,6 +38,8 @@ class WorkerOptions(NamedTuple):
     context: Any = None
     max_workers: int | None = None
     max_jobs_per_worker: int | None = None
+    initial_workers: int = 1
+    """How many start with the first job; others start when a job needs them."""
 
     @property
     def forks(self) -> bool:
@@ -52,7 +54,9 @@ class _Order(NamedTuple):
 class _Worker:
     """A running worker process, and the order that it is executing, if any."""
 
-    def __init__(self, runner: LocalRunner, options: WorkerOptions, first_archive: str) -> None:
+    def __init__(
+        self, runner: LocalRunner, options: WorkerOptions, first_archive: str, is_spare: bool
+    ) -> None:
         context = options.context or multiprocessing.get_context("fork")
         self.connection, worker_end = multiprocessing.Pipe()
         self.archives = {first_archive} if options.forks else set()
@@ -62,7 +66,7 @@ class _Worker:
         # Locks and queues in `initargs` can be pickled only as arguments of a Process.
         inherited = runner if options.forks else runner.without_function()
         self.process: Any = context.Process(
-            target=_work, args=(worker_end, inherited, first_archive)
+            target=_work, args=(worker_end, inherited, first_archive, is_spare)
         )
         with worker_end:
             self.process.start()
@@ -87,6 +91,7 @@ class Workers:
         self._runner = runner
         self._start_worker = partial(_Worker, runner, options, first_archive)
         self._max_workers = options.max_workers or sys.maxsize
+        self._spare_workers = options.initial_workers - 1
         self._shared_memory = memory_used() if options.forks else 0
         self._workers: list[_Worker] = []
         self._keepers: dict[PipeEnds, Receiver] = {}
@@ -148,8 +153,11 @@ class Workers:
     def _start_job(self, order: _Order) -> None:
         worker = next((each for each in self._workers if each.jobs_left and not each.order), None)
         if worker is None:
-            worker = self._start_worker()
+            worker = self._start_worker(is_spare=False)
             self._workers.append(worker)
+        while self._spare_workers:
+            self._spare_workers -= 1
+            self._workers.append(self._start_worker(is_spare=True))
         archive = order.request.program_directory
         function = None
         if archive not in worker.archives:
@@ -207,8 +215,13 @@ def _reap_children_except(pids: set[int]) -> None:
             os.waitpid(child.si_pid, 0)
 
 
-def _work(connection: Connection, first_runner: LocalRunner, first_archive: str) -> None:
-    """In a worker: run the jobs that arrive on *connection*, until None does."""
+def _work(
+    connection: Connection, first_runner: LocalRunner, first_archive: str, is_spare: bool
+) -> None:
+    """In a worker: run the jobs that arrive on *connection*, until None does.
+
+    A *spare* worker calls the initializer immediately; others call it as part of their first job.
+    """
     os.setpgid(0, 0)
     copy = multiprocessing.parent_process()
     assert copy is not None
@@ -219,9 +232,12 @@ def _work(connection: Connection, first_runner: LocalRunner, first_archive: str)
     processes.offer_to_oom_killer()
     stdout, stderr = os.dup(1), os.dup(2)
     runners = {first_archive: first_runner}
+    error = _initialize(first_runner) if is_spare else None
     while message := connection.recv():
         request, function = message
         job_server.redirect_output(request.slot)
+        if error is not None:
+            raise error  # only now is there a job to report it
         if function is not None:
             runners[request.program_directory] = first_runner.with_function(function)
         job_server.run_request(runners[request.program_directory], request, view=None)
@@ -230,3 +246,14 @@ def _work(connection: Connection, first_runner: LocalRunner, first_archive: str)
         os.dup2(stderr, 2)
         connection.send(resource.getrusage(resource.RUSAGE_SELF).ru_maxrss)
     first_runner.end_process()
+
+
+def _initialize(runner: LocalRunner) -> BaseException | None:
+    """Call the initializer outside any job; return its exception, if any."""
+    job_server.open_streams()
+    job_server.enter_job_process()
+    try:
+        runner.initialize()
+    except BaseException as error:  # noqa: BLE001  # raised again in the first job
+        return error
+    return None
