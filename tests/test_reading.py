@@ -24,7 +24,7 @@ from pyboinc.reuse.databases import committed_rows
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import ProgramReads
-from pyboinc.reuse.recorder import ReadKind
+from pyboinc.reuse.record import ReadKind
 
 WAYS = {
     "open('a.txt')": "a.txt",

@@ -1,6 +1,6 @@
-"""The stored list of what one function call read, and how to check it for changes.
+"""The form in which a call's record (``reuse/record.py``) is stored with its result.
 
-An executor reuses a call's result only while everything in the list is unchanged.  Each entry maps
+An executor reuses a call's result only while everything in it is unchanged.  Each entry maps
 a name, which is also fit for messages, to a *state*.  A prefix tells what kind of thing it names::
 
     "data/a.csv":       "9f86d0"         a file or directory, relative to the job directory
@@ -20,18 +20,14 @@ a name, which is also fit for messages, to a *state*.  A prefix tells what kind 
 from __future__ import annotations
 
 import os
-import shutil
 import sys
 from collections.abc import Iterable
+from functools import lru_cache
 from importlib.machinery import EXTENSION_SUFFIXES
-from pathlib import Path
 
-from pyboinc.app.file_digests import file_fingerprint, find_open_descriptor
-from pyboinc.reuse.hashing import digest
-from pyboinc.reuse.os_hooks import ALL_VARIABLES, short_digest, variable_digest
-from pyboinc.reuse.package_versions import hash_of_package, is_installed_package
-from pyboinc.reuse.path_states import PathStates
-from pyboinc.reuse.recorder import ReadKind
+from pyboinc.reuse.os_hooks import ALL_VARIABLES
+from pyboinc.reuse.package_versions import is_installed_package
+from pyboinc.reuse.record import EXISTS, ReadKind, Record, States, find_changes, hash_of_end
 from pyboinc.users_files import users_file
 
 Reads = dict[str, str]
@@ -45,24 +41,34 @@ PACKAGE_PREFIX = "the package "
 PROGRAM_PREFIX = "the program "
 OPENED_PREFIX = "opened "
 UNOPENED_PREFIX = "unopened "
-_LOCAL_PREFIXES = (CREATED_PREFIX, OPENED_PREFIX, UNOPENED_PREFIX, PACKAGE_PREFIX, PROGRAM_PREFIX)
-_PREFIXES = (PATTERN_PREFIX, LINK_PREFIX, *_LOCAL_PREFIXES, INHERITED_PREFIX, VARIABLE_PREFIX)
 
 ARGUMENTS = "$ the program's arguments"
 WORKING_DIRECTORY = "$ the working directory"
 EARLIER_READS = "$ what its worker read earlier"  # the state is a name; see worker_memory.py
 UNWATCHED = "$ the files that could not be watched"
 
+_LOCAL_PREFIXES = (CREATED_PREFIX, OPENED_PREFIX, UNOPENED_PREFIX, PACKAGE_PREFIX, PROGRAM_PREFIX)
+_KINDS_BY_PREFIX = {
+    PATTERN_PREFIX: ReadKind.MATCHES,
+    LINK_PREFIX: ReadKind.LINK_TARGET,
+    CREATED_PREFIX: ReadKind.QUICK_CONTENT,
+    OPENED_PREFIX: ReadKind.QUICK_CONTENT,
+    UNOPENED_PREFIX: ReadKind.CONTENT,
+    PACKAGE_PREFIX: ReadKind.PACKAGE_FILES,
+    PROGRAM_PREFIX: ReadKind.PROGRAM,
+    ARGUMENTS: ReadKind.ARGUMENTS,
+    WORKING_DIRECTORY: ReadKind.WORKING_DIRECTORY,
+    INHERITED_PREFIX: ReadKind.ENVIRONMENT,
+    VARIABLE_PREFIX: ReadKind.ENVIRONMENT,
+}
+_PREFIXES = tuple(_KINDS_BY_PREFIX)
+
 # States that are not digests.
 MISSING = "missing"
-EXISTS = "there"  # a directory, to which others may add files
 ANY_STATE = "overwritten"  # by a later call, so it is a scratch file
 SERVER_REPLY = "?"  # cannot be checked, and counts as unchanged
 UNKNOWN = "changed while the call may have read it"  # never counts as unchanged
 APPENDED_MARK = "+ "
-
-_MAX_QUICK_BYTES = 1 << 20
-_APPENDED_BYTES_COMPARED = 1 << 14
 
 
 def name_of_file(relative_path: str) -> str:
@@ -71,59 +77,34 @@ def name_of_file(relative_path: str) -> str:
 
 
 def state_of(name: str, job_directory: str) -> str:
-    if name == ARGUMENTS:
-        # Bypass the subclass of list with which a recorder detects reads of sys.argv.
-        return short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
-    if name == WORKING_DIRECTORY:
-        return short_digest(os.path.relpath(os.getcwd(), job_directory))
+    return States(job_directory or os.sep, {}).state(*_decode_name(name)) or MISSING
+
+
+@lru_cache(maxsize=4096)
+def _decode_name(name: str) -> tuple[ReadKind, str]:
     prefix = next(filter(name.startswith, _PREFIXES), "")
-    if prefix in (VARIABLE_PREFIX, INHERITED_PREFIX):
-        return variable_digest(name.removeprefix(prefix))
-    name = name.removeprefix(prefix)
-    if prefix == PACKAGE_PREFIX:
-        return hash_of_package(name, portable=True).hex()
-    path = os.path.join(job_directory, name)
-    if prefix == PROGRAM_PREFIX:
-        return quick_state(path if os.sep in name else shutil.which(name) or "")
-    if prefix in (CREATED_PREFIX, OPENED_PREFIX):
-        return quick_state(path)
-    if prefix == PATTERN_PREFIX:
-        kind = ReadKind.MATCHES
-    elif prefix == LINK_PREFIX:
-        kind = ReadKind.LINK_TARGET
-    else:
-        kind = ReadKind.LISTING if os.path.isdir(path) else ReadKind.CONTENT
-    return PathStates(Path(job_directory or os.sep), {}).state(kind, path) or MISSING
+    return _KINDS_BY_PREFIX.get(prefix, ReadKind.CONTENT_OR_LISTING), name.removeprefix(prefix)
 
 
-def quick_state(path: str) -> str:
-    """Return a state that is cheap enough to take after every call: a large file is not hashed."""
-    try:
-        status = os.stat(path)
-    except OSError:
-        return MISSING
-    if not os.path.isfile(path):
-        return EXISTS
-    if status.st_size > _MAX_QUICK_BYTES:
-        return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
-    return file_fingerprint(path) or MISSING
+def _decode(name: str, state: str, job_directory: str) -> Record:
+    """Return the record that one stored entry stands for."""
+    if name == EARLIER_READS or state in (SERVER_REPLY, ANY_STATE):
+        return {}
+    kind, name = _decode_name(name)
+    if state.startswith(APPENDED_MARK):  # later rows may follow
+        _, size, end, _ = state.split()
+        return {ReadKind.BEGINNING: {f"{size} {name}": end}}
+    accepted = tuple(state.split("|"))
+    if EXISTS in accepted and os.path.isdir(os.path.join(job_directory, name)):
+        return {}
+    return {kind: {name: accepted}}
 
 
 def appended_state(path: str, old_size: int) -> str:
     """Return the state of a file that a call has appended to since it had *old_size*."""
     size = os.path.getsize(path)
-    return f"{APPENDED_MARK}{size} {_hash_end(path, 0, size)} {_hash_end(path, old_size, size)}"
-
-
-def _hash_end(path: str, start: int, end: int) -> str:
-    start = min(end, max(start, end - _APPENDED_BYTES_COMPARED))
-    try:
-        if (descriptor := find_open_descriptor(os.stat(path))) is not None:
-            return digest(os.pread(descriptor, end - start, start)).hex()
-        with open(path, "rb") as file:
-            return digest(os.pread(file.fileno(), end - start, start)).hex()
-    except OSError:
-        return MISSING
+    end, added = (hash_of_end(path, start, size) or MISSING for start in (0, old_size))
+    return f"{APPENDED_MARK}{size} {end} {added}"
 
 
 def reads_of_modules(names: Iterable[str], job_directory: str) -> Reads:
@@ -142,22 +123,18 @@ def name_of_program(path: str, job_directory: str) -> str:
     return PROGRAM_PREFIX + (f"./{path.removeprefix(root)}" if path.startswith(root) else path)
 
 
-def first_change(reads: Reads, job_directory: str, cache: Reads) -> str | None:
-    """Return the first name whose state has changed, or None; *cache* keeps current states."""
-    for name, recorded in reads.items():
-        if name == EARLIER_READS or recorded in (SERVER_REPLY, ANY_STATE):
-            continue
-        if recorded.startswith(APPENDED_MARK):  # later rows may follow
-            _, size, end, _ = recorded.split()
-            path = os.path.join(job_directory, name.removeprefix(CREATED_PREFIX))
-            if _hash_end(path, 0, int(size)) != end:
-                return name
-            continue
-        if name not in cache:
-            cache[name] = state_of(name, job_directory)
-        current, accepted = cache[name], recorded.split("|")
-        is_directory = EXISTS in accepted and os.path.isdir(os.path.join(job_directory, name))
-        if current not in accepted and not is_directory:
+def first_change(
+    reads: Reads, job_directory: str, known: dict[tuple[ReadKind, str], str]
+) -> str | None:
+    """Return the first name whose state has changed, or None; *known* caches current states."""
+
+    def state_now(kind: ReadKind, name: str) -> str:
+        if (kind, name) not in known:
+            known[kind, name] = States(job_directory or os.sep, {}).state(kind, name) or MISSING
+        return known[kind, name]
+
+    for name, state in reads.items():
+        if any(find_changes(_decode(name, state, job_directory), state_now)):
             return name
     return None
 

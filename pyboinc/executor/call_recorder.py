@@ -37,7 +37,8 @@ from pyboinc.executor.worker_memory import WorkerMemory
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.listener import LISTENER, STREAMS, Listener
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.recorder import ReadKind, Recorder, file_signature, may_be_data
+from pyboinc.reuse.record import EXISTS, ReadKind
+from pyboinc.reuse.recorder import Recorder, file_signature, may_be_data
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc.users_files import is_shared_folder, is_users_file
@@ -350,11 +351,11 @@ class CallRecorder(Recorder):
         name = self._name_of(path)
         if self._overlay is not None and self._overlay.has_private_copy(path):
             if name in self._reads:
-                state = call_reads.EXISTS if os.path.isdir(path) else state_of(name, self._root)
+                state = EXISTS if os.path.isdir(path) else state_of(name, self._root)
                 self._reads[name] += f"|{state}"
             return
         if os.path.isdir(path):
-            state = call_reads.EXISTS
+            state = EXISTS
             # Another call may have made the parent just as `os.makedirs` looked for it.
             parent = self._name_of(os.path.dirname(path))
             if self._reads.get(parent) == call_reads.MISSING:

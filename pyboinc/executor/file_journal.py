@@ -31,12 +31,12 @@ from pyboinc.executor.call_reads import (
     ANY_STATE,
     APPENDED_MARK,
     CREATED_PREFIX,
-    EXISTS,
+    MISSING,
     UNOPENED_PREFIX,
     Reads,
-    quick_state,
 )
 from pyboinc.reuse.listener import LISTENER
+from pyboinc.reuse.record import EXISTS, quick_state
 from pyboinc.users_files import is_users_file
 
 _FILE_NAME = ".pyboinc/files"
@@ -66,10 +66,10 @@ class FileJournal:
             with open(self._path, "ab", buffering=0) as file:
                 # The last line about a file must have its latest state.
                 fcntl.lockf(file, fcntl.LOCK_EX, 1, crc32(os.fsencode(path)))
-                state = quick_state(path)
+                state = quick_state(path) or MISSING
                 self.append("left", [path], state, state)
         except OSError:  # the file system has no locks
-            return quick_state(path)
+            return quick_state(path) or MISSING
         return state
 
     def record_opens(self, is_program: bool) -> None:

@@ -11,12 +11,13 @@ from typing import Any, NamedTuple
 
 from pyboinc.app.shown_values import PICKLE_MARK
 from pyboinc.errors import RejectedResult
-from pyboinc.executor.call_reads import APPENDED_MARK, EXISTS, split_writes
+from pyboinc.executor.call_reads import APPENDED_MARK, split_writes
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
 from pyboinc.executor.pickles import loads, unseal
 from pyboinc.executor.private_files.own_files import Change
 from pyboinc.executor.program_calls import CallRecord
 from pyboinc.reuse.object_keys import key_of
+from pyboinc.reuse.record import EXISTS
 from pyboinc.slave.calls import CALLS_BUDGET
 
 

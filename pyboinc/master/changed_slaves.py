@@ -41,9 +41,10 @@ from pyboinc.reuse.fingerprint import (
     take_fingerprint,
 )
 from pyboinc.reuse.handler_log import HandlerLog
-from pyboinc.reuse.package_versions import describe_version_changes, installed_versions
+from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
-from pyboinc.reuse.slave_versions import SlaveChange, SlaveVersions
+from pyboinc.reuse.record import Change, ReadKind, find_changes
+from pyboinc.reuse.slave_versions import SlaveVersions
 
 ArchivesByPhase = dict[int, set[str]]
 """The digests of the archives with which each phase called a slave."""
@@ -235,12 +236,11 @@ def find_slave_changes(
             continue
         name = versions.current_name(slave, by_phase[max(by_phase)])  # it may have been renamed
         if name is None:
-            changes.append(SlaveChange(slave, "is gone"))
+            changes.append(Change(slave, "is gone"))
             continue
         packed = pack(directory.path, name, record.include)
         if record.packages:
-            installed = installed_versions(packed.external)
-            phrases.update(describe_version_changes(record.packages, installed))
+            phrases.update(_describe_upgrades(record.packages, installed_versions(packed.external)))
         versions.add(packed.digest, packed.data)
         compared = by_phase if phase is None else {phase: by_phase[phase]}
         changes += _compare_with_phases(versions, compared, packed.digest, renames={slave: name})
@@ -252,11 +252,16 @@ def find_slave_changes(
     return sorted(phrases)
 
 
+def _describe_upgrades(recorded: dict[str, str], installed: dict[str, str]) -> set[str]:
+    record = {ReadKind.PACKAGE_VERSION: recorded}
+    return set(map(str, find_changes(record, lambda _, name: installed.get(name))))
+
+
 def _compare_with_phases(
     versions: SlaveVersions, by_phase: ArchivesByPhase, current: str, renames: dict[str, str]
-) -> list[SlaveChange]:
+) -> list[Change]:
     """Return nothing if the *current* archive matches any phase; else how the last one differs."""
-    changes: list[SlaveChange] = []
+    changes: list[Change] = []
     for _, archives in sorted(by_phase.items()):
         changes = [change for old in archives for change in versions.changes(old, current, renames)]
         if not changes:

@@ -28,7 +28,7 @@ from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.random_states import random_states
 from pyboinc.reuse.reachable_variables import reachable_variables
-from pyboinc.reuse.recorder import ReadKind
+from pyboinc.reuse.record import ReadKind
 
 HANDLERS_CHANGED = "the code that handles results may act differently, so its calls are made again"
 _JOBS_REDONE = "jobs are being redone, so the calls that followed from their results are made again"
@@ -70,7 +70,7 @@ class Fingerprinter:
         fingerprint.early_variables = self._early_variables
         if self._notebook_code is not None:  # a notebook has no source files to compare
             hashes, is_complete = self._notebook_code
-            fingerprint.paths[ReadKind.CODE] = {**hashes}
+            fingerprint.reads[ReadKind.CODE] = {**hashes}
             if not is_complete:
                 fingerprint.incomparable_sources.append("what an open file or a cache has")
         return fingerprint
@@ -172,7 +172,7 @@ class RunComparison:
         directory, last_phase = self._directory, max(self._directory.journal.phases)
         if directory.run_record.reruns or not directory.is_handled_up_to(last_phase - 1):
             return _JOBS_REDONE
-        old_code, code = self._recorded.paths[ReadKind.CODE], self._current.paths[ReadKind.CODE]
+        old_code, code = self._recorded.reads[ReadKind.CODE], self._current.reads[ReadKind.CODE]
         if self._program_changes or not code.items() <= old_code.items():
             return HANDLERS_CHANGED
         reads_changed = self._has_fingerprint and self._handler_log.have_inputs_changed()

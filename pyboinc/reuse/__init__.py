@@ -1,6 +1,7 @@
 """Decides which results of earlier runs are still valid after the program or its data changed.
 
-Start with ``decisions.py``, which tabulates all cases.
+Start with ``decisions.py``, which tabulates all cases, and ``record.py``, which defines what a
+program, slave or call depends on, and finds what has changed.
 
 Would the program make different calls now?
 

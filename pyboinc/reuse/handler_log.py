@@ -20,6 +20,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+from collections import defaultdict
 from collections.abc import Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from enum import StrEnum
@@ -31,10 +32,9 @@ from pyboinc import disk
 from pyboinc.app.file_digests import wait_for_clock_tick
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
 from pyboinc.reuse.listener import LISTENER, absolute
-from pyboinc.reuse.os_hooks import variable_digest
-from pyboinc.reuse.path_states import PathStates
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.recorder import ReadKind, Recorder, may_be_data
+from pyboinc.reuse.record import ReadKind, States, find_changes
+from pyboinc.reuse.recorder import Recorder, may_be_data
 
 _MAX_LOG_BYTES = 256 << 20
 
@@ -56,9 +56,9 @@ class HandlerLog:
         self._file: disk.AppendLog | None = None
         self.changed_files: dict[str, bool] = {}
         """Maps each changed file to whether it existed before."""
-        self._paths = PathStates(job_directory, self.changed_files)
+        self._paths = States(job_directory, self.changed_files)
         self._marked: dict[str, set[str]] = {mark: set() for mark in _Mark}  # the names with each
-        self._states_when_read: dict[tuple[ReadKind, str], str] = {}
+        self._states_when_read: dict[ReadKind, dict[str, str]] = defaultdict(dict)
         self._read_in_this_run: set[tuple[ReadKind, str]] = set()
         self._unchanged_databases: dict[str, str] = {}  # the state of each when it was opened
         self._load()
@@ -72,9 +72,9 @@ class HandlerLog:
                 case bool(existed_before):
                     self.changed_files[name] = existed_before
                 case str(state):
-                    self._states_when_read[ReadKind(kind), name] = state
+                    self._states_when_read[ReadKind(kind)][name] = state
                 case [state] if state == self._current_state(ReadKind.CONTENT, name):
-                    self._states_when_read[ReadKind.CONTENT, name] = state
+                    self._states_when_read[ReadKind.CONTENT][name] = state
                 case _:  # a master changed an open database, and was killed before logging that
                     self.changed_files[name] = True
         for name in self._marked[_Mark.LEFT_ABSENT]:
@@ -90,8 +90,8 @@ class HandlerLog:
             return
         self._read_in_this_run.add((kind, name))
         state = self._current_state(kind, name)
-        if self._states_when_read.get((kind, name)) != state:
-            self._states_when_read[kind, name] = state
+        if self._states_when_read[kind].get(name) != state:
+            self._states_when_read[kind][name] = state
             self._append(name, state, kind)
 
     def record_database(self, path: str) -> None:
@@ -164,11 +164,11 @@ class HandlerLog:
 
     def have_inputs_changed(self) -> bool:
         """Whether anything that handlers only read has changed since."""
-        return any(
-            self._current_state(kind, name) != state
-            for (kind, name), state in self._states_when_read.items()
-            if not self._is_changed(name)
-        )
+        record = {
+            kind: {name: state for name, state in states.items() if not self._is_changed(name)}
+            for kind, states in self._states_when_read.items()
+        }
+        return any(find_changes(record, self._current_state))
 
     def changes_to_ignore(self, recreated: Container[str]) -> dict[str, bool]:
         """Return ``changed_files`` without the pre-existing files that the user has deleted.
@@ -186,9 +186,7 @@ class HandlerLog:
         return changes
 
     def _current_state(self, kind: ReadKind, name: str) -> str:
-        if kind is ReadKind.ENVIRONMENT:
-            return variable_digest(name)
-        return self._paths.state(kind, self._paths.path_of(name)) or ""
+        return self._paths.state(kind, name) or ""
 
     def _is_changed(self, name: str) -> bool:
         """Whether handlers changed the file *name*, or created a directory that contains it."""

@@ -23,7 +23,8 @@ from urllib.parse import unquote, urlsplit
 
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
-from pyboinc.reuse.recorder import ReadKind, Recorder, is_hidden, may_be_data
+from pyboinc.reuse.record import ReadKind
+from pyboinc.reuse.recorder import Recorder, is_hidden, may_be_data
 from pyboinc.users_files import is_users_file
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 

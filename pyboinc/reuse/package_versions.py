@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable
 from contextlib import suppress
 from functools import cache
 from hashlib import sha256
@@ -51,14 +51,6 @@ def installed_versions(names: Iterable[str]) -> dict[str, str]:
     """
     versions = {name: _version_of(name) for name in sorted(set(names) - sys.stdlib_module_names)}
     return {name: version for name, version in versions.items() if version is not None}
-
-
-def describe_version_changes(recorded: Mapping[str, str], current: Mapping[str, str]) -> list[str]:
-    return [
-        f"the package {name} changed from {version} to {current[name]}"
-        for name, version in recorded.items()
-        if current.get(name, version) != version
-    ]
 
 
 @cache

@@ -20,7 +20,8 @@ from pyboinc.reuse.databases import OpenedDatabases
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.os_hooks import STANDARD_INPUT, standard_input_progress
 from pyboinc.reuse.reachable_variables import users_modules
-from pyboinc.reuse.recorder import ReadKind, Recorder, is_hidden, may_be_data, program_directory
+from pyboinc.reuse.record import ReadKind
+from pyboinc.reuse.recorder import Recorder, is_hidden, may_be_data, program_directory
 
 
 class EarlierContents:

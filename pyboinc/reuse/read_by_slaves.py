@@ -19,10 +19,9 @@ from pyboinc import disk
 from pyboinc.app.file_digests import file_fingerprint, load_digests
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.fingerprint import files_written_by_program
-from pyboinc.reuse.path_states import PathStates
 from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.record import Change, ReadKind, States, find_changes
 from pyboinc.reuse.recorder import may_be_data
-from pyboinc.reuse.slave_versions import SlaveChange
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 
@@ -35,10 +34,10 @@ class _Entry(NamedTuple):
     hashes: list[str]
 
 
-def find_changed_reads(directory: JobDirectory) -> list[SlaveChange]:
+def find_changed_reads(directory: JobDirectory) -> list[Change]:
     """Return the changes that the user has made to files that slaves read."""
     return [
-        SlaveChange(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
+        Change(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
         for entry, new_hash, by_program in _find_changed_files(directory)
         if not by_program
     ]
@@ -67,20 +66,23 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_Entry, str, 
     if not entries:
         return
     load_digests(directory.state)  # a cache that spares hashing unchanged files
-    paths = PathStates(directory.path, handler_changes={})
+    paths = States(directory.path, handler_changes={})
     written = files_written_by_program(directory)  # in earlier runs
     written.update(map(paths.name_of, PROGRAM_READS.written))  # in this run
     written.update(entry.data_file for location, entry in entries.items() if location.suffix)
     written_hashes = cache(lambda: {file_fingerprint(paths.path_of(name)) for name in written})
 
-    for location, entry in entries.items():
-        path = paths.path_of(entry.data_file)
-        is_marked_written = location.suffix or location.with_suffix(WRITTEN_SUFFIX) in entries
-        if is_marked_written or not may_be_data(path):
-            continue
+    inputs = {
+        entry.data_file: entry
+        for location, entry in entries.items()
+        if not location.suffix
+        and location.with_suffix(WRITTEN_SUFFIX) not in entries
+        and may_be_data(paths.path_of(entry.data_file))
+    }
+    record = {ReadKind.CONTENT: {name: tuple(entry.hashes) for name, entry in inputs.items()}}
+    for change in find_changes(record, lambda kind, name: paths.state(kind, name) or _MISSING):
+        entry, path = inputs[change.subject], paths.path_of(change.subject)
         new_hash = file_fingerprint(path) or _MISSING
-        if new_hash in entry.hashes:
-            continue
         removed_parents = [str(parent) for parent in Path(path).parents if not parent.exists()]
         by_program = not written.isdisjoint(map(paths.name_of, [path, *removed_parents]))
         if new_hash == _MISSING and not by_program:  # it may have moved the file, say to done/

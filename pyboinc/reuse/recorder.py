@@ -5,22 +5,10 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
-from enum import StrEnum
 
 from pyboinc.jobdir.ownership import is_byproduct_of_run
+from pyboinc.reuse.record import ReadKind
 from pyboinc.users_files import is_users_file, users_file
-
-
-class ReadKind(StrEnum):
-    """What a program has learned from a read.  The values are stored in job directories."""
-
-    CONTENT = "files"
-    METADATA = "dates"  # a file's size or modification time
-    LINK_TARGET = "links"
-    LISTING = "folders"
-    MATCHES = "patterns"  # of a glob pattern; an existence test is a pattern without wildcards
-    CODE = "code"  # the content of a Python file
-    ENVIRONMENT = "variables"
 
 
 class Recorder:

@@ -1,0 +1,254 @@
+"""The record of what a program, a slave or a call depends on, and the test for changes to it.
+
+A :data:`Record` has a *state* for each thing that was read: a string that changes whenever the
+thing does.  :class:`States` computes states, and :func:`find_changes` compares a record with them.
+Each kind of reader stores its record in the way that its lifetime requires:
+
+* a program, in the run record once it has made its calls (``fingerprint.py``);
+* its result handlers, in a log that survives a kill (``handler_log.py``);
+* slaves, which run concurrently, in one small file per read (``read_by_slaves.py``);
+* a call of a pool, with its result (``executor/call_reads.py``).
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import sys
+from collections.abc import Callable, Container, Iterable, Iterator, Mapping
+from enum import StrEnum
+from fnmatch import fnmatch
+from functools import cached_property, lru_cache
+from glob import escape, glob
+from hashlib import sha256
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.app.file_digests import file_fingerprint, find_open_descriptor
+from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, is_byproduct_of_run
+from pyboinc.reuse.hashing import digest
+from pyboinc.reuse.os_hooks import ALL_VARIABLES, short_digest, variable_digest
+from pyboinc.reuse.package_versions import hash_of_package
+
+EXISTS = "there"
+"""The quick state of a directory, to which others may add files."""
+
+_MAX_QUICK_BYTES = 1 << 20
+_END_BYTES_COMPARED = 1 << 14
+
+_EDITOR_FILE_PATTERN = re.compile(
+    r"\.(DS_Store|nfs\w+|~lock\..*|#.*|.*\.sw[a-p]|git.*|ipynb_checkpoints)"
+)
+"""Matches the files that operating systems and editors leave in a directory as a side effect."""
+
+_cached_realpath = lru_cache(maxsize=4096)(os.path.realpath)
+
+
+class ReadKind(StrEnum):
+    """What was learned from a read.  The values are stored in job directories."""
+
+    ENVIRONMENT = "variables"
+    CODE = "code"  # the content of a Python file
+    CONTENT = "files"
+    METADATA = "dates"  # a file's size or modification time
+    LINK_TARGET = "links"
+    LISTING = "folders"
+    MATCHES = "patterns"  # of a glob pattern; an existence test is a pattern without wildcards
+    PACKAGE_VERSION = "packages"
+
+    # Only calls record these.
+    CONTENT_OR_LISTING = "paths"
+    QUICK_CONTENT = "quick files"  # see quick_state()
+    BEGINNING = "beginnings"  # of a file that may grow; the name is "SIZE PATH"
+    PACKAGE_FILES = "package files"
+    PROGRAM = "programs"  # the name is a path, or a command to search for
+    ARGUMENTS = "arguments"
+    WORKING_DIRECTORY = "working directory"
+
+
+State = str | None
+"""None stands for something that is missing."""
+
+Record = Mapping[ReadKind, Mapping[str, State | tuple[State, ...]]]
+"""The state of each name that was read, by kind.  Of a tuple of states, any one will do."""
+
+
+class Change(NamedTuple):
+    """A difference from an earlier run, such as "data.csv" "is new"."""
+
+    subject: str
+    verb: str = "changed"
+
+    def __str__(self) -> str:
+        return f"{self.subject} {self.verb}"
+
+    def is_write_to(self, files: Container[str]) -> bool:
+        """Whether writing one of *files* would explain this change."""
+        return self.subject in files and self.verb != "is gone"
+
+
+def find_changes(record: Record, state_now: Callable[[ReadKind, str], State]) -> Iterator[Change]:
+    """Yield a change for each entry of *record* that has another state now."""
+    for kind, states in record.items():
+        for name, old in sorted(states.items()):
+            new = state_now(kind, name)
+            if new in (old if isinstance(old, tuple) else (old,)):
+                continue
+            if kind is ReadKind.PACKAGE_VERSION:
+                if new is not None:  # if it is still needed, its import fails
+                    yield Change(f"the package {name}", f"changed from {old} to {new}")
+            elif kind is ReadKind.ENVIRONMENT and name == ALL_VARIABLES:
+                yield Change("environment variables", "were added or removed")
+            elif kind is ReadKind.ENVIRONMENT:
+                yield Change(f"the environment variable {name}")
+            elif new is None:
+                yield Change(name, "is gone")
+            else:
+                yield Change(name, "is new" if old is None else "changed")
+
+
+class States:
+    """Names paths and computes current states, for the job directory *root*.
+
+    *handler_changes* maps each file that the program's result handlers changed to whether it
+    existed before.  Listings and glob matches are computed as if those changes had not happened,
+    and without the files that PyBOINC itself creates.
+    """
+
+    def __init__(self, root: Path | str, handler_changes: Mapping[str, bool]) -> None:
+        self._directory = root
+        self._handler_changes = handler_changes
+
+    @cached_property  # most states do without it, and calls take many
+    def _root(self) -> str:
+        return os.path.join(os.path.realpath(self._directory), "")
+
+    def name_of(self, path: str) -> str:
+        """Return the name under which *path* is stored.
+
+        The name is relative if the path is inside the job directory, which may be moved.  Links
+        inside that directory are not resolved, because their targets may change.
+        """
+        path = os.path.abspath(path)
+        for root in (self._root, escape(self._root)):  # the escaped form occurs in glob patterns
+            if path.startswith(root):
+                return path[len(root) :]
+        ancestor = path
+        while ancestor != os.path.dirname(ancestor):  # *path* may reach the root through a link
+            if os.path.join(_cached_realpath(ancestor), "") == self._root:
+                return path[len(ancestor) + 1 :] or "."
+            ancestor = os.path.dirname(ancestor)
+        return path
+
+    def path_of(self, name: str) -> str:
+        return os.path.join(self._root, name)
+
+    def state(self, kind: ReadKind, name: str) -> State:
+        """Return the state of *name*; the listing of a missing directory is empty."""
+        match kind:
+            case ReadKind.ENVIRONMENT:
+                return variable_digest(name)
+            case ReadKind.ARGUMENTS:  # bypass the subclass of list that reports reads of sys.argv
+                return short_digest(repr(list.__getitem__(sys.argv, slice(1, None))))
+            case ReadKind.WORKING_DIRECTORY:
+                return short_digest(os.path.relpath(os.getcwd(), self._directory))
+            case ReadKind.PACKAGE_FILES:
+                return hash_of_package(name, portable=True).hex()
+            case ReadKind.PROGRAM if os.sep not in name:
+                return quick_state(shutil.which(name) or "")
+            case ReadKind.BEGINNING:
+                size, _, name = name.partition(" ")
+                return hash_of_end(os.path.join(self._directory, name), 0, int(size))
+            case ReadKind.MATCHES:
+                return self._hash_of_matches(self.path_of(name))
+        return self._state_of_path(kind, os.path.join(self._directory, name))
+
+    def _state_of_path(self, kind: ReadKind, path: str) -> State:
+        if kind is ReadKind.CONTENT_OR_LISTING:
+            kind = ReadKind.LISTING if os.path.isdir(path) else ReadKind.CONTENT
+        match kind:
+            case ReadKind.LISTING:
+                return self._hash_of_listing(path)
+            case ReadKind.CONTENT:
+                return file_fingerprint(path)
+            case ReadKind.QUICK_CONTENT | ReadKind.PROGRAM:
+                return quick_state(path)
+        try:
+            if kind is ReadKind.LINK_TARGET:
+                return f"it leads to {os.readlink(path)}"
+            return _size_and_date(os.stat(path))
+        except OSError:
+            return None
+
+    def states(
+        self, kind: ReadKind, paths: Iterable[str], names: Iterable[str] = ()
+    ) -> dict[str, State]:
+        all_paths = dict.fromkeys([*paths, *map(self.path_of, names)])
+        return {self.name_of(path): self.state(kind, path) for path in all_paths}
+
+    def _hash_of_listing(self, path: str) -> str:
+        try:
+            names = set(os.listdir(path))
+        except OSError:
+            names = set()
+        names = {name for name in names if not is_byproduct_of_run(os.path.join(path, name))}
+        names = {name for name in names if not _EDITOR_FILE_PATTERN.fullmatch(name)}
+        directory = os.path.join(os.path.realpath(path), "")
+        if directory == self._root:  # hidden files here are settings of editors and other tools
+            names = {name for name in names if name[0] != "." and name not in OUTCOME_DIRECTORIES}
+        for name, existed in self._handler_changes.items():
+            parent, _, base_name = self.path_of(name).rpartition(os.sep)
+            if parent + os.sep != directory:
+                continue
+            if existed:
+                names.add(base_name)
+            else:
+                names.discard(base_name)
+        return _hash_of_names(names)
+
+    def _hash_of_matches(self, pattern: str) -> str | None:
+        pattern = self.name_of(pattern)  # strip the root, whose name is not a pattern
+        matches = glob(pattern, root_dir=self._root, recursive=True)
+        names = {self.name_of(self.path_of(match)) for match in matches}
+        fnmatch_pattern = pattern.replace("**/", "*")  # in fnmatch, * also matches slashes
+        for name, existed in self._handler_changes.items():
+            if not existed:
+                names.discard(name)
+            elif fnmatch(name, fnmatch_pattern):
+                names.add(name)
+        names = {
+            name for name in names.difference(OUTCOME_DIRECTORIES) if not is_byproduct_of_run(name)
+        }
+        return _hash_of_names(names) if names else None
+
+
+def quick_state(path: str) -> State:
+    """Return a state that is cheap enough to take after every call: a large file is not hashed."""
+    try:
+        status = os.stat(path)
+    except OSError:
+        return None
+    if not os.path.isfile(path):
+        return EXISTS
+    return _size_and_date(status) if status.st_size > _MAX_QUICK_BYTES else file_fingerprint(path)
+
+
+def hash_of_end(path: str, start: int, end: int) -> State:
+    """Hash the last bytes of the range from *start* to *end* in a file."""
+    start = min(end, max(start, end - _END_BYTES_COMPARED))
+    try:
+        if (descriptor := find_open_descriptor(os.stat(path))) is not None:
+            return digest(os.pread(descriptor, end - start, start)).hex()
+        with open(path, "rb") as file:
+            return digest(os.pread(file.fileno(), end - start, start)).hex()
+    except OSError:
+        return None
+
+
+def _size_and_date(status: os.stat_result) -> str:
+    return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
+
+
+def _hash_of_names(names: Iterable[str]) -> str:
+    return sha256("\0".join(sorted(names)).encode("utf-8", "surrogateescape")).hexdigest()
