@@ -53,6 +53,8 @@ _PACKAGE_TYPES: dict[str, Callable[[Any], Any]] = {
 """The content of objects whose pickles have a random ID, a time, or the order of a set.
 
 An entry only saves time: without it, results are recomputed and a message names the value.
+No general rule is safe here.  ``__wrapped__`` omits a wrapper's options, such as the precision in
+a numba signature, and a random ID can't be told from an ID that is the user's data.
 """
 
 
