@@ -387,3 +387,20 @@ def test_directory_created_while_a_worker_starts_watching_is_watched(tmp_path, m
     files = UnobservedFiles([str(tmp_path)], SimpleNamespace(new_lines=lambda _: []))
     (tmp_path / "runs/field.csv").touch()
     assert files.take() == {str(tmp_path / "runs/field.csv"): True}
+
+
+def test_shared_memory_in_an_argument_is_named_as_the_cause_of_recomputing(tmp_path: Path) -> None:
+    text = """
+import multiprocessing
+
+def look_up(task):
+    note(task[1])
+    return task[0]["offset"] + task[1]
+
+with multiprocessing.Manager() as manager:
+    shared = manager.dict(offset=10)
+    print(run(look_up, [(shared, 1), (shared, 2)]))
+"""
+    script = Script(tmp_path, text)
+    assert script.run() == script.run() == ("[11, 12]", "1 2")
+    assert "memory that processes share" in script.stderr

@@ -53,6 +53,8 @@ class CallPickler:
     ) -> None:
         self._directory = directory
         self._package_hashes: dict[str, bytes] = {}
+        self.has_shared_memory = False
+        """Whether the function or the arguments of any call so far have it."""
         self.function_digest = self._hash_dependencies(dependencies)
         self._original = _weak_reference(function)
         self._names_read = dependencies.names_read
@@ -139,6 +141,7 @@ class CallPickler:
         for package in dependencies.packages:
             dependencies.keys[f"package {package}"] = self._first_hash_of(package)
         key = dependencies.key()
+        self.has_shared_memory |= dependencies.has_shared_memory
         return digest(key, os.urandom(KEY_BYTES)) if dependencies.has_shared_memory else key
 
     def _first_hash_of(self, package: str) -> bytes:

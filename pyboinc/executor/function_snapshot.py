@@ -112,10 +112,13 @@ class FunctionSnapshot:
             _format_edition(self._pickler.function_digest, number, live, program_digest)
             for program_digest in _hash_program(live)
         )
-        self.has_shared_memory = live.dependencies.has_shared_memory
         imports = reads_of_modules(list(sys.modules), str(live.directory))
         self.local_archive = _local_archive(self.name, self.edition, imports)
         self.copy: ProgramCopy | None = None
+
+    @property
+    def has_shared_memory(self) -> bool:
+        return self._pickler.has_shared_memory
 
     @property
     def first_arguments(self) -> dict[str, str]:
