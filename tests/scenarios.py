@@ -227,7 +227,7 @@ def never_run_out(world: World, template: JobTemplate) -> None:
     deadlines = server.deadlines_for(template.delay_bound)
 
     def take_one() -> None:
-        job = Job(next(numbers), template, change.new_state, deadlines, [])
+        job = Job(next(numbers), template, change.new_state, deadlines, [], template.flops)
         world.counters.jobs += 1
         server.feeder.add(job, change.new_instances)
 

@@ -62,7 +62,7 @@ def test_every_job_ends_and_the_figures_agree(run: Run) -> None:
     assert 0 < figures["tail_days"] < figures["days"]
     assert figures["wasted"] == pytest.approx(sum(run.waste.values()))
     assert 0.5 < figures["wasted"] < 1, "a quorum of 2 wastes a half at least"
-    assert run.events > figures["messages_per_day"] * figures["days"]
+    assert run.events > figures["results"]
 
 
 def test_samples_hold_every_job_once(run: Run) -> None:
@@ -457,9 +457,10 @@ def test_a_plan_is_described_in_one_line() -> None:
     """Planning: the first line says what is simulated, and not what is swept."""
     line = describe_plan(SMALL, [30])
     assert line == (
-        "100 jobs of 3,600 GFLOP on 30 hosts (seti-2016-all:30), quorum 2, delay bound 7 days"
+        "100 jobs of 3,600 GFLOP on 30 hosts (seti-2016-all:30), quorum 2, delay bound 7 days, a "
+        "served project or lab"
     )
-    swept = ["hosts", "jobs", "quorum", "job_gflop"]
+    swept = ["hosts", "jobs", "quorum", "job_gflop", "scheduler"]
     assert (
         describe_plan(SMALL, [30, 1000], swept) == "jobs on 30 to 1,000 hosts, delay bound 7 days"
     )

@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pyboinc_simulator.plan import charts
 from pyboinc_simulator.plan.metrics import METRICS, WASTE_CAUSES, Summary
-from pyboinc_simulator.plan.plan import Plan, plans_of_sweeps
+from pyboinc_simulator.plan.plan import Plan, days_text, plans_of_sweeps
 from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
 from pyboinc_simulator.plan.this_computer import measure_gflops
@@ -107,7 +107,7 @@ def test_the_page_tells_every_figure(page: str, summary: Summary) -> None:
     """Report: all charts, the percentiles, a line for each seed, and what the words mean."""
     for section in SECTIONS:
         assert f"<h2>{section}</h2>" in page
-    assert f"{summary.percentile('days', 90):.3g} days" in page
+    assert days_text(summary.percentile("days", 90)) in page
     assert "<code>pyboinc simulate --jobs 60</code>" in page
     for name, says in {**METRICS, **WASTE_CAUSES}.items():
         assert f"<b>{name}</b>: {escape(says)}" in page
@@ -206,9 +206,18 @@ def test_a_plan_is_told_in_a_few_lines() -> None:
     result = simulate_with("--jobs", 60, "--hosts", "seti-2016-all:20", "--quorum", 2, "--seeds", 2)
     assert result.exit_code == 0, result.output
     lines = result.stdout.splitlines()
-    assert lines[0].endswith("quorum 2, delay bound 7 days; seeds 1 to 2")
+    assert lines[0].endswith("quorum 2, delay bound 7 days, a served project or lab; seeds 1 to 2")
     names = [line.partition("  ")[0] for line in lines[2:-2]]
-    assert names == ["finished", "last 10 %", "throughput", "jobs", "instances", "wasted", "server"]
+    assert names == [
+        "finished",
+        "at best",
+        "last 10 %",
+        "throughput",
+        "jobs",
+        "instances",
+        "wasted",
+        "server",
+    ]
 
 
 def test_the_time_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -217,7 +226,7 @@ def test_the_time_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 2)
     words = ("--jobs", 480, "--hosts", "reference:1", "--seeds", 1)
     last = simulate_with(*words).stdout.splitlines()[-1]
-    assert re.fullmatch(r"4\.\d+ days on 1 volunteers?; 2 days on this computer's 2 cores", last)
+    assert re.fullmatch(r"4 days on 1 volunteer; 2 days on this computer's 2 cores", last)
     last = simulate_with(*words, "--days", 1).stdout.splitlines()[-1]
     assert last == "more than 1 day on 1 volunteer; 2 days on this computer's 2 cores"
     last = simulate_with(*words, "--sweep", "jobs=1,480").stdout.splitlines()[-1]
@@ -229,7 +238,7 @@ def test_a_job_of_two_days_is_half_a_job_a_day() -> None:
     words = ("--jobs", 1, "--job-gflop", 864_000, "--hosts", "reference:1", "--seeds", 1)
     result = simulate_with(*words, "--sweep", "quorum=1")
     assert "quorum 1, delay bound 7 days" in result.stdout
-    assert re.search(r"throughput  0\.4\d* jobs a day", result.stdout), "two days and the report"
+    assert re.search(r"throughput  0\.5 jobs a day", result.stdout)
 
 
 def test_every_flag_has_its_effect(tmp_path: Path) -> None:
@@ -410,7 +419,7 @@ def _printed(command: str) -> str:
 
 def _shape(text: str) -> list[str]:
     """The lines without their numbers; a length of time may be in hours or in days."""
-    text = re.sub(r"\d+ h \d+ min", "1 days", text)
+    text = re.sub(r"\d+ h \d+ min|\d+ min \d+ s", "1 days", text)
     return [re.sub(r"[\d.,]+", "#", " ".join(line.split())) for line in text.splitlines()]
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from statistics import median
 from typing import Any
 
 from pyboinc_simulator.plan.metrics import Summary
@@ -35,27 +36,40 @@ def _print_summary(summary: Summary, plan: Plan) -> None:
     in_time = sum(map(math.isfinite, summary.values("days")))
     runs = f"{in_time} of {len(summary.runs)} runs within {plan.days:g} days"
     echo(f"finished    {_percentiles_text(summary, 'days')}  ({runs})")
+    echo(f"at best     {_bound_text(summary)}")
     echo(f"last 10 %   {_percentiles_text(summary, 'tail_days')}")
     echo(f"throughput  {_rate_text(mean('jobs_per_day'))} jobs a day")
     echo(
-        f"jobs        {mean('done'):,.0f} done ({mean('done') - mean('wrong'):,.1f} right,"
-        f" {mean('wrong'):,.1f} wrong but accepted), {mean('failed'):,.1f} failed,"
-        f" {mean('unfinished'):,.1f} left"
+        f"jobs        {mean('done'):,.0f} done ({mean('done') - mean('wrong'):,.1f} right, "
+        f"{mean('wrong'):,.1f} wrong but accepted), {mean('failed'):,.1f} failed, "
+        f"{mean('unfinished'):,.1f} left"
     )
     sent = _two_decimals(mean("results_per_job"))
-    echo(f"instances   {sent} sent per job done; {mean('missed'):,.0f} missed their deadline")
+    echo(
+        f"instances   {sent} sent per job done; {mean('backups'):,.0f} were backups, "
+        f"{mean('missed'):,.0f} missed their deadline"
+    )
     echo(f"wasted      {_waste_text(summary)}")
     echo(
-        f"server      {_rate_text(mean('messages_per_day'))} requests and"
-        f" {_rate_text(mean('results_per_day'))} instances a day"
-        f" ({format_percent(mean('server_load'))} of what one computer can send)"
+        f"server      {_rate_text(mean('messages_per_day'))} requests and "
+        f"{_rate_text(mean('results_per_day'))} instances a day "
+        f"({format_percent(mean('server_load'))} of what one computer can send)"
     )
     if mean("data_load"):
         echo(f"data server busy for {format_percent(mean('data_load'))} of the time")
-    median, hosts = summary.percentile("days", 50), summary.runs[0].hosts
-    days = days_text(median) if math.isfinite(median) else f"more than {days_text(plan.days)}"
+    middle, hosts = summary.percentile("days", 50), summary.runs[0].hosts
+    days = days_text(middle) if math.isfinite(middle) else f"more than {days_text(plan.days)}"
     volunteers = "volunteer" if hosts == 1 else "volunteers"
     echo(f"\n{days} on {hosts:,} {volunteers}; {_local_time_text(plan)}")
+
+
+def _bound_text(summary: Summary) -> str:
+    least = summary.percentile("least_days", 50)
+    if math.isinf(least):
+        return "never: the hosts leave before they could finish"
+    text = f"{days_text(least)} (the lower bound: no host fails, no core idles)"
+    ratio = median(run.metrics["days"] / run.metrics["least_days"] for run in summary.runs)
+    return f"{text}; the batch takes {ratio:,.1f} times that" if math.isfinite(ratio) else text
 
 
 def _local_time_text(*plans: Plan) -> str:
@@ -74,11 +88,13 @@ def _waste_text(summary: Summary) -> str:
 
 def _percentiles_text(summary: Summary, name: str) -> str:
     if len(summary.runs) == 1:
-        return f"{_two_decimals(summary.runs[0].metrics[name])} days"
-    parts = [
-        f"{label} {_two_decimals(value)}" for label, value in summary.percentiles(name).items()
-    ]
-    return f"{', '.join(parts)} days"
+        return _duration_text(summary.runs[0].metrics[name])
+    percentiles = summary.percentiles(name).items()
+    return ", ".join(f"{label} {_duration_text(days)}" for label, days in percentiles)
+
+
+def _duration_text(days: float) -> str:
+    return days_text(days) if math.isfinite(days) else "-"
 
 
 def _two_decimals(value: float) -> str:
@@ -93,22 +109,22 @@ def _rate_text(per_day: float) -> str:
 def _print_comparison(summaries: Sequence[Summary], plans: Sequence[Plan]) -> None:
     width = max(len(summary.name) for summary in summaries)
     percentiles = list(summaries[0].percentiles("days"))
-    headings = " ".join(f"{label.partition(' of ')[0]:>8}" for label in percentiles)
+    headings = " ".join(f"{label.partition(' of ')[0]:>12}" for label in percentiles)
     echo(
-        f"{'':{width}}  {headings}  {'jobs/day':>9} {'sent/job':>8}"
-        f" {'wasted':>7} {'wrong':>7} {'failed':>7} {'left':>7}"
+        f"{'':{width}}  {headings}  {'jobs/day':>9} {'sent/job':>8} {'wasted':>7} {'wrong':>7} "
+        f"{'failed':>7} {'left':>7}"
     )
     for summary in summaries:
         mean = summary.mean
         days = summary.percentiles("days").values()
-        times = " ".join(f"{_two_decimals(value):>8}" for value in days)
+        times = " ".join(f"{_duration_text(value):>12}" for value in days)
         sent = mean("results_per_job")
         echo(
-            f"{summary.name:{width}}  {times}  {_rate_text(mean('jobs_per_day')):>9}"
-            f" {_two_decimals(sent):>8} {format_percent(mean('wasted')):>7} {mean('wrong'):>7.1f}"
-            f" {mean('failed'):>7.1f} {mean('unfinished'):>7.1f}"
+            f"{summary.name:{width}}  {times}  {_rate_text(mean('jobs_per_day')):>9} "
+            f"{_two_decimals(sent):>8} {format_percent(mean('wasted')):>7} {mean('wrong'):>7.1f} "
+            f"{mean('failed'):>7.1f} {mean('unfinished'):>7.1f}"
         )
-    echo(f"\n{', '.join(percentiles)}: days until all is finished; the others are means")
+    echo(f"\n{', '.join(percentiles)}: the time until all is finished; the others are means")
     echo(f"the same jobs: {_local_time_text(*plans)}")
 
 

@@ -20,6 +20,7 @@ from pyboinc.typed.spelling import suggest_name
 #: The metrics of a run, with the explanations shown to users.
 METRICS: dict[str, str] = {
     "days": "days until the last job was done or had failed; infinite if some were unfinished",
+    "least_days": "the lower bound: days that these hosts need if none fails and no core is idle",
     "tail_days": "days needed for the last 10 % of the jobs",
     "jobs_per_day": "jobs done per day",
     "done": "jobs with an accepted output",
@@ -28,6 +29,8 @@ METRICS: dict[str, str] = {
     "unfinished": "jobs neither done nor failed when the time was up",
     "results": "instances sent",
     "results_per_job": "instances sent per job done",
+    "backups": "instances sent because a job's other instances were slow",
+    "extra_cpu": "processor time beyond each job's first quorum of results, as a share of it",
     "missed": "instances whose deadline passed without a report",
     "wasted": "share of the computing that did not produce an accepted output",
     "messages_per_day": "requests from clients to the scheduler per day",
@@ -42,6 +45,7 @@ WASTE_CAUSES: dict[str, str] = {
     "errors": "instances that ended in an error",
     "invalid": "results that disagreed with the majority",
     "not judged": "results that arrived when they were no longer needed",
+    "aborted": "instances that were aborted because another had finished first",
     "not returned": "instances lost or still running at the end, counted at their full size",
 }
 
@@ -51,7 +55,9 @@ SERVER_JOBS_PER_DAY = 8.8e6
 
 _UNITS: dict[str, Units] = {
     "days": DAYS,
+    "least_days": DAYS,
     "tail_days": DAYS,
+    "extra_cpu": SHARE,
     "wasted": SHARE,
     "server_load": SHARE,
     "data_load": SHARE,

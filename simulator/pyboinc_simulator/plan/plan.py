@@ -1,4 +1,4 @@
-"""A *plan*: a batch of identical jobs to simulate, and the hosts that run it.
+"""A *plan*: a batch of jobs to simulate, and the hosts that run it.
 
 A :class:`Plan` and a seed fully determine a simulation.  A *sweep* (``--sweep NAME=V1,V2``) makes a
 plan for each value of a field (``quorum``, ...) or of a policy from ``world/policies.py``.
@@ -22,10 +22,12 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.typed.quantities import BYTES, COUNT, DAYS, OPERATIONS, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
 from pyboinc_simulator.plan.metrics import SweepValues
+from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import DAY
 from pyboinc_simulator.volunteers.hosts_flag import read_hosts, with_preset_name
 from pyboinc_simulator.volunteers.population import GIGA, Population
 from pyboinc_simulator.world.policies import JobTemplate, Policies
+from pyboinc_simulator.world.schedulers import PYBOINC_POLICIES, SCHEDULERS, STOCK_POLICIES
 
 MAX_JOBS = 10_000_000
 MAX_DAYS = 3_650.0
@@ -63,7 +65,9 @@ class Plan:
     * ``quorum``: how many of a job's results must agree;
     * ``redundancy``: how many copies of a job are sent initially, if more than the quorum;
     * ``delay_bound_days`` and ``max_errors``: each job's deadline and error limit;
-    * ``policies``: the name and value of each policy that differs from BOINC's default.
+    * ``policies``: the name and value of each policy that differs from its default;
+    * ``scheduler``: the kind of project (``world/schedulers.py``); see :attr:`scheduler_name`;
+    * ``job_sizes``: the sizes of the jobs as multiples of ``job_gflop``; a run draws from them.
     """
 
     hosts: tuple[str, ...]
@@ -77,8 +81,21 @@ class Plan:
     input_bytes: float = 0.0
     output_bytes: float = 0.0
     policies: tuple[tuple[str, float], ...] = ()
+    scheduler: str | None = None
+    job_sizes: tuple[float, ...] = dataclasses.field(default=(1.0,), repr=False)
 
     def __post_init__(self) -> None:
+        if self.scheduler not in (None, *SCHEDULERS):
+            raise ConfigurationError(
+                f"there is no scheduler {self.scheduler!r}; "
+                f"{suggest_name(str(self.scheduler), SCHEDULERS)}"
+            )
+        unused = PYBOINC_POLICIES if self.scheduler_name == "stock" else STOCK_POLICIES
+        if names := sorted(unused & dict(self.policies).keys()):
+            raise ConfigurationError(
+                f"the policy {names[0]} has no effect with scheduler={self.scheduler_name}; remove "
+                "it, or choose another scheduler"
+            )
         for name, (min_value, max_value, _) in _NUMERIC_FIELDS.items():
             value = getattr(self, name)
             is_count = name in _COUNT_FIELDS
@@ -104,20 +121,40 @@ class Plan:
             output_bytes=self.output_bytes,
         )
 
+    @property
+    def scheduler_name(self) -> str:
+        """The scheduler; by default "served", or "stock" if a policy applies only to that."""
+        is_stock = not STOCK_POLICIES.isdisjoint(dict(self.policies))
+        return self.scheduler or ("stock" if is_stock else "served")
+
     def server_policies(self) -> Policies:
-        return Policies().with_values(**dict(self.policies))
+        return SCHEDULERS[self.scheduler_name].policies.with_values(**dict(self.policies))
+
+    def draw_job_sizes(self, seed: int) -> list[float]:
+        """Return the size of each job: ``job_sizes``, repeated evenly, in a random order."""
+        ordered = np.sort(self.job_sizes)
+        sizes = ordered[(2 * np.arange(self.jobs) + 1) * len(ordered) // (2 * self.jobs)]
+        order = draws.uniforms(draws.streams(seed, np.arange(self.jobs), draws.JOB_SIZE), 0)
+        return list(sizes[np.argsort(order, kind="stable")].tolist())
 
     def with_value(self, name: str, text: str | float) -> Plan:
         """Return a copy in which the field or policy *name* is set to the parsed *text*."""
         if name == "hosts":
             return dataclasses.replace(self, hosts=(str(text),))
+        if name == "scheduler":
+            return dataclasses.replace(self, scheduler=str(text).strip())
         if name in _NUMERIC_FIELDS:
             _, _, units = _NUMERIC_FIELDS[name]
             value = _parse_value(name, text, units, whole=True)  # refuses the ambiguous "1.000"
             change: dict[str, Any] = {name: value if name in _COUNT_FIELDS else float(value)}
             return dataclasses.replace(self, **change)
         value = _parse_value(name, text, COUNT, whole=False)
-        possible = [*_NUMERIC_FIELDS, "hosts", *(policy.name for policy in fields(Policies))]
+        possible = [
+            *_NUMERIC_FIELDS,
+            "hosts",
+            "scheduler",
+            *(each.name for each in fields(Policies)),
+        ]
         if name not in possible:
             raise ConfigurationError(
                 f"there is no plan field or policy {name!r}; {suggest_name(name, possible)}"
@@ -149,9 +186,9 @@ def check_hosts(plan: Plan, population: Population) -> str | None:
     needed = plan.quorum if plan.server_policies().one_result_per_host else 1
     if needed > population.size:
         raise ConfigurationError(
-            f"a quorum of {needed} needs as many hosts, because each instance of a job goes to a"
-            f" different host, but the plan has {population.size};"
-            " use more hosts or a smaller quorum"
+            f"a quorum of {needed} needs as many hosts, because each instance of a job goes to a "
+            f"different host, but the plan has {population.size}; use more hosts or a smaller "
+            "quorum"
         )
     seconds = plan.job_gflop * GIGA / population.flops
     stay_seconds = population.leaves_at - population.joins_at
@@ -160,17 +197,17 @@ def check_hosts(plan: Plan, population: Population) -> str | None:
     job = f"a job of {plan.job_gflop:,.15g} GFLOP within {days_text(plan.delay_bound_days)}"
     if able_hosts < needed:
         raise ConfigurationError(
-            f"{able_hosts or 'none'} of {population.size} hosts can do {job} and before leaving,"
-            f" but a job needs {needed}. The fastest ({np.max(population.flops) / GIGA:.3g} GFLOPS"
-            f" a core) needs {days_text(float(np.min(seconds)) / DAY)} if it is always on; give"
-            " smaller jobs, a longer delay bound or other hosts"
+            f"{able_hosts or 'none'} of {population.size} hosts can do {job} and before leaving, "
+            f"but a job needs {needed}. The fastest ({np.max(population.flops) / GIGA:.3g} GFLOPS "
+            f"a core) needs {days_text(float(np.min(seconds)) / DAY)} if it is always on; give "
+            "smaller jobs, a longer delay bound or other hosts"
         )
     unable = population.size - able_hosts
     if unable < _NEGLIGIBLE_SHARE * population.size:
         return None
     return (
-        f"{unable} of {population.size} hosts cannot do {job} and before leaving, even if they are"
-        " always on"
+        f"{unable} of {population.size} hosts cannot do {job} and before leaving, even if they are "
+        "always on"
     )
 
 
@@ -200,6 +237,8 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
         description += f", quorum {plan.quorum}"
     if "delay_bound_days" not in swept_names:
         description += f", delay bound {plan.delay_bound_days:g} days"
+    if "scheduler" not in swept_names:
+        description += f", {SCHEDULERS[plan.scheduler_name].description}"
     return description
 
 
@@ -210,8 +249,8 @@ def read_sweep(text: str) -> tuple[str, tuple[str, ...]]:
     values = tuple(value.strip() for value in rest.split(separator))
     if any(re.fullmatch(r"0\d\d", value) for value in values):  # the rest of 1,000
         raise ConfigurationError(
-            f"--sweep {text}: commas separate the values; write thousands without them, as in"
-            " jobs=1000,2000"
+            f"--sweep {text}: commas separate the values; write thousands without them, as in "
+            "jobs=1000,2000"
         )
     has_duplicates = len(set(values)) < len(values)
     if not equals or "" in values or has_duplicates:
@@ -231,8 +270,8 @@ def plans_of_sweeps(plan: Plan, texts: Iterable[str]) -> list[tuple[SweepValues,
     combinations = list(product(*(values for _, values in sweeps)))
     if len(combinations) > MAX_SWEEP_PLANS:
         raise ConfigurationError(
-            f"--sweep: {len(combinations)} combinations are too many; at most {MAX_SWEEP_PLANS} are"
-            " possible"
+            f"--sweep: {len(combinations)} combinations are too many; at most {MAX_SWEEP_PLANS} "
+            "are possible"
         )
     plans = []
     for combination in combinations:

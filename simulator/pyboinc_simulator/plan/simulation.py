@@ -1,4 +1,4 @@
-"""Simulates a *plan* (a batch of identical jobs on given hosts) and measures the result.
+"""Simulates a *plan* (a batch of jobs on given hosts) and measures the result.
 
 No user program is involved.  Each run drives its own :class:`~pyboinc_simulator.world.world.World`
 until all jobs are finished or the plan's time limit is reached.  A run depends only on its plan and
@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from pyboinc.project import Assimilation
+from pyboinc_simulator.plan.lower_bound import least_seconds
 from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     SERVER_JOBS_PER_DAY,
@@ -25,13 +26,16 @@ from pyboinc_simulator.volunteers.availability import DAY, HOUR
 from pyboinc_simulator.volunteers.population import GIGA, Population
 from pyboinc_simulator.world.clock import gc_paused
 from pyboinc_simulator.world.jobs_and_tasks import Job, Task
-from pyboinc_simulator.world.state_table import SEND, Event
+from pyboinc_simulator.world.schedulers import SCHEDULERS, Scheduler
+from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, Event
 from pyboinc_simulator.world.world import World
 
 MAX_SAMPLES = 400
 """The most job-count samples per run.  Beyond this, every other sample is dropped."""
 
 MAX_RECORDED_HOSTS = 12
+
+_EXPIRE = int(Event.EXPIRE)
 
 _MAX_UP_PERIODS = 2_000
 """The most up-times recorded per host; a chart can't resolve more."""
@@ -54,19 +58,32 @@ def simulate(
     on_progress: Callable[[Progress], object] = lambda progress: None,
     *,
     record_hosts: bool = False,
+    scheduler: Scheduler | None = None,
 ) -> Run:
-    """Simulate *plan*.  With *record_hosts*, also record the activity of a sample of hosts."""
+    """Simulate *plan*.  With *record_hosts*, also record the activity of a sample of hosts.
+
+    *scheduler* replaces the classes of the plan's own, to try other rules.
+    """
     with gc_paused():
-        simulation = _Simulation(plan, seed, record_hosts)
+        simulation = _Simulation(plan, seed, record_hosts, scheduler)
         simulation.run(on_progress)
         return simulation.result()
 
 
 class _Simulation:
-    def __init__(self, plan: Plan, seed: int, record_hosts: bool) -> None:
+    def __init__(
+        self, plan: Plan, seed: int, record_hosts: bool, scheduler: Scheduler | None
+    ) -> None:
         population = plan.draw_population(seed)
         self._plan = plan
-        self._world = World(population, plan.server_policies(), on_outcome=self._record_outcome)
+        scheduler = scheduler or SCHEDULERS[plan.scheduler_name]
+        self._world = World(
+            population,
+            plan.server_policies(),
+            on_outcome=self._record_outcome,
+            host_class=scheduler.host_class,
+            server_class=scheduler.server_class,
+        )
         self._world.server.on_task_event = self._record_task_event
         self._timeline = _Timeline(population) if record_hosts else None
         self._has_begun = bytearray(plan.jobs)  # for each job: 1 if an instance was sent, else 0
@@ -75,8 +92,13 @@ class _Simulation:
         self._failed: set[int] = set()
         self._samples: list[JobCounts] = []
         template = plan.template
-        for sequence in range(plan.jobs):
-            self._world.create_job(sequence, template)
+        self._successes = [0] * plan.jobs
+        self._needed_seconds = 0.0  # the processor time of each job's first quorum of successes
+        self._other_seconds = 0.0
+        sizes = plan.draw_job_sizes(seed)
+        self._job_flops = [size * template.flops for size in sizes]
+        for sequence, size in enumerate(sizes):
+            self._world.create_job(sequence, template, size)
 
     @property
     def _is_finished(self) -> bool:
@@ -85,7 +107,9 @@ class _Simulation:
     def run(self, on_progress: Callable[[Progress], object]) -> None:
         """Advance until all jobs are finished, the time is up or nothing more can happen."""
         world, time_limit = self._world, self._plan.days * DAY
-        sampling_interval, next_progress = HOUR / 4, 0.0
+        # A stock project takes days over any batch; PyBOINC's may take minutes.
+        sampling_interval = HOUR / 4 if self._plan.scheduler_name == "stock" else HOUR / 256
+        next_progress = 0.0
         self._take_sample()
         while not self._is_finished and world.now < time_limit and not world.clock.is_idle:
             world.run(min(world.now + sampling_interval, time_limit))
@@ -103,6 +127,13 @@ class _Simulation:
         if event == SEND and not self._has_begun[task.job.sequence]:
             self._has_begun[task.job.sequence] = 1
             self._jobs_begun += 1
+        elif event > _EXPIRE:  # a report
+            sequence = task.job.sequence
+            if event < FIRST_ERROR and self._successes[sequence] < self._plan.quorum:
+                self._successes[sequence] += 1
+                self._needed_seconds += task.cpu_seconds
+            else:
+                self._other_seconds += task.cpu_seconds
         if self._timeline is not None:
             self._timeline.record(event, task, self._world.now)
 
@@ -137,12 +168,16 @@ class _Simulation:
         # Work stops at *end*, but hosts go on contacting the server until the last sample.  An
         # instant run counts as one second, because rates are divided by these times.
         days, simulated_seconds = (end or 1.0) / DAY, max(self._world.now, 1.0)
+        world = self._world
+        unreported = math.fsum(host.unreported_seconds(world.now) for host in world.hosts)
+        extra_seconds, needed_seconds = self._other_seconds + unreported, self._needed_seconds
         tail_days = math.inf
         if self._is_finished:
             tail_start = list(self._finish_times.values())[math.ceil(0.9 * jobs) - 1]
             tail_days = (end - tail_start) / DAY
         return {
             "days": end / DAY if self._is_finished else math.inf,
+            "least_days": least_seconds(world.population, self._job_flops, self._plan.quorum) / DAY,
             "tail_days": tail_days,
             "jobs_per_day": done / days,
             "done": done,
@@ -151,13 +186,23 @@ class _Simulation:
             "unfinished": jobs - len(self._finish_times),
             "results": counters.sent,
             "results_per_job": counters.sent / done if done else math.inf,
+            "backups": counters.backups,
+            "extra_cpu": extra_seconds / needed_seconds if needed_seconds else math.inf,
             "missed": counters.missed_deadlines,
             "wasted": math.fsum(self._waste().values()),
-            "messages_per_day": counters.requests / (simulated_seconds / DAY),
+            "messages_per_day": self._requests() / (simulated_seconds / DAY),
             "results_per_day": counters.sent / days,
             "server_load": counters.sent / days / SERVER_JOBS_PER_DAY,
             "data_load": self._world.server.data_server.busy_share(simulated_seconds),
         }
+
+    def _requests(self) -> float:
+        """Return the number of requests, including the regular ones that were not simulated."""
+        world = self._world
+        if self._plan.scheduler_name == "stock":
+            return world.counters.requests
+        uptime = math.fsum(host.uptime(world.now) for host in world.hosts)
+        return max(world.counters.requests, uptime / world.server.policies.request_interval)
 
     def _waste(self) -> dict[str, float]:
         counters = self._world.counters

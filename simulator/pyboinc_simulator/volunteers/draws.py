@@ -29,6 +29,7 @@ _UNIT_SCALE: Final = 2.0**-53
 # The purposes of draws.  Never renumber them: existing seeds would give different results.
 SPEED, CORES, UP, LIFETIME, JOINING = 0, 1, 2, 4, 5
 ERROR, BACKOFF, TRUST, RELIABILITY, CONNECTION = 6, 8, 9, 11, 12
+JOB_SIZE = 13
 
 WordArray = NDArray[np.uint64]
 FloatArray = NDArray[np.float64]

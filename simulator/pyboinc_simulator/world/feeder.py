@@ -50,6 +50,10 @@ class Feeder:
             job.hosts.append(None)
             queue.append((job, instance))
 
+    def count(self) -> int:
+        """Return the number of unsent instances; some may have become unnecessary."""
+        return len(self.slots) + sum(map(len, self._queues))
+
     def catch_up(self, now: float) -> None:
         """Fill the slots, as the passes up to *now* would have, and work out the next sleep."""
         last_pass = now

@@ -122,6 +122,19 @@ class Host:
             self._start_tasks(now, uptime)
         return self._next_event_time(uptime, min_backlog)
 
+    def uptime(self, now: float) -> float:
+        """Return the seconds that the host has been on."""
+        if now <= self._joins_at:
+            return 0.0
+        self._availability.advance_to(now)
+        return self._availability.uptime
+
+    def unreported_seconds(self, now: float) -> float:
+        """Return the processor time that the host has spent on the tasks that it still holds."""
+        uptime = self.uptime(now)
+        running = (task.seconds_run(uptime) for task in self._running)
+        return sum(running) + sum(task.cpu_seconds for task in self._unreported)
+
     def _stay_off(self, now: float) -> float:
         """Return when the computer is next on.  A host that has left drops all its tasks."""
         if now >= self._leaves_at:
@@ -171,7 +184,7 @@ class Host:
     # The stages of a task.
 
     def _request_work(self, now: float, backlog: float, on_fraction: float) -> None:
-        """Request enough work to fill the buffer; queue the tasks and download their inputs."""
+        """Request enough work to fill the buffer."""
         server = self._server
         policies = server.policies
         seconds = (
@@ -184,6 +197,11 @@ class Host:
             return
         self._refusals_in_a_row = 0
         self._may_request_at = reply_at + policies.fetch_period
+        self._receive(tasks, now, reply_at)
+
+    def _receive(self, tasks: list[Task], now: float, reply_at: float) -> None:
+        """Queue the *tasks* that were requested at *now*, and download their inputs."""
+        server = self._server
         for task in tasks:
             if self._choose_fate is None:
                 if not self._next_reports:

@@ -29,6 +29,8 @@ class Job:
     state: WorkunitState
     deadlines: Deadlines
     hosts: list[HostRecord | None]
+    flops: float
+    """The job's true size.  The server knows only the template's estimate."""
 
 
 @dataclass(slots=True, eq=False)
@@ -55,6 +57,10 @@ class Task:
         host = self.job.hosts[self.instance]
         assert host is not None
         return host
+
+    def seconds_run(self, uptime: float) -> float:
+        """Return the processor time of a started task when its host has this *uptime*."""
+        return self.cpu_seconds - min(max(self.finish_uptime - uptime, 0.0), self.cpu_seconds)
 
     def assign_fate(self, fate: TaskFate, sent_at: float) -> None:
         self.report, self.cpu_seconds = fate.report, fate.cpu_seconds

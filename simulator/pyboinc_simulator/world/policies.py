@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
+from pyboinc.project.policy import DEFAULT_MAX_BACKUPS
 
 DAY: Final = 86400.0
 MAX_SERVERS: Final = 1_000_000
@@ -61,6 +62,13 @@ class Policies:
     retry_delay: float = 0.0
     """Seconds that a client is told to wait when there is no work (0: its own back-off)."""
 
+    # PyBOINC's schedulers:
+
+    request_interval: float = 60.0
+    """How often every client is told to contact the server (``next_rpc_delay``)."""
+    max_backups: int = DEFAULT_MAX_BACKUPS
+    """The most backup instances of one job; 0: none."""
+
     # The clients:
 
     buffer_min: float = 0.1 * DAY
@@ -91,7 +99,7 @@ class Policies:
         for name in ("feeder_slots", "max_wus_to_send", "servers"):
             if getattr(self, name) < 1:
                 raise ConfigurationError(f"{name}: with 0, no job is ever sent; give 1 or more")
-        for name in ("backoff_min", "backoff_max"):
+        for name in ("backoff_min", "backoff_max", "request_interval"):
             if getattr(self, name) < 1:
                 raise ConfigurationError(
                     f"{name}: hosts without work would ask for it all the time; give 1 s or more"

@@ -34,7 +34,9 @@ class Counters:
     errors: int = 0
     missed_deadlines: int = 0
     aborted: int = 0
-    """Given up before they started, because they were not needed."""
+    """Given up at the server's request, because they were not needed."""
+    backups: int = 0
+    """Sent because the job's other instances were slow."""
     ignored: int = 0
     """Reports that the server ignored, such as duplicates."""
     valid: int = 0
@@ -56,6 +58,7 @@ class Counters:
     work_in_errors: float = 0.0
     work_invalid: float = 0.0
     work_in_successes: float = 0.0
+    work_aborted: float = 0.0
 
     @property
     def waste(self) -> dict[str, float]:
@@ -67,6 +70,7 @@ class Counters:
             "invalid": self.work_invalid,
             "redundancy": max(redundant, 0.0),
             "not judged": max(unjudged, 0.0),
+            "aborted": self.work_aborted,
         }
 
 
@@ -112,6 +116,8 @@ class Backend:
     ) -> None:
         self.on_outcome: Callable[[Job, Assimilation], None] | None = None
         """Called with each job that is done or has failed."""
+        self.on_decided: Callable[[Job], None] | None = None
+        """The same, for the scheduler."""
         self._clock = clock
         self._policies = policies
         self._feeder = feeder
@@ -140,7 +146,7 @@ class Backend:
             self._daemons[event].enqueue(job, self._clock)
 
     def _record_verdicts(self, job: Job, verdicts: tuple[tuple[int, bool], ...]) -> None:
-        counters, work = self._counters, job.template.flops
+        counters, work = self._counters, job.flops
         for instance, is_valid in verdicts:
             if is_valid:
                 counters.valid += 1
@@ -167,8 +173,10 @@ class Backend:
             counters.jobs_failed += 1
         else:
             counters.jobs_done += 1
-            counters.work_done += job.template.flops
+            counters.work_done += job.flops
             if assimilation.output != RIGHT_OUTPUT:
                 counters.jobs_wrong += 1
+        if self.on_decided is not None:
+            self.on_decided(job)
         if self.on_outcome is not None:
             self.on_outcome(job, assimilation)

@@ -10,6 +10,7 @@ Code that runs for every task looks in a state's cache itself, to save a call:
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from math import inf
 
@@ -57,11 +58,11 @@ class Server:
         self._host_count += 1
         return HostRecord(number, flops, cores, max_tasks, policies.daily_result_quota)
 
-    def create_job(self, sequence: int, template: JobTemplate) -> Job:
-        """Create a job; the transitioner will create its first instances."""
+    def create_job(self, sequence: int, template: JobTemplate, size: float = 1.0) -> Job:
+        """Create a job of *size* times the estimate; the transitioner creates its instances."""
         change = self.states.creation(template)
         deadlines = self.deadlines_for(template.delay_bound)
-        job = Job(sequence, template, change.new_state, deadlines, hosts=[])
+        job = Job(sequence, template, change.new_state, deadlines, [], size * template.flops)
         self.counters.jobs += 1
         self.backend.apply(job, change)
         return job
@@ -75,15 +76,23 @@ class Server:
         self.backend.apply(job, job.state.after(event, instance))
 
     def send_work(
-        self, host: HostRecord, now: float, seconds: float, backlog: float, on_fraction: float
+        self,
+        host: HostRecord,
+        now: float,
+        seconds: float,
+        backlog: float,
+        on_fraction: float,
+        room: int = sys.maxsize,
     ) -> list[Task]:
         """Send *host* enough tasks to fill *seconds* of processor time, and return them.
 
         *backlog* is the work it already holds, in seconds.  *on_fraction* is the fraction of the
-        time that it is switched on.
+        time that it is switched on.  At most *room* tasks are sent.
         """
         tasks: list[Task] = []
         max_tasks = self._allowance(host, now) if self._tracks_hosts else host.max_tasks_per_reply
+        if max_tasks > room:
+            max_tasks = room
         if max_tasks <= 0 or now < self.outage_until:
             return tasks
         feeder = self.feeder
@@ -105,7 +114,7 @@ class Server:
             if is_repeat or would_be_late:
                 skipped.append((job, instance))
                 continue
-            tasks.append(self._send(job, instance, host, now, duration))
+            tasks.append(self._send(job, instance, host, now))
             if len(tasks) == max_tasks:
                 break
             backlog += duration
@@ -129,7 +138,7 @@ class Server:
         """Return whether *job* must go to a host that has not had it, and there still is one."""
         return self.policies.one_result_per_host and len({*job.hosts} - {None}) < self._host_count
 
-    def _send(self, job: Job, instance: int, host: HostRecord, now: float, duration: float) -> Task:
+    def _send(self, job: Job, instance: int, host: HostRecord, now: float) -> Task:
         if self._tracks_hosts:
             if self._replicates_adaptively and job.state.workunit.target_nresults == 1:
                 self._replicate_unless_trusted(job, host)
@@ -139,7 +148,7 @@ class Server:
         job.state = (state.changes[instance][SEND] or state.after(SEND, instance)).new_state
         job.hosts[instance] = host
         self.counters.sent += 1
-        task = Task(job, instance, duration, now + deadlines.delay_bound)
+        task = Task(job, instance, job.flops / host.flops, now + deadlines.delay_bound)
         deadlines.awaited[task] = None
         if not deadlines.is_watching:
             deadlines.start_watching(self.clock.environment)
@@ -176,7 +185,7 @@ class Server:
             counters.ignored += 1
         elif event < FIRST_ERROR:
             counters.successes += 1
-            counters.work_in_successes += job.template.flops
+            counters.work_in_successes += job.flops
             if self._tracks_hosts:
                 host.record_success(self.policies.daily_result_quota)
         else:
@@ -193,10 +202,16 @@ class Server:
             if task.instance in task.job.state.unneeded or task not in task.job.deadlines.awaited
         ]
         for task in unneeded:
-            task.job.deadlines.awaited.pop(task, None)
-            self.counters.aborted += 1
-            self._end_task(task, Event.UNNEEDED)
+            self.accept_abort(task, 0.0)
         return unneeded
+
+    def accept_abort(self, task: Task, cpu_seconds: float) -> None:
+        """Record that a host has aborted *task* at the server's request, after *cpu_seconds*."""
+        task.job.deadlines.awaited.pop(task, None)
+        task.cpu_seconds = cpu_seconds
+        self.counters.aborted += 1
+        self.counters.work_aborted += cpu_seconds * task.host.flops
+        self._end_task(task, Event.UNNEEDED)
 
     def _expire(self, task: Task) -> None:
         self.counters.missed_deadlines += 1

@@ -18,6 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from pyboinc import project as rules
 from pyboinc.project import NEVER, Assimilation, Output, Report, Result, Results, Workunit
+from pyboinc.project.policy import add_backup
 from pyboinc.project.states import result_columns, workunit_columns
 from pyboinc_simulator.world.policies import JobTemplate, Policies
 
@@ -46,22 +47,23 @@ class Event(IntEnum):
     REPLICATE = 5  # adaptive replication demands that several hosts agree
     CANCEL = 6
     REISSUE = 7  # the finished job is run again
+    BACK_UP = 8  # one more instance is added, because the others are slow
 
     # Events of one instance.
-    SEND = 8
-    EXPIRE = 9  # its deadline passes
+    SEND = 9
+    EXPIRE = 10  # its deadline passes
 
     # The instance is reported as a success, with this output.
-    RIGHT = 10
-    WRONG = 11
-    GARBAGE = 12
-    NO_FILE = 13
+    RIGHT = 11
+    WRONG = 12
+    GARBAGE = 13
+    NO_FILE = 14
 
     # The instance is reported as an error.  These come last: see FIRST_ERROR.
-    ERROR = 14
-    UPLOAD_FAILED = 15
-    ABORTED = 16  # by the volunteer
-    UNNEEDED = 17  # aborted at the server's request
+    ERROR = 15
+    UPLOAD_FAILED = 16
+    ABORTED = 17  # by the volunteer
+    UNNEEDED = 18  # aborted at the server's request
 
 
 # Plain ints for the code that runs for every task; they are faster than enum members.
@@ -177,6 +179,8 @@ class StateTable:
                 return _Rows(*rules.cancel(workunit, results, NOW))
             case Event.REISSUE:
                 return _Rows(*rules.reissue(workunit, results, NOW))
+            case Event.BACK_UP:
+                return _Rows(*add_backup(workunit, results))
             case Event.SEND:
                 return _Rows(*rules.send(workunit, results, instance, ANY_HOST, NOW))
             case Event.EXPIRE:

@@ -44,7 +44,7 @@ class World:
 
     *choose_fate* decides how tasks end; by default, the hosts' error rates do.  *on_outcome*
     receives finished jobs, which are otherwise kept for :meth:`run_until_outcome`.  *host_class*
-    can replace :class:`Host` to model clients that behave differently from BOINC's.
+    and *server_class* can replace stock BOINC's client and scheduler; see ``schedulers.py``.
     """
 
     def __init__(
@@ -55,10 +55,11 @@ class World:
         choose_fate: ChooseFate | None = None,
         on_outcome: Callable[[Job, Assimilation], None] | None = None,
         host_class: type[Host] = Host,
+        server_class: type[Server] = Server,
     ) -> None:
         self.population = population
         self.clock = Clock()
-        self.server = Server(self.clock, policies, population.seed)
+        self.server = server_class(self.clock, policies, population.seed)
         self.server.backend.on_outcome = on_outcome or self._keep_outcome
         self.counters = self.server.counters
         self._outcomes: list[JobOutcome] = []
@@ -75,8 +76,8 @@ class World:
     def now(self) -> float:
         return self.clock.now
 
-    def create_job(self, sequence: int, template: JobTemplate) -> Job:
-        return self.server.create_job(sequence, template)
+    def create_job(self, sequence: int, template: JobTemplate, size: float = 1.0) -> Job:
+        return self.server.create_job(sequence, template, size)
 
     def cancel(self, job: Job) -> None:
         """Cancel a job: nothing more is sent, and it ends as failed."""

@@ -1,0 +1,173 @@
+"""How long simulated batches take, as a multiple of the least time that their hosts allow.
+
+    python benchmarks/batches.py [--seeds 10] [--first-seed 1] [--chart FILE.svg]
+
+Each batch runs under PyBOINC's policy, as a served project applies it and as far as BOINC's own
+server can, and beside two peers: stock BOINC, and a model of BOINC's batch acceleration.
+"""
+
+from __future__ import annotations
+
+import argparse
+import math
+from collections import defaultdict
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from statistics import fmean, median
+
+from measuring import cores
+from pyboinc_simulator.fork_pool import run_in_forks
+from pyboinc_simulator.plan.plan import Plan, days_text
+from pyboinc_simulator.plan.simulation import simulate
+from pyboinc_simulator.world.schedulers import SCHEDULERS
+from pyboinc_simulator.world.simulated_server import Server
+from pyboinc_simulator.world.state_table import FIRST_ERROR, Event
+
+HOUR = 3600.0
+
+
+def spread(factor: float) -> tuple[float, ...]:
+    """Return job sizes with a mean of 1, spread evenly on a log scale over this *factor*."""
+    sizes = [factor ** (step / 99) for step in range(100)]
+    return tuple(size / fmean(sizes) for size in sizes)
+
+
+def batch(jobs: int, minutes: float, hosts: str, **fields: object) -> Plan:
+    """Return a plan whose jobs take *minutes* at 4 GFLOPS."""
+    return Plan((hosts,), jobs=jobs, job_gflop=240 * minutes, **fields)
+
+
+BATCHES = {
+    "1,000 x 10 min, 200 volunteers": batch(1000, 10, "seti-2016-all:200"),
+    "10,000 x 15 min, 1,000 volunteers, quorum 2": batch(10000, 15, "seti-2016-all:1000", quorum=2),
+    "200 x 4 h, 100 volunteers": batch(200, 240, "seti-2016-all:100"),
+    "1,000 x 10 min, 20 office computers": batch(1000, 10, "reference/office:20"),
+    "100 x 10 min, 20 office computers": batch(100, 10, "reference/office:20"),
+    "5,000 x 1 h, 30 large computers": batch(5000, 60, "lhc-2024:30"),
+    "2,000 x 4 to 26 min, 200 volunteers": batch(
+        2000, 12, "seti-2016-all:200", job_sizes=spread(7)
+    ),
+    "2,000 x 0.5 to 46 min, 200 volunteers": batch(
+        2000, 10, "seti-2016-all:200", job_sizes=spread(100)
+    ),
+    "500 x 0.5 to 46 min, 20 office computers": batch(
+        500, 10, "reference/office:20", job_sizes=spread(100)
+    ),
+}
+
+
+class AcceleratingServer(Server):
+    """Stock BOINC with batch acceleration (html/ops/batch_accel.php and batch_stats.php, c5c6cb79).
+
+    Once an hour, if 85 % of the jobs are done or fewer than 20 are left, each job without an
+    instance younger than the median turnaround gets another.  Only hosts whose mean turnaround is
+    below the median get those.  BOINC also asks for 100 results and 100 hosts; this model doesn't.
+    """
+
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self._sent_at, self._last_sent_at = {}, {}
+        self._turnarounds = defaultdict(list)
+        self._quick_hosts = None
+        self.clock.set_alarm(self, HOUR)
+
+    def send_work(self, host, *arguments):
+        if self._quick_hosts and host not in self._quick_hosts:
+            return []
+        tasks = super().send_work(host, *arguments)
+        for task in tasks:
+            self._sent_at[task] = self._last_sent_at[task.job] = self.clock.now
+        return tasks
+
+    def accept_report(self, host, task):
+        if task.report < FIRST_ERROR:
+            self._turnarounds[host].append(self.clock.now - self._sent_at[task])
+        super().accept_report(host, task)
+
+    def ring(self, now):
+        left = self.counters.jobs - self.counters.jobs_done - self.counters.jobs_failed
+        if self._turnarounds and (left < 0.15 * self.counters.jobs or left < 20):
+            usual = median(time for times in self._turnarounds.values() for time in times)
+            self._quick_hosts = {
+                host for host, times in self._turnarounds.items() if fmean(times) <= usual
+            }
+            for job, sent_at in self._last_sent_at.items():
+                if not (job.state.workunit.finished or job.state.unsent) and now - sent_at > usual:
+                    self.counters.backups += 1
+                    self.handle_event(job, Event.BACK_UP)
+        return now + HOUR if left > 0 else math.inf
+
+
+def accelerated(plan: Plan, seed: int, on_progress):
+    """Simulate batch acceleration, and grant it clients that report at once and ask often."""
+    prompt = {"report_delay": 0.0, "backoff_min": 60.0, "backoff_max": 60.0}
+    plan = replace(plan, scheduler="stock", policies=tuple(prompt.items()))
+    scheduler = SCHEDULERS["stock"]._replace(server_class=AcceleratingServer)
+    return simulate(plan, seed, on_progress, scheduler=scheduler)
+
+
+def under(scheduler: str, plan: Plan, seed: int, on_progress):
+    return simulate(replace(plan, scheduler=scheduler), seed, on_progress)
+
+
+CONTESTANTS = {
+    "PyBOINC, served or lab": partial(under, "served"),
+    "PyBOINC on BOINC's server": partial(under, "project"),
+    "batch acceleration": accelerated,
+    "stock BOINC": partial(under, "stock"),
+}
+COLOURS = ("#0072b2", "#56b4e9", "#e69f00", "#777777")
+
+
+def draw_chart(medians: dict[str, list[float]]) -> str:
+    """Return an SVG with a row of dots for each batch, on a logarithmic axis."""
+
+    def x_of(ratio: float) -> float:
+        return round(320 + 170 * math.log10(ratio), 1)
+
+    bottom = 50 + 28 * len(medians)
+    parts = ['<rect width="100%" height="100%" fill="white"/>']
+    for number, (name, colour) in enumerate(zip(CONTESTANTS, COLOURS, strict=True)):
+        parts.append(f'<text x="{20 + 200 * number}" y="20" fill="{colour}">&#9679; {name}</text>')
+    for tick in (1, 3, 10, 30, 100, 300):
+        parts.append(f'<path d="M{x_of(tick)} 36V{bottom}" stroke="#ddd"/>')
+        parts.append(f'<text x="{x_of(tick)}" y="{bottom + 16}" text-anchor="middle">{tick}</text>')
+    for row, (name, ratios) in enumerate(medians.items()):
+        y = 60 + 28 * row
+        parts.append(f'<text x="305" y="{y + 4}" text-anchor="end">{name}</text>')
+        for ratio, colour in reversed(list(zip(ratios, COLOURS, strict=True))):
+            parts.append(f'<circle cx="{x_of(ratio)}" cy="{y}" r="5" fill="{colour}"/>')
+    label = "time to finish, as a multiple of the lower bound (median)"
+    parts.append(f'<text x="540" y="{bottom + 36}" text-anchor="middle">{label}</text>')
+    size = f'viewBox="0 0 800 {bottom + 48}" font-family="sans-serif" font-size="13"'
+    return "\n".join([f'<svg xmlns="http://www.w3.org/2000/svg" {size}>', *parts, "</svg>\n"])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
+    parser.add_argument("--seeds", type=int, default=10)
+    parser.add_argument("--first-seed", type=int, default=1)
+    parser.add_argument("--chart", type=Path, help="write the medians as an SVG file")
+    given = parser.parse_args()
+    seeds = range(given.first_seed, given.first_seed + given.seeds)
+    medians = defaultdict(list)
+    for name, plan in BATCHES.items():
+        print(name)
+        for contestant, run in CONTESTANTS.items():
+            tasks = [partial(run, plan, seed) for seed in seeds]
+            runs = [result.metrics for _, result in run_in_forks(tasks, cores())]
+            ratios = [each["days"] / each["least_days"] for each in runs]
+            medians[name].append(median(ratios))
+            print(
+                f"    {contestant:26} {days_text(median(each['days'] for each in runs)):>12} "
+                f"{median(ratios):7.2f} x the bound, at worst {max(ratios):7.2f}; "
+                f"{100 * fmean(each['extra_cpu'] for each in runs):4.0f} % more processor time",
+                flush=True,
+            )
+    if given.chart:
+        given.chart.write_text(draw_chart(medians), encoding="utf-8")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,38 @@
+"""The kinds of project that a plan can simulate, each with its scheduler and its clients."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from pyboinc_simulator.world.host import Host
+from pyboinc_simulator.world.policies import Policies
+from pyboinc_simulator.world.policy_server import PolicyServer, ProjectServer
+from pyboinc_simulator.world.prompt_host import PromptHost
+from pyboinc_simulator.world.simulated_server import Server
+
+
+class Scheduler(NamedTuple):
+    """A kind of project.  *policies* are its defaults."""
+
+    description: str
+    server_class: type[Server]
+    host_class: type[Host]
+    policies: Policies
+
+
+_PROMPT: Final = Policies(report_delay=0.0, feeder_interval=0.0, daily_result_quota=0)
+
+SCHEDULERS: Final = {
+    "served": Scheduler("a served project or lab", PolicyServer, PromptHost, _PROMPT),
+    "project": Scheduler("a BOINC project after pyboinc setup", ProjectServer, PromptHost, _PROMPT),
+    "stock": Scheduler("stock BOINC", Server, Host, Policies()),
+}
+
+STOCK_POLICIES: Final = frozenset(
+    {"buffer_min", "buffer_extra", "backoff_min", "backoff_max", "fetch_period", "retry_delay"}
+    | {"jobs_at_a_time", "deadline_check"}
+)
+"""The policies that only stock BOINC uses: PyBOINC decides itself when clients ask for how much."""
+
+PYBOINC_POLICIES: Final = frozenset({"request_interval", "max_backups"})
+"""The policies that stock BOINC does not use."""

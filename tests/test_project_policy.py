@@ -1,0 +1,146 @@
+"""The scheduling policy's rules, without a server."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from pyboinc import project
+from pyboinc.project.policy import (
+    QUEUE_SECONDS,
+    Backlog,
+    HostLoad,
+    JobSize,
+    OpenJob,
+    Running,
+    add_backup,
+    holding_limit,
+    plan_backups,
+    successes_needed,
+)
+
+IDLE = HostLoad("idle", cores=1, held=0, job_seconds=100.0)
+
+
+def backups(running, now, hosts=(IDLE,), needed=1, had=0, unsuitable=(), **options):
+    job = OpenJob("job", needed, running, had, unsuitable)
+    return [each.host for each in plan_backups([job], hosts, now, start_seconds=10.0, **options)]
+
+
+def test_host_holds_one_long_job_per_core():
+    assert holding_limit(4, 3600.0, Backlog(10_000, 40, 3600.0)) == 4
+
+
+def test_host_queues_short_jobs_by_their_seconds():
+    assert holding_limit(4, 1.0, Backlog(1_000_000, 40, 1.0)) == 4 + 4 * QUEUE_SECONDS
+
+
+def test_queue_shrinks_to_nothing_at_the_end():
+    limits = [holding_limit(4, 1.0, Backlog(unsent, 40, 1.0)) for unsent in (4000, 400, 40, 4)]
+    assert limits == [204, 24, 6, 4]
+
+
+def test_last_jobs_are_kept_from_a_slow_host_only_while_others_take_them():
+    assert holding_limit(1, 1000.0, Backlog(1000, 10, 100.0)) == 1
+    assert holding_limit(1, 1000.0, Backlog(5, 10, 100.0)) == 0
+    assert holding_limit(1, 1000.0, Backlog(5, 10, 100.0, stalled_seconds=100.0)) == 1
+
+
+@given(st.integers(1, 256), st.floats(1e-3, 1e7), st.integers(1, 10**7))
+def test_only_host_always_gets_work_for_all_its_cores(cores, seconds, unsent):
+    assert holding_limit(cores, seconds, Backlog(unsent, cores, seconds)) >= cores
+
+
+@pytest.mark.parametrize("now", [0.0, 50.0, 100.0, 200.0])
+def test_job_that_is_on_time_or_somewhat_late_gets_no_backup(now):
+    assert backups([Running(100.0, 0.0)], now) == []
+
+
+def test_job_on_a_silent_host_gets_a_backup():
+    assert backups([Running(100.0, 0.0, silent_since=50.0)], 55.0) == []
+    assert backups([Running(100.0, 0.0, silent_since=50.0)], 70.0) == ["idle"]
+
+
+def test_job_on_a_slow_host_gets_a_backup():
+    assert backups([Running(1000.0, 0.0)], 1.0) == ["idle"]
+
+
+def test_job_that_waits_in_a_queue_gets_a_backup():
+    assert backups([Running(100.0, started_at=200.0)], 0.0) == ["idle"]
+
+
+def test_long_job_that_reports_progress_gets_no_backup():
+    assert backups([Running(100.0, 0.0)], 5000.0) == ["idle"]
+    assert backups([Running(100.0, 0.0, fraction_done=0.1)], 5000.0) == []
+
+
+@pytest.mark.parametrize("now", [400.0, 1e4, 1e7])
+def test_job_that_never_ends_gets_only_one_backup(now):
+    assert backups([Running(100.0, 0.0), Running(100.0, 300.0)], now, had=1) == []
+
+
+def test_few_cores_repeat_jobs_that_may_just_be_long():
+    hosts = [HostLoad("busy", 10, 10, 100.0), HostLoad("idle", 10, 0, 100.0)]
+    jobs = [OpenJob(number, 1, [Running(100.0, 0.0)], 0, ()) for number in range(10)]
+    assert len(plan_backups(jobs, hosts, 1000.0, start_seconds=0.0)) == 2
+    jobs[0].running.append(Running(100.0, 1000.0))
+    assert len(plan_backups(jobs, hosts, 1000.0, start_seconds=0.0)) == 1
+
+
+def test_quorum_needs_every_instance():
+    running = [Running(100.0, 0.0), Running(1000.0, 0.0)]
+    assert backups(running, 1.0, needed=1) == []
+    assert backups(running, 1.0, needed=2) == ["idle"]
+
+
+def test_fastest_suitable_host_gets_the_backup():
+    hosts = [IDLE, HostLoad("fast", 1, 0, 50.0), HostLoad("busy", 1, 1, 10.0)]
+    assert backups([Running(1000.0, 0.0)], 1.0, hosts) == ["fast"]
+    assert backups([Running(1000.0, 0.0)], 1.0, hosts, unsuitable={"fast"}) == ["idle"]
+    assert backups([Running(1000.0, 0.0)], 1.0, hosts, unsuitable={"fast", "idle"}) == []
+    assert backups([Running(1000.0, 0.0)], 1.0, hosts[2:]) == []
+
+
+def test_one_idle_core_backs_up_the_job_that_would_finish_last():
+    jobs = [OpenJob(seconds, 1, [Running(seconds, 0.0)], 0, ()) for seconds in (1e3, 1e5, 1e4)]
+    assert plan_backups(jobs, [IDLE], 1.0, start_seconds=0.0) == [(1e5, "idle")]
+
+
+def test_max_backups_limits_each_job():
+    assert backups([Running(1000.0, 0.0)], 1.0, max_backups=0) == []
+    assert backups([Running(1000.0, 0.0)], 1.0, had=2, max_backups=2) == []
+
+
+def test_job_size_replaces_the_guess_by_the_mean():
+    size = JobSize(1e6)
+    for work in (1.0, 2.0, 6.0):
+        size.record(work)
+    assert size.work == pytest.approx(3.0)
+
+
+def job_with_backup():
+    """Return the rows of a job that allows no retry, sent to "first" and backed up on "second"."""
+    workunit, results, _ = project.settle(project.create_workunit(1, "job", 0.0), (), 0.0)
+    workunit, results = project.send(workunit, results, 0, "first", 1.0)
+    return project.send(*add_backup(workunit, results), 1, "second", 2.0)
+
+
+def after(rows, *reports):
+    delivered = []
+    for report in reports:
+        *rows, assimilations = project.settle(*project.report(*rows, report, 3.0)[:2], 3.0)
+        delivered += assimilations
+    return *rows, delivered
+
+
+def test_failed_backup_neither_fails_the_job_nor_is_replaced():
+    workunit, results, delivered = after(job_with_backup(), project.Report.error(1))
+    assert (workunit.finished, len(results), delivered) == (False, 2, [])
+    assert successes_needed(workunit, results) == 1
+
+
+def test_first_result_is_delivered_once_and_both_hosts_get_credit():
+    reports = project.Report.success(1, b"42"), project.Report.success(0, b"42")
+    workunit, results, delivered = after(job_with_backup(), *reports)
+    assert delivered == [(1, b"42", 0)]
+    assert [row.credited for row in results] == [True, True]
+    assert not workunit.error_mask

@@ -1,0 +1,99 @@
+"""Plans under PyBOINC's scheduling policy, beside their lower bound and stock BOINC."""
+
+import math
+from dataclasses import replace
+
+import pytest
+from pyboinc_simulator.plan.plan import Plan
+from pyboinc_simulator.plan.simulation import simulate
+
+from pyboinc.errors import ConfigurationError
+
+VOLUNTEERS = Plan(("seti-2016-all:60",), jobs=300, job_gflop=2400)
+OURS = pytest.mark.parametrize("scheduler", ["served", "project"])
+
+
+def metrics(plan, seed=1, **fields):
+    return simulate(replace(plan, **fields), seed).metrics
+
+
+def hosts_file(tmp_path, text):
+    (tmp_path / "hosts.toml").write_text(text)
+    return (str(tmp_path / "hosts.toml"),)
+
+
+@OURS
+@pytest.mark.parametrize("quorum", [1, 2])
+def test_batch_ends_near_its_lower_bound(scheduler, quorum):
+    ours = metrics(VOLUNTEERS, scheduler=scheduler, quorum=quorum)
+    stock = metrics(VOLUNTEERS, scheduler="stock", quorum=quorum)
+    assert ours["least_days"] == stock["least_days"]
+    assert 1 <= ours["days"] / ours["least_days"] < 2
+    assert stock["days"] > 10 * ours["days"]
+    assert (ours["done"], stock["backups"]) == (300, 0)
+    assert ours["backups"] > 0
+    assert ours["extra_cpu"] < 0.3
+
+
+def test_backups_can_be_switched_off():
+    without = metrics(VOLUNTEERS.with_value("max_backups", 0))
+    assert without["backups"] == 0
+    assert without["days"] > metrics(VOLUNTEERS)["days"]
+
+
+@OURS
+def test_single_host_does_no_extra_work(scheduler):
+    found = metrics(Plan(("reference:1",), jobs=20, job_gflop=500), scheduler=scheduler)
+    assert found["least_days"] * 86400 == pytest.approx(2000)
+    assert found["days"] * 86400 == pytest.approx(2000, abs=20)
+    assert (found["results"], found["extra_cpu"]) == (20, 0)
+
+
+@OURS
+def test_simulation_ends_when_all_hosts_vanish(scheduler, tmp_path):
+    hosts = hosts_file(tmp_path, '[[hosts]]\ncount = 5\npreset = "reference"\nlifetime_days = 0.1')
+    found = metrics(Plan(hosts, jobs=200, job_gflop=2400), scheduler=scheduler)
+    assert found["days"] == found["least_days"] == math.inf
+    assert found["failed"] == 0
+    assert found["results"] <= found["done"] + 5
+
+
+@OURS
+def test_hosts_that_join_late_get_the_jobs(scheduler, tmp_path):
+    hosts = hosts_file(tmp_path, '[[hosts]]\ncount = 5\npreset = "reference"\njoining_days = 3')
+    found = metrics(Plan(hosts, jobs=20, job_gflop=2400), scheduler=scheduler)
+    assert found["days"] == pytest.approx(found["least_days"], rel=0.01)
+
+
+def test_quorum_that_needs_a_slow_host_is_not_delayed(tmp_path):
+    table = '[[hosts]]\ncount = 1\npreset = "reference"\nspeed_gflops = {}\n'
+    plan = Plan(hosts_file(tmp_path, table.format(1) + table.format(10)), 10, 1000, quorum=2)
+    assert metrics(plan)["days"] * 86400 < 1.2 * 10 * 1000
+
+
+@OURS
+def test_jobs_that_differ_a_hundredfold_cost_bounded_extra_work(scheduler):
+    sizes = (0.1,) * 9 + (10.0,)
+    found = metrics(Plan(("reference:20",), 100, 500, job_sizes=sizes), scheduler=scheduler)
+    assert found["done"] == 100
+    assert found["extra_cpu"] < 1 / 3, "repeating every long job would double the work"
+    assert found["least_days"] * 86400 == pytest.approx(1000)
+
+
+def test_job_sizes_are_repeated_evenly_in_an_order_that_depends_on_the_seed():
+    plan = Plan(("1",), jobs=30, job_sizes=(3.0, 1.0, 2.0))
+    assert sorted(plan.draw_job_sizes(1)) == [1.0] * 10 + [2.0] * 10 + [3.0] * 10
+    assert plan.draw_job_sizes(1) == plan.draw_job_sizes(1) != plan.draw_job_sizes(2)
+
+
+def test_policy_of_stock_clients_selects_stock_boinc():
+    assert VOLUNTEERS.scheduler_name == "served"
+    assert VOLUNTEERS.with_value("buffer_min", 60).scheduler_name == "stock"
+
+
+@pytest.mark.parametrize(
+    ("scheduler", "policy"), [("served", "buffer_min"), ("stock", "max_backups"), ("x", "servers")]
+)
+def test_policy_without_effect_is_refused(scheduler, policy):
+    with pytest.raises(ConfigurationError):
+        VOLUNTEERS.with_value("scheduler", scheduler).with_value(policy, 1)
