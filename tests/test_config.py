@@ -57,6 +57,7 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "memory": st.floats(1, 1e15),
     "disk": st.floats(1, 1e15),
     "fpops": st.floats(1, 1e24),
+    "max_backups": st.integers(0, 100),
     "max_output": st.integers(1, 2**40),
     "include": st.lists(st.sampled_from(["a.csv", "data/**/*.txt"]), min_size=1).map(tuple),
     "send_env": st.lists(st.sampled_from(["RATE", "MODEL_*"]), min_size=1).map(tuple),

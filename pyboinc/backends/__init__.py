@@ -22,9 +22,9 @@ to get defaults for the optional methods.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import astuple, dataclass, replace
 from pathlib import Path
-from typing import Protocol
+from typing import Any, Protocol
 
 from pyboinc.backends.attempts import WITHDRAWN, Attempt
 from pyboinc.backends.jobs import Failure, Job, failure_from_bytes, failure_to_bytes
@@ -50,7 +50,8 @@ class Counts:
     ``queued + running + done + failed == total``.  ``retries`` counts replacement attempts.
     ``partial`` is the completed share of the running jobs (in jobs) and ``pace`` its growth per
     second; slaves report both, and they are 0 if unknown.  ``arriving`` counts the queued jobs
-    that have finished at the project but are not delivered yet.
+    that have finished at the project but are not delivered yet.  ``backups`` counts the extra
+    attempts at jobs whose hosts were slow or off; they are not retries.
     """
 
     total: int = 0
@@ -62,6 +63,15 @@ class Counts:
     partial: float = 0.0
     pace: float = 0.0
     arriving: int = 0
+    backups: int = 0
+
+    def to_message(self) -> dict[str, Any]:
+        """Serialize the counts.  Earlier releases accept no further item in the list."""
+        return {"counts": list(astuple(self)[:-1]), "backups": self.backups}
+
+    @classmethod
+    def from_message(cls, message: Mapping[str, Any]) -> Counts:
+        return replace(cls(*message["counts"]), backups=message.get("backups", 0))
 
     def as_known(self) -> Counts:
         """Return the counts to display, in which arriving jobs count as done."""
@@ -90,6 +100,8 @@ class Backend(Protocol):
     """The first error of each kind, as "<attempt>: <cause>".  The master shows and removes them."""
     judged: bool = False
     """Whether outputs in new/ already passed the app's ``validate``; if not, the master runs it."""
+    makes_backups: bool = False
+    """Whether the setting ``max_backups`` has an effect; if not, the master says so."""
     seeds: Path | None = None
     """The file in which slaves on this computer record the random seeds they use."""
     variables: Path | None = None

@@ -119,6 +119,7 @@ class Settings:
     memory: float
     disk: float
     fpops: float
+    max_backups: int
     max_output: int
     include: tuple[str, ...]
     send_env: tuple[str, ...]

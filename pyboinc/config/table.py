@@ -251,6 +251,14 @@ SETTINGS: tuple[Setting, ...] = (
     _limit("disk", "BYTES", "how much disk space an instance may use"),
     _limit("fpops", "N", "the estimated number of floating-point operations of an instance"),
     Setting(
+        "max_backups",
+        readers.whole_number(0, 100),
+        default=8,  # the policy's DEFAULT_MAX_BACKUPS, whose import would slow every start
+        help="how many backup instances a job may get if its BOINC client is slow or off;"
+        " 0 for no extra work",
+        metavar="N",
+    ),
+    Setting(
         "max_output",
         readers.whole_number(1, 2**40, quantities.BYTES),
         default=64_000_000,

@@ -158,7 +158,7 @@ class MasterApi:
                 return pack({"answer": await call(session.execute, *command)})
             case "look-up":
                 answer = await call(session.look_up, fields["what"], fields["arguments"])
-                return pack({"answer": answer})
+                return pack({"answer": answer, "backups": batch.counts.backups})
             case "news":
                 deadline = time.monotonic() + min(fields["seconds"], _MAX_LONG_POLL_SECONDS)
                 await call(session.acknowledge, fields["received"], fields.get("answers", {}))

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, astuple, replace
+from dataclasses import asdict, replace
 from itertools import islice
 from typing import Any
 
@@ -155,7 +155,7 @@ class MasterSession:
         match query, arguments:
             case "counts", []:
                 self._batch.poll()
-                return astuple(self._batch.counts)
+                return self._batch.counts.to_message()["counts"]
             case "describe", [name]:
                 return list(map(asdict, backend.describe(name)))
             case "retried", []:
@@ -171,7 +171,7 @@ class MasterSession:
     def has_updates(self, known_counts: list[float]) -> bool:
         """Return whether outcomes or questions are waiting, or the master's counts are stale."""
         has_files = self._unsent_outcomes() or self._verdicts.questions()
-        return bool(has_files) or list(astuple(self._batch.counts)) != known_counts
+        return bool(has_files) or self._batch.counts.to_message()["counts"] != known_counts
 
     def updates(self) -> tuple[dict[str, Any], bytes]:
         """Return the job counts and as many outcomes and :class:`Verdicts` questions as fit."""
@@ -192,7 +192,7 @@ class MasterSession:
             sizes.append((path.name, len(data)))
             body += data
         counts = _count_as_unfinished(counts, outcomes[len(sizes) :])
-        return {"counts": astuple(counts), "errors": errors, "outcomes": sizes}, bytes(body)
+        return {**counts.to_message(), "errors": errors, "outcomes": sizes}, bytes(body)
 
     def _unsent_outcomes(self) -> list[OutcomeFile]:
         directory = self._directory

@@ -72,6 +72,11 @@ class BatchOpener:
             self._abandon_batch()
         with ExitStack() as on_error:
             backend = on_error.enter_context(closing(open_backend(directory, settings)))
+            if settings.given(["max_backups"]).get("max_backups") and not backend.makes_backups:
+                self.display.note(
+                    f"max_backups ({settings.origin('max_backups')}) has no effect in this run: "
+                    "only BOINC clients get backups, as with --serve or --boinc-clients"
+                )
             has_jobs = directory.record is not None and len(directory.spool) > 0
             if has_jobs:
                 self._refuse_other_backend_or_copy()

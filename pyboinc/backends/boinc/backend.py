@@ -57,6 +57,8 @@ class BoincBackend(Backend):
     the project unchanged unless they call a method such as :meth:`cancel`.
     """
 
+    makes_backups = True
+
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
         self._settings = settings

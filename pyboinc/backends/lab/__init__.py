@@ -13,7 +13,6 @@ from __future__ import annotations
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import astuple
 from pathlib import Path
 from typing import Any, TypedDict, cast
 
@@ -165,15 +164,16 @@ class LabBackend(Backend):
     def wait(self, timeout: float) -> None:
         """Wait up to *timeout* seconds for files or changed counts, and process them."""
         fields = self._inbox.acknowledgement()
-        fields |= {"counts": astuple(self._counts), "seconds": _LONG_POLL_SECONDS}
+        fields |= {**self._counts.to_message(), "seconds": _LONG_POLL_SECONDS}
         if news := self._client.poll(f"/{self._token}/news", fields, timeout):
             self._inbox.receive(news.fields["outcomes"], news.data)
-            self._counts = Counts(*news.fields["counts"])
+            self._counts = Counts.from_message(news.fields)
             self.first_errors += news.fields["errors"]
 
     def counts(self) -> Counts:
         if self._session is None and self._directory.batch_number:  # e.g. `pyboinc status`
-            return Counts(*self._query("counts"))
+            reply = self._post("look-up", {"what": "counts", "arguments": []})
+            return Counts.from_message({**reply, "counts": reply["answer"]})
         return self._counts
 
     def describe(self, name: str) -> tuple[Attempt, ...]:

@@ -74,6 +74,7 @@ class LocalBackend(Backend):
         self.seeds = self._local_directory / SEED_RECORDS
         jobs_run_here = not settings.is_served and not self._discovery.has_shared_server()
         self.variables = self._local_directory / VARIABLE_RECORDS if jobs_run_here else None
+        self.makes_backups = not jobs_run_here
 
     # The server.
 
@@ -101,7 +102,7 @@ class LocalBackend(Backend):
 
     def _handle_message(self, message: Message) -> None:
         if "counts" in message:
-            self._counts = Counts(*message["counts"])
+            self._counts = Counts.from_message(message)
         self.first_errors += message.get("errors", ())
         if "given_up" in message and not self._settings.quiet:
             say(

@@ -35,6 +35,7 @@ SERVER_SETTINGS = (
     "tls_certificate",
     "tls_key",
     "isolation",
+    "max_backups",
     "max_output",
     "app",
     "signing_key",
