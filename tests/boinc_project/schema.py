@@ -34,6 +34,7 @@ WORKUNIT = {
     "max_success_results": "integer",
     "result_template_file": "varchar(63)",
     "priority": "integer",
+    "opaque": "double default 0",
 }
 
 RESULT = {
@@ -107,6 +108,9 @@ TABLES = {
         "rpc_time": "integer",
         "domain_name": "varchar(254)",
         "os_name": "varchar(254)",
+        "p_ncpus": "integer default 1",
+        "p_fpops": "double default 1e9",
+        "active_frac": "double default 1",
     },
     "msg_from_host": {
         "create_time": "integer",

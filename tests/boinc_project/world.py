@@ -148,7 +148,7 @@ class World:
         self._sent: Counter[int] = Counter()
         self._feeder = Feeder(self)
         for name in NAMES[:hosts]:
-            query = "insert into host values (0, 3, %s, %s, 'Linux Debian')"
+            query = "insert into host values (0, 3, %s, %s, 'Linux Debian', 1, 1e9, 1)"
             self._change(query, int(time.time()), f"{name}.example.org")
         self.hosts = [number for (number,) in self._select("select id from host order by id")]
 

@@ -15,14 +15,9 @@ from collections.abc import Iterable, Iterator, Sequence
 from enum import IntEnum
 from typing import NamedTuple, TypeVar
 
+from pyboinc.backends.boinc.backup_rows import IS_WITHDRAWN_SQL
 from pyboinc.backends.boinc.database import Database, Row, as_text
-from pyboinc.project.states import (
-    EXIT_ABORTED_BY_PROJECT,
-    AssimilateState,
-    ErrorMask,
-    Outcome,
-    ServerState,
-)
+from pyboinc.project.states import AssimilateState, ErrorMask, Outcome, ServerState, ValidateState
 
 PAGE_SIZE = 2000
 """The maximum number of workunits that one query reads or changes."""
@@ -119,6 +114,14 @@ class OutcomeCounts(NamedTuple):
     failed: int = 0
     #: jobs that have succeeded, but are not counted as done until their outputs are delivered
     arriving: int = 0
+
+
+class InstanceCounts(NamedTuple):
+    """The jobs of a batch that are *running*, and its instances beyond the quorum."""
+
+    running: int = 0
+    retries: int = 0
+    backups: int = 0
 
 
 def split_into_pages(values: Sequence[_Value]) -> Iterator[Sequence[_Value]]:
@@ -241,24 +244,25 @@ class Batch:
             counts = tuple(count - extra for count, extra in zip(counts, superseded, strict=True))
         return OutcomeCounts(*counts)
 
-    def count_running_and_retries(self) -> tuple[int, int]:
-        """Return the number of jobs that a host is working on, and the number of retries.
+    def count_instances(self) -> InstanceCounts:
+        """Count the jobs that a host or the validator is working on, the retries and the backups.
 
-        A retry is a result beyond the quorum.  Results that the project took back don't count: a
-        cancelled job that is run after all may still succeed on its first try.
+        A retry is a result beyond the quorum that is not a backup.  Results that the project took
+        back don't count: a cancelled job that is run after all may still succeed on its first try.
         """
         query = f"""
-            select coalesce(sum(is_running), 0), coalesce(sum(greatest(tries - min_quorum, 0)), 0)
+            select sum(is_running),
+                sum(greatest(results - min_quorum - greatest(backups, withdrawn), 0)), sum(backups)
             from (
-                select w.min_quorum,
-                    max(r.server_state={ServerState.IN_PROGRESS:d}) as is_running,
-                    sum(r.outcome<>{Outcome.DIDNT_NEED:d}
-                        and r.exit_status<>{EXIT_ABORTED_BY_PROJECT}) as tries
+                select w.min_quorum, w.opaque as backups, count(*) as results,
+                    max({UNFINISHED_SQL} and (w.need_validate
+                        or r.server_state={ServerState.IN_PROGRESS:d})) as is_running,
+                    sum(r.outcome={Outcome.DIDNT_NEED:d} or {IS_WITHDRAWN_SQL}) as withdrawn
                 from workunit w join result r on r.workunitid=w.id
-                where w.batch=%s group by w.id, w.min_quorum
+                where w.batch=%s group by w.id, w.min_quorum, w.opaque
             ) as jobs"""
-        running, retries = self.database.execute(query, self.id)[0]
-        return int(running), int(retries)
+        (counts,) = self.database.execute(query, self.id)
+        return InstanceCounts(*(int(count or 0) for count in counts))
 
     # Cancelling.
 
@@ -297,6 +301,27 @@ class Batch:
                 assimilate_state=if({_FAILED_SQL}, {AssimilateState.DONE:d}, assimilate_state)
             where {condition}"""
         self.database.execute(query, self.id)
+
+
+def fail_results_without_output(database: Database, batch_ids: Sequence[int]) -> None:
+    """Mark the results in these batches as invalid that have no output and wait for a quorum.
+
+    Their slaves have failed.  The validator would do the same, but only once the quorum is there;
+    until then the job would get no retry, and the user no error.
+    """
+    is_unchecked = f"r.outcome={Outcome.SUCCESS:d} and r.validate_state={ValidateState.INIT:d}"
+    query = f"""
+        select r.id from result r join workunit w on w.id=r.workunitid
+        where r.batch in %s and {is_unchecked} and r.xml_doc_out=''
+        and w.min_quorum>1 and {UNFINISHED_SQL}"""
+    update = f"""
+        update result r join workunit w on w.id=r.workunitid
+        set r.outcome={Outcome.VALIDATE_ERROR:d}, r.validate_state={ValidateState.INVALID:d},
+            w.transition_time=%s
+        where r.id in %s and {is_unchecked}"""
+    rows = database.execute(query, batch_ids) if batch_ids else []
+    for page in split_into_pages([result_id for (result_id,) in rows]):
+        database.execute(update, int(time.time()), page)
 
 
 def _staggered_time_sql(count: int) -> str:

@@ -151,7 +151,8 @@ def run_create_work(
 def _run(command: list[str], lines: str, root: Path, lock_file: Path) -> tuple[int, str]:
     """Run *command* in *root* with *lines* as its input; return its exit status and its stderr."""
     # Use files rather than pipes, so that no line is cut short if the master is killed.
-    with TemporaryFile() as stdin, TemporaryFile() as stderr, open(lock_file, "a") as lock:
+    # NFS grants a shared lock only on a file that is open for reading.
+    with TemporaryFile() as stdin, TemporaryFile() as stderr, open(lock_file, "a+") as lock:
         stdin.write(lines.encode())
         stdin.seek(0)
         fcntl.flock(lock, fcntl.LOCK_SH)

@@ -177,6 +177,9 @@ def _connect(login: DatabaseLogin) -> Any:
         defer_connect=True,
     )
     path = address.get("unix_socket")
+    # The driver sends a password that MySQL has not cached only over a channel that it trusts, and
+    # of Unix sockets it trusts only those that it has opened itself.
+    connection._secure = bool(path)  # type: ignore[attr-defined]  # there is no public way
     connection.connect(_connect_socket(path) if path else None)
     return connection
 

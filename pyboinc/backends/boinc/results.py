@@ -13,15 +13,15 @@ from dataclasses import replace
 from html import unescape
 from typing import NamedTuple
 
-from pyboinc.backends import Attempt, Failure
+from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.attempts import CLIENT_ERROR, mark_uncompared_as_success
+from pyboinc.backends.boinc.backup_rows import IS_WITHDRAWN_SQL
 from pyboinc.backends.boinc.batch_rows import Batch, Workunit, parse_workunit_name
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
 from pyboinc.config.limits import Limits, deadline_message, limit_message
 from pyboinc.jobdir import JobDirectory
 from pyboinc.project.states import (
-    EXIT_ABORTED_BY_PROJECT,
     OUTCOME_TEXTS,
     REASONS_OF_ERRORS,
     ErrorMask,
@@ -34,8 +34,8 @@ from pyboinc.project.states import (
 _SELECT_SENT_RESULTS = f"""
     select r.workunitid, r.name, r.server_state, r.outcome, r.validate_state, r.exit_status,
         r.stderr_out, r.hostid, r.sent_time, r.received_time, r.elapsed_time,
-        h.domain_name, h.os_name, r.xml_doc_out<>''
-    from result r left join host h on h.id=r.hostid
+        h.domain_name, h.os_name, r.xml_doc_out<>'', {IS_WITHDRAWN_SQL}
+    from result r join workunit w on w.id=r.workunitid left join host h on h.id=r.hostid
     where r.server_state>={ServerState.IN_PROGRESS:d} and r.hostid<>0"""
 
 _MAX_MESSAGES_SEARCHED = 10_000
@@ -64,6 +64,7 @@ class ResultRow(NamedTuple):
     host_name: str | None
     os_name: str | None
     has_output: int
+    is_withdrawn: int = 0
 
 
 def read_sent_results(database: Database, workunit_ids: Sequence[int]) -> list[ResultRow]:
@@ -73,10 +74,10 @@ def read_sent_results(database: Database, workunit_ids: Sequence[int]) -> list[R
 def read_latest_errors(batch: Batch, limit: int) -> list[ResultRow]:
     """Return up to *limit* of the newest results that failed on the host or uploaded nothing."""
     query = f"""
-        select id from result where batch=%s and exit_status<>{EXIT_ABORTED_BY_PROJECT}
-        and (outcome={Outcome.CLIENT_ERROR:d}
-            or outcome={Outcome.VALIDATE_ERROR:d} and xml_doc_out='')
-        order by id desc limit %s"""
+        select r.id from result r join workunit w on w.id=r.workunitid
+        where r.batch=%s and not {IS_WITHDRAWN_SQL} and (r.outcome={Outcome.CLIENT_ERROR:d}
+            or r.outcome={Outcome.VALIDATE_ERROR:d} and r.xml_doc_out='')
+        order by r.id desc limit %s"""
     rows = batch.database.execute(query, batch.id, limit)
     return _read_results(batch.database, "r.id", [result_id for (result_id,) in rows])
 
@@ -92,7 +93,7 @@ def find_retried_jobs(batch: Batch) -> list[int]:
     """Return the sequences of jobs that have not failed, despite a bad or inconclusive result."""
     query = f"""
         select distinct w.name from workunit w join result r on r.workunitid=w.id
-        where w.batch=%s and w.error_mask=0 and (
+        where w.batch=%s and w.error_mask=0 and not {IS_WITHDRAWN_SQL} and (
             r.validate_state={ValidateState.INCONCLUSIVE:d} or r.outcome in (
                 {Outcome.CLIENT_ERROR:d}, {Outcome.NO_REPLY:d},
                 {Outcome.VALIDATE_ERROR:d}, {Outcome.CLIENT_DETACHED:d}))"""
@@ -152,7 +153,10 @@ def make_attempt(row: ResultRow) -> Attempt:
     """Convert one *row*, regardless of the job's limits and its other rows."""
     text = as_text(row.stderr)
     report = read_task_report(text)
-    if row.outcome in (Outcome.SUCCESS, Outcome.VALIDATE_ERROR) and not row.has_output:
+    if row.is_withdrawn:
+        report, text = read_task_report(""), ""  # how it ended explains nothing
+        outcome, exit_status = WITHDRAWN, 0
+    elif row.outcome in (Outcome.SUCCESS, Outcome.VALIDATE_ERROR) and not row.has_output:
         # The slave failed, even though the BOINC client reported success.
         outcome, exit_status = CLIENT_ERROR, 1
     elif row.server_state == ServerState.OVER:

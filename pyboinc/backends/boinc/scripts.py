@@ -9,8 +9,9 @@ from importlib.resources import files
 
 ASSIMILATE, VALIDATE, COMPARE = "pyboinc_assimilate", "pyboinc_validate", "pyboinc_compare"
 PRESENT, SAME = "pyboinc_present", "pyboinc_same"
+POLICY = "pyboinc_policy"
 
-NAMES = (ASSIMILATE, VALIDATE, COMPARE, PRESENT, SAME)
+NAMES = (ASSIMILATE, VALIDATE, COMPARE, PRESENT, SAME, POLICY)
 
 _SHARED_SOURCES = {COMPARE: VALIDATE, SAME: PRESENT}
 """Scripts that share another script's source, and choose their behaviour by their file name."""

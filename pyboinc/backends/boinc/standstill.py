@@ -1,7 +1,7 @@
-"""Explains a standstill: a batch has unfinished jobs, but no host is working on any of them.
+"""Explains a standstill: a batch has unfinished jobs, but none has finished for some time.
 
-The cause is inferred from the project's database: whether there are hosts, whether they have asked
-for work, and whether they are busy with other jobs.
+The cause is inferred from the project's database: whether a daemon is behind, whether there are
+hosts, whether they have asked for work, and whether they are busy with other jobs.
 """
 
 from __future__ import annotations
@@ -9,19 +9,21 @@ from __future__ import annotations
 import time
 from typing import NamedTuple
 
+from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL
 from pyboinc.backends.boinc.daemon_config import missing_feeder_flags
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project, requires_distinct_hosts
 from pyboinc.backends.boinc.stuck_jobs import NEW_HOST_WAIT_SECONDS
 from pyboinc.log import say
 from pyboinc.printed import pluralize, shell_quote
-from pyboinc.project.states import ServerState
+from pyboinc.project.states import AssimilateState, ServerState
 
 _OFFERED_AFTER_SECONDS = 15
 """How long it can take before a new result is offered to hosts."""
 
 REPORT_AFTER_SECONDS = 60.0
 _POLL_SECONDS = 10.0
+_DAEMON_PATIENCE_SECONDS = 60
 _MAX_HOST_SILENCE_SECONDS = 3600
 
 
@@ -63,18 +65,55 @@ class StandstillReporter:
         if now < self._next_diagnosis_time:
             return
         self._next_diagnosis_time = now + _POLL_SECONDS
-        running = f"result where server_state={ServerState.IN_PROGRESS:d} and batch=%s"
-        if self._database.try_execute(f"select 1 from {running} limit 1", batch):
-            return  # it was sent after the count that *is_moving* is based on
-        if unsent := find_unsent_jobs(self._database, batch):
-            diagnosis = diagnose_unsent_jobs(self._database, self._project, unsent)
-        else:  # nothing is waiting to be sent, so the daemons must be behind
+        database, project = self._database, self._project
+        if diagnosis := _diagnose_daemons(database, project, batch):
+            self._report("jobs are waiting at the project", diagnosis)
+        elif unsent := find_unsent_jobs(database, batch):
+            if not _has_results(database, batch, _is_at_active_host_sql()):
+                diagnosis = diagnose_unsent_jobs(database, project, unsent)
+                self._report("jobs are waiting to be sent", diagnosis)
+        elif not _has_results(database, batch, "true"):
             cause = "the project's daemons are not processing them"
-            diagnosis = _refer_to_doctor(self._project, cause)
+            self._report("jobs are waiting to be sent", _refer_to_doctor(project, cause))
+
+    def _report(self, symptom: str, diagnosis: Diagnosis | None) -> None:
         # Remedies are compared rather than causes, which contain numbers that keep changing.
         if diagnosis is not None and diagnosis.remedy != self._reported_remedy:
             self._reported_remedy = diagnosis.remedy
-            say(f"pyboinc: jobs are waiting to be sent: {diagnosis.cause}; {diagnosis.remedy}")
+            say(f"pyboinc: {symptom}: {diagnosis.cause}; {diagnosis.remedy}")
+
+
+def _is_at_active_host_sql() -> str:
+    since = int(time.time()) - _MAX_HOST_SILENCE_SECONDS
+    return f"not exists (select * from host where id=r.hostid and rpc_time<{since})"
+
+
+def _has_results(database: Database, batch: int, condition: str) -> bool:
+    """Return whether a result ``r`` that meets *condition* is in progress or was just reported."""
+    query = f"""
+        select 1 from result r join workunit w on w.id=r.workunitid where r.batch=%s and (
+            r.server_state={ServerState.IN_PROGRESS:d} and {UNFINISHED_SQL} and {condition}
+            or r.received_time>%s and w.assimilate_state<>{AssimilateState.DONE:d}
+                and (w.need_validate or w.canonical_resultid or w.transition_time<=r.received_time))
+        limit 1"""
+    return database.try_execute(query, batch, time.time() - _DAEMON_PATIENCE_SECONDS) != []
+
+
+def _diagnose_daemons(database: Database, project: Project, batch: int) -> Diagnosis | None:
+    """Name the daemon that has left reported results of *batch* untouched for too long, if any."""
+    query = f"""
+        select case when w.need_validate then 'validator'
+            when w.assimilate_state={AssimilateState.READY:d} then 'assimilator'
+            when w.transition_time<%(since)s then 'transitioner' end as daemon, count(*)
+        from workunit w where w.batch=%(batch)s and w.assimilate_state<>{AssimilateState.DONE:d}
+        and (select max(received_time) from result where workunitid=w.id) between 1 and %(since)s
+        group by daemon having daemon is not null order by count(*) desc limit 1"""
+    since = int(time.time()) - _DAEMON_PATIENCE_SECONDS
+    if not (rows := database.try_execute(query, batch=batch, since=since)):
+        return None
+    daemon, count = rows[0]
+    cause = f"its {daemon} has not processed {pluralize(count, 'computed job')}"
+    return _refer_to_doctor(project, cause, log=f"*{daemon}.log")
 
 
 def find_unsent_jobs(database: Database, batch: int) -> UnsentJobs | None:
@@ -143,6 +182,6 @@ def diagnose_unsent_jobs(
     return _refer_to_doctor(project, cause)
 
 
-def _refer_to_doctor(project: Project, cause: str) -> Diagnosis:
+def _refer_to_doctor(project: Project, cause: str, log: str = "scheduler.log") -> Diagnosis:
     doctor = shell_quote("pyboinc", "doctor", "--project", project.root)
-    return Diagnosis(cause, f"to find out why, run: {doctor}; or read log_*/scheduler.log")
+    return Diagnosis(cause, f"to find out why, run: {doctor}; or read log_*/{log}")

@@ -14,7 +14,13 @@ from __future__ import annotations
 import time
 
 from pyboinc.backends import Counts
-from pyboinc.backends.boinc.batch_rows import Batch, BatchState, OutcomeCounts
+from pyboinc.backends.boinc.batch_rows import (
+    Batch,
+    BatchState,
+    InstanceCounts,
+    OutcomeCounts,
+    fail_results_without_output,
+)
 from pyboinc.backends.boinc.delivery import Delivery
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.stuck_jobs import handle_stuck_jobs
@@ -33,7 +39,7 @@ class BatchWatcher:
         self._delivery = delivery
         self._next_poll = self._next_workunit_scan = self._next_result_scan = 0.0
         self._has_ended = False
-        self._running = self._retries = 0
+        self._instances = InstanceCounts()
         self.outcomes: OutcomeCounts | None = None
         """The last count of the workunits; None before the first."""
 
@@ -70,9 +76,10 @@ class BatchWatcher:
     def _scan_results(self) -> None:
         """Count running jobs, cancel those that no host can take, and show recent errors."""
         start_time = time.monotonic()
-        self._running, self._retries = self._batch.count_running_and_retries()
+        fail_results_without_output(self._batch.database, [self._batch.id])
+        self._instances = self._batch.count_instances()
         handle_stuck_jobs(self._project, self._batch)
-        if self._retries:
+        if self._instances.retries or self._instances.backups:
             self._delivery.show_recent_errors()
         self._next_result_scan = _next_scan_time(start_time)
 
@@ -92,7 +99,7 @@ class BatchWatcher:
     def count_without_delivering(self) -> None:
         """Refresh all counts at once, for a command that does not poll."""
         self.outcomes = self._scan_workunits(only_delivered=False)
-        self._running, self._retries = self._batch.count_running_and_retries()
+        self._instances = self._batch.count_instances()
 
     def _scan_workunits(self, only_delivered: bool) -> OutcomeCounts:
         start_time = time.monotonic()
@@ -117,9 +124,12 @@ class BatchWatcher:
         unfinished, done = total - finished, finished - failed
         arrived = max(0, done - counted.done - purged)  # handled since the last count
         arriving = min(max(0, counted.arriving - arrived), unfinished)
-        running = min(self._running, unfinished - arriving)
+        running, retries, backups = self._instances
+        running = min(running, unfinished - arriving)
         queued = unfinished - running
-        return Counts(total, queued, running, done, failed, self._retries, arriving=arriving)
+        return Counts(
+            total, queued, running, done, failed, retries, arriving=arriving, backups=backups
+        )
 
 
 def _next_scan_time(start_time: float) -> float:

@@ -3,6 +3,7 @@
     python -m pyboinc.backends.boinc.setup.validate PATH...
     python -m pyboinc.backends.boinc.setup.validate --compare PATH... PATH...
     python -m pyboinc.backends.boinc.setup.validate --check JOB_DIRECTORY
+    python -m pyboinc.backends.boinc.setup.validate --may-differ PATH
 
 ``bin/pyboinc_validate`` and ``bin/pyboinc_compare`` run this module for each result, passing only
 the paths of the outputs.  An output's name contains its batch number, and the project's file
@@ -75,6 +76,8 @@ def main(arguments: Sequence[str]) -> int:
     match arguments:
         case ["--check", *directory]:
             return _check_rules_load(Path(*directory))
+        case ["--may-differ", name]:
+            return ACCEPT if _may_differ(Path(name).name) else REJECT
         case ["--compare", *names] if names and len(names) % 2 == 0:
             return _exit_status(_compare, names, if_rules_unavailable=RETRY_LATER)
         case [first, *_] if first != "--compare":
@@ -128,7 +131,9 @@ def _compare(paths: list[Path]) -> str | None:
         agree = all(map(rules.same, first, second))
         return None if agree else f"does not agree with {paths[half].name}"
 
-    return None if first == second else _apply_rules(paths[0].name, outputs, check)
+    if first == second or _may_differ(paths[0].name):
+        return None
+    return _apply_rules(paths[0].name, outputs, check)
 
 
 def _check_rules_load(directory: Path) -> int:
@@ -261,23 +266,36 @@ def _read_output(path: Path) -> bytes:
 
 def _require_needed(output_name: str) -> None:
     """Raise :class:`ResultNotNeeded` if BOINC may have deleted the output of a job that is over."""
-    # These modules are rarely needed here, and slow to import.
-    from pyboinc.backends.boinc.database import Database
-    from pyboinc.backends.boinc.project import Project
-
     match = _OUTPUT_NAME_PATTERN.fullmatch(output_name)
     if match is None:
         return
     _find_job_directory(match[1])  # raises if the whole batch has ended
-    workunit, _instance, _random, _file = output_name.rsplit("_", 3)
     try:
-        login = Project(_project_root(), app="").login
-        with closing(Database(login, timeout=0)) as database:
-            is_needed = database.count("workunit where name=%s and error_mask=0", workunit) > 0
+        is_needed = _workunit_matches(output_name, "error_mask=0")
     except BackendError as error:
         raise RulesUnavailable(str(error)) from None
     if not is_needed:
         raise ResultNotNeeded
+
+
+def _may_differ(output_name: str) -> bool:
+    """Return whether the job has quorum 1, so that its slave need not be deterministic."""
+    try:
+        return _workunit_matches(output_name, "min_quorum=1")
+    except PyboincError:
+        return False  # comparing is the safe choice
+
+
+def _workunit_matches(output_name: str, condition: str) -> bool:
+    """Return whether the row of an output's workunit exists, and meets an SQL *condition*."""
+    # These modules are rarely needed here, and slow to import.
+    from pyboinc.backends.boinc.database import Database
+    from pyboinc.backends.boinc.project import Project
+
+    workunit = output_name.rsplit("_", 3)[0]
+    login = Project(_project_root(), app="").login
+    with closing(Database(login, timeout=0)) as database:
+        return database.count(f"workunit where name=%s and {condition}", workunit) > 0
 
 
 if __name__ == "__main__":

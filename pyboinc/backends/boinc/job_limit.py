@@ -1,0 +1,99 @@
+"""Sets how many of an app's jobs a host may hold per core, in the project's ``config_aux.xml``.
+
+BOINC's scheduler reads that file for each request.  PyBOINC keeps its limit in an element of its
+own, which has a marker that BOINC ignores, and leaves every other byte unchanged.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.backends.boinc.xml_elements import Element, insert_element, parse, remove_element
+
+CONFIG_AUX_XML = "config_aux.xml"
+
+_MARKER = "set_by_pyboinc"
+_NEW_FILE = b"<config>\n</config>\n"
+_NEW_FILE_MODE = 0o664
+
+_LIMIT_XML = f"""\
+<max_jobs_in_progress>
+    <{_MARKER}/>
+    <app>
+        <app_name>{{app}}</app_name>
+        <cpu_limit>
+            <jobs>{{jobs}}</jobs>
+            <per_proc/>
+        </cpu_limit>
+    </app>
+</max_jobs_in_progress>"""
+
+
+def write_job_limit(root: Path, app: str, jobs_per_core: int | None) -> None:
+    """Set PyBOINC's limit in the project *root*; None removes it.
+
+    If the administrator has an entry for *app*, that one applies instead.
+    """
+    path = (root / CONFIG_AUX_XML).resolve()
+    with disk.wrap_os_errors("write", path):
+        before = path.read_bytes() if path.exists() else _NEW_FILE
+        data = _with_limit(before, app, jobs_per_core, str(path))
+        if data == before:
+            return
+        if data == _NEW_FILE:
+            path.unlink()
+        else:
+            _replace_file(path, data)
+
+
+def has_job_limit(root: Path) -> bool:
+    path = root / CONFIG_AUX_XML
+    return path.is_file() and f"<{_MARKER}/>".encode() in path.read_bytes()
+
+
+@dataclass
+class RemoveJobLimit:
+    """A step of `pyboinc setup --remove`."""
+
+    app: str
+
+    def describe(self) -> str:
+        return f"edit   {CONFIG_AUX_XML}: remove the limit of jobs in progress for {self.app}"
+
+    def do(self, root: Path) -> None:
+        write_job_limit(root, self.app, None)
+
+
+def _with_limit(data: bytes, app: str, jobs_per_core: int | None, name: str) -> bytes:
+    for element in reversed(_limit_elements(parse(data, name))):  # a removal shifts later offsets
+        if element.find_all(_MARKER):
+            data = remove_element(data, element)
+    config = parse(data, name)
+    entries = [entry for element in _limit_elements(config) for entry in element.find_all("app")]
+    if jobs_per_core is None or any(entry.value("app_name") == app for entry in entries):
+        return data
+    return insert_element(data, config, _LIMIT_XML.format(app=app, jobs=jobs_per_core))[0]
+
+
+def _limit_elements(config: Element) -> list[Element]:
+    return config.find_all("max_jobs_in_progress")
+
+
+def _replace_file(path: Path, data: bytes) -> None:
+    """Replace *path* atomically: BOINC's programs don't start if it is incomplete."""
+    temporary = path.with_name(f".{path.name}.tmp")
+    with open(temporary, "wb") as file:
+        if path.exists():
+            status = path.stat()
+            os.fchown(file.fileno(), -1, status.st_gid)  # the web server may read it by its group
+            os.fchmod(file.fileno(), stat.S_IMODE(status.st_mode))
+        else:
+            os.fchmod(file.fileno(), _NEW_FILE_MODE)
+        file.write(data)
+        file.flush()
+        os.fsync(file.fileno())
+    os.rename(temporary, path)

@@ -1,0 +1,318 @@
+"""The daemon that applies PyBOINC's scheduling policy on a BOINC project, also without a master.
+
+    python -m pyboinc.backends.boinc.policy_daemon PROJECT/bin/pyboinc_policy --app APP
+
+Every few seconds it describes the database to :mod:`pyboinc.project.policy`, and writes back the
+decisions: the app's limit of jobs per core, and backup instances.  BOINC's scheduler does the rest.
+It gives a backup to any host that asks, and aborts the losers that have not started
+(``send_result_abort``).  A loser that has started runs to its end, and gets credit.
+"""
+
+from __future__ import annotations
+
+import argparse
+import signal
+import sys
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from math import inf
+from pathlib import Path
+from typing import cast
+
+from pyboinc.backends.boinc import backup_rows, batch_table
+from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, fail_results_without_output
+from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
+from pyboinc.backends.boinc.host_activity import FLOPS_SQL, Host, HostActivity
+from pyboinc.backends.boinc.job_limit import write_job_limit
+from pyboinc.backends.boinc.project import (
+    ONE_RESULT_PER_USER,
+    Project,
+    is_enabled,
+    requires_distinct_hosts,
+)
+from pyboinc.backends.boinc.xml_elements import Element
+from pyboinc.config.limits import Limits
+from pyboinc.errors import PyboincError
+from pyboinc.log import say
+from pyboinc.project import policy
+from pyboinc.project.policy import Backlog, HostLoad, JobSize, OpenJob, Running
+from pyboinc.project.states import Outcome, Result, ServerState, ValidateState, Workunit
+
+_PAUSE_SECONDS = 2.0
+_MAX_BUSY_SHARE = 0.1
+"""On a large project the pauses grow, so that the database is busy for at most this share."""
+
+_MAX_REQUEST_INTERVAL = 86400.0
+"""Without ``next_rpc_delay``, a client that gets no work may wait this long."""
+
+_MAX_LOOKAHEAD_SECONDS = 60.0
+_MEASURED_JOBS = 100
+_MIN_JOB_SECONDS = 1.0
+"""A client starts about one task a second."""
+
+
+@dataclass
+class _Job:
+    """An unfinished workunit of the app, with its results and their rows' IDs."""
+
+    workunit: Workunit
+    backups: int
+    max_backups: int
+    results: list[Result] = field(default_factory=list)
+    result_ids: list[int] = field(default_factory=list)
+    user_ids: set[int] = field(default_factory=set)
+
+    @property
+    def awaits_instance(self) -> bool:
+        """Whether one of its instances is unsent, or about to be created."""
+        return self.workunit.target_nresults > backup_rows.count_live(self.results) or any(
+            row.server_state < ServerState.IN_PROGRESS for row in self.results
+        )
+
+    @property
+    def running(self) -> list[int]:
+        rows = zip(self.result_ids, self.results, strict=True)
+        return [key for key, row in rows if row.server_state == ServerState.IN_PROGRESS]
+
+    @property
+    def needed(self) -> int:
+        return policy.successes_needed(self.workunit, self.results)
+
+    @property
+    def awaits_validator(self) -> bool:
+        successes = [row for row in self.results if row.outcome == Outcome.SUCCESS]
+        is_new = any(row.validate_state == ValidateState.INIT for row in successes)
+        return is_new and len(successes) >= self.workunit.min_quorum
+
+    def unsuitable(self, hosts: Collection[Host], config: Element) -> set[int]:
+        """Return the IDs of the hosts that have had it, or to which BOINC would not send it."""
+        if is_enabled(config, ONE_RESULT_PER_USER):
+            return {host.id for host in hosts if host.user_id in self.user_ids}
+        return {int(row.host) for row in self.results if row.host}
+
+
+class PolicyDaemon:
+    """Applies the policy to the app of *project*."""
+
+    def __init__(self, project: Project, database: Database) -> None:
+        self._project = project
+        self._database = database
+        self._app_id = batch_table.find_app_id(database, project.app)
+        self._activity = HostActivity(database)
+        self._sizes: dict[int, float] = {}  # by batch, during one review
+
+    def review(self, now: float) -> None:
+        """Read the project's state once, and apply the policy to it."""
+        config = self._project.read_config()
+        interval = _request_interval(config)
+        self._sizes = {}
+        hosts = self._activity.read(interval, now)
+        computing = [host for host in hosts.values() if host.silent_since == inf]
+        fail_results_without_output(self._database, self._read_quorum_batches())
+        jobs = self._read_sent_jobs()
+        for job in jobs.values():
+            if job.backups:
+                backup_rows.restore_target(self._database, job.workunit, job.results, now)
+        if computing and not self._are_jobs_waiting(jobs, computing, config):
+            lookahead = min(interval, _MAX_LOOKAHEAD_SECONDS)
+            for job in self._plan_backups(jobs, hosts, config, lookahead, now):
+                say(f"{time.ctime(now)}: backup {job.backups + 1} of {job.workunit.name}")
+                backup_rows.request_backup(
+                    self._database, job.workunit, job.results, job.backups, now
+                )
+        write_job_limit(self._project.root, self._project.app, self._jobs_per_core(computing))
+
+    # Reading.
+
+    def _read_quorum_batches(self) -> list[int]:
+        query = f"""
+            select distinct batch from workunit
+            where appid=%s and assimilate_state=0 and min_quorum>1 and {UNFINISHED_SQL}"""
+        return [batch for (batch,) in self._database.execute(query, self._app_id)]
+
+    def _read_sent_jobs(self) -> dict[int, _Job]:
+        """Return the app's unfinished jobs that a host has or had, by ID."""
+        query = f"""
+            select w.id, w.name, w.batch, w.min_quorum, w.target_nresults, w.opaque,
+                coalesce(b.project_state, 0),
+                r.id, r.server_state, r.outcome, r.validate_state, r.hostid, r.userid
+            from workunit w join result r on r.workunitid=w.id left join batch b on b.id=w.batch
+            where w.appid=%s and w.assimilate_state=0 and {UNFINISHED_SQL}
+            and exists (select * from result where workunitid=w.id and hostid<>0)
+            order by r.id"""
+        jobs: dict[int, _Job] = {}
+        for row in self._database.execute(query, self._app_id):
+            key, name, batch, quorum, target, backups, max_backups = row[:7]
+            result_id, state, outcome, validate_state, host_id, user_id = row[7:]
+            if key not in jobs:
+                workunit = Workunit(key, name, batch, min_quorum=quorum, target_nresults=target)
+                jobs[key] = _Job(workunit, int(backups), max_backups)
+            job = jobs[key]
+            result = Result(key, name, len(job.results), host=str(host_id) if host_id else None)
+            result.server_state, result.outcome = state, outcome
+            result.validate_state = validate_state
+            job.results.append(result)
+            job.result_ids.append(result_id)
+            job.user_ids.add(user_id)
+        return jobs
+
+    def _size(self, batch: int) -> float:
+        """Return the work of a typical job of *batch*: measured, or else the user's estimate."""
+        if batch not in self._sizes:
+            query = "select rsc_fpops_est from workunit where batch=%s limit 1"
+            estimates = self._database.execute(query, batch)
+            size = JobSize(estimates[0][0] if estimates and estimates[0][0] > 0 else Limits().fpops)
+            query = f"""
+                select {FLOPS_SQL} * greatest(
+                    least(r.elapsed_time, r.received_time - r.sent_time), {_MIN_JOB_SECONDS})
+                from result r join host h on h.id=r.hostid
+                where r.batch=%s and r.outcome={Outcome.SUCCESS:d} and r.xml_doc_out<>''
+                order by r.id desc limit {_MEASURED_JOBS}"""
+            for (work,) in self._database.execute(query, batch):
+                size.record(work)
+            self._sizes[batch] = size.work
+        return self._sizes[batch]
+
+    # The limit.
+
+    def _jobs_per_core(self, computing: Sequence[Host]) -> int:
+        """Return the limit, which BOINC applies to all hosts and all batches alike."""
+        query = f"""
+            select batch, count(*) from result
+            where appid=%s and server_state={ServerState.UNSENT:d} group by batch"""
+        counts = self._database.execute(query, self._app_id)
+        if not counts or not computing:
+            return 1
+        unsent, cores = sum(count for _, count in counts), sum(host.cores for host in computing)
+        work = sum(self._size(batch) * count for batch, count in counts) / unsent
+        job_seconds = work * cores / sum(host.cores * host.flops for host in computing)
+        return policy.holding_limit(1, job_seconds, Backlog(unsent, cores, job_seconds))
+
+    # Backups.
+
+    def _are_jobs_waiting(
+        self, jobs: Mapping[int, _Job], computing: Sequence[Host], config: Element
+    ) -> bool:
+        """Return whether a job of any app waits for a host; backups don't count as jobs.
+
+        Nor do those that all *computing* hosts have had: they would block backups for days.
+        """
+        everybody = {host.id for host in computing}
+        ignored = [
+            key
+            for key, job in jobs.items()
+            if job.awaits_instance
+            and (
+                (job.backups and len(job.running) >= job.needed)
+                or (
+                    requires_distinct_hosts(config)
+                    and everybody <= job.unsuitable(computing, config)
+                )
+            )
+        ]
+        query = f"""
+            select 1 from result r join workunit w on w.id=r.workunitid
+            where r.server_state={ServerState.UNSENT:d} and {UNFINISHED_SQL} and w.id not in %s
+            limit 1"""
+        return bool(self._database.execute(query, [0, *ignored]))
+
+    def _plan_backups(
+        self,
+        jobs: Mapping[int, _Job],
+        hosts: Mapping[int, Host],
+        config: Element,
+        lookahead: float,
+        now: float,
+    ) -> Iterator[_Job]:
+        """Yield the jobs that get a backup, batch by batch, since each has its own job size."""
+        computing = [host for host in hosts.values() if host.silent_since == inf]
+        running = self._describe_tasks(hosts)
+        batches: dict[int, list[OpenJob]] = defaultdict(list)
+        promised = dict.fromkeys(hosts, 0)  # by host: the unsent instances that it will get
+        for key, job in jobs.items():
+            unsuitable = job.unsuitable(computing, config)
+            if job.awaits_instance:
+                if suitable := [host for host in computing if host.id not in unsuitable]:
+                    taker = min(suitable, key=lambda h: len(h.tasks) + promised[h.id] - h.cores)
+                    promised[taker.id] += 1
+            elif job.max_backups and not job.awaits_validator:
+                instances = [running[task] for task in job.running if task in running]
+                open_job = OpenJob(key, job.needed, instances, job.backups, unsuitable)
+                batches[job.workunit.batch].append(open_job)
+        for batch, open_jobs in batches.items():
+            loads = [self._load(host, batch, promised[host.id], lookahead) for host in computing]
+            limit = jobs[cast(int, open_jobs[0].key)].max_backups
+            backups = policy.plan_backups(
+                open_jobs, loads, now, start_seconds=lookahead, max_backups=limit
+            )
+            for key, host_id in cast(list[tuple[int, int]], backups):
+                promised[host_id] += 1
+                yield jobs[key]
+
+    def _describe_tasks(self, hosts: Mapping[int, Host]) -> dict[int, Running]:
+        running = {}
+        for host in hosts.values():
+            seconds = {task.id: self._size(task.batch) / host.flops for task in host.tasks}
+            for key, start in self._activity.start_times(host, seconds).items():
+                running[key] = Running(seconds[key], start, host.silent_since)
+        return running
+
+    def _load(self, host: Host, batch: int, promised: int, lookahead: float) -> HostLoad:
+        """Describe *host* as it will be in *lookahead* seconds, if it gets no further job.
+
+        A client that is refused work waits for its next regular request.  So a backup must be
+        ready before a core is idle, or each short job would cost a whole request interval.
+        """
+        job_seconds = self._size(batch) / host.flops
+        finishing = host.cores * int(lookahead / job_seconds)
+        return HostLoad(host.id, host.cores, len(host.tasks) + promised - finishing, job_seconds)
+
+
+def _request_interval(config: Element) -> float:
+    with suppress(ValueError):
+        if 0 < (seconds := float(config.value("next_rpc_delay"))) < _MAX_REQUEST_INTERVAL:
+            return seconds
+    return _MAX_REQUEST_INTERVAL
+
+
+def run(project: Project, stop: threading.Event) -> None:
+    """Review the project until *stop* is set or its daemons are stopped; outlast any outage."""
+    daemon, last_error = None, ""
+    with closing(Database(project.login, READER_TIMEOUT_SECONDS)) as database:
+        while not stop.is_set() and not (project.root / "stop_daemons").exists():
+            start_time = time.monotonic()
+            try:
+                daemon = daemon or PolicyDaemon(project, database)
+                daemon.review(time.time())
+                last_error = ""
+            except PyboincError as error:
+                if str(error) != last_error:
+                    say(f"{time.ctime()}: {error}")
+                last_error = str(error)
+            stop.wait(max(_PAUSE_SECONDS, (time.monotonic() - start_time) / _MAX_BUSY_SHARE))
+    write_job_limit(project.root, project.app, None)  # nobody would adjust it any more
+
+
+def main(arguments: Sequence[str]) -> int:
+    parser = argparse.ArgumentParser(description="Apply PyBOINC's scheduling policy.")
+    parser.add_argument("script", type=Path, help="the calling script, in the project's bin/")
+    parser.add_argument("--app", required=True)
+    options = parser.parse_args(arguments)
+    stop = threading.Event()
+    for number in (signal.SIGHUP, signal.SIGTERM, signal.SIGINT):  # `bin/stop` sends the first
+        # In a thread, because the handler may interrupt code that holds the event's lock.
+        signal.signal(number, lambda *_: threading.Thread(target=stop.set).start())
+    try:
+        run(Project(options.script.absolute().parent.parent, options.app), stop)
+    except PyboincError as error:
+        say(f"pyboinc: {error}")
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))
