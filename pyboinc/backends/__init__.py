@@ -198,6 +198,10 @@ class Backend(Protocol):
         """Return how many jobs are stranded at BOINC clients because no server is running."""
         return 0
 
+    def host_cores(self, since: float) -> dict[str, int]:
+        """Return the cores of the remote hosts seen *since* that time, by ``Attempt.host``."""
+        return {}
+
     def platforms(self) -> tuple[list[str], bool]:
         """Return the BOINC platforms that get jobs, and whether one job may go to several."""
         return [], False

@@ -37,6 +37,10 @@ multiplies the elapsed time by the host's speed, which the scheduler estimates f
 recent jobs.  After a few one-second jobs, that estimate can be a thousand times too high.
 """
 
+_TYPICAL_FLOPS = 4e9
+_SLOW_HOST_FLOPS = 1e9
+_MIN_JOB_SECONDS = 5.0  # a job's process takes a while to start
+
 _INTERPRETER_BYTES = 250_000_000
 """Disk space allowed for the interpreter and packages like numpy, on top of the job's files."""
 
@@ -105,6 +109,16 @@ class Limits:
 def max_instances(quorum: int, max_errors: int) -> int:
     """Return the maximum number of instances of a job, with 10 spare for late and lost ones."""
     return quorum + max_errors + 10
+
+
+def estimate_fpops(seconds: float, delay_bound: float) -> float:
+    """Return ``fpops``, to two digits, for a job that was measured to take *seconds*.
+
+    Schedulers hold back a job that is estimated to miss its deadline.  Only the user's own estimate
+    may have that effect, so this one fits into half of *delay_bound* even on a slow host.
+    """
+    fpops = max(seconds, _MIN_JOB_SECONDS) * _TYPICAL_FLOPS
+    return min(float(f"{fpops:.2g}"), delay_bound / 2 * _SLOW_HOST_FLOPS)
 
 
 def read_limits(changes: Mapping[str, object]) -> dict[str, float | int]:

@@ -1,17 +1,20 @@
 """Decides how many calls go into one job, and its limits, from the measured duration of calls.
 
-A remote computer gets minutes of work at a time.  A *local* job, run by the emulated project on
-this computer, gets just enough work to make its startup cost negligible.
+A remote computer gets minutes of work at a time, or less if other hosts would be left without.  A
+*local* job, run by the emulated project on this computer, gets just enough work to make its startup
+cost negligible.
 """
 
 from __future__ import annotations
 
 import math
 import os
+from collections.abc import Callable
 
 from pyboinc.backends import Job
 from pyboinc.backends.simulated import JOBS_OF_A_POOL
 from pyboinc.config import Settings
+from pyboinc.config.limits import estimate_fpops
 from pyboinc.worker.processes import LINUX
 
 _MAX_CALLS = 2_000
@@ -75,17 +78,20 @@ class CallTime:
 
 
 class JobSizes:
-    """The sizes and limits of jobs for remote computers."""
+    """The sizes and limits of jobs for remote computers; *count_cores* returns 0 if unknown."""
 
     _VOLUNTEER_JOB_SECONDS = 300.0
     _LAB_JOB_SECONDS = 20.0  # a lab's computers are few and nearby
     _JOBS_PER_DEADLINE = 10  # leaves time for slow computers
     _MIN_CALLS_FOR_TIMING = 100
-    _VOLUNTEER_FLOPS = 4e9
-    _MIN_ESTIMATE_SECONDS = 60.0  # a job's process takes a while to start
+    _MIN_JOB_SECONDS = 1.0  # less work is not worth starting a job for
+    _JOBS_PER_CORE = 2  # so that a fast core can take over from a slow one
+    _MIN_CORES = 8  # more hosts may be about to attach
+    _CORES_IF_UNKNOWN = 32
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, count_cores: Callable[[], int] = lambda: 0) -> None:
         self._settings = settings
+        self._count_cores = count_cores
         self._estimates_work = settings.backend != "simulated"
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
@@ -96,6 +102,11 @@ class JobSizes:
         return self._estimates_work and waiting >= self._MIN_CALLS_FOR_TIMING
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
+        """Return how many of the *waiting* calls go into the next job.
+
+        A job takes at most half of a core's share of them.  So jobs shrink as the queue empties,
+        and the hosts finish at about the same time.
+        """
         if self._settings.backend == "simulated":
             # The last call has a job of its own, in which it can save checkpoints.
             jobs_left = max(1, JOBS_OF_A_POOL - 1 - pending_jobs)
@@ -103,7 +114,12 @@ class JobSizes:
         is_lab = self._settings.backend == "lab"
         target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
-        return call_time.calls_within(min(target, longest))
+        most = call_time.calls_within(min(target, longest))
+        fewest = int(self._MIN_JOB_SECONDS / max(call_time.seconds or 0.0, _CLOCK_RESOLUTION))
+        if most <= fewest:
+            return most
+        cores = max(self._MIN_CORES, self._count_cores() or self._CORES_IF_UNKNOWN)
+        return min(most, max(fewest, math.ceil(waiting / (self._JOBS_PER_CORE * cores))))
 
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
         """Return the limits that override the settings for a job of *call_count* calls.
@@ -114,8 +130,7 @@ class JobSizes:
             return {"fpops": call_count * self._settings.fpops} if call_count > 1 else {}
         if call_time.seconds is None or not self._estimates_work:
             return {}
-        seconds = max(self._MIN_ESTIMATE_SECONDS, call_count * call_time.seconds)
-        return {"fpops": seconds * self._VOLUNTEER_FLOPS}
+        return {"fpops": estimate_fpops(call_count * call_time.seconds, self._settings.delay_bound)}
 
 
 class LocalJobSizes(JobSizes):
@@ -159,8 +174,10 @@ class LocalJobSizes(JobSizes):
         return unset if unset and LINUX else super().limits(call_time, call_count)
 
 
-def choose_job_sizes(settings: Settings, workers: int | None = None) -> JobSizes:
+def choose_job_sizes(
+    settings: Settings, workers: int | None = None, count_cores: Callable[[], int] = lambda: 0
+) -> JobSizes:
     """Return the policy for the backend in *settings*; *workers* overrides that setting."""
     if settings.backend != "local" or settings.is_served:
-        return JobSizes(settings)
+        return JobSizes(settings, count_cores)
     return LocalJobSizes(settings, workers or settings.workers or os.cpu_count() or 1)

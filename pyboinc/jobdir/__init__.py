@@ -74,7 +74,15 @@ class JobDirectory(OutcomeDirectories):
         self.jobs_made = 0
         #: whether this process created ``.pyboinc``
         self.is_new = False
+        #: the size of jobs as measured, if the user gives none; it is not stored
+        self.measured_fpops: float | None = None
         self._open_logs: tuple[Spool, Journal] | None = None
+
+    @property
+    def job_limits(self) -> dict[str, float]:
+        """The limits with which a backend creates jobs, unless a call has its own."""
+        measured = {} if self.measured_fpops is None else {"fpops": self.measured_fpops}
+        return self.run_record.limits | measured
 
     @property
     def spool(self) -> Spool:

@@ -150,7 +150,7 @@ class MasterSession:
             self._batch.open().reissue(sequences, reuse_outcomes)
 
     def look_up(self, query: str, arguments: Sequence[Any]) -> Any:
-        """Return the batch's counts, the attempts of a job, or the jobs that were retried."""
+        """Return the batch's counts, its hosts, a job's attempts, or the jobs that were retried."""
         backend = self._batch.open()
         match query, arguments:
             case "counts", []:
@@ -158,6 +158,8 @@ class MasterSession:
                 return self._batch.counts.to_message()["counts"]
             case "describe", [name]:
                 return list(map(asdict, backend.describe(name)))
+            case "host_cores", [since]:
+                return backend.host_cores(float(since))
             case "retried", []:
                 retried = islice(backend.retried(), _MAX_RETRIED_JOBS_LISTED)
                 return [(name, list(map(asdict, attempts))) for name, attempts in retried]

@@ -41,6 +41,7 @@ from pyboinc.master.exits import Interrupts
 from pyboinc.master.next_command import master_command
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
+from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
 from pyboinc.printed import Remark, exit_on_broken_pipe, printable_line
@@ -161,7 +162,10 @@ class Batch:
         record = directory.run_record
         master_faults.install(settings.fault_plan(record.seed), record.restarts)
         self.uncalled = UncalledJobs(directory, self.backend)
-        self._submitter = Submitter(directory, self.backend, self.uncalled, self._show_jobs_made)
+        estimator = SizeEstimator(directory, self.backend) if self.sends_jobs() else None
+        self._submitter = Submitter(
+            directory, self.backend, self.uncalled, self._show_jobs_made, estimator
+        )
         self.outcomes = OutcomeLoader(self._submitter, self.calls.classes, self.tell)
         self.outcomes.forget_removed_failures()
 

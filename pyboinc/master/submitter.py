@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pyboinc.backends import Backend
 from pyboinc.disk import crash_point
 from pyboinc.jobdir import JobDirectory
+from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.uncalled import UncalledJobs, reissue_reruns
 
 JOBS_PER_SUBMIT = 5_000
@@ -27,6 +28,8 @@ class Submitter:
     backend: Backend
     uncalled: UncalledJobs
     show_progress: Callable[[int, int], None]
+    estimator: SizeEstimator | None = None
+    """Only jobs for other computers need an estimate of their size."""
     is_deferred: bool = False
     """Whether submitting was skipped, so that the backend may not know the jobs."""
     _job_count: int = 0  # submitted or deferred so far
@@ -48,6 +51,7 @@ class Submitter:
         # Hosts may start during submission, unless jobs must first be redone or get a new slave.
         if not (record.reruns or record.withdrawn or record.replacements):
             self.backend.start_early()
+        self._estimate_size(0, self._job_count)
         crash_point("make jobs")
         # Submit at least once, even no job: that also updates the batch's state and limits.
         for first in range(0, max(self._job_count, 1), JOBS_PER_SUBMIT):
@@ -70,9 +74,14 @@ class Submitter:
         if self.is_deferred:
             self.submit_all()
         else:
+            self._estimate_size(self._job_count, total)
             crash_point("make jobs")
             self.backend.submit(self._job_count, total)
             self._job_count = total
+
+    def _estimate_size(self, first: int, end: int) -> None:
+        if self.estimator is not None:
+            self.estimator.update(first, end)
 
     def reissue(self, jobs: Sequence[int]) -> None:
         """Have finished *jobs* done again, unless their outcomes have arrived meanwhile."""

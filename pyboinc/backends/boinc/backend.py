@@ -18,12 +18,13 @@ from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.boinc import app_versions, batch_table, project_checks, results
+from pyboinc.backends.boinc import app_versions, backup_rows, batch_table, project_checks, results
 from pyboinc.backends.boinc.archives import Archives
 from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.batch_rows import Batch, BatchState, OutcomeCounts
 from pyboinc.backends.boinc.create_work import wait_for_create_work
+from pyboinc.backends.boinc.daemon_config import DaemonKind, find_daemons
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.delivery import Delivery
 from pyboinc.backends.boinc.job_maker import JobMaker
@@ -115,6 +116,8 @@ class BoincBackend(Backend):
             if batch_id != self._begun_batch_id:
                 self._begun_batch_id, self._cached_session = batch_id, None
             self._register(imports=[])
+            max_backups = min(self._settings.max_backups, backup_rows.MAX_STORED_BACKUPS)
+            Batch(self._database, batch_id).update(project_state=max_backups)
             wait_for_create_work(self._directory.state)
             self._is_master = True
         return str(self._batch_id)
@@ -127,6 +130,12 @@ class BoincBackend(Backend):
                 f"the project {self._project.root} does not know batch {known_id} of this job "
                 "directory: it is another project, or its database is older than the directory. "
                 "Name the right one with --project-dir, or start over with --fresh"
+            )
+        if not find_daemons(self._project.read_daemons(), self._project.app, DaemonKind.POLICY):
+            say(
+                f"pyboinc: the project {self._project.root} makes no backups, so a computer that "
+                "is switched off can delay a batch for days; to enable them, its owner must run: "
+                f"{self._project.setup_command}"
             )
         disk.crash_point("insert batch", name)
         description = f"{self._directory.run_record.program} in {self._directory.path}"
@@ -152,6 +161,8 @@ class BoincBackend(Backend):
         batch, job_maker = self._session.batch, self._session.job_maker
         state = batch.state()
         missing, outdated = job_maker.reconcile(first, last, self._submitted_count)
+        if missing and not self._submitted:
+            app_versions.warn_if_no_version(self._database, self._project)
         if missing or outdated:
             batch.update(state=BatchState.INIT)
             job_maker.create(missing)
@@ -249,7 +260,7 @@ class BoincBackend(Backend):
     def _report_progress(self, outcomes: OutcomeCounts | None) -> None:
         """Save the batch's progress if *outcomes* have changed, and explain a long standstill."""
         counts, has_changed = self.counts(), outcomes != self._saved_outcomes
-        self._standstill.check(self._batch_id, is_moving=has_changed or counts.running > 0)
+        self._standstill.check(self._batch_id, is_moving=has_changed)
         if has_changed:
             self._saved_outcomes = outcomes
             self._save_progress(counts)
@@ -294,6 +305,12 @@ class BoincBackend(Backend):
         with suppress(BackendError):
             return results.read_last_trickle(self._session.batch)
         return None
+
+    def host_cores(self, since: float) -> dict[str, int]:
+        query = """
+            select coalesce(nullif(domain_name, ''), concat('host ', id)) as name, sum(p_ncpus)
+            from host where rpc_time >= %s group by name"""
+        return {str(name): int(cores) for name, cores in self._database.execute(query, since)}
 
     def platforms(self) -> tuple[list[str], bool]:
         database, app = self._database, self._project.app

@@ -21,6 +21,7 @@ from hashlib import md5
 
 from pyboinc import disk
 from pyboinc.backends.boinc.archives import Archives, NotSigned
+from pyboinc.backends.boinc.backup_rows import RAISED_LIMITS
 from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.batch_rows import (
     PAGE_SIZE,
@@ -173,10 +174,12 @@ class JobMaker:
         job's own limits never change, so the query can skip rows that have the batch's limits.
         """
         directory, batch = self._directory, self._batch
-        batch_limits = Limits(**directory.run_record.limits)
-        equals_batch_limits = " and ".join(f"{name}=%s" for name in _COMPARED_COLUMNS)
+        batch_limits = Limits(**directory.job_limits)
+        # Each of a job's backups, which `opaque` counts, has raised some of its limits by one.
+        columns = [name + "-opaque" * (name in RAISED_LIMITS) for name in _COMPARED_COLUMNS]
+        equals_batch_limits = " and ".join(f"{column}=%s" for column in columns)
         query = f"""
-            select id, name, {", ".join(_COMPARED_COLUMNS)} from workunit
+            select id, name, {", ".join(columns)} from workunit
             where batch=%s and id>%s and {UNFINISHED_SQL} and not ({equals_batch_limits})
             order by id limit {PAGE_SIZE}"""
         last_id, batch_values = 0, _column_values(batch_limits)
@@ -256,7 +259,7 @@ class JobMaker:
     def _stage_jobs(self, sequences: Sequence[int]) -> dict[Limits, dict[str, JobFiles]]:
         """Stage the jobs' files; return {workunit's name: its files}, grouped by limits."""
         spool, secret = self._directory.spool, self._files.read_or_create_secret()
-        batch_limits = Limits(**self._directory.run_record.limits)
+        batch_limits = Limits(**self._directory.job_limits)
         jobs: dict[Limits, dict[str, JobFiles]] = defaultdict(dict)
         for sequence in sequences:
             call, name = spool.call(sequence), str(self._batch.latest_name(sequence))
@@ -283,7 +286,11 @@ def _column_values(limits: Limits) -> tuple[float, ...]:
 def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limits) -> None:
     """Write *limits* to the workunits' rows, and have the project's daemons re-examine them."""
     columns = workunit_columns(limits)
-    assignments = [f"{name}=%({name})s" for name in columns if name != "target_nresults"]
+    assignments = [
+        f"{name}=%({name})s" + "+opaque" * (name in RAISED_LIMITS)
+        for name in columns
+        if name != "target_nresults"
+    ]
     # Keep target_nresults, which a validator may have raised, unless the quorum changes.  MySQL
     # assigns from left to right, so the first assignment still sees the old min_quorum.
     update_workunits = f"""

@@ -114,7 +114,7 @@ class LabBackend(Backend):
                 "first": start,
                 "last": stop,
                 "at": spool.start_of(start),  # the offset in the spool, in bytes
-                "limits": record.limits,
+                "limits": self._directory.job_limits,
                 "in_program": record.limits_in_program,
                 "max_output": record.max_output,
             }
@@ -181,6 +181,11 @@ class LabBackend(Backend):
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         return ((name, _parse_attempts(attempts)) for name, attempts in self._query("retried"))
+
+    def host_cores(self, since: float) -> dict[str, int]:
+        if not self._directory.batch_number:  # the lab does not know the batch yet
+            return {}
+        return dict(self._query("host_cores", since))
 
     def platforms(self) -> tuple[list[str], bool]:
         if self._session is not None:

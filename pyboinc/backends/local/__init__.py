@@ -147,7 +147,7 @@ class LocalBackend(Backend):
             {
                 "submit": [first, last],
                 "at": self._directory.spool.start_of(first),
-                "limits": record.limits,
+                "limits": self._directory.job_limits,
                 "in_program": record.limits_in_program,
                 "modules": record.modules,
             }
@@ -228,6 +228,13 @@ class LocalBackend(Backend):
 
     def left_at_clients(self) -> int:
         return 0 if self._has_any_server() else len(self._sequences_at_clients())
+
+    def host_cores(self, since: float) -> dict[str, int]:
+        if not self._database_path.exists():
+            return {}
+        with self._read_store() as store:
+            query = "select 'boinc-' || id, cpus from host where last_rpc >= ?"
+            return dict(store.execute(query, (since,)))
 
     def platforms(self) -> tuple[list[str], bool]:
         """Return the platforms with an app version, and False: a job never mixes platforms here."""

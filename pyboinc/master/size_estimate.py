@@ -1,0 +1,91 @@
+"""Estimates the size of jobs for remote hosts (``fpops``) from the measured times of their slaves.
+
+The estimate accompanies each submission, and is never part of a call.  So it changes neither a
+job's identity nor which results are reused.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from contextlib import closing, suppress
+from math import inf
+from statistics import fmean
+
+from pyboinc.backends import Backend
+from pyboinc.backends.attempts import SUCCESS
+from pyboinc.backends.local.store import Store
+from pyboinc.config.limits import Limits, estimate_fpops
+from pyboinc.errors import BackendError, DirectoryDamaged
+from pyboinc.jobdir import JobDirectory
+
+_EARLIER_JOBS_READ = 200
+_JOBS_PER_MEASUREMENT = 8
+
+
+class SizeEstimator:
+    """Sets ``directory.measured_fpops`` before jobs are submitted to *backend*."""
+
+    def __init__(self, directory: JobDirectory, backend: Backend) -> None:
+        self._directory = directory
+        self._backend = backend
+        self._seconds_in_batch: dict[str, list[float]] = defaultdict(list)  # by slave
+        self._earlier_seconds: dict[str, list[float]] = {}
+        self._jobs_measured = 0
+        self._shortest_delay_bound = inf
+
+    def update(self, first: int, end: int) -> None:
+        """Estimate the mean size of the jobs in ``range(first, end)``, if all slaves were timed."""
+        directory = self._directory
+        limits = Limits(**directory.run_record.limits)
+        directory.measured_fpops = None
+        if limits.fpops != Limits().fpops:  # the user's own estimate
+            return
+        jobs_by_slave: Counter[str] = Counter()
+        for call in directory.spool.calls(first, end):
+            if "fpops" not in call.limits:
+                jobs_by_slave[call.slave] += 1
+                # A backend may apply the estimate to earlier jobs too, so it must fit them all.
+                delay_bound = call.limits.get("delay_bound", limits.delay_bound)
+                self._shortest_delay_bound = min(self._shortest_delay_bound, delay_bound)
+        if not jobs_by_slave:
+            return
+        with suppress(BackendError, DirectoryDamaged):  # the default will do
+            self._measure_finished_jobs()
+            times = [self._times_of(slave) for slave in jobs_by_slave]
+            if all(times):
+                seconds = fmean(map(fmean, times), list(jobs_by_slave.values()))
+                directory.measured_fpops = estimate_fpops(seconds, self._shortest_delay_bound)
+
+    def _measure_finished_jobs(self) -> None:
+        """Time a few jobs whenever their number has grown by half, since each needs a query."""
+        directory, handled = self._directory, self._directory.journal.handled
+        if len(handled) <= 1.5 * self._jobs_measured:
+            return
+        jobs = handled.jobs[self._jobs_measured :]
+        self._jobs_measured = len(handled)
+        for job in jobs[:: 1 + len(jobs) // _JOBS_PER_MEASUREMENT]:
+            attempts = self._backend.describe(f"{directory.run_record.batch}_{job}")
+            self._seconds_in_batch[directory.spool.call(job).slave] += [
+                attempt.elapsed
+                for attempt in attempts
+                if attempt.outcome == SUCCESS and attempt.elapsed > 0
+            ]
+
+    def _times_of(self, slave: str) -> list[float]:
+        if slave not in self._earlier_seconds:
+            self._earlier_seconds[slave] = self._read_earlier_times(slave)
+        return self._seconds_in_batch[slave] or self._earlier_seconds[slave]
+
+    def _read_earlier_times(self, slave: str) -> list[float]:
+        """Return the times of the slave's jobs in its latest local or served batch."""
+        path = self._directory.state / "local" / "project.sqlite"
+        if not path.exists():
+            return []
+        with closing(Store(path, read_only=True)) as store:
+            rows = store.execute(
+                "select w.batch, r.elapsed from workunit w join result r on r.workunit = w.id "
+                "and r.instance = w.canonical_instance where w.slave = ? and r.elapsed > 0 "
+                "order by w.id desc limit ?",
+                (slave, _EARLIER_JOBS_READ),
+            )
+        return [seconds for batch, seconds in rows if batch == rows[0][0]]

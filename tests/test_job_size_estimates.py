@@ -1,0 +1,126 @@
+"""Jobs for remote hosts get their measured size, and a pool's calls are spread over the hosts."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import closing
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from pyboinc import config
+from pyboinc.backends import Attempt
+from pyboinc.backends.local.store import Store
+from pyboinc.backends.served.scheduler_reply import FLOPS
+from pyboinc.config.limits import Limits, estimate_fpops
+from pyboinc.errors import BackendError
+from pyboinc.executor.job_sizes import CallTime, JobSizes
+from pyboinc.jobdir import JobDirectory
+from pyboinc.master.size_estimate import SizeEstimator
+
+MASTER = """
+from pyboinc import pyboinc_call, pyboinc_master
+
+def make_calls():
+    pyboinc_call("app_slave.py", 0)
+    pyboinc_call("app_slave.py", 1)
+    pyboinc_call("app_slave.py", 2, delay_bound=100)
+    pyboinc_call("app_slave.py", 3, fpops=1e9)
+
+pyboinc_master(make_calls, print)
+"""
+SLAVE = """
+from pyboinc import pyboinc_get_input, pyboinc_return_output
+
+pyboinc_return_output(pyboinc_get_input())
+"""
+DEFAULT = Limits().fpops
+
+
+@pytest.fixture(scope="module")
+def local_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A job directory whose four jobs are recorded to have taken 600 s each."""
+    path = tmp_path_factory.mktemp("run")
+    (path / "app_master.py").write_text(MASTER)
+    (path / "app_slave.py").write_text(SLAVE)
+    subprocess.run([sys.executable, "app_master.py"], cwd=path, check=True, capture_output=True)
+    with closing(Store(path / ".pyboinc" / "local" / "project.sqlite")) as store:
+        store.execute("update result set elapsed = 600")
+    return path
+
+
+@pytest.fixture
+def directory(local_run: Path) -> Iterator[JobDirectory]:
+    with closing(JobDirectory(local_run, read_only=True)) as opened:
+        opened.load()
+        yield opened
+
+
+def submitted_fpops(directory: JobDirectory, end: int, *attempts: Attempt) -> float:
+    SizeEstimator(directory, Mock(describe=lambda name: attempts)).update(0, end)
+    return directory.job_limits["fpops"]
+
+
+def test_local_jobs_keep_the_default_size(local_run: Path) -> None:
+    with closing(Store(local_run / ".pyboinc" / "local" / "project.sqlite")) as store:
+        assert store.execute("select fpops from workunit") == [(DEFAULT,)] * 3 + [(1e9,)]
+
+
+def test_size_comes_from_an_earlier_local_run(directory: JobDirectory) -> None:
+    assert submitted_fpops(directory, 2) == 600 * 4e9
+    assert directory.run_record.limits["fpops"] == DEFAULT
+
+
+def test_successes_of_this_batch_override_an_earlier_run(directory: JobDirectory) -> None:
+    attempts = Attempt(0, "a", "client error", elapsed=1), Attempt(1, "b", "success", elapsed=50)
+    assert submitted_fpops(directory, 2, *attempts) == 50 * 4e9
+
+
+def test_size_fits_the_delay_bound_of_a_single_call(directory: JobDirectory) -> None:
+    assert submitted_fpops(directory, 4) / FLOPS == 50
+
+
+def test_users_size_is_kept(directory: JobDirectory) -> None:
+    directory.run_record.limits["fpops"] = 7e9
+    assert submitted_fpops(directory, 2) == 7e9
+
+
+def test_failed_query_leaves_the_default_size(directory: JobDirectory) -> None:
+    SizeEstimator(directory, Mock(describe=Mock(side_effect=BackendError("down")))).update(0, 2)
+    assert directory.job_limits["fpops"] == DEFAULT
+
+
+def test_small_estimate_does_not_shorten_a_jobs_time() -> None:
+    bound = Limits(fpops=estimate_fpops(0.001, Limits().delay_bound)).workunit()["rsc_fpops_bound"]
+    assert bound == Limits().workunit()["rsc_fpops_bound"]
+
+
+def group(path: Path, backend: str, calls: int, seconds: float, cores: int) -> list[int]:
+    """Return the number of calls in each job."""
+    sizes = JobSizes(config.load(path, arguments={"backend": backend}, environ={}), lambda: cores)
+    call_time = CallTime()
+    call_time.record(2, 2 * seconds)
+    jobs: list[int] = []
+    while waiting := calls - sum(jobs):
+        jobs.append(min(waiting, sizes.calls_in_job(call_time, waiting, len(jobs))))
+    return jobs
+
+
+@pytest.mark.parametrize("backend", ["boinc", "lab"])
+@pytest.mark.parametrize("cores", [0, 1, 10, 500])
+def test_each_call_of_a_small_round_is_a_job(tmp_path: Path, backend: str, cores: int) -> None:
+    assert group(tmp_path, backend, 10, 2.0, cores) == [1] * 10
+
+
+@pytest.mark.parametrize("cores", [10, 500])
+def test_every_core_gets_jobs(tmp_path: Path, cores: int) -> None:
+    jobs = group(tmp_path, "boinc", 20_000, 1.0, cores)
+    assert 2 * cores <= len(jobs) <= 20 * cores
+    assert max(jobs) <= 20_000 / cores / 2
+
+
+def test_very_short_calls_share_a_job(tmp_path: Path) -> None:
+    assert group(tmp_path, "boinc", 500, 0.001, 500) == [500]
