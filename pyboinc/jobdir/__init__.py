@@ -29,6 +29,7 @@ from __future__ import annotations
 
 import os
 from pathlib import Path
+from typing import Any
 
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
@@ -79,7 +80,7 @@ class JobDirectory(OutcomeDirectories):
         self._open_logs: tuple[Spool, Journal] | None = None
 
     @property
-    def job_limits(self) -> dict[str, float]:
+    def job_limits(self) -> dict[str, Any]:
         """The limits with which a backend creates jobs, unless a call has its own."""
         measured = {} if self.measured_fpops is None else {"fpops": self.measured_fpops}
         return self.run_record.limits | measured
