@@ -36,12 +36,12 @@ SECTIONS = ["Throughput", "Jobs by state", "Time to finish", "Wasted computing",
 
 @pytest.fixture(scope="module")
 def summary() -> Summary:
-    return Summary((simulate(PLAN, 1, record_hosts=True), simulate(PLAN, 2)))
+    return Summary((simulate(PLAN, 1, record_hosts=True), simulate(PLAN, 2, record_hosts=True)))
 
 
 @pytest.fixture(scope="module")
 def page(summary: Summary) -> str:
-    return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary])
+    return render_report("60 jobs", "pyboinc simulate --jobs 60", [summary], [PLAN])
 
 
 def simulate_with(*words: object) -> Result:
@@ -94,7 +94,7 @@ def test_the_page_is_well_formed(page: str) -> None:
     balance.feed(page)
     assert balance.open == []
     drawn = re.findall(r"<svg.*?</svg>", page)
-    assert len(drawn) == 5
+    assert len(drawn) == 6
     for chart in drawn:
         element = ElementTree.fromstring(chart)
         assert element.attrib["aria-label"]
@@ -111,14 +111,14 @@ def test_the_page_tells_every_figure(page: str, summary: Summary) -> None:
     assert "<code>pyboinc simulate --jobs 60</code>" in page
     for name, says in {**METRICS, **WASTE_CAUSES}.items():
         assert f"<b>{name}</b>: {escape(says)}" in page
-    for number in summary.runs[0].host_activities:
+    for number in summary.median_run.host_activities:
         assert f"host {number}<" in page
 
 
 def test_a_sweep_is_a_table_and_its_trade_off(summary: Summary) -> None:
     """Report: each line of the sweep is in the table, a dot in the charts, and told in full."""
     both = [replace(summary, sweep_values=(("quorum", number),)) for number in ("1", "2")]
-    page = render_report("a sweep", "pyboinc", both)
+    page = render_report("a sweep", "pyboinc", both, [PLAN] * 2)
     assert page.count("2. quorum=2") == 2
     assert page.count("<h2>Throughput</h2>") == 2
     assert page.count("<details open>") == 1
@@ -129,7 +129,7 @@ def test_the_page_shows_what_was_typed_as_text() -> None:
     """Report: names that look like markup are shown, not obeyed."""
     run = simulate(replace(PLAN, jobs=3), 1)
     bad = "<b>&\"'"
-    page = render_report(bad, bad, [Summary((run,), ((bad, bad),))] * 2)
+    page = render_report(bad, bad, [Summary((run,), ((bad, bad),))] * 2, [PLAN] * 2)
     assert '<b>&"' not in page
     assert "&lt;b&gt;&amp;" in page
 
@@ -137,7 +137,7 @@ def test_the_page_shows_what_was_typed_as_text() -> None:
 def test_a_batch_that_was_not_finished_has_a_page_too() -> None:
     """Report: without a finish there is no finish chart, and nothing is made up."""
     run = simulate(replace(PLAN, days=0.01), 1)
-    page = render_report("unfinished", "pyboinc", [Summary((run,))])
+    page = render_report("unfinished", "pyboinc", [Summary((run,))], [PLAN])
     assert "0 of 1 seeds finished in time" in page
     assert "not in time" in page
     assert re.search(r"\binf\b|\bnan\b", page) is None

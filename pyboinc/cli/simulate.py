@@ -71,13 +71,24 @@ PROGRAM_FLAGS = (
 )
 
 BATCH_FLAGS = (
+    _option(
+        "--like DIR",
+        "Take the jobs and their times from the run in DIR. If that ran on real hosts, take those "
+        "too, and compare the plan with the measured time.",
+        ANY_PATH,
+    ),
     _option("--jobs N", "How many jobs. Default: 1000."),
     _option("--job-minutes N", "How long a job takes on this computer."),
     _option("--job-gflop N", "Or how many billion floating-point operations. Default: 3600."),
     _option("--days N", "When to stop, if jobs are left. Default: 365."),
     _option("--redundancy N", "How many volunteers get each job at first. Default: the quorum."),
-    _option("--policy NAME=VALUE...", "Change how the server or the BOINC clients work."),
-    _option("--sweep NAME=V1,V2...", "Compare some values, as in quorum=1,2,3."),
+    *settings_options("max_backups"),
+    _option(
+        "--policy NAME=VALUE...",
+        "Change how the server or the clients work. scheduler=served (the default) is a served "
+        "project or lab, scheduler=project one after pyboinc setup, scheduler=stock plain BOINC.",
+    ),
+    _option("--sweep NAME=V1,V2...", "Compare values, as in quorum=1,2 or scheduler=served,stock."),
     _option("--fail-if CONDITION...", 'Exit with code 1 if this holds, as in "p95_days>7".'),
 )
 

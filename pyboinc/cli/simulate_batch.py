@@ -12,8 +12,10 @@ import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from itertools import islice
+from pathlib import Path
 from typing import Any
 
 from pyboinc_simulator.fork_pool import run_in_forks
@@ -32,6 +34,7 @@ from pyboinc_simulator.volunteers.availability import DAY
 
 from pyboinc.cli.options import echo, echo_json, write_for_flag
 from pyboinc.cli.progress_bar import progress_bar
+from pyboinc.cli.simulate_batch_like import plan_like
 from pyboinc.cli.simulate_batch_output import as_data, print_results
 from pyboinc.config.limits import read_limits
 from pyboinc.config.table import count_cores
@@ -41,6 +44,7 @@ from pyboinc.typed.quantities import MINUTES, parse_number
 
 _DEFAULT_SEEDS = 10
 _DEFAULT_HOSTS = "200"
+_SIZE_FLAGS = "like", "job_minutes", "job_gflop", "fpops"
 
 _FIELDS_OF_LIMITS = {
     "quorum": ("quorum", 1.0),
@@ -63,7 +67,16 @@ def plan_batch(flags: dict[str, Any]) -> bool:
         raise ConfigurationError(
             f"--report {report_path}: give a file name in an existing directory"
         )
-    variants = plans_of_sweeps(_read_plan(flags), flags["sweep"])
+    base, measured_days = Plan(tuple(flags["hosts"] or [_DEFAULT_HOSTS])), None
+    _check_one_size(flags)
+    if flags["like"] is not None:
+        base, measured_days = plan_like(flags["like"], base, takes_hosts=not flags["hosts"])
+    elif (
+        not any(flags[name] for name in (*_SIZE_FLAGS, "jobs"))
+        and Path("pyboinc_checkpoint").exists()
+    ):
+        echo("pyboinc: note: to plan the jobs of the run in this directory, add --like .", err=True)
+    variants = plans_of_sweeps(_apply_flags(base, flags), flags["sweep"])
     values, plans = zip(*variants, strict=True)
     first_seed = 1 if flags["seed"] is None else flags["seed"]
     seeds = range(first_seed, first_seed + (flags["seeds"] or _DEFAULT_SEEDS))
@@ -73,10 +86,14 @@ def plan_batch(flags: dict[str, Any]) -> bool:
 
     processes = flags["processes"] or count_cores()
     summaries = _simulate_all(variants, seeds, processes, record_hosts=report_path is not None)
+    summaries = [
+        replace(summary, measured_days=measured_days) if _is_same_batch(plan, base) else summary
+        for summary, plan in zip(summaries, plans, strict=True)
+    ]
     failures = find_failures(conditions, summaries)
 
     if report_path is not None:
-        page = render_report(title, shell_quote("pyboinc", *sys.argv[1:]), summaries)
+        page = render_report(title, shell_quote("pyboinc", *sys.argv[1:]), summaries, plans)
         write_for_flag("--report", report_path, printable(page))
     if flags["as_json"]:
         echo_json({"failures": list(failures), "points": list(map(as_data, summaries))})
@@ -87,18 +104,25 @@ def plan_batch(flags: dict[str, Any]) -> bool:
     return not failures
 
 
-def _read_plan(flags: dict[str, Any]) -> Plan:
-    sizes = [name for name in ("job_minutes", "job_gflop", "fpops") if flags[name] is not None]
+def _is_same_batch(plan: Plan, other: Plan) -> bool:
+    names = "jobs", "job_gflop", "quorum", "hosts"
+    return all(getattr(plan, name) == getattr(other, name) for name in names)
+
+
+def _check_one_size(flags: dict[str, Any]) -> None:
+    sizes = [name for name in _SIZE_FLAGS if flags[name] is not None]
     if len(sizes) > 1:
         size_flags = " and ".join(f"--{name.replace('_', '-')}" for name in sizes[:2])
         raise ConfigurationError(f"{size_flags} both say how large a job is; leave one of them out")
-    plan = Plan(tuple(flags["hosts"] or [_DEFAULT_HOSTS]))
+
+
+def _apply_flags(plan: Plan, flags: dict[str, Any]) -> Plan:
     for name, (field, unit) in _FIELDS_OF_LIMITS.items():
         if flags[name] is not None:
             plan = plan.with_value(field, read_limits({name: flags[name]})[name] / unit)
     if flags["job_minutes"] is not None:
         plan = plan.with_value("job_gflop", _minutes_to_gflop(flags["job_minutes"]))
-    for name in ("jobs", "job_gflop", "days", "redundancy"):
+    for name in ("jobs", "job_gflop", "days", "redundancy", "max_backups"):
         if flags[name] is not None:
             plan = plan.with_value(name, flags[name])  # text, which the plan parses
     for text in flags["policy"]:
@@ -150,10 +174,10 @@ def _simulate_all(
 ) -> list[Summary]:
     """Simulate each plan with each seed, in parallel; return one summary per plan.
 
-    With *record_hosts*, the first run of each plan also records every host's activity.
+    With *record_hosts*, each run also records the activity of some hosts.
     """
     tasks = [
-        partial(simulate, plan, seed, record_hosts=record_hosts and seed == seeds[0])
+        partial(simulate, plan, seed, record_hosts=record_hosts)
         for _, plan in variants
         for seed in seeds
     ]

@@ -12,7 +12,7 @@ from statistics import median
 from typing import Any
 
 from pyboinc_simulator.plan.metrics import Summary
-from pyboinc_simulator.plan.plan import Plan, days_text
+from pyboinc_simulator.plan.plan import Plan, count_text, days_text
 from pyboinc_simulator.plan.report import format_percent
 from pyboinc_simulator.plan.this_computer import describe_time_alone
 
@@ -34,8 +34,10 @@ def print_results(
 def _print_summary(summary: Summary, plan: Plan) -> None:
     mean = summary.mean
     in_time = sum(map(math.isfinite, summary.values("days")))
-    runs = f"{in_time} of {len(summary.runs)} runs within {plan.days:g} days"
+    runs = f"{in_time} of {count_text(len(summary.runs), 'run')} within {days_text(plan.days)}"
     echo(f"finished    {_percentiles_text(summary, 'days')}  ({runs})")
+    if summary.measured_days is not None:
+        echo(f"measured    {_measured_text(summary, summary.measured_days)}")
     echo(f"at best     {_bound_text(summary)}")
     echo(f"last 10 %   {_percentiles_text(summary, 'tail_days')}")
     echo(f"throughput  {_rate_text(mean('jobs_per_day'))} jobs a day")
@@ -59,8 +61,17 @@ def _print_summary(summary: Summary, plan: Plan) -> None:
         echo(f"data server busy for {format_percent(mean('data_load'))} of the time")
     middle, hosts = summary.percentile("days", 50), summary.runs[0].hosts
     days = days_text(middle) if math.isfinite(middle) else f"more than {days_text(plan.days)}"
-    volunteers = "volunteer" if hosts == 1 else "volunteers"
-    echo(f"\n{days} on {hosts:,} {volunteers}; {_local_time_text(plan)}")
+    echo(f"\n{days} on {count_text(hosts, 'volunteer')}; {_local_time_text(plan)}")
+
+
+def _measured_text(summary: Summary, days: float) -> str:
+    references = {"the plan's median": "days", "the lower bound": "least_days"}
+    ratios = [
+        f"{days / reference:,.2f} times {label}"
+        for label, name in references.items()
+        if math.isfinite(reference := summary.percentile(name, 50))
+    ]
+    return ", ".join([f"{days_text(days)} in the real run", *ratios])
 
 
 def _bound_text(summary: Summary) -> str:
@@ -73,7 +84,7 @@ def _bound_text(summary: Summary) -> str:
 
 
 def _local_time_text(*plans: Plan) -> str:
-    return describe_time_alone(*[(plan.jobs * plan.job_gflop, plan.job_gflop) for plan in plans])
+    return describe_time_alone(*[plan.work_gflop for plan in plans])
 
 
 def _waste_text(summary: Summary) -> str:
@@ -125,6 +136,8 @@ def _print_comparison(summaries: Sequence[Summary], plans: Sequence[Plan]) -> No
             f"{mean('failed'):>7.1f} {mean('unfinished'):>7.1f}"
         )
     echo(f"\n{', '.join(percentiles)}: the time until all is finished; the others are means")
+    for measured in {summary.measured_days for summary in summaries if summary.measured_days}:
+        echo(f"the real run: {days_text(measured)}")
     echo(f"the same jobs: {_local_time_text(*plans)}")
 
 
@@ -139,6 +152,7 @@ def as_data(summary: Summary) -> dict[str, Any]:
         "values": dict(summary.sweep_values),
         "hosts": summary.runs[0].hosts,
         "days": days,
+        "measured_days": summary.measured_days,
         "waste": summary.mean_waste(),
         "runs": runs,
     }

@@ -18,7 +18,7 @@ table{border-collapse:collapse;font-size:.9rem;font-variant-numeric:tabular-nums
 th,td{padding:.3rem .6rem;text-align:right;border-bottom:1px solid #e3e6ea}
 th{color:#555;font-weight:600}th:first-child,td:first-child{text-align:left}
 .wide{overflow-x:auto}
-.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(150px,1fr));gap:.7rem;
+.tiles{display:grid;grid-template-columns:repeat(auto-fit,minmax(190px,1fr));gap:.7rem;
 margin:1rem 0}
 .tile{border:1px solid #e3e6ea;border-radius:8px;padding:.6rem .8rem}
 .tile b{display:block;font-size:1.35rem}.tile span{color:#666;font-size:.85rem}

@@ -7,13 +7,14 @@ go into ``<title>`` elements, which browsers show as tooltips.
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from html import escape
 from itertools import pairwise
+from typing import NamedTuple
 
 from pyboinc_simulator.plan.metrics import HOST_ON, HostActivity
-from pyboinc_simulator.volunteers.availability import DAY
+from pyboinc_simulator.volunteers.availability import DAY, HOUR
 
 # Okabe and Ito's colour-blind-safe palette.
 BLUE, ORANGE, GREEN, RED = "#0072b2", "#e69f00", "#009e73", "#d55e00"
@@ -40,6 +41,26 @@ class Series:
     name: str
     points: Sequence[Point]
     colour: str = BLUE
+
+
+class TimeUnit(NamedTuple):
+    """The unit of a time axis."""
+
+    name: str
+    seconds: float
+
+    @classmethod
+    def for_span(cls, seconds: float) -> TimeUnit:
+        """Return the largest unit that fits at least twice into *seconds*."""
+        units = cls("day", DAY), cls("hour", HOUR), cls("minute", 60.0)
+        return next((unit for unit in units if seconds >= 2 * unit.seconds), cls("second", 1.0))
+
+    @property
+    def label(self) -> str:
+        return f"{self.name}s"
+
+    def from_days(self, days: float) -> float:
+        return days * DAY / self.seconds
 
 
 def choose_ticks(low: float, high: float, wanted_count: int = 6) -> list[float]:
@@ -225,7 +246,7 @@ def draw_cdf(
             f'<line x1="{x}" y1="{top}" x2="{x}" y2="{bottom}" stroke="{RED}" '
             'stroke-dasharray="4 3"/>'
         )
-        parts.append(_text(x - 4, top + _LINE_HEIGHT * (row + 1.5), label, "end"))
+        parts.append(_text(x - 4, bottom - _LINE_HEIGHT * (row + 0.5), label, "end"))
     return axes.svg(*parts, title=title)
 
 
@@ -237,7 +258,11 @@ def _dot(axes: _Axes, point: Point, colour: str, title: str, radius: float = 3) 
     )
 
 
-def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -> str:
+def draw_bars(
+    values: Sequence[tuple[str, float]],
+    title: str,
+    format_value: Callable[[float], str] = format_number,
+) -> str:
     """Draw a labelled horizontal bar for each ``(name, value)`` pair."""
     left, right_margin, row_height = 200, 150, 26
     height = row_height * max(len(values), 1) + 12
@@ -251,7 +276,7 @@ def draw_bars(values: Sequence[tuple[str, float]], title: str, unit: str = "") -
             f'<rect x="{left}" y="{y}" width="{max(width, 1)}" height="{row_height - 7}" '
             f'fill="{COLOURS[row % len(COLOURS)]}" fill-opacity="0.85"/>'
         )
-        parts.append(_text(left + width + 8, y + 15, format_number(value) + unit, "start", "label"))
+        parts.append(_text(left + width + 8, y + 15, format_value(value), "start", "label"))
     return _svg(height, title, *parts)
 
 
@@ -275,14 +300,15 @@ def draw_timeline(
     """Draw a row per host up to *end* seconds, showing its uptime with its jobs on top."""
     row_height = 18
     height = row_height * max(len(rows), 1) + _TOP + _BOTTOM
-    axes = _Axes((0.0, end / DAY), (0.0, 1.0), ("days", ""), height)
+    unit = TimeUnit.for_span(end)
+    axes = _Axes((0.0, end / unit.seconds), (0.0, 1.0), (unit.label, ""), height)
     parts = []
     for row, (name, activities) in enumerate(rows.items()):
         y = _TOP + row * row_height
         parts.append(_text(_Y_LABEL_X, y + 12, name, "end"))
         for activity in activities:
-            x = axes.x(activity.start / DAY)
-            width = max(round(axes.x(min(activity.end, end) / DAY) - x, 1), 0.4)
+            x = axes.x(activity.start / unit.seconds)
+            width = max(round(axes.x(min(activity.end, end) / unit.seconds) - x, 1), 0.4)
             padding = 1 if activity.kind == HOST_ON else 4  # a job's bar lies within the uptime's
             top, bar_height = y + padding, row_height - 2 * padding - 1
             parts.append(

@@ -149,6 +149,8 @@ class Summary:
 
     runs: tuple[Run, ...]
     sweep_values: SweepValues = ()
+    measured_days: float | None = None
+    """How long the real run took, if the plan has its jobs and hosts."""
 
     @property
     def name(self) -> str:
@@ -164,6 +166,12 @@ class Summary:
         There is no interpolation, so with fewer than 100 runs the 99th is the maximum.
         """
         return self.values(name)[_rank(percent, len(self.runs)) - 1]
+
+    @property
+    def median_run(self) -> Run:
+        """The run whose duration is the median."""
+        ordered = sorted(self.runs, key=lambda run: run.metrics["days"])
+        return ordered[_rank(50, len(ordered)) - 1]
 
     def percentiles(self, name: str) -> dict[str, float]:
         """Return the median, 90th and 99th percentile of a duration, keyed by label.

@@ -19,13 +19,14 @@ import numpy as np
 from pyboinc.backends.pace import span_text
 from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
+from pyboinc.printed import pluralize
 from pyboinc.typed.quantities import BYTES, COUNT, DAYS, OPERATIONS, Units, parse_number
 from pyboinc.typed.spelling import suggest_name
 from pyboinc_simulator.plan.metrics import SweepValues
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import DAY
 from pyboinc_simulator.volunteers.hosts_flag import read_hosts, with_preset_name
-from pyboinc_simulator.volunteers.population import GIGA, Population
+from pyboinc_simulator.volunteers.population import GIGA, HostGroup, Population
 from pyboinc_simulator.world.policies import JobTemplate, Policies
 from pyboinc_simulator.world.schedulers import PYBOINC_POLICIES, SCHEDULERS, STOCK_POLICIES
 
@@ -67,7 +68,8 @@ class Plan:
     * ``delay_bound_days`` and ``max_errors``: each job's deadline and error limit;
     * ``policies``: the name and value of each policy that differs from its default;
     * ``scheduler``: the kind of project (``world/schedulers.py``); see :attr:`scheduler_name`;
-    * ``job_sizes``: the sizes of the jobs as multiples of ``job_gflop``; a run draws from them.
+    * ``job_sizes``: the sizes of the jobs as multiples of ``job_gflop``; a run draws from them;
+    * ``host_groups``: the hosts of a recorded run, which count if ``hosts`` is empty.
     """
 
     hosts: tuple[str, ...]
@@ -83,6 +85,7 @@ class Plan:
     policies: tuple[tuple[str, float], ...] = ()
     scheduler: str | None = None
     job_sizes: tuple[float, ...] = dataclasses.field(default=(1.0,), repr=False)
+    host_groups: tuple[HostGroup, ...] = dataclasses.field(default=(), repr=False)
 
     def __post_init__(self) -> None:
         if self.scheduler not in (None, *SCHEDULERS):
@@ -127,6 +130,15 @@ class Plan:
         is_stock = not STOCK_POLICIES.isdisjoint(dict(self.policies))
         return self.scheduler or ("stock" if is_stock else "served")
 
+    @property
+    def has_recorded_hosts(self) -> bool:
+        return bool(self.host_groups) and not self.hosts
+
+    @property
+    def work_gflop(self) -> tuple[float, float]:
+        """The size of all jobs together, and of the largest."""
+        return self.jobs * self.job_gflop, max(self.job_sizes) * self.job_gflop
+
     def server_policies(self) -> Policies:
         return SCHEDULERS[self.scheduler_name].policies.with_values(**dict(self.policies))
 
@@ -165,7 +177,9 @@ class Plan:
         return plan
 
     def draw_population(self, seed: int) -> Population:
-        return Population(read_hosts(self.hosts), seed)
+        return Population(
+            self.host_groups if self.has_recorded_hosts else read_hosts(self.hosts), seed
+        )
 
 
 def _parse_value(name: str, text: str | float, units: Units, whole: bool) -> float:
@@ -203,12 +217,17 @@ def check_hosts(plan: Plan, population: Population) -> str | None:
             "smaller jobs, a longer delay bound or other hosts"
         )
     unable = population.size - able_hosts
-    if unable < _NEGLIGIBLE_SHARE * population.size:
+    if unable < _NEGLIGIBLE_SHARE * population.size or plan.has_recorded_hosts:
         return None
     return (
         f"{unable} of {population.size} hosts cannot do {job} and before leaving, even if they are "
         "always on"
     )
+
+
+def count_text(count: int, noun: str) -> str:
+    """Format a count, as in "1 job" or "10,000 jobs"."""
+    return pluralize(count, noun).replace(str(count), f"{count:,}")
 
 
 def days_text(days: float) -> str:
@@ -227,16 +246,18 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
     *host_counts* holds the number of hosts in each plan of the sweep.
     """
     low, high = min(host_counts), max(host_counts)
-    hosts = f"{low:,}" if low == high else f"{low:,} to {high:,}"
-    names = " + ".join(map(with_preset_name, plan.hosts))
+    hosts = count_text(low, "host") if low == high else f"{low:,} to {high:,} hosts"
+    names = " + ".join(map(with_preset_name, plan.hosts)) or "as recorded"
     kinds = "" if "hosts" in swept_names else f" ({names})"
-    jobs = "jobs" if "jobs" in swept_names else f"{plan.jobs:,} jobs"
+    jobs = "jobs" if "jobs" in swept_names else count_text(plan.jobs, "job")
     size = "" if "job_gflop" in swept_names else f" of {plan.job_gflop:,.15g} GFLOP"
-    description = f"{jobs}{size} on {hosts} hosts{kinds}"
+    if size and len(set(plan.job_sizes)) > 1:
+        size += " (mean)"
+    description = f"{jobs}{size} on {hosts}{kinds}"
     if "quorum" not in swept_names:
         description += f", quorum {plan.quorum}"
     if "delay_bound_days" not in swept_names:
-        description += f", delay bound {plan.delay_bound_days:g} days"
+        description += f", delay bound {days_text(plan.delay_bound_days)}"
     if "scheduler" not in swept_names:
         description += f", {SCHEDULERS[plan.scheduler_name].description}"
     return description

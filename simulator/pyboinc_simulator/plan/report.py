@@ -6,14 +6,14 @@ A *plan* is one simulated configuration, run with several seeds; a *sweep* compa
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from html import escape
 
 import numpy as np
 
 from pyboinc_simulator.html_page import render_page
 from pyboinc_simulator.plan import charts
-from pyboinc_simulator.plan.charts import Series
+from pyboinc_simulator.plan.charts import Series, TimeUnit
 from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     METRICS,
@@ -22,7 +22,8 @@ from pyboinc_simulator.plan.metrics import (
     Summary,
     percentile_name,
 )
-from pyboinc_simulator.plan.plan import days_text
+from pyboinc_simulator.plan.plan import Plan, days_text
+from pyboinc_simulator.plan.this_computer import days_alone
 from pyboinc_simulator.volunteers.availability import DAY
 
 THROUGHPUT_INTERVALS = 60
@@ -39,22 +40,24 @@ _TASK_COLOURS = {
 }
 
 
-def render_report(title: str, command: str, summaries: Sequence[Summary]) -> str:
-    """Return the HTML report on one plan, or on all plans of a sweep.
+def render_report(
+    title: str, command: str, summaries: Sequence[Summary], plans: Sequence[Plan]
+) -> str:
+    """Return the HTML report on the *summaries* of one plan, or of all *plans* of a sweep.
 
     *command* is the command line that reproduces the report.
     """
     body = []
     if len(summaries) == 1:
-        body.append(_plan_section(summaries[0]))
+        body.append(_plan_section(summaries[0], plans[0]))
     else:
         body.append(f"<h2>Trade-off</h2>{_sweep_table(summaries)}")
         body.append(_trade_off_chart(summaries, "results_per_job", "instances sent per job"))
         body.append(_trade_off_chart(summaries, "wrong", "wrong outputs accepted"))
-        for number, summary in enumerate(summaries, 1):
+        for number, (summary, plan) in enumerate(zip(summaries, plans, strict=True), 1):
             start_tag = "<details open>" if number == 1 else "<details>"
             heading = f"<summary>{number}. {escape(summary.name)}</summary>"
-            body.append(f"{start_tag}{heading}{_plan_section(summary)}</details>")
+            body.append(f"{start_tag}{heading}{_plan_section(summary, plan)}</details>")
     body.append(_glossary())
     return render_page(title, command, body)
 
@@ -63,22 +66,24 @@ def format_percent(value: float) -> str:
     return f"{100 * value:.3g} %"
 
 
-def _plan_section(summary: Summary) -> str:
-    first = summary.runs[0]
-    waste = [(cause, 100 * share) for cause, share in summary.mean_waste().items()]
+def _plan_section(summary: Summary, plan: Plan) -> str:
+    shown = summary.median_run
+    name = f"Seed {shown.seed}{', the median run' if len(summary.runs) > 1 else ''}"
+    waste = list(summary.mean_waste().items())
     parts = [
         _headline_metrics(summary),
-        "<h2>Throughput</h2><p>Jobs done per day; the first seed in blue, others grey.</p>",
+        _comparison_section(summary, plan),
+        f"<h2>Throughput</h2><p>{name}, in blue; other seeds in grey.</p>",
         _throughput_chart(summary),
-        f"<h2>Jobs by state</h2><p>Seed {first.seed}.</p>",
-        _job_states_chart(first),
+        f"<h2>Jobs by state</h2><p>{name}.</p>",
+        _job_states_chart(shown),
         "<h2>Time to finish</h2>",
         _finish_chart(summary),
         "<h2>Wasted computing</h2><p>Share of all computing, mean over the seeds.</p>",
-        charts.draw_bars(waste, "wasted computing by cause", " %"),
+        charts.draw_bars(waste, "wasted computing by cause", format_percent),
     ]
-    if first.host_activities:
-        parts.append(_hosts_section(first))
+    if shown.host_activities:
+        parts.append(_hosts_section(shown, name))
     parts += ["<h2>Each seed</h2>", _seeds_table(summary)]
     return "".join(parts)
 
@@ -88,9 +93,11 @@ def _headline_metrics(summary: Summary) -> str:
     finish_days = summary.percentiles("days")
     headlines = [
         *((days_text(days), f"to finish: {name}") for name, days in finish_days.items()),
+        (days_text(summary.percentile("least_days", 50)), "at best: the lower bound (median)"),
         (days_text(summary.percentile("tail_days", 50)), "for the last 10 % of the jobs (median)"),
         (charts.format_number(summary.mean("jobs_per_day")), "jobs done a day"),
         (results_per_job, "instances sent per job done"),
+        (charts.format_number(round(summary.mean("backups"))), "backup instances"),
         (format_percent(summary.mean("wasted")), "of the computing wasted"),
         (f"{summary.mean('wrong'):.3g}", "wrong outputs accepted"),
         (f"{summary.mean('failed'):.3g}", "jobs failed"),
@@ -103,36 +110,65 @@ def _headline_metrics(summary: Summary) -> str:
     return f'<div class="tiles">{tiles}</div>'
 
 
+def _comparison_section(summary: Summary, plan: Plan) -> str:
+    times = {
+        "lower bound": summary.percentile("least_days", 50),
+        "this plan (median)": summary.percentile("days", 50),
+        "measured": summary.measured_days or math.inf,
+        "this computer alone": days_alone(*plan.work_gflop),
+    }
+    times = {name: days for name, days in times.items() if math.isfinite(days)}
+    bars = charts.draw_bars(list(times.items()), "time to finish, compared", days_text)
+    return (
+        "<h2>Compared with this computer</h2><p>The lower bound is the time that these hosts need "
+        f"if none fails and no core idles.</p>{bars}"
+    )
+
+
+def _unit_of(run: Run) -> TimeUnit:
+    return TimeUnit.for_span(run.samples[-1].time)
+
+
+def _unit_for_days(days: Iterable[float]) -> TimeUnit:
+    return TimeUnit.for_span(max(filter(math.isfinite, days), default=0.0) * DAY)
+
+
 def _throughput_chart(summary: Summary) -> str:
+    """Draw the seeds until twice the median run's end, so that an outlier does not squeeze it."""
+    shown = summary.median_run
+    unit = _unit_of(shown)
+    end = 2 * shown.samples[-1].time / unit.seconds
+    others = [run for run in summary.runs[:MAX_THROUGHPUT_LINES] if run is not shown]
     series = []
-    for run in reversed(summary.runs[:MAX_THROUGHPUT_LINES]):  # the first seed is drawn on top
-        colour = charts.BLUE if run is summary.runs[0] else _OTHER_SEEDS_COLOUR
-        series.append(Series(f"seed {run.seed}", _jobs_per_day(run), colour))
-    return charts.draw_lines(series, ("days", "jobs done per day"), "throughput")
+    for run in (*others, shown):  # the last is drawn on top
+        colour = charts.BLUE if run is shown else _OTHER_SEEDS_COLOUR
+        series.append(Series(f"seed {run.seed}", _throughput(run, unit, end), colour))
+    return charts.draw_lines(series, (unit.label, f"jobs done per {unit.name}"), "throughput")
 
 
-def _jobs_per_day(run: Run) -> list[tuple[float, float]]:
-    """Return the run's throughput as ``(day, jobs per day)``, interpolated from its samples."""
-    times = [sample.time / DAY for sample in run.samples]
+def _throughput(run: Run, unit: TimeUnit, end: float) -> list[tuple[float, float]]:
+    """Return ``(time, jobs per unit)`` until *end*, interpolated from the run's samples."""
+    times = [sample.time / unit.seconds for sample in run.samples]
     done = [float(sample.done) for sample in run.samples]
-    total_days = times[-1] or 1.0
-    interval_days = total_days / THROUGHPUT_INTERVALS
-    boundaries = total_days * np.arange(THROUGHPUT_INTERVALS + 1) / THROUGHPUT_INTERVALS
+    total = min(times[-1], end) or 1.0
+    interval = total / THROUGHPUT_INTERVALS
+    boundaries = total * np.arange(THROUGHPUT_INTERVALS + 1) / THROUGHPUT_INTERVALS
     middles = (boundaries[:-1] + boundaries[1:]) / 2
-    rates = np.diff(np.interp(boundaries, times, done)) / interval_days
+    rates = np.diff(np.interp(boundaries, times, done)) / interval
     return list(zip(middles.tolist(), rates.tolist(), strict=True))
 
 
 def _job_states_chart(run: Run) -> str:
-    samples = [(sample.time / DAY, sample) for sample in run.samples]
-    unsent = [(day, jobs.unsent) for day, jobs in samples]
+    unit = _unit_of(run)
+    samples = [(sample.time / unit.seconds, sample) for sample in run.samples]
+    unsent = [(time, jobs.unsent) for time, jobs in samples]
     series = [
-        Series("done", [(day, jobs.done) for day, jobs in samples], charts.GREEN),
-        Series("failed", [(day, jobs.failed) for day, jobs in samples], charts.RED),
-        Series("in progress", [(day, jobs.running) for day, jobs in samples], charts.SKY),
+        Series("done", [(time, jobs.done) for time, jobs in samples], charts.GREEN),
+        Series("failed", [(time, jobs.failed) for time, jobs in samples], charts.RED),
+        Series("in progress", [(time, jobs.running) for time, jobs in samples], charts.SKY),
         Series("nothing sent yet", unsent, charts.LIGHT_GREY),
     ]
-    return charts.draw_stacked_areas(series, ("days", "jobs"), "jobs by state")
+    return charts.draw_stacked_areas(series, (unit.label, "jobs"), "jobs by state")
 
 
 def _finish_chart(summary: Summary) -> str:
@@ -140,13 +176,14 @@ def _finish_chart(summary: Summary) -> str:
     text = f"<p>{len(finished)} of {len(summary.runs)} seeds finished in time.</p>"
     if len(finished) < 2:  # a single value is not worth a chart
         return text
-    marks = list(summary.percentiles("days").items())
-    return text + charts.draw_cdf(
-        summary.values("days"), marks, ("days", "share of seeds finished"), "time to finish"
-    )
+    unit = _unit_for_days(finished)
+    marks = [(name, unit.from_days(days)) for name, days in summary.percentiles("days").items()]
+    times = list(map(unit.from_days, summary.values("days")))
+    labels = unit.label, "share of seeds finished"
+    return text + charts.draw_cdf(times, marks, labels, "time to finish")
 
 
-def _hosts_section(run: Run) -> str:
+def _hosts_section(run: Run, name: str) -> str:
     colour_key = ", ".join(
         f'<span style="color:{colour}">&#9632;</span> {escape(ending)}'
         for ending, colour in _TASK_COLOURS.items()
@@ -156,7 +193,7 @@ def _hosts_section(run: Run) -> str:
     colours = {HOST_ON: charts.LIGHT_GREY, **_TASK_COLOURS}
     return (
         "<h2>Some hosts</h2><p>Light: the host is on. Coloured: an instance from being sent to "
-        f"being reported ({colour_key}). Seed {run.seed}.</p>"
+        f"being reported ({colour_key}). {name}.</p>"
     ) + charts.draw_timeline(rows, colours, end, "some hosts")
 
 
@@ -164,18 +201,26 @@ def _hosts_section(run: Run) -> str:
 _SWEEP_HEADINGS = {
     "jobs_per_day": "jobs/day",
     "results_per_job": "sent/job",
+    "backups": "backups",
     "wasted": "wasted",
     "wrong": "wrong",
     "failed": "failed",
     "unfinished": "left",
     "missed": "missed",
 }
-_SEED_HEADINGS = {"days": "days", "tail_days": "tail", **_SWEEP_HEADINGS}
+_SEED_HEADINGS = {
+    "days": "time",
+    "least_days": "at best",
+    "tail_days": "last 10 %",
+    **_SWEEP_HEADINGS,
+}
 
 
 def _format_metric(name: str, value: float) -> str:
     if name == "wasted":
         return format_percent(value)
+    if name.endswith("days") and math.isfinite(value):
+        return days_text(value)
     return charts.format_number(value) if math.isfinite(value) else "-"
 
 
@@ -203,17 +248,17 @@ def _sweep_table(summaries: Sequence[Summary]) -> str:
         days = [_format_metric("days", value) for value in summary.percentiles("days").values()]
         means = [_format_metric(name, summary.mean(name)) for name in _SWEEP_HEADINGS]
         rows.append([f"{number}. {summary.name}", *days, *means])
-    days_headings = [f"days, {percentile}" for percentile in summaries[0].percentiles("days")]
-    return _table(["", *days_headings, *_SWEEP_HEADINGS.values()], rows)
+    return _table(["", *summaries[0].percentiles("days"), *_SWEEP_HEADINGS.values()], rows)
 
 
 def _trade_off_chart(summaries: Sequence[Summary], metric: str, label: str) -> str:
+    unit = _unit_for_days(summary.percentile("days", 90) for summary in summaries)
     points = [
-        (summary.name, (summary.percentile("days", 90), summary.mean(metric)))
+        (summary.name, (unit.from_days(summary.percentile("days", 90)), summary.mean(metric)))
         for summary in summaries
     ]
-    days_label = f"days to finish, {percentile_name(90, len(summaries[0].runs))}"
-    return charts.draw_scatter(points, (days_label, label), title=label)
+    time_label = f"{unit.label} to finish, {percentile_name(90, len(summaries[0].runs))}"
+    return charts.draw_scatter(points, (time_label, label), title=label)
 
 
 def _glossary() -> str:

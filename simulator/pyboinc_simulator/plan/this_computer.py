@@ -28,12 +28,14 @@ def describe_time_alone(*batches: tuple[float, float]) -> str:
 
     Each batch is a pair: the total size of its jobs and the size of the largest, in GFLOP.
     """
-    days = [
-        max(total / count_cores(), largest) / measure_gflops() / DAY for total, largest in batches
-    ]
+    days = [days_alone(*batch) for batch in batches]
     shortest, longest = days_text(min(days)), days_text(max(days))
     times = shortest if shortest == longest else f"{shortest} to {longest}"
     return f"{times} on this computer's {pluralize(count_cores(), 'core')}"
+
+
+def days_alone(total_gflop: float, largest_gflop: float) -> float:
+    return max(total_gflop / count_cores(), largest_gflop) / measure_gflops() / DAY
 
 
 @cache

@@ -1,0 +1,82 @@
+"""``pyboinc simulate --like DIR``: makes a plan from the run in a job directory."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from statistics import median
+from typing import NamedTuple
+
+from pyboinc_simulator.plan.plan import Plan, days_text
+from pyboinc_simulator.plan.recorded_run import RecordedRun
+from pyboinc_simulator.plan.this_computer import measure_gflops
+from pyboinc_simulator.volunteers.availability import DAY
+
+from pyboinc.cli.options import echo
+from pyboinc.cli.stored_batch import StoredBatch, open_to_read
+from pyboinc.config.limits import Limits
+from pyboinc.errors import ConfigurationError
+from pyboinc.jobdir import OUTPUT
+from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
+from pyboinc.printed import pluralize
+
+_MAX_JOBS_READ = 10_000
+"""Each job takes a query, so a larger batch is sampled."""
+
+
+class LikePlan(NamedTuple):
+    """A plan, and how long the run took if the plan has all of its jobs and its hosts."""
+
+    plan: Plan
+    measured_days: float | None
+
+
+def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> LikePlan:
+    """Give *plan* the jobs and limits of the run in *path*, and with *takes_hosts* its hosts."""
+    with open_to_read(path) as batch:
+        called = batch.journal.program.jobs()
+        finished = _finished_jobs(batch)
+        sample = finished[:: 1 + len(finished) // _MAX_JOBS_READ]
+        jobs = [batch.backend.describe(batch.job_name(job)) for job in sample]
+        cores = batch.backend.host_cores(since=0.0) if jobs else {}
+        is_remote = any(attempt.host in cores for attempts in jobs for attempt in attempts)
+        run = RecordedRun(jobs, is_remote)
+        if not run.job_seconds:
+            raise ConfigurationError(
+                f"--like {path}: no time of a finished job is recorded; run the program until "
+                "some jobs are done, or use --job-minutes instead"
+            )
+        limits = Limits(**batch.record.limits)
+        scheduler = "project" if batch.record.backend == "boinc" else None
+        is_pool = EXECUTOR_ORIGIN in batch.record.origins
+    plan = replace(
+        run.with_job_sizes(plan, measure_gflops()),
+        jobs=len(called),
+        quorum=limits.quorum,
+        max_errors=limits.max_errors,
+        delay_bound_days=limits.delay_bound / DAY,
+        scheduler=scheduler,
+    )
+    echo(f"pyboinc: note: {_describe_times(run, len(called), is_remote)}", err=True)
+    if is_pool and not is_remote:
+        echo("pyboinc: note: on remote hosts, a pool groups its calls into other jobs", err=True)
+    if not (takes_hosts and is_remote):
+        return LikePlan(plan, None)
+    plan = replace(plan, hosts=(), host_groups=run.host_groups(cores, measure_gflops()))
+    return LikePlan(plan, run.days if len(sample) == len(called) else None)
+
+
+def _finished_jobs(batch: StoredBatch) -> list[int]:
+    """Return the jobs of the program's calls that have an output."""
+    jobs = {outcome.sequence for outcome in batch.directory.outcomes() if outcome.kind == OUTPUT}
+    return sorted(job for job in jobs if batch.call_of(job) is not None)
+
+
+def _describe_times(run: RecordedRun, job_count: int, is_remote: bool) -> str:
+    times = run.job_seconds
+    shortest, middle, longest = (days_text(pick(times) / DAY) for pick in (min, median, max))
+    text = (
+        f"{len(times):,} of {pluralize(job_count, 'job')} timed: median {middle}, "
+        f"from {shortest} to {longest}"
+    )
+    return f"{text}; a typical host of the run counts as this computer" if is_remote else text

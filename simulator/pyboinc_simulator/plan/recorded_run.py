@@ -1,0 +1,96 @@
+"""Derives a plan's jobs and hosts from the attempts that a real run has recorded.
+
+Only times are recorded, no speeds.  A host's *slowness* is how long its jobs took, relative to all
+jobs of the run; a job's size is its time divided by the slowness of its host.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from math import inf
+from statistics import fmean, geometric_mean
+
+from pyboinc.backends.attempts import CLIENT_ERROR, SUCCESS, VALIDATE_ERROR, Attempt
+from pyboinc.faults.distributions import constant
+from pyboinc_simulator.plan.plan import Plan
+from pyboinc_simulator.volunteers.availability import DAY
+from pyboinc_simulator.volunteers.population import HostGroup
+
+_MIN_JOBS_FOR_SPEED = 3
+"""With fewer jobs, a slow host can't be told from long jobs."""
+
+_REPORT_SECONDS = 60.0
+"""How long a client may take to start a job and to report it."""
+
+_ERRORS = (CLIENT_ERROR, VALIDATE_ERROR)
+
+
+def _is_timed(attempt: Attempt) -> bool:
+    return attempt.outcome == SUCCESS and attempt.elapsed > 0
+
+
+class RecordedRun:
+    """The attempts at each of the *jobs*; with *is_remote*, the hosts' speeds may differ."""
+
+    def __init__(self, jobs: Sequence[Sequence[Attempt]], is_remote: bool) -> None:
+        self._attempts_by_host: dict[str, list[Attempt]] = defaultdict(list)
+        for attempts in jobs:
+            for attempt in attempts:
+                self._attempts_by_host[attempt.host].append(attempt)
+        timed = [found for attempts in jobs if (found := list(filter(_is_timed, attempts)))]
+        self._slowness = dict.fromkeys(self._attempts_by_host, 1.0)
+        if is_remote and timed:
+            typical = geometric_mean(attempt.elapsed for found in timed for attempt in found)
+            for host, attempts in self._attempts_by_host.items():
+                times = [attempt.elapsed for attempt in attempts if _is_timed(attempt)]
+                if len(times) >= _MIN_JOBS_FOR_SPEED:
+                    self._slowness[host] = geometric_mean(times) / typical
+        self.job_seconds = [
+            fmean(attempt.elapsed / self._slowness[attempt.host] for attempt in found)
+            for found in timed
+        ]
+        """The time of each finished job on a typical core of the run."""
+        self.start = min((attempt.sent for attempts in jobs for attempt in attempts), default=0.0)
+        self._end = max((attempt.received for found in timed for attempt in found), default=0.0)
+
+    @property
+    def days(self) -> float:
+        """The time from sending the first instance to receiving the last success."""
+        return (self._end - self.start) / DAY
+
+    def with_job_sizes(self, plan: Plan, gflops: float) -> Plan:
+        """Return *plan* with the sizes of these jobs, if a typical core does *gflops*."""
+        mean = fmean(self.job_seconds)
+        sizes = tuple(seconds / mean for seconds in self.job_seconds)
+        return replace(plan, job_gflop=float(f"{mean * gflops:.4g}"), job_sizes=sizes)
+
+    def host_groups(self, cores: Mapping[str, int], gflops: float) -> tuple[HostGroup, ...]:
+        """Return a group for each host.  It joins when it got its first instance."""
+        groups = []
+        for host, attempts in sorted(self._attempts_by_host.items()):
+            joins_at = min(attempt.sent for attempt in attempts)
+            errors = sum(attempt.outcome in _ERRORS for attempt in attempts)
+            reports = errors + sum(attempt.outcome == SUCCESS for attempt in attempts)
+            group = HostGroup(
+                count=1,
+                speed_gflops=constant(gflops / self._slowness[host]),
+                cores=constant(cores.get(host, 1)),
+                joining_days=constant((joins_at - self.start) / DAY),
+                lifetime_days=constant((self._leaves_at(host) - joins_at) / DAY),
+                error_rate=constant(errors / max(reports, 1)),
+            )
+            groups.append(group)
+        return tuple(groups)
+
+    def _leaves_at(self, host: str) -> float:
+        """Return when a host was last active, if it then sat on an instance; otherwise infinity."""
+        attempts = self._attempts_by_host[host]
+        reported = [attempt for attempt in attempts if attempt.outcome in (SUCCESS, *_ERRORS)]
+        last_report = max((attempt.received for attempt in reported), default=0.0)
+        held = [attempt for attempt in attempts if (attempt.received or inf) > last_report]
+        last_active = max(last_report, *(attempt.sent for attempt in attempts))
+        due = last_active + max(self.job_seconds) * self._slowness[host] + _REPORT_SECONDS
+        is_overdue = any(min(attempt.received or inf, self._end) > due for attempt in held)
+        return last_active + 1.0 if is_overdue else inf  # it stays to receive that instance

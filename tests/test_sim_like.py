@@ -1,0 +1,161 @@
+"""``pyboinc simulate --like``: a plan takes its jobs and hosts from a recorded run."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import sys
+from contextlib import closing
+from math import inf
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner, Result
+from pyboinc_simulator.plan.charts import TimeUnit
+from pyboinc_simulator.plan.metrics import Summary
+from pyboinc_simulator.plan.plan import Plan
+from pyboinc_simulator.plan.recorded_run import RecordedRun
+from pyboinc_simulator.plan.report import render_report
+from pyboinc_simulator.plan.simulation import simulate
+from pyboinc_simulator.volunteers.population import Population
+
+from pyboinc import cli
+from pyboinc.backends import WITHDRAWN, Attempt
+from pyboinc.backends.local.store import Store
+
+MASTER = """
+from pyboinc import pyboinc_call, pyboinc_master
+
+pyboinc_master(lambda: [pyboinc_call("app_slave.py", n) for n in range(8)], print)
+"""
+SLAVE = """
+from pyboinc import pyboinc_get_input, pyboinc_return_output
+
+pyboinc_return_output(pyboinc_get_input())
+"""
+
+
+def plan(*words: object) -> Result:
+    common = ["simulate", "--processes", "1", "--seeds", "1"]
+    return CliRunner().invoke(cli.main, [*common, *map(str, words)])
+
+
+def edit_database(path: Path, *statements: str) -> None:
+    with closing(Store(path / ".pyboinc" / "local" / "project.sqlite")) as store:
+        for statement in statements:
+            store.execute(statement)
+
+
+@pytest.fixture(scope="module")
+def local_run(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    """A run whose eight jobs are recorded to have taken 1 to 8 minutes."""
+    path = tmp_path_factory.mktemp("run")
+    (path / "app_master.py").write_text(MASTER)
+    (path / "app_slave.py").write_text(SLAVE)
+    subprocess.run([sys.executable, "app_master.py"], cwd=path, check=True, capture_output=True)
+    edit_database(path, "update result set elapsed = 60 * (1 + workunit % 8)")
+    return path
+
+
+@pytest.fixture
+def served_run(local_run: Path, tmp_path: Path) -> Path:
+    """The same jobs, recorded as four rounds of 10 minutes on one client with two cores."""
+    path = shutil.copytree(local_run, tmp_path / "served")
+    edit_database(
+        path,
+        "insert into host (id, cpus, last_rpc) values (1, 2, 1)",
+        "update result set host = 'boinc-1', elapsed = 600, sent_time = 1 + workunit % 4 * 600",
+        "update result set received_time = sent_time + 600",
+    )
+    return path
+
+
+def test_plan_has_the_jobs_of_a_local_run(local_run: Path) -> None:
+    result = plan("--like", local_run)
+    assert "8 of 8 jobs timed: median 4 min 30 s, from 1 min 0 s to 8 min 0 s" in result.stderr
+    assert result.stdout.startswith("8 jobs of ")
+    assert "(mean) on 200 hosts" in result.stdout
+    assert "measured" not in result.stdout
+
+
+def test_plan_for_recorded_hosts_shows_the_measured_time(served_run: Path) -> None:
+    output = plan("--like", served_run).stdout
+    assert "on 1 host (as recorded)" in output
+    assert "measured    40 min 0 s in the real run" in output
+    (point,) = json.loads(plan("--like", served_run, "--json").stdout)["points"]
+    assert point["runs"][0]["least_days"] == pytest.approx(point["measured_days"], rel=0.01)
+    assert "the real run: 40 min 0 s" in plan("--like", served_run, "--sweep", "jobs=8,9").stdout
+
+
+@pytest.mark.parametrize("flags", [("--hosts", 5), ("--jobs", 20)])
+def test_other_batch_is_not_compared_with_the_run(served_run: Path, flags: tuple[str, int]) -> None:
+    assert "measured" not in plan("--like", served_run, *flags).stdout
+
+
+def test_partial_run_plans_all_jobs(served_run: Path) -> None:
+    next((served_run / "old").glob("*.out")).unlink()
+    result = plan("--like", served_run)
+    assert "7 of 8 jobs timed" in result.stderr
+    assert result.stdout.startswith("8 jobs of ")
+    assert "measured" not in result.stdout
+
+
+def test_run_without_times_is_refused(served_run: Path, tmp_path: Path) -> None:
+    edit_database(served_run, "update result set elapsed = 0")
+    for path, message in (served_run, "no time of a finished job"), (tmp_path, "there is no batch"):
+        result = plan("--like", path)
+        assert (result.exit_code, result.stdout) == (2, "")
+        assert message in result.stderr
+
+
+def test_plan_beside_a_run_mentions_like(local_run: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(local_run)
+    assert "add --like ." in plan("--hosts", 2, "--days", 0.01).stderr
+    assert "--like" not in plan("--hosts", 2, "--jobs", 1).stderr
+
+
+def test_hosts_have_their_recorded_speed_and_presence() -> None:
+    def successes(host: str, start: float, seconds: float) -> list[list[Attempt]]:
+        times = [start + n * seconds for n in range(4)]
+        return [
+            [Attempt(0, host, "success", elapsed=seconds, sent=sent, received=sent + seconds)]
+            for sent in times
+        ]
+
+    jobs = successes("fast", 1_000, 100) + successes("slow", 1_050, 400)
+    jobs[0].append(Attempt(1, "gone", WITHDRAWN, sent=1_020, received=2_000))
+    jobs[-1].append(Attempt(1, "fast", WITHDRAWN, sent=2_600, received=2_650))  # a lost backup
+    run = RecordedRun(jobs, is_remote=True)
+    assert run.job_seconds == pytest.approx([200] * 8)
+    hosts = Population(run.host_groups({"fast": 4}, gflops=4), seed=1)
+    assert hosts.flops.tolist() == [8e9, 4e9, 2e9]
+    assert hosts.cores.tolist() == [4, 1, 1]
+    assert hosts.joins_at.tolist() == pytest.approx([0, 20, 50], abs=0.1)
+    assert hosts.leaves_at.tolist() == pytest.approx([inf, 21, inf], abs=0.1)
+
+
+def test_max_backups_limits_a_plans_backups() -> None:
+    def backups(*flags: object) -> float:
+        result = plan("--jobs", 20, "--hosts", 40, "--json", *flags)
+        return float(json.loads(result.stdout)["points"][0]["runs"][0]["backups"])
+
+    assert backups("--max-backups", 0) == 0 < backups()
+
+
+def test_title_counts_one_job_and_one_host() -> None:
+    assert plan("--jobs", 1, "--hosts", 1).stdout.startswith("1 job of 3,600 GFLOP on 1 host (")
+
+
+def test_report_shows_the_median_run() -> None:
+    batch = Plan(("20",), jobs=40, job_gflop=300)
+    runs = sorted((simulate(batch, seed) for seed in (1, 2, 3)), key=lambda r: r.metrics["days"])
+    page = render_report("title", "pyboinc", [Summary(tuple(runs))], [batch])
+    assert f"<h2>Jobs by state</h2><p>Seed {runs[1].seed}, the median run." in page
+    for text in "lower bound", "backup instances", "this computer alone", ">minutes<":
+        assert text in page
+
+
+def test_time_axis_suits_the_batch() -> None:
+    units = [TimeUnit.for_span(seconds).label for seconds in (0, 600, 36_000, 1e6)]
+    assert units == ["seconds", "minutes", "hours", "days"]
