@@ -4,11 +4,11 @@
 //
 //     cd /home/boincadm/projects/test
 //     php CLONE/ops/py_boinc.php --dry-run          # CLONE: PyBOINC's sources
-//     php CLONE/ops/py_boinc.php --apps dist
+//     php CLONE/ops/py_boinc.php
 //
-// It finds the project (BOINC_PROJECT_DIR, else this directory or one above it), hands all arguments
-// to `pyboinc setup`, and ends with its exit code.  The command `pyboinc` is the one that the
-// environment variable PYBOINC names, else the first in PATH.
+// It finds the project (BOINC_PROJECT_DIR, else this directory or one above it, else PYBOINC_DIR),
+// hands all arguments to `pyboinc setup`, and ends with its exit code.  The command `pyboinc` is the
+// one that the environment variable PYBOINC names, else the first in PATH.
 
 if (PHP_SAPI !== 'cli') {
     // Somebody may have copied it into html/ops: no visitor may change the project.
@@ -26,10 +26,15 @@ $project = $given ?: getcwd();
 while (!$given && !is_file("$project/config.xml") && dirname($project) !== $project) {
     $project = dirname($project);
 }
+$variable = 'BOINC_PROJECT_DIR';
+if (!$given && !is_file("$project/config.xml") && getenv('PYBOINC_DIR')) {
+    $variable = 'PYBOINC_DIR';
+    $project = $given = getenv($variable);
+}
 if (!is_file("$project/config.xml")) {
-    fail($given ? "BOINC_PROJECT_DIR is $given, and no config.xml is there"
+    fail($given ? "$variable is $given, and no config.xml is there"
         : 'no project here: neither ' . getcwd() . ' nor a directory above it has a config.xml; '
-        . 'go to the directory of your project, or name it in BOINC_PROJECT_DIR');
+        . 'go to the directory of your project, or name it in PYBOINC_DIR');
 }
 
 $command = getenv('PYBOINC');

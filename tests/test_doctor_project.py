@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import pwd
 import re
 import shutil
 import subprocess
@@ -80,9 +79,7 @@ def project(example: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, at_w
     monkeypatch.setattr(doctor_project, "CHECKS", checks)
     monkeypatch.setattr(doctor_work, "CHECKS", ())
     monkeypatch.setattr(doctor_web, "CHECKS", ())
-    # What this computer's users and cron are is not for a test to say.
-    me = pwd.getpwuid(os.geteuid())
-    monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", (me.pw_name,))
+    # What this computer's cron has is not for a test to say.
     run = subprocess.run
     monkeypatch.setattr(
         subprocess,
@@ -402,17 +399,23 @@ def test_a_user_who_does_not_belong(project: Path, monkeypatch: pytest.MonkeyPat
     assert end == "1 to mend."
 
 
-def test_a_web_server_that_does_not_belong(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """doctor --project: its user needs the project's group, too."""
-    other = next(entry for entry in pwd.getpwall() if entry.pw_uid != os.geteuid())
-    monkeypatch.setattr(doctor_permissions, "find_user", lambda number: User(number, frozenset()))
-    monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", (other.pw_name,))
-    (found,) = doctor_permissions.check_web_server(InspectedProject(project, "pyboinc"))
-    assert found.status is Status.FAULT
-    assert "usermod -a -G" in found.remedy
-    monkeypatch.setattr(doctor_permissions, "_WEB_SERVER_USERS", ())
-    (found,) = doctor_permissions.check_web_server(InspectedProject(project, "pyboinc"))
-    assert found.status is Status.NOTE
+def test_web_server_user_is_observed_from_the_scheduler_log(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """doctor --project: any user will do, unless it can read the private key."""
+
+    def statuses() -> list[Status]:
+        findings = doctor_permissions.check_web_server(InspectedProject(project, "pyboinc"))
+        return [finding.status for finding in findings]
+
+    assert statuses() == [Status.NOTE]
+    (project / f"log_{host()}/scheduler.log").touch()
+    assert statuses() == [Status.OK]
+    (project / "keys/pyboinc_server_key.pem").touch(0o600)
+    assert statuses() == [Status.OK, Status.FAULT]
+    web_server = User(4001, frozenset({os.getegid()}))
+    monkeypatch.setattr(doctor_permissions, "find_user", lambda number: web_server)
+    assert statuses() == [Status.OK]
 
 
 def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -70,6 +70,15 @@ def test_the_project_can_be_named(project: Path, pyboinc: Path, tmp_path: Path) 
     assert "no config.xml is there" in done.stderr
 
 
+def test_pyboinc_dir_names_the_project_outside_of_one(
+    project: Path, pyboinc: Path, tmp_path: Path
+) -> None:
+    command = pyboinc / "pyboinc"
+    assert php(cwd=tmp_path, PYBOINC_DIR=project, PYBOINC=command).stdout == f"setup|{project}|"
+    assert php(cwd=project, PYBOINC_DIR=tmp_path, PYBOINC=command).stdout == f"setup|{project}|"
+    assert "PYBOINC_DIR is" in php(cwd=tmp_path, PYBOINC_DIR=tmp_path, PYBOINC=command).stderr
+
+
 def test_it_says_what_is_missing(project: Path, pyboinc: Path, tmp_path: Path) -> None:
     """py_boinc.php: no project, no pyboinc, or no leave to start it: the next step in words."""
     done = php(cwd=tmp_path)
@@ -96,7 +105,7 @@ def test_it_prepares_a_project(project: Path, tmp_path: Path) -> None:
     assert done.returncode == 0, done.stderr
     assert "+++ b/config.xml" in done.stdout
     assert contents(project) == before
-    done = php("--yes", cwd=project, PYBOINC=command)
+    done = php("--yes", "--no-make-key", cwd=project, PYBOINC=command)
     assert done.returncode == 0, done.stderr
     assert os.access(project / "bin/pyboinc_assimilate", os.X_OK)
     assert php("--app", "a b", cwd=project, PYBOINC=command).returncode == 2

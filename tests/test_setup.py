@@ -33,7 +33,7 @@ from source import ROOT
 
 from pyboinc import disk
 from pyboinc.app.versions import AppVersion, version_xml, write_version
-from pyboinc.backends.boinc import scripts
+from pyboinc.backends.boinc import daemon_config, scripts
 from pyboinc.backends.boinc.app_versions import VersionId, VersionRow
 from pyboinc.backends.boinc.project import DatabaseLogin
 from pyboinc.backends.boinc.setup import registration
@@ -70,7 +70,8 @@ def key() -> str:
 
 
 def setup(project: Path, *flags: object) -> Result:
-    return verb("setup", project, "--yes", *flags)
+    """Run setup without a key on the server, which test_setup_server_key.py covers."""
+    return verb("setup", project, "--yes", "--no-make-key", *flags)
 
 
 def lines(path: Path) -> list[str]:
@@ -165,6 +166,7 @@ def test_results_can_be_trusted(project: Path) -> None:
         ("one_result_per_host_per_wu", "1"),
         ("daily_result_quota", "10000"),
         ("next_rpc_delay", "60"),
+        ("maintenance_delay", "60"),
         ("prefer_primary_platform", "1"),
     }
 
@@ -329,21 +331,20 @@ def test_daemons_are_started(project: Path, at_work: dict[str, subprocess.Popen[
 def test_daemons_are_ended(
     project: Path, at_work: dict[str, subprocess.Popen[bytes]], no_jobs: None
 ) -> None:
-    """setup --remove: ours end, those of others go on; the feeder begins anew without our flags."""
+    """setup --remove: ours end; the feeder is not restarted, which could send hosts away."""
     starts = lines(project / "calls").count("start")
     assert setup(project, "--remove").exit_code == 0
     ended = {name for name, one in at_work.items() if one.poll() is not None}
-    assert ended == {"feeder", "pyboinc_validator", "pyboinc_assimilator"}
-    assert lines(project / "calls").count("start") == starts + 1
+    assert ended == {"pyboinc_validator", "pyboinc_assimilator"}
+    assert lines(project / "calls").count("start") == starts
 
 
-@pytest.mark.parametrize("flag", ["--remove", "--validator=script"])
 def test_daemons_are_started_from_the_new_config(
-    project: Path, at_work: dict[str, subprocess.Popen[bytes]], no_jobs: None, flag: str
+    project: Path, at_work: dict[str, subprocess.Popen[bytes]], no_jobs: None
 ) -> None:
     """setup: bin/start starts what config.xml lists, so it must not find the daemons that ended."""
     put_program(project / "bin/start", "#!/bin/sh\ncp config.xml started\n")
-    assert setup(project, flag).exit_code == 0
+    assert setup(project, "--validator=script").exit_code == 0
     assert (project / "started").read_text() == (project / "config.xml").read_text()
 
 
@@ -364,6 +365,7 @@ def test_a_feeder_gets_its_flags(
     [
         ("-purge_stale 5 --random_order_db", ""),
         ("--allapps --priority_order", " --purge_stale 1"),
+        ("--by_batch", " --purge_stale 1"),
         ("--purge_stale 5 --mod 2 0", " --random_order"),
     ],
 )
@@ -373,6 +375,56 @@ def test_flags_that_somebody_gave_a_feeder_stay(project: Path, flags: str, more:
     path.write_text(path.read_text().replace("feeder -d 3", f"feeder -d 3 {flags}"))
     assert setup(project).exit_code == 0
     assert daemons(project)[0]["cmd"] == f"feeder -d 3 {flags}{more}"
+
+
+def test_order_appended_after_by_batch_is_taken_back(
+    project: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None
+) -> None:
+    """setup: earlier releases did not know --by_batch, and the feeder obeys its last order."""
+    path = project / "config.xml"
+    original = path.read_text().replace("feeder -d 3", "feeder -d 3 --by_batch")
+    path.write_text(original)
+    with monkeypatch.context() as earlier:
+        earlier.setattr(daemon_config, "_FEEDER_ORDER_FLAGS", ("random_order",))
+        assert setup(project).exit_code == 0
+    assert daemons(project)[0]["cmd"].endswith("--random_order")
+    assert setup(project).exit_code == 0
+    assert daemons(project)[0]["cmd"] == "feeder -d 3 --by_batch --purge_stale 1"
+    assert "There is nothing to do." in setup(project).output
+    assert setup(project, "--remove").exit_code == 0
+    assert path.read_text() == original
+
+
+def test_hosts_get_a_short_delay_before_the_feeder_stops(
+    project: Path, at_work: dict[str, subprocess.Popen[bytes]]
+) -> None:
+    """setup: without a feeder, the scheduler defers hosts by <maintenance_delay>, or an hour."""
+    for name in ("config.xml", "pyboinc/setup.json"):
+        text = (project / name).read_text().replace(" --purge_stale 1 --random_order", "")
+        (project / name).write_text(text.replace("<maintenance_delay>60</maintenance_delay>", ""))
+    shown = setup(project).output
+    assert shown.index("<maintenance_delay>60<") < shown.index("stop   process")
+
+
+def test_unedited_scripts_are_upgraded_without_a_diff(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with monkeypatch.context() as earlier:
+        earlier.setattr(scripts, "read_script", lambda name: "# an earlier release\n")
+        assert setup(project).exit_code == 0
+    shown = setup(project).output
+    assert "write  bin/pyboinc_validate (" in shown
+    assert "earlier release" not in shown
+
+
+@pytest.mark.parametrize("own", [None, "<?php // the administrator's"])
+def test_file_that_the_batch_pages_require_is_added(project: Path, own: str | None) -> None:
+    path = project / "html/project/remote_apps.inc"
+    path.parent.mkdir()
+    if own:
+        path.write_text(own)
+    assert setup(project).exit_code == 0
+    assert (own or "$remote_apps = array();") in path.read_text()
 
 
 def test_a_project_that_was_stopped_stays_so(
@@ -497,7 +549,7 @@ def test_scripts_of_an_older_pyboinc_are_replaced(project: Path) -> None:
 
 def test_modes_do_not_depend_on_the_umask(project: Path) -> None:
     """setup: what is made can be read by the web server and changed by the project's group."""
-    program = [sys.executable, "-m", "pyboinc", "setup", str(project), "--yes"]
+    program = [sys.executable, "-m", "pyboinc", "setup", str(project), "--yes", "--no-make-key"]
     subprocess.run(program, check=True, umask=0o077, capture_output=True)
     assert (project / "templates/pyboinc_out").stat().st_mode & 0o777 == 0o664
     assert (project / "bin/pyboinc_assimilate").stat().st_mode & 0o777 == 0o775

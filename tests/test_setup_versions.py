@@ -13,7 +13,7 @@ from cli_apps import verb
 from click.testing import Result
 from project_directory import cached_key
 
-from pyboinc.app.versions import AppVersion, version_xml, write_version
+from pyboinc.app.versions import AppVersion, slave_half, version_xml, write_version
 from pyboinc.backends.served import keys
 from pyboinc.slave.archive import key_id
 
@@ -133,6 +133,37 @@ def test_platforms_that_a_version_with_packages_leaves_out(site: Site) -> None:
 
 def doctor(site: Site) -> str:
     return verb("doctor", site.path, "--project", site.root).output
+
+
+def test_prune_deletes_replaced_versions_once_no_job_needs_them(site: Site) -> None:
+    flags = ("--public-key", site.key("key"), "--apps")
+    assert site.setup(*flags, site.build("key", "1.0", LINUX, I686)).exit_code == 0
+    assert site.setup(*flags, site.build("key", "1.1")).exit_code == 0
+    assert "--prune" in doctor(site)
+    site.stand_in.execute("insert ignore into workunit (appid) select id from app")
+    assert "1 jobs of the app pyboinc are not finished" in site.setup("--prune").stderr
+    site.stand_in.execute("delete from workunit")
+    assert site.setup("--prune", "--remove").exit_code == 2
+
+    assert site.setup("--prune").exit_code == 0
+
+    assert site.rows() == [f"100 {I686}", f"101 {LINUX}"]
+    assert site.stand_in.downloads() == {f"pyboinc_1.0_{I686}", f"pyboinc_1.1_{LINUX}"}
+    assert not (site.root / f"apps/pyboinc/1.0/{LINUX}").exists()
+    for flags in ((), ("--prune",)):
+        assert "There is nothing to do." in site.setup(*flags).output
+
+
+def test_doctor_names_versions_of_another_release(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    built = site.build("key", "1.0", brings=("numpy",))
+    assert site.setup("--public-key", site.key("key"), "--apps", built).exit_code == 0
+    assert "another PyBOINC release" not in doctor(site)
+    monkeypatch.setattr(slave_half, "source_files", lambda: {"pyboinc/new.py": b""})
+    shown = doctor(site)
+    assert f"app versions of another PyBOINC release: 1.0/{LINUX}" in shown
+    assert "pyboinc build --with numpy --version 1.1" in shown
 
 
 def test_doctor_looks_at_app_versions(site: Site) -> None:

@@ -5,8 +5,11 @@ An app version normally bundles its own Python.  A *small* one uses the voluntee
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Mapping, Sequence
+from contextlib import redirect_stdout
+from io import StringIO
 from pathlib import Path
 
 import click
@@ -123,14 +126,31 @@ def command(
                 f"{error}: {_MIRROR_ADVICE}, or build small versions (--python3)"
             ) from None
         _build_small(app_versions, output)
-        say(
-            f"{error}, so these are small versions for Linux and macOS, which the volunteers' own "
-            f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and build again "
-            "with a higher --version"
-        )
+        _explain_small_versions(error)
     echo(f"They run only code signed with the key {key_id(public_key)}.")
     setup = f"{setup_command(Path('PROJECT_DIR'), app)} --apps {shell_quote(output)}"
     echo(f"To add them to a project, on its server: {setup}")
+
+
+def build_default_versions(app: str, version: str, public_key: str, output: Path) -> None:
+    """Build what ``pyboinc build`` does without flags, but don't list the files."""
+    app_versions = [
+        versions.AppVersion(app, version, platform, public_key) for platform in versions.PLATFORMS
+    ]
+    with redirect_stdout(StringIO()):
+        try:
+            build_versions(app_versions, output, (), os.environ.get(MIRROR_VARIABLE, ""))
+        except DownloadFailed as error:
+            _build_small(app_versions, output)
+            _explain_small_versions(error)
+
+
+def _explain_small_versions(error: DownloadFailed) -> None:
+    say(
+        f"{error}, so these are small versions for Linux and macOS, which the volunteers' own "
+        f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and build again "
+        "with a higher --version"
+    )
 
 
 def _platforms_to_build(requested: Sequence[str], small: bool, must_bundle: bool) -> list[str]:

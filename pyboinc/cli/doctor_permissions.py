@@ -7,7 +7,6 @@ user's job directory, and the *assimilator* puts the accepted ones into that dir
 from __future__ import annotations
 
 import os
-import pwd
 import stat
 import subprocess
 from collections.abc import Iterator
@@ -20,11 +19,10 @@ from pyboinc.backends.boinc.quorum_check import (
     explain_how_to_grant_read,
     try_loading_rules,
 )
+from pyboinc.backends.boinc.setup.daemon_processes import host_name
 from pyboinc.cli.doctor_findings import Finding, check_free_space
 from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.printed import shell_quote
-
-_WEB_SERVER_USERS = ("www-data", "apache", "httpd", "nginx", "http", "wwwrun", "_www")
 
 
 def check_this_user(project: InspectedProject) -> Finding:
@@ -41,20 +39,27 @@ def check_this_user(project: InspectedProject) -> Finding:
 
 
 def check_web_server(project: InspectedProject) -> Iterator[Finding]:
+    """Check the web server's user, who is known once the scheduler has created its log."""
     root_stat = project.root.stat()
-    group = group_name(root_stat.st_gid)
-    accounts = [account for account in pwd.getpwall() if account.pw_name in _WEB_SERVER_USERS]
-    if not accounts:
-        yield Finding.note("no user that looks like a web server's", "see BOINC's manual")
-    for account in accounts:
-        name, uid = account.pw_name, account.pw_uid
-        if uid == root_stat.st_uid or root_stat.st_gid in find_user(uid).groups:
-            yield Finding.ok(f"the web server's user {name} is in the group {group}")
-        else:
-            yield Finding.fault(
-                f"the web server's user {name} is not in the group {group}",
-                f"as root: usermod -a -G {group} {name}, then restart the web server",
-            )
+    logs = project.root / (project.options.value("log_dir") or f"log_{host_name()}")
+    try:
+        user = find_user((logs / "scheduler.log").stat().st_uid)
+    except OSError:
+        group = group_name(root_stat.st_gid)
+        yield Finding.note(
+            "the scheduler has not written a log yet",
+            f"if it does not answer, add the web server's user (on Debian www-data) to the group "
+            f"{group}, as root: usermod -a -G {group} USER, then restart the web server",
+        )
+        return
+    yield Finding.ok(f"the web server's user {user.name} can write to the project's logs")
+    key = project.server_key_file
+    if os.path.exists(key) and user.command_to_grant(key, "r") is None:
+        yield Finding.fault(
+            f"the web server's user {user.name} can read the private key {key}",
+            "run the web server as another user in the project's group, and "
+            f"{shell_quote('chmod', '600', key)}; or move the key to another computer",
+        )
 
 
 def check_password(project: InspectedProject) -> Iterator[Finding]:

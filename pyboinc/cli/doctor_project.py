@@ -16,6 +16,9 @@ from functools import cached_property
 from pathlib import Path
 
 from pyboinc.app import signing
+from pyboinc.app.versions import versions_in
+from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.batch_table import find_account_id
 from pyboinc.backends.boinc.database import Database
@@ -31,7 +34,7 @@ from pyboinc.backends.causes import last_line
 from pyboinc.cli.doctor_findings import Finding
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedArchive
 from pyboinc.jobdir.run_record import parse_record
-from pyboinc.printed import shorten_list
+from pyboinc.printed import shell_quote, shorten_list
 from pyboinc.slave import archive as slave_archive
 
 _REQUIRED_DAEMONS = ("feeder", "transitioner", "file_deleter")
@@ -85,6 +88,28 @@ def check_database(project: InspectedProject) -> Iterator[Finding]:
         yield Finding.note(
             "no app version is for Windows, which most volunteers have",
             f"pyboinc build makes it, with the next --version; then {how_to_add}",
+        )
+
+
+def check_version_age(project: InspectedProject) -> Iterator[Finding]:
+    if project.registered is None:
+        return
+    active = project.registered.active
+    newest = app_versions.read_newest_versions(active, project)
+    if outdated := [str(version.id) for version in newest if version.is_outdated]:
+        modules = sorted({module for version in newest for module in version.modules or ()})
+        number = app_versions.next_version_text(project.registered.versions)
+        key = shell_quote("--public-key", project.public_key_file)
+        yield Finding.note(
+            f"app versions of another PyBOINC release: {shorten_list(outdated, _MAX_NAMES_SHOWN)}",
+            f"they keep working; to update them: {app_versions.build_command(modules, number)} "
+            f"{key} --output DIR, then {project.setup_command} --apps DIR",
+        )
+    installed = map(VersionId.of, versions_in(project.root / "apps" / project.app))
+    if active.intersection(installed) - {version.id for version in newest}:
+        yield Finding.note(
+            "app versions that newer ones have replaced still take up disk space",
+            f"{project.setup_command} --prune",
         )
 
 
@@ -231,13 +256,17 @@ def check_keys(project: InspectedProject) -> Iterator[Finding]:
             "an intruder could send volunteers any program: for a public project keep it on an "
             "offline computer, and sign app versions there (bin/sign_executable)",
         )
-    path = project.pyboinc_folder / "public_key"
+    if os.path.exists(project.server_key_file):
+        yield Finding.note(
+            f"PyBOINC's private key {project.server_key_file.name} is stored on this server",
+            "for a public project, move it to another computer and use pyboinc sign there",
+        )
     try:
-        key = slave_archive.key_id(signing.read_public_key(path))
+        key = slave_archive.key_id(signing.read_public_key(project.public_key_file))
     except FileNotFoundError:
         yield Finding.fault(
             "no public key of PyBOINC: no slave can be sent",
-            f"pyboinc keygen makes a pair; then: {project.setup_command} --public-key FILE",
+            f"{project.setup_command} --make-key, or --public-key FILE after pyboinc keygen",
         )
     except (OSError, RejectedArchive) as error:
         yield Finding.fault("pyboinc/public_key cannot be used", str(error))
@@ -276,6 +305,7 @@ CHECKS = (
     check_stop_files,
     check_keys,
     check_database,
+    check_version_age,
     check_account,
     check_orphaned_batches,
 )

@@ -8,23 +8,29 @@ import click
 
 from pyboinc.backends.boinc.daemon_config import VALIDATOR_SCRIPTS
 from pyboinc.backends.boinc.project import cron_line
-from pyboinc.backends.boinc.setup.daemon_processes import StopDaemon
+from pyboinc.backends.boinc.setup.account import attach_command
+from pyboinc.backends.boinc.setup.daemon_processes import START_DAEMONS, StopDaemon
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.removal_planner import RemovalPlanner
+from pyboinc.backends.boinc.setup.server_key import AddBuiltVersions
 from pyboinc.backends.boinc.setup.setup_planner import (
     DEFAULT_MAX_OUTPUT_BYTES,
     SetupPlanner,
     SetupRequest,
 )
 from pyboinc.backends.boinc.setup.steps import RunProgram
+from pyboinc.cli.build import build_default_versions
 from pyboinc.cli.options import DIRECTORY, FILE, PROJECT_DIRECTORY, ParsedBy, confirm, echo
 from pyboinc.config.readers import whole_number
+from pyboinc.errors import ConfigurationError
 from pyboinc.printed import shell_quote
 from pyboinc.typed.quantities import BYTES
 
 _HOW_TO_START = """\
 Now start the project's daemons, in {root}:
-    bin/start
+    bin/start"""
+
+_HOW_TO_RESTART = """\
 To restart daemons that exit, for example after a database outage, add this line to your crontab:
     {cron}"""
 
@@ -42,6 +48,12 @@ To restart daemons that exit, for example after a database outage, add this line
     help="The public half of the key that signs slaves (`pyboinc keygen`).",
 )
 @click.option(
+    "--make-key/--no-make-key",
+    default=None,
+    help="Keep a private key on this server, build app versions, and start the daemons. Default:"
+    " on the first run, unless --public-key or --apps is given.",
+)
+@click.option(
     "--validator",
     type=click.Choice(list(VALIDATOR_SCRIPTS)),
     help="What judges results: any that succeeded (trivial), equal bytes (bitwise), or validate"
@@ -55,6 +67,7 @@ To restart daemons that exit, for example after a database outage, add this line
 )
 @click.option("--no-compiler", is_flag=True, expose_value=False, help="Obsolete; has no effect.")
 @click.option("--dry-run", is_flag=True, help="Show what would be done, and do nothing.")
+@click.option("--prune", is_flag=True, help="Delete app versions that newer ones have replaced.")
 @click.option("--remove", is_flag=True, help="Undo the setup.")
 @click.option("--force", is_flag=True, help="Overwrite or remove files despite warnings.")
 @click.option("--yes", is_flag=True, help="Do not ask.")
@@ -63,23 +76,33 @@ def command(
     app: str,
     apps: Path | None,
     public_key: Path | None,
+    make_key: bool | None,
     validator: str | None,
     output_limit: int | None,
     dry_run: bool,
+    prune: bool,
     remove: bool,
     force: bool,
     yes: bool,
 ) -> None:
     """Prepare the BOINC project in PROJECT_DIR for PyBOINC.  Run it as the owner, on the server.
 
-    Adds an app, a template, a validator, an assimilator and app versions.  It shows what it
-    will do and asks; what is there already stays, and a second run finds nothing to do.
+    Adds an app, a template, a validator, an assimilator, a key and app versions.  It shows what
+    it will do and asks; what is there already stays, and a second run finds nothing to do.
     """
+    if make_key and public_key:
+        raise ConfigurationError("--make-key and --public-key contradict each other")
+    if prune and (remove or apps or public_key or make_key or validator or output_limit):
+        raise ConfigurationError("--prune makes no other change; run it as a separate command")
     owned_project = OwnedProject(project, app)
     if remove:
         plan = RemovalPlanner(owned_project, force).make_plan()
+    elif prune:
+        plan = RemovalPlanner(owned_project, force).make_pruning_plan()
     else:
-        request = SetupRequest(apps, public_key, validator, output_limit, force)
+        request = SetupRequest(
+            apps, public_key, validator, output_limit, force, make_key, build_default_versions
+        )
         plan = SetupPlanner(owned_project, request).make_plan()
     root = owned_project.root
     if plan.steps:
@@ -90,6 +113,7 @@ def command(
         echo(f"note   {note}")
     if not plan.steps:
         echo("There is nothing to do.")
+        _explain_how_to_use(owned_project)
     if not plan.steps or dry_run:
         return
     if not yes:
@@ -99,13 +123,24 @@ def command(
             advice_for_scripts="to do it: the same command with --yes, to see it: --dry-run",
         )
     for step in plan.steps:
-        if isinstance(step, RunProgram | StopDaemon):
+        if isinstance(step, RunProgram | StopDaemon | AddBuiltVersions):
             echo(step.describe())  # these steps can be slow, so show progress
         step.do(root)
     echo("Done.")
     if remove:
         echo("The app and its versions stay in the database, but are no longer sent to hosts.")
     if plan.needs_start:
-        echo(_HOW_TO_START.format(root=root, cron=cron_line(root)))
+        echo(_HOW_TO_START.format(root=root))
+    if plan.needs_start or START_DAEMONS in plan.steps:
+        echo(_HOW_TO_RESTART.format(cron=cron_line(root)))
     if not remove:
         echo(f"To see whether all is well: {shell_quote('pyboinc', 'doctor', '--project', root)}")
+        _explain_how_to_use(owned_project)
+
+
+def _explain_how_to_use(project: OwnedProject) -> None:
+    if project.record.uses_server_key and (attach := attach_command(project)):
+        echo(f"To attach a computer, run this on it:\n    {attach}")
+        variable = f"PYBOINC_DIR={shell_quote(project.root)}"
+        app = "" if project.app == "pyboinc" else f" --app {project.app}"
+        echo(f"To run a master, as this user:\n    {variable} python app_master.py{app}")

@@ -28,6 +28,7 @@ from pyboinc.master.changed_slaves import find_relevant_slave_changes
 from pyboinc.printed import printable, printable_line
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, key_id, open_archive
 from pyboinc.slave.calls import LIBRARY_DIRECTORY, SUMMARY_FILE
+from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 
 
 @dataclass(frozen=True)
@@ -157,7 +158,14 @@ def _archives_of_batch(path: Path) -> list[SignableArchive]:
             (slave, directory.run_record.archive_to_run(digest))
             for slave, digests in digests_by_slave.items()
             for digest in digests
+            if not slave.endswith(PROGRAM_SLAVE_ENDING)
         }
+        if not in_use:
+            raise ConfigurationError(
+                f"the pool in {directory.path} has only run locally, which needs no archive, so "
+                "there is nothing to sign yet; start it on the project, which packs the archive "
+                "and names it if it needs a signature"
+            )
         archives = []
         for slave, digest in sorted(in_use):
             check_archive(directory.bundle_path(digest), digest)

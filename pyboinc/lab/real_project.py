@@ -11,13 +11,13 @@ from __future__ import annotations
 
 from contextlib import closing
 from dataclasses import dataclass
-from hashlib import md5
 from pathlib import Path
 
 from pyboinc import config, disk
 from pyboinc.backends.boinc.batch_table import find_owner_id
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.project import Project, find_project
+from pyboinc.backends.boinc.setup.account import weak_key
 from pyboinc.errors import ConfigurationError
 from pyboinc.lab.account_manager import ProjectAccount
 from pyboinc.log import say
@@ -68,13 +68,7 @@ class RealProject:
             if host_count:
                 _warn_of_full_key(owner, url)
             disk.publish(marker, b"")
-        return ProjectAccount(url, authenticator=_weak_key(owner, *rows[0]))
-
-
-def _weak_key(user_id: int, full_key: str, password_hash: str) -> str:
-    """Return what ``get_weak_auth`` in BOINC's ``sched/sched_types.cpp`` expects."""
-    digest = md5(f"{full_key}{password_hash}".encode(), usedforsecurity=False).hexdigest()
-    return f"{user_id}_{digest}"
+        return ProjectAccount(url, authenticator=weak_key(owner, *rows[0]))
 
 
 def _check_gui_urls(project: Project) -> None:

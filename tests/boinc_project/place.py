@@ -206,8 +206,8 @@ def _example() -> _Example:
             made.set_up(public_key=key)
             rows = {table: made.select(f"select * from {table}") for table in ("app", "platform")}
         rows["user"] = [
-            (3, 0, "ada@example.org", "ada", "key 3", "hash 3"),
-            (4, 0, "bob@example.org", "bob", "key 4", "hash 4"),
+            (3, 0, "ada@example.org", "ada", "key 3", "hash 3", ""),
+            (4, 0, "bob@example.org", "bob", "key 4", "hash 4", ""),
         ]
         return _Example(made.root, made.name, contents(made.root), rows)
 

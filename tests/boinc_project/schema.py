@@ -101,6 +101,7 @@ TABLES = {
         "name": "varchar(254)",
         "authenticator": "varchar(254) default 'key'",
         "passwd_hash": "varchar(254) default 'hash'",
+        "cross_project_id": "varchar(254) default ''",
     },
     "user_submit": {"user_id": "integer", "submit_all": "tinyint", "manage_all": "tinyint"},
     "host": {

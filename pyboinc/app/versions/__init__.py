@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import disk
+from pyboinc.app.versions import slave_half
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id, modulus_of
 
@@ -51,6 +52,7 @@ _VERSION_DIRECTORY_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
 # of the key.  They are in files that were published long ago, and their wording must not change.
 _MODULES_LABEL = "Modules of packages in it: "
 _NO_MODULES = "-"
+_SLAVE_HALF_LABEL = "PyBOINC in it: "
 
 #: Clients only offer shared memory to apps that declare API version 6.0 or later.
 _API_VERSION = "7.0.0"
@@ -181,6 +183,7 @@ def version_xml(
         "<version>",
         f"    <!-- {app_version.key_statement} -->",
         f"    <!-- {_MODULES_LABEL}{modules} -->",
+        f"    <!-- {_SLAVE_HALF_LABEL}{slave_half.digest()} -->",
     ]
     for name in [main, *others]:
         lines += ["    <file>", f"        <physical_name>{name}</physical_name>"]
@@ -203,6 +206,11 @@ def bundled_modules(text: bytes) -> frozenset[str] | None:
         uses_system_python = b"_python3</physical_name>" in text  # so it bundles nothing
         return frozenset() if uses_system_python else None
     return frozenset(match[1].decode().split()) - {_NO_MODULES}
+
+
+def has_current_slave_half(text: bytes) -> bool:
+    """Return whether a ``version.xml`` describes a version with the installed PyBOINC's code."""
+    return f"{_SLAVE_HALF_LABEL}{slave_half.digest()}".encode() in text
 
 
 def trusted_key_id(text: bytes) -> str:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from hashlib import sha256
 from pathlib import Path
 
 import pyboinc
@@ -40,6 +41,11 @@ def source_files() -> dict[str, bytes]:
     package = Path(pyboinc.__file__).parent
     found = sorted(path for pattern in SOURCE_GLOBS for path in package.glob(pattern))
     return {f"pyboinc/{path.relative_to(package).as_posix()}": path.read_bytes() for path in found}
+
+
+def digest() -> str:
+    """Return a short hash that changes whenever the slave half does."""
+    return sha256(repr(source_files()).encode()).hexdigest()[:16]
 
 
 def runnable_files(public_key: str) -> dict[str, bytes]:

@@ -11,9 +11,16 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import Version, bundled_modules, trusted_key_id, versions_in
+from pyboinc.app.versions import (
+    Version,
+    bundled_modules,
+    has_current_slave_half,
+    trusted_key_id,
+    versions_in,
+)
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import Project
+from pyboinc.log import say
 from pyboinc.printed import shell_quote
 
 
@@ -46,6 +53,8 @@ class VersionContents(NamedTuple):
     key_id: str | None = None
     #: the third-party modules that slaves can import
     modules: frozenset[str] | None = None
+    #: whether it is known to contain another release of PyBOINC than the installed one
+    is_outdated: bool = False
 
 
 def version_text(number: int) -> str:
@@ -63,7 +72,9 @@ def read_contents(version: Version, directory: Path) -> VersionContents:
         xml = (directory / "version.xml").read_bytes()
     except OSError:
         xml = b""
-    return VersionContents(VersionId.of(version), trusted_key_id(xml) or None, bundled_modules(xml))
+    key_id = trusted_key_id(xml) or None
+    is_outdated = bool(xml) and not has_current_slave_half(xml)
+    return VersionContents(VersionId.of(version), key_id, bundled_modules(xml), is_outdated)
 
 
 def read_newest_versions(ids: Iterable[VersionId], project: Project) -> list[VersionContents]:
@@ -94,6 +105,15 @@ def query_versions(database: Database, app: str) -> dict[VersionId, VersionRow]:
 def query_active_ids(database: Database, app: str) -> list[VersionId]:
     rows = query_versions(database, app)
     return [version_id for version_id, row in rows.items() if not row.is_deprecated]
+
+
+def warn_if_no_version(database: Database, project: Project) -> None:
+    """Warn if no host can get jobs.  It is no error: they wait until a version is added."""
+    if not query_active_ids(database, project.app):
+        say(
+            f"pyboinc: the project has no app version, so no computer can run the jobs; its owner "
+            f"must run {project.setup_command}, which builds them or says how"
+        )
 
 
 def missing_from_all_versions(

@@ -18,6 +18,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
+from typing import TYPE_CHECKING
 
 from pyboinc import disk
 from pyboinc.app import signing
@@ -29,6 +30,9 @@ from pyboinc.jobdir.archive_store import read_signed
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import open_archive
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 ARCHIVE_NAME_PATTERN = re.compile(r"pyb_slave_[0-9a-f]{32}\.zip")
 _MAX_USAGE_FILE_BYTES = 1 << 20
@@ -86,13 +90,13 @@ class Archives:
 
     def _read_or_sign(self, script: str, digest: str) -> bytes:
         """Return the archive with this *digest*, signed to run *script*; sign it if necessary."""
-        public_key_file = self.project.pyboinc_folder / "public_key"
+        public_key_file = self.project.public_key_file
         try:
             public_key = signing.read_public_key(public_key_file)
         except (FileNotFoundError, RejectedArchive) as error:
             raise ConfigurationError(
                 f"the project has no public key ({error}); its owner must run: "
-                f"{self.project.setup_command}"
+                f"{self.project.setup_command} --make-key (or --public-key FILE)"
             ) from None
         path = self.directory.bundle_path(digest)
         try:
@@ -105,14 +109,12 @@ class Archives:
             reason = "it is not signed yet"
         except (RejectedArchive, RejectedResult) as error:
             reason = str(error)
-        if self.key_file is None:
-            command = shell_quote("pyboinc", "sign", "--key", "FILE", self.directory.path)
+        key = signing.load(self.key_file) if self.key_file else self._load_server_key(public_key)
+        if key is None:
             raise NotSigned(
-                f"volunteers would refuse the archive of {script} ({reason}); run {command} on "
-                "the computer that has the project's private key, or pass the key with "
-                "--signing-key; then run the same command again"
+                f"volunteers would refuse the archive of {script} ({reason}); "
+                f"{self._explain_how_to_sign(path)}; then run the same command again"
             )
-        key = signing.load(self.key_file)
         if signing.public_key(key) != public_key:
             raise ConfigurationError(
                 f"the key {self.key_file} is not the project's: its volunteers trust the one in "
@@ -122,6 +124,28 @@ class Archives:
         signed = signing.sign_archive(path.read_bytes(), script, key)
         disk.publish(path.with_suffix(".signed"), signed)
         return signed
+
+    def _load_server_key(self, public_key: str) -> RSAPrivateKey | None:
+        """Return the key that `pyboinc setup` made, if this user may read it and it is in use."""
+        if not os.access(self.project.server_key_file, os.R_OK):
+            return None
+        key = signing.load(self.project.server_key_file)
+        return key if signing.public_key(key) == public_key else None
+
+    def _explain_how_to_sign(self, archive: Path) -> str:
+        server_key = self.project.server_key_file
+        if os.path.exists(server_key) and not os.access(server_key, os.R_OK):
+            return (
+                f"only the project's owner can read its key, so run the master as that user, or "
+                f"give them a copy of {archive} to sign with "
+                f"{shell_quote('pyboinc', 'sign', '--key', server_key, archive.name)}, and put the "
+                ".signed file beside the original"
+            )
+        command = shell_quote("pyboinc", "sign", "--key", "FILE", self.directory.path)
+        return (
+            f"run {command} on the computer that has the project's private key (it needs only "
+            f"{archive}; put the .signed file beside that), or pass the key with --signing-key"
+        )
 
     def _record_use(self, name: str) -> None:
         try:

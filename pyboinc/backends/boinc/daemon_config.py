@@ -52,6 +52,7 @@ _FEEDER_ORDER_FLAGS = (
     "priority_order",
     "priority_order_create_time",
     "batch_accel",
+    "by_batch",
 )
 
 
@@ -60,6 +61,7 @@ class DaemonKind(StrEnum):
 
     VALIDATOR = "validator"
     ASSIMILATOR = "assimilator"
+    POLICY = "policy"
 
 
 class Daemon(NamedTuple):

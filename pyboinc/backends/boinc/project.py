@@ -70,6 +70,8 @@ class Project:
         self.upload_folder = self.root / self._required_value(config, "upload_dir")
         self.key_folder = self.root / (config.value("key_dir") or "keys")
         self.pyboinc_folder = self.root / PYBOINC_FOLDER
+        self.public_key_file = self.pyboinc_folder / "public_key"
+        self.server_key_file = self.key_folder / "pyboinc_server_key.pem"  # if setup made one
         self.output_template = f"templates/{app}_out"  # relative to the project
         self.setup_command = setup_command(self.root, app)
         fanout = config.value("uldl_dir_fanout") or "1024"  # BOINC's default

@@ -42,6 +42,8 @@ class Plan:
         """Plan to install a file, or to make it executable if that is all it lacks."""
         before = self._project.read_file(name)
         if before != data:
+            if before is not None and self._record.has_written(name, before):
+                before = None  # nobody's changes are lost, so a diff would only be noise
             self._record.installed_digests.setdefault(name, []).append(sha256(data).hexdigest())
             self.steps.append(WriteFile(name, data, before, is_program))
         elif is_program and not os.access(self._project.path(name), os.X_OK):

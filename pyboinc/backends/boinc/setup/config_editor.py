@@ -10,7 +10,7 @@ import textwrap
 from html import escape
 from pathlib import Path
 
-from pyboinc.backends.boinc import daemon_config
+from pyboinc.backends.boinc import daemon_config, scripts
 from pyboinc.backends.boinc.daemon_config import Daemon, DaemonKind
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,
@@ -62,6 +62,10 @@ class ConfigEditor:
         self.set_option("daily_result_quota", "10000", initial="500")
         # In seconds.  Without it, a host that got no work may wait a day before asking again.
         self.set_option("next_rpc_delay", "60")
+        # Hosts drop the jobs that were cancelled, or that a backup has finished before they start.
+        self.set_option("send_result_abort", "1")
+        # How long a host stays away if it asks while the feeder restarts; by default an hour.
+        self.set_option("maintenance_delay", "60")
         # Without it, 64-bit hosts that also support 32 bits get the 32-bit version half the time.
         self.set_option("prefer_primary_platform", "1")
 
@@ -78,6 +82,18 @@ class ConfigEditor:
         for daemon in reversed(self.daemons):  # an edit shifts the offsets of later elements
             if flags := daemon_config.missing_feeder_flags(daemon):
                 self._set_command(daemon, " ".join([daemon.command, *flags]))
+            elif self._overrides_feeder_order(daemon):
+                self._set_command(daemon, daemon.command.removesuffix(" --random_order"))
+
+    def _overrides_feeder_order(self, daemon: Daemon) -> bool:
+        """Return whether an earlier release appended its order to the administrator's."""
+        command = _element_xml("cmd", daemon.command)
+        return daemon.command.endswith(" --random_order") and any(
+            command in edit.after
+            and "by_batch" in edit.before
+            and "random_order" not in edit.before
+            for edit in self._history
+        )
 
     def ensure_validator(self, app: str, name: str | None) -> None:
         """Give *app* the validator *name*.  With None, any validator that it has will do."""
@@ -94,6 +110,11 @@ class ConfigEditor:
         if not any(map(daemon_config.delivers_to_pyboinc, theirs)):
             command = daemon_config.assimilator_command(app)
             self._install_daemon(app, DaemonKind.ASSIMILATOR, command)
+
+    def ensure_policy_daemon(self, app: str) -> None:
+        """Give *app* the daemon that limits what hosts hold, and makes backups."""
+        if not daemon_config.find_daemons(self.daemons, app, DaemonKind.POLICY):
+            self._install_daemon(app, DaemonKind.POLICY, f"{scripts.POLICY} --app {app}")
 
     def _find_daemons(self, app: str, kind: DaemonKind) -> tuple[list[Daemon], list[Daemon]]:
         """Return the app's daemons of this *kind*: those that PyBOINC wrote, and the others."""

@@ -24,6 +24,8 @@ from pyboinc.errors import BackendError
 _STOP_TIMEOUT_SECONDS = 300.0
 """How long a daemon may take to exit; it finishes its current work first."""
 
+START_DAEMONS = RunProgram(["bin/start"], "starts the daemons that are not running")
+
 
 def find_pid(root: Path, daemon: Daemon) -> int | None:
     """Return the process ID of *daemon*, or None if it is not running on this computer."""
@@ -48,9 +50,12 @@ def _is_running(pid: int, daemon: Daemon) -> bool:
 
 def is_project_started(root: Path, daemons: Iterable[Daemon]) -> bool:
     """Return whether the project has no stop file, and any of its *daemons* is running here."""
-    if (root / "stop_daemons").exists() or (root / "stop_sched").exists():
-        return False
-    return any(find_pid(root, daemon) for daemon in daemons)
+    return not has_stop_file(root) and any(find_pid(root, daemon) for daemon in daemons)
+
+
+def has_stop_file(root: Path) -> bool:
+    """Return whether the administrator has stopped the project."""
+    return (root / "stop_daemons").exists() or (root / "stop_sched").exists()
 
 
 def host_name() -> str:
@@ -105,5 +110,4 @@ def plan_restart(
         for daemon in after
         if not daemon.disabled
     )
-    start = RunProgram(["bin/start"], "starts the daemons that are not running")
-    return [*stops], [start] if needs_start else []
+    return [*stops], [START_DAEMONS] if needs_start else []

@@ -47,6 +47,12 @@ class SetupRecord:
     edited_digests: dict[str, list[str]] = field(default_factory=dict)
     #: what was added to the database, as "APP", "platform NAME" and "VERSION/PLATFORM"
     registered: list[str] = field(default_factory=list)
+    #: whether the owner chose to keep the private key on the server
+    uses_server_key: bool = False
+
+    @property
+    def has_versions(self) -> bool:
+        return any("/" in label for label in self.registered)
 
     def has_written(self, name: str, data: bytes) -> bool:
         """Return whether `pyboinc setup` ever installed *data* as the file *name*."""

@@ -12,9 +12,12 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from pyboinc import disk
+from pyboinc.app.versions import versions_in
+from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.archives import ARCHIVE_NAME_PATTERN
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.daemon_config import DaemonKind, parse_daemons
+from pyboinc.backends.boinc.job_limit import RemoveJobLimit, has_job_limit
 from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.change_list import Plan
@@ -51,8 +54,14 @@ class RemovalPlanner:
         }
         # Stop the daemons first: once config.xml omits them, a repeated run could not find them.
         new_daemons = parse_daemons(parse(restored[CONFIG_XML], CONFIG_XML))
-        stops, start = plan_restart(project, project.read_daemons(), new_daemons)
+        # The feeder keeps its flags until its next start.  Without <maintenance_delay>, a host that
+        # asked while it restarted would stay away for an hour.
+        old_daemons = project.read_daemons()
+        new_daemons += [daemon for daemon in old_daemons if daemon.program == "feeder"]
+        stops, start = plan_restart(project, old_daemons, new_daemons)
         self._plan.steps += stops
+        if has_job_limit(project.root):  # a daemon that was killed has left it
+            self._plan.steps.append(RemoveJobLimit(project.app))
         for name, data in restored.items():
             if data != (before := project.read_file(name)):
                 self._plan.steps.append(WriteFile(name, data, before))
@@ -62,6 +71,32 @@ class RemovalPlanner:
         self._plan_installed_files()
         self._plan_files_of_batches()
         self._plan_directories()
+        if project.server_key_file.exists():
+            name = project.relative_name(project.server_key_file)
+            self._plan.notes.append(f"{name} stays, as does the account for your own computers")
+        return self._plan
+
+    def make_pruning_plan(self) -> Plan:
+        """Plan to retire and delete the app versions that hosts no longer get."""
+        project = self._project
+        registered = registration.read_registration(project.login, project.app)
+        newest = {version.platform: version.number for version in sorted(registered.active)}
+        directory = f"apps/{project.app}"
+        installed = versions_in(project.path(directory))
+        replaced = [each for each in installed if each.number < newest.get(each.platform, 0)]
+        if replaced and not self._force:
+            _refuse_while_jobs_are_unfinished(project)  # a host may be downloading these files
+        if active := registered.active.intersection(map(VersionId.of, replaced)):
+            self._plan.steps.append(RetireVersions(project, active, "replaced by newer ones"))
+        for version in replaced:
+            for path in sorted(project.path(f"{directory}/{version}").iterdir()):
+                name = project.relative_name(path)
+                if name in self._record.installed_digests:
+                    self._plan_downloads(name)
+                    self._plan_delete(name)
+            self._plan_delete(f"{directory}/{version}")
+        for number in sorted({version.version for version in replaced}):
+            self._plan_delete(f"{directory}/{number}")
         return self._plan
 
     def _plan_delete(self, name: str) -> None:
@@ -117,10 +152,15 @@ class RemovalPlanner:
             reason = "no more jobs are sent to hosts with them"
             self._plan.steps.append(RetireVersions(project, registered.active, reason))
         for name in sorted(self._record.installed_digests):
-            if name.startswith(f"apps/{project.app}/") and not name.endswith("/version.xml"):
-                download = project.download_folder / Path(name).name
-                for path in filter(Path.is_file, (download, Path(f"{download}.gz"))):
-                    self._plan_delete(project.relative_name(path))
+            if name.startswith(f"apps/{project.app}/"):
+                self._plan_downloads(name)
+
+    def _plan_downloads(self, name: str) -> None:
+        """Plan to delete the copies in ``download/`` of an app version's file."""
+        if not name.endswith("/version.xml"):
+            download = self._project.download_folder / Path(name).name
+            for path in filter(Path.is_file, (download, Path(f"{download}.gz"))):
+                self._plan_delete(self._project.relative_name(path))
 
     def _plan_installed_files(self) -> None:
         """Plan to delete the files that setup wrote, unless somebody has changed them."""
@@ -182,6 +222,10 @@ def _refuse_while_in_use(project: OwnedProject) -> None:
             f"{kept} holds outputs that no master has taken yet; move them away, or leave them "
             "there with --force"
         )
+    _refuse_while_jobs_are_unfinished(project)
+
+
+def _refuse_while_jobs_are_unfinished(project: OwnedProject) -> None:
     try:
         unfinished = registration.count_unfinished_jobs(project.login, project.app)
     except (BackendError, ConfigurationError) as error:
@@ -191,8 +235,8 @@ def _refuse_while_in_use(project: OwnedProject) -> None:
         ) from None
     if unfinished:
         raise ConfigurationError(
-            f"{unfinished} jobs of the app {project.app} are not finished, and their results would "
-            "be lost; cancel them first (bin/cancel_jobs), or use --force"
+            f"{unfinished} jobs of the app {project.app} are not finished, and their results could "
+            "be lost; wait for them, cancel them (bin/cancel_jobs), or use --force"
         )
 
 

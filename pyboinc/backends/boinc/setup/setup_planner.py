@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc.app import signing
+from pyboinc.app.versions import versions_in
 from pyboinc.backends.boinc import daemon_config, scripts
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,
@@ -21,10 +22,12 @@ from pyboinc.backends.boinc.project import (
     PYBOINC_SUBFOLDERS,
     is_enabled,
 )
-from pyboinc.backends.boinc.setup import daemon_processes
+from pyboinc.backends.boinc.setup import daemon_processes, registration
+from pyboinc.backends.boinc.setup.account import CreateAccount, attach_command
 from pyboinc.backends.boinc.setup.change_list import Plan
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
+from pyboinc.backends.boinc.setup.server_key import AddBuiltVersions, BuildVersions, MakeServerKey
 from pyboinc.backends.boinc.setup.steps import MakeDirectory, SetMode
 from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
 from pyboinc.backends.boinc.xml_elements import undo_edits
@@ -71,6 +74,15 @@ public_key   The key with which volunteers' computers verify those archives.
 setup.json   The changes that `pyboinc setup` made to this project.
 """
 
+_REMOTE_APPS_FILE = "html/project/remote_apps.inc"
+_REMOTE_APPS = """\
+<?php
+// Written by `pyboinc setup`: submit.php, which shows and aborts batches, requires this file.
+if (!isset($remote_apps)) {
+    $remote_apps = array();
+}
+"""
+
 
 @dataclass(frozen=True)
 class SetupRequest:
@@ -81,6 +93,10 @@ class SetupRequest:
     validator: str | None = None
     output_limit: int | None = None
     force: bool = False
+    #: whether to keep a private key on the server; None: only if the project is new to PyBOINC
+    make_key: bool | None = False
+    #: builds the first app versions of a project with such a key
+    build: BuildVersions | None = None
 
 
 class SetupPlanner:
@@ -107,9 +123,10 @@ class SetupPlanner:
         for name in scripts.NAMES:
             script = scripts.read_script(name).encode()
             self._plan.ensure_file(f"bin/{name}", script, is_program=True)
-        public_key = self._plan_public_key()
-        version_planner = VersionPlanner(self._project, self._plan, self._request.force)
-        version_planner.plan_versions(self._request.apps, public_key)
+        remote_apps = self._project.path(_REMOTE_APPS_FILE)
+        if remote_apps.parent.is_dir() and not remote_apps.exists():
+            self._plan.ensure_file(_REMOTE_APPS_FILE, _REMOTE_APPS.encode())
+        self._plan_key_and_versions()
         new_config = self._plan_config_xml()
         # This comes after config.xml, because the old validator may accept a missing output.
         self._plan_output_template(new_config)
@@ -133,10 +150,53 @@ class SetupPlanner:
         logs = f"log_{daemon_processes.host_name()}"
         if not self._project.is_directory_with_mode(logs, stat.S_IRWXG):
             self._plan.steps.append(MakeDirectory(logs))
-        # Anybody who can read this key can make volunteers run arbitrary programs.
-        key = self._project.key_folder / "code_sign_private"
-        if key.is_file() and key.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-            self._plan.steps.append(SetMode(self._project.relative_name(key), 0o600))
+        # Anybody who can read these keys can make volunteers run arbitrary programs.
+        for key in (self._project.key_folder / "code_sign_private", self._project.server_key_file):
+            if key.is_file() and key.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
+                self._plan.steps.append(SetMode(self._project.relative_name(key), 0o600))
+
+    def _plan_key_and_versions(self) -> None:
+        project, request, steps = self._project, self._request, self._plan.steps
+        project.record.uses_server_key = self._uses_server_key()
+        if not project.record.uses_server_key:
+            public_key = self._plan_public_key()
+        else:
+            public_key = (project.read_file(f"{PYBOINC_FOLDER}/public_key") or b"").decode()
+            if not public_key:
+                steps.append(MakeServerKey(project))
+                self._plan.notes.append(
+                    "whoever breaks into this server can sign code for its computers; for a "
+                    "public project, make the key elsewhere and pass --public-key and --apps"
+                )
+            has_database = registration.read_registration_if_possible(project.login, project.app)
+            if has_database and not attach_command(project):
+                steps.append(CreateAccount(project))
+            if request.build and not request.apps and not project.record.has_versions:
+                steps.append(AddBuiltVersions(project, request.build))
+                return
+        VersionPlanner(project, self._plan, request.force).plan_versions(request.apps, public_key)
+
+    def _uses_server_key(self) -> bool:
+        """Return whether the project's key is, or is to be, the private key on this server."""
+        project, request = self._project, self._request
+        if request.public_key:
+            return False
+        if project.record.uses_server_key and project.server_key_file.exists():
+            return True
+        has_key, app_directory = (
+            project.public_key_file.exists(),
+            project.path(f"apps/{project.app}"),
+        )
+        is_key_chosen = bool(has_key or request.apps or versions_in(app_directory))
+        if request.make_key and is_key_chosen:
+            raise ConfigurationError(
+                f"{project.root} has a key, or app versions that trust one, and a new key would "
+                "lock out its computers; leave out --make-key"
+            )
+        if request.make_key is None:
+            is_first_run = project.record.uses_server_key or not project.is_set_up  # or its retry
+            return is_first_run and not is_key_chosen
+        return request.make_key
 
     def _plan_public_key(self) -> str | None:
         """Plan to install the requested key; return the key that the project will then have."""
@@ -145,7 +205,8 @@ class SetupPlanner:
         if self._request.public_key is None:
             if before is None:
                 self._plan.notes.append(
-                    "no public key yet: pyboinc keygen makes a pair, --public-key FILE puts it here"
+                    "no public key yet: --make-key makes a pair on this server, with app versions; "
+                    "--public-key FILE installs one from pyboinc keygen"
                 )
             return before.decode() if before else None
         key = signing.read_public_key(self._request.public_key)
@@ -156,6 +217,8 @@ class SetupPlanner:
                 "--public-key FILE --force"
             )
         self._plan.ensure_file(name, key.encode())
+        if before != key.encode() and self._project.server_key_file.exists():
+            self._plan.notes.append(f"delete {self._project.server_key_file} if nothing uses it")
         return key
 
     def _plan_config_xml(self) -> ConfigEditor:
@@ -166,6 +229,7 @@ class SetupPlanner:
         old_daemons = config.daemons
         config.ensure_validator(app, self._request.validator)
         config.ensure_assimilator(app)
+        config.ensure_policy_daemon(app)
         config.add_feeder_flags()
         config.set_recommended_options()
         after = with_host_name(config.data, project.root)
@@ -174,7 +238,11 @@ class SetupPlanner:
         if any(daemon.disabled for daemon in old_daemons if daemon.app == app):
             self._plan.notes.append(f"a daemon of {app} is disabled in config.xml, and stays so")
         is_started = daemon_processes.is_project_started(project.root, old_daemons)
-        self._plan.needs_start = after != before and not is_started
+        if not is_started:
+            if project.record.uses_server_key and not daemon_processes.has_stop_file(project.root):
+                self._plan.steps.append(daemon_processes.START_DAEMONS)
+            else:
+                self._plan.needs_start = after != before
         stops, start = daemon_processes.plan_restart(project, old_daemons, config.daemons)
         self._plan.steps += stops + start
         return config

@@ -23,6 +23,7 @@ from pyboinc.backends.boinc.setup.registration import (
 )
 from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
+from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import key_id
 
 _PLATFORM_TITLES = {
@@ -70,6 +71,9 @@ class VersionPlanner:
             self._plan_copy(source, f"{self._app_directory}/{version}")
             if version.number >= newest.get(version.platform, contents).id.number:
                 newest[version.platform] = contents
+        if public_key and not newest:
+            command = shell_quote("pyboinc", "build", "--public-key", self._project.public_key_file)
+            self._plan.notes.append(f"no app version yet: run {command}, and pass --apps DIR")
         self._plan_registration(sorted(self._installed.union(built)))
         if self._registered is not None:
             self._plan_retirements(list(newest.values()))

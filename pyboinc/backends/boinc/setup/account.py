@@ -1,0 +1,71 @@
+"""The BOINC account to which the owner of a project attaches their own computers."""
+
+from __future__ import annotations
+
+import secrets
+import time
+from contextlib import closing, suppress
+from dataclasses import dataclass
+from hashlib import md5
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.app import signing
+from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database, as_text
+from pyboinc.backends.boinc.project import Project
+from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.printed import shell_quote
+from pyboinc.slave.archive import key_id
+
+
+def weak_key(user_id: int, full_key: str, password_hash: str) -> str:
+    """Return an account's *weak key*, which attaches computers but can't log in to web pages.
+
+    This is what ``get_weak_auth`` in BOINC's ``sched/sched_types.cpp`` expects.
+    """
+    digest = md5(f"{full_key}{password_hash}".encode(), usedforsecurity=False).hexdigest()
+    return f"{user_id}_{digest}"
+
+
+def attach_command(project: Project) -> str | None:
+    """Return the command that attaches a computer; None if the account can't be found."""
+    query = "select id, authenticator, passwd_hash from user where email_addr=%s"
+    with (
+        suppress(BackendError, ConfigurationError, FileNotFoundError),
+        closing(Database(project.login, timeout=0)) as database,
+    ):
+        for user_id, full_key, password_hash in database.execute(query, _address(project)):
+            key = weak_key(int(user_id), as_text(full_key), as_text(password_hash))
+            url = project.read_config().value("master_url")
+            return shell_quote("boinccmd", "--project_attach", url, key)
+    return None
+
+
+def _address(project: Project) -> str:
+    """Return the account's e-mail address, which nobody can know and register before setup."""
+    public_key = signing.read_public_key(project.public_key_file)
+    return f"{key_id(public_key)}@pyboinc.invalid"
+
+
+@dataclass
+class CreateAccount:
+    """A setup step that creates the account.  It has no password, and may not submit jobs."""
+
+    project: Project
+
+    def describe(self) -> str:
+        return "add    an account for your own computers"
+
+    def do(self, root: Path) -> None:
+        disk.crash_point("create account", self.project.app)
+        with closing(Database(self.project.login, READER_TIMEOUT_SECONDS)) as database:
+            # "insert ignore" fills in the columns without defaults, and skips a repetition.  BOINC
+            # accepts the stored hash in place of a password, so that must be random too.
+            database.execute(
+                """insert ignore into user
+                (create_time, email_addr, name, authenticator, passwd_hash, cross_project_id)
+                values (%s, %s, 'Own computers', %s, %s, %s)""",
+                int(time.time()),
+                _address(self.project),
+                *(secrets.token_hex(16) for _ in range(3)),
+            )

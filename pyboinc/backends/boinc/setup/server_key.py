@@ -1,0 +1,80 @@
+"""The steps that give a project a private key on its server, and app versions that trust it.
+
+With this *server key* the owner's masters sign their own code.  The steps depend on a key that does
+not exist while the plan is shown, so each works out its changes when it runs.
+"""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.app import signing
+from pyboinc.backends.boinc.app_versions import next_version_text
+from pyboinc.backends.boinc.setup import registration
+from pyboinc.backends.boinc.setup.change_list import Plan
+from pyboinc.backends.boinc.setup.owned_project import OwnedProject
+from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
+
+BuildVersions = Callable[[str, str, str, Path], None]
+"""Builds app versions, given the app, the version, the public key and the output directory."""
+
+
+@dataclass
+class MakeServerKey:
+    """Generates the server key unless it exists, and installs its public half."""
+
+    project: OwnedProject
+
+    def describe(self) -> str:
+        path = self.project.server_key_file
+        name = self.project.relative_name(path)
+        return f"{'use ' if path.exists() else 'make'}   {name}  (a private key, on this server)"
+
+    def do(self, root: Path) -> None:
+        path = self.project.server_key_file
+        if not path.exists():
+            # A crash must not leave half a key, and link() never replaces a file.
+            disk.crash_point("make key", path)
+            with (
+                disk.wrap_os_errors("write", path),
+                tempfile.TemporaryDirectory(dir=path.parent) as scratch,
+            ):
+                signing.save(signing.generate(), Path(scratch, path.name))
+                os.link(Path(scratch, path.name), path)
+            disk.sync_directory(path.parent)
+        plan = Plan(self.project)
+        name = self.project.relative_name(self.project.public_key_file)
+        plan.ensure_file(name, signing.public_key(signing.load(path)).encode())
+        _carry_out(plan, self.project)
+
+
+@dataclass
+class AddBuiltVersions:
+    """Builds app versions that trust the server key, and adds them and the app to the project."""
+
+    project: OwnedProject
+    build: BuildVersions
+
+    def describe(self) -> str:
+        return "build  app versions, and add them to apps/, project.xml and the database"
+
+    def do(self, root: Path) -> None:
+        project, plan = self.project, Plan(self.project)
+        public_key = signing.public_key(signing.load(project.server_key_file))
+        # Hosts cache files by name, so the numbers of retired versions can't be used again.
+        registered = registration.read_registration_if_possible(project.login, project.app)
+        version = next_version_text(registered.versions if registered else ())
+        with tempfile.TemporaryDirectory(prefix="pyboinc-setup-") as output:
+            self.build(project.app, version, public_key, Path(output))
+            VersionPlanner(project, plan, force=False).plan_versions(Path(output), public_key)
+        _carry_out(plan, project)
+
+
+def _carry_out(plan: Plan, project: OwnedProject) -> None:
+    for step in [project.save_record_step(), *plan.steps]:
+        step.do(project.root)

@@ -1,0 +1,218 @@
+"""``pyboinc setup`` without flags: a key on the server, app versions, daemons and an account."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from hashlib import md5
+from pathlib import Path
+
+import pytest
+from boinc_project import mariadb
+from boinc_project.masters import BoincPlace
+from boinc_project.place import StandIn, private_key
+from boinc_project.world import World
+from cli_apps import verb
+from click.testing import Result
+from contract import BoincSide
+from masters import Place
+from project_directory import cached_key, contents, make_versions
+
+from pyboinc import disk
+from pyboinc.app import signing, versions
+from pyboinc.backends.boinc.archives import NotSigned
+
+KEY = "keys/pyboinc_server_key.pem"
+LINUX = "x86_64-pc-linux-gnu"
+SIGNS_BY_ITSELF = {"PYBOINC_BACKEND": "", "PYBOINC_SIGNING_KEY": ""}
+
+POOL = """
+from pyboinc import Executor
+
+def square(x):
+    return x * x
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(pool.submit(square, 7).result())
+"""
+
+
+@pytest.fixture
+def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StandIn]:
+    """A project as `make_project` leaves it.  One key and one platform keep the tests quick."""
+    mariadb.require()
+    key = private_key()
+    monkeypatch.setattr(signing, "generate", lambda: key)
+    monkeypatch.setattr(versions, "PLATFORMS", (LINUX,))
+    with closing(StandIn(tmp_path / "project", prepared=False)) as stand_in:
+        yield stand_in
+
+
+def setup(project: StandIn, *flags: object) -> Result:
+    return verb("setup", project.root, "--yes", *flags)
+
+
+def active_versions(project: StandIn) -> list[int]:
+    return [
+        n for (n,) in project.select("select version_num from app_version where not deprecated")
+    ]
+
+
+def test_fresh_project_is_ready_for_a_master(project: StandIn, tmp_path: Path) -> None:
+    result = setup(project)
+    assert result.exit_code == 0, result.output
+    assert (project.root / KEY).stat().st_mode & 0o777 == 0o600
+    assert active_versions(project) == [100]
+    assert "start" in (project.root / "calls").read_text().split()
+    ((number, key, password),) = project.select("select id, authenticator, passwd_hash from user")
+    weak_key = f"{number}_{md5((key + password).encode()).hexdigest()}"
+    assert f"boinccmd --project_attach http://127.0.0.1/test/ {weak_key}\n" in result.output
+    assert key not in result.output
+
+    place = BoincPlace(tmp_path / "job", project)
+    with closing(World(project)) as world, world.at_work():
+        run = place.run(environ=SIGNS_BY_ITSELF)
+    assert run.stdout == "The answer is 14\n", run.stderr
+    assert "no app version" not in run.stderr
+
+
+def test_dry_run_makes_no_key(project: StandIn) -> None:
+    before = contents(project.root)
+    assert f"make   {KEY}" in setup(project, "--dry-run").output
+    assert contents(project.root) == before
+    assert project.select("select id from user") == []
+
+
+def test_second_run_repeats_the_attach_line_and_respects_a_stop(project: StandIn) -> None:
+    (attach,) = [line for line in setup(project).output.splitlines() if "boinccmd" in line]
+    (project.root / "stop_daemons").touch()
+    before = contents(project.root)
+    for flags in ((), ("--make-key",)):
+        shown = setup(project, *flags).output
+        assert "There is nothing to do." in shown
+        assert attach in shown
+    assert contents(project.root) == before
+
+
+def test_project_that_was_set_up_earlier_gets_a_key_only_on_request(project: StandIn) -> None:
+    assert setup(project, "--no-make-key").exit_code == 0
+    assert "no public key yet: --make-key" in setup(project).output
+    assert not (project.root / KEY).exists()
+    assert setup(project, "--make-key").exit_code == 0
+    assert active_versions(project) == [100]
+
+
+@pytest.mark.parametrize("flag", ["--public-key", "--apps"])
+def test_key_that_is_kept_elsewhere_is_never_replaced(
+    project: StandIn, tmp_path: Path, flag: str
+) -> None:
+    given = {"--public-key": tmp_path / "public_key", "--apps": make_versions(tmp_path / "built")}
+    given["--public-key"].write_text(cached_key("first"))
+    assert setup(project, flag, given[flag], "--make-key").exit_code == 2
+    assert setup(project, flag, given[flag]).exit_code == 0
+    (project.ours / "setup.json").unlink()
+    assert setup(project, "--make-key").exit_code == 2
+    setup(project, "--force")
+    assert not (project.root / KEY).exists()
+
+
+def test_key_that_was_moved_off_the_server_is_not_replaced(project: StandIn) -> None:
+    assert setup(project).exit_code == 0
+    (project.root / KEY).unlink()
+    assert setup(project).exit_code == 0
+    assert not (project.root / KEY).exists()
+
+
+def test_key_survives_removal_and_is_used_again(
+    project: StandIn, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert setup(project).exit_code == 0
+    assert f"{KEY} stays" in setup(project, "--remove").output
+    monkeypatch.delattr(signing, "generate")
+    (project.root / KEY).chmod(0o640)
+    assert setup(project).exit_code == 0
+    assert active_versions(project) == [101]
+    assert (project.root / KEY).stat().st_mode & 0o777 == 0o600
+
+
+class Crash(BaseException):
+    """Ends setup before a step."""
+
+
+@pytest.mark.parametrize("subject", [KEY, "public_key", "version.xml", "update_versions"])
+def test_interrupted_setup_is_completed(
+    project: StandIn, monkeypatch: pytest.MonkeyPatch, subject: str
+) -> None:
+    def crash(step: str, name: object) -> None:
+        if str(name).endswith(subject) and "pyboinc-setup-" not in str(name):
+            raise Crash
+
+    with monkeypatch.context() as patch:
+        patch.setattr(disk, "before_step", crash)
+        with pytest.raises(Crash):
+            setup(project)
+    result = setup(project)
+    assert "boinccmd --project_attach" in result.output
+    assert active_versions(project) == [100]
+    assert (project.root / f"apps/pyboinc/1.0/{LINUX}/version.xml").exists()
+
+
+@pytest.fixture
+def side(tmp_path: Path) -> Iterator[BoincSide]:
+    """A master without a key of its own, on a project without app versions."""
+    mariadb.require()
+    with closing(BoincSide(tmp_path / "job", signing_key=None)) as side:
+        yield side
+    StandIn.close_all()
+
+
+def test_master_warns_of_missing_app_versions_before_it_makes_jobs(
+    side: BoincSide, capfd: pytest.CaptureFixture[str]
+) -> None:
+    side.call(2)
+    side.open()
+    with suppress(NotSigned):
+        side.submit()
+    assert side.project.workunits() == []
+    assert "the project has no app version" in capfd.readouterr().err
+
+
+def test_master_of_another_user_is_told_who_can_sign(
+    side: BoincSide, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    key, access = side.project.root / KEY, os.access
+    signing.save(private_key(), key)
+    monkeypatch.setattr(os, "access", lambda path, mode: path != key and access(path, mode))
+    side.call(2)
+    side.open()
+    with pytest.raises(NotSigned, match="only the project's owner can read its key"):
+        side.submit()
+
+
+def test_master_ignores_a_server_key_that_was_superseded(side: BoincSide) -> None:
+    signing.save(private_key(), side.project.root / KEY)
+    (side.project.ours / "public_key").write_text(cached_key("second"))
+    side.call(2)
+    side.open()
+    with pytest.raises(NotSigned, match="pyboinc sign --key FILE"):
+        side.submit()
+
+
+def test_pool_that_ran_locally_is_signed_after_its_first_start_on_the_project(
+    side: BoincSide, tmp_path: Path
+) -> None:
+    place, command = Place(tmp_path / "pool", {"fit.py": POOL}), [sys.executable, "fit.py"]
+    sign = ("sign", "--yes", "--key", side.project.key, place.path)
+    assert place.run(command=command).stdout == "49\n"
+    assert "has only run locally" in verb(*sign).stderr
+
+    environ = {"PYBOINC_DIR": str(side.project.root)}
+    refused = place.run(command=command, environ={**environ, "PYBOINC_FRESH": "1"})
+    assert "it is not signed yet" in refused.stderr
+    assert verb(*sign).output.count("Signed: ") == 1
+    with side.world.at_work():
+        run = place.run(command=command, environ=environ)
+    assert run.stdout == "49\n", run.stderr
