@@ -36,7 +36,7 @@ from pyboinc.cli.doctor_project import InspectedProject
 WELL = AppRegistration(True, frozenset({"linux"}), {VersionId(100, "linux"): VersionRow(False, "")})
 
 
-OURS = ("pyboinc_validator", "pyboinc_assimilator")
+OURS = ("pyboinc_validator", "pyboinc_assimilator", "pyboinc_policy")
 
 
 class Crontab:
@@ -45,7 +45,7 @@ class Crontab:
     stdout = "*/5 * * * * cd /x && bin/start --cron\n"
 
 
-PROGRAMS = (*DAEMONS, "sample_trivial_validator", "script_validator", "script_assimilator")
+PROGRAMS = (*DAEMONS, *OURS, "sample_trivial_validator", "script_validator", "script_assimilator")
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ def test_a_project_in_which_all_is_well(project: Path, tmp_path: Path) -> None:
     for line in (
         f"OK    the project {project}, for the app pyboinc",
         "OK    sh is on PATH: for bin/start",
-        "OK    daemons running: 5 of 5",
+        "OK    daemons running: 6 of 6",
         "OK    pyboinc setup has nothing left to do",
         "OK    the database none lets nobody in",
         "OK    app versions: 1.00 linux",
@@ -303,7 +303,7 @@ def test_a_daemon_that_is_disabled_is_a_note(project: Path) -> None:
         for one in found
         if one.status is Status.NOTE and "is disabled in config.xml" in one.text
     ]
-    assert [one for one in found if one.text == "daemons running: 4 of 4"]
+    assert [one for one in found if one.text == "daemons running: 5 of 5"]
 
 
 def test_rows_that_stay_long_enough(project: Path) -> None:

@@ -141,6 +141,7 @@ def test_a_quorum_needs_no_other_setup(
     side = BoincSide(tmp_path / "job", quorum=2)
     try:
         side.project.set_up(validator="script")
+        side.project.add_app_version()
         put_scripts(released, side.project.root)
         side.call(2, 3)
         side.open()

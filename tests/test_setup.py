@@ -102,14 +102,18 @@ ASSIMILATOR = {
     "output": "pyboinc_assimilator.log",
     "pid_file": "pyboinc_assimilator.pid",
 }
-
+POLICY = {
+    "cmd": "pyboinc_policy --app pyboinc",
+    "output": "pyboinc_policy.log",
+    "pid_file": "pyboinc_policy.pid",
+}
 
 BOINC_S = [{"cmd": f"{name} -d 3"} for name in DAEMONS]
 """The daemons of a project that nobody has set up."""
 
 FEEDER = {"cmd": "feeder -d 3 --purge_stale 1 --random_order"}
 
-SET_UP = [FEEDER, *BOINC_S[1:], VALIDATOR, ASSIMILATOR]
+SET_UP = [FEEDER, *BOINC_S[1:], VALIDATOR, ASSIMILATOR, POLICY]
 """Those of one that was set up."""
 
 
@@ -289,7 +293,7 @@ def test_another_validator(project: Path, first: str) -> None:
     assert "There is nothing to do." in again.output
     assert setup(project, "--validator", "script").exit_code == 0
     commands = [one["cmd"] for one in daemons(project)]
-    assert commands[3:] == [SCRIPT_VALIDATOR, ASSIMILATOR["cmd"]]
+    assert commands[3:] == [SCRIPT_VALIDATOR, ASSIMILATOR["cmd"], POLICY["cmd"]]
 
 
 @pytest.fixture
@@ -301,7 +305,7 @@ def at_work(project: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
     start_project(project)
     assert setup(project).exit_code == 0
     running: dict[str, subprocess.Popen[bytes]] = {}
-    for name in (*DAEMONS, "pyboinc_validator", "pyboinc_assimilator"):
+    for name in (*DAEMONS, "pyboinc_validator", "pyboinc_assimilator", "pyboinc_policy"):
         if name.startswith("pyboinc"):
             assert setup(project).exit_code == 0
         waits = "trap 'sleep 0.1; exit' HUP; read -r nothing"
@@ -317,14 +321,14 @@ def at_work(project: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
 
 def test_daemons_are_started(project: Path, at_work: dict[str, subprocess.Popen[bytes]]) -> None:
     """setup: a project at work has its new daemons at once; those that run are left alone."""
-    assert lines(project / "calls").count("start") == 2  # the fixture's, one daemon at a time
+    assert lines(project / "calls").count("start") == 3  # the fixture's, one daemon at a time
     assert "There is nothing to do." in setup(project).output
     result = setup(project, "--validator", "script")
     assert result.exit_code == 0, result.output
     assert [name for name, one in at_work.items() if one.poll() is not None] == [
         "pyboinc_validator"
     ]
-    assert lines(project / "calls").count("start") == 3
+    assert lines(project / "calls").count("start") == 4
     assert "Now start" not in result.output
 
 
@@ -335,7 +339,7 @@ def test_daemons_are_ended(
     starts = lines(project / "calls").count("start")
     assert setup(project, "--remove").exit_code == 0
     ended = {name for name, one in at_work.items() if one.poll() is not None}
-    assert ended == {"pyboinc_validator", "pyboinc_assimilator"}
+    assert ended == {"pyboinc_validator", "pyboinc_assimilator", "pyboinc_policy"}
     assert lines(project / "calls").count("start") == starts
 
 
@@ -493,6 +497,7 @@ def test_an_app_of_another_name(project: Path) -> None:
     assert [one.get("pid_file") for one in daemons(project)[3:]] == [
         "science_validator.pid",
         "science_assimilator.pid",
+        "science_policy.pid",
     ]
     assert (project / "templates/science_out").is_file()
     result = setup(project)
@@ -751,7 +756,7 @@ def test_boinc_s_programs_are_not_believed(
     put_program(project / "bin" / program, good)
     result = setup(project, "--apps", built)
     assert result.exit_code == 0, result.output
-    assert len(daemons(project)) == 5
+    assert len(daemons(project)) == 6
     assert "There is nothing to do." in setup(project).output
 
 
@@ -799,7 +804,7 @@ def test_what_was_added_goes(tmp_path: Path, built: Path, config: str, no_jobs: 
     before = contents(closed(project))
     for flags in ([], ["--validator", "script"]):
         assert setup(project, "--apps", built, *flags).exit_code == 0
-        assert len(daemons(project)) in (2, 5)
+        assert len(daemons(project)) in (3, 6)
     (project / "pyboinc/failed/7").write_text("a line\n")
     result = setup(project, "--remove")
     assert result.exit_code == 0, result.output
@@ -850,7 +855,7 @@ def test_nothing_is_removed_while_somebody_waits(
     result = setup(project, "--remove")
     assert result.exit_code == 2
     assert "batches have not finished: 7 in /x; let" in result.stderr
-    assert len(daemons(project)) == 5
+    assert len(daemons(project)) == 6
     result = setup(project, "--remove", "--force")
     assert result.exit_code == 0, result.output
     assert len(daemons(project)) == 3
@@ -915,6 +920,7 @@ def test_what_was_cut_short_is_completed_or_undone(
             assert [one["cmd"] for one in daemons(project)[3:]] == [
                 VALIDATOR["cmd"],
                 ASSIMILATOR["cmd"],
+                POLICY["cmd"],
             ]
             assert "There is nothing to do." in setup(project, "--apps", built).output
         assert setup(project, "--remove").exit_code == 0

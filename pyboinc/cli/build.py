@@ -148,8 +148,8 @@ def build_default_versions(app: str, version: str, public_key: str, output: Path
 def _explain_small_versions(error: DownloadFailed) -> None:
     say(
         f"{error}, so these are small versions for Linux and macOS, which the volunteers' own "
-        f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and build again "
-        "with a higher --version"
+        f"python3 runs; Windows has none. To bundle Python, {_MIRROR_ADVICE}, and run pyboinc "
+        "build with a higher --version"
     )
 
 

@@ -99,6 +99,13 @@ class StandIn:
         for step in SetupPlanner(site, SetupRequest(**wanted)).make_plan().steps:
             step.do(self.root)
 
+    def add_app_version(self) -> None:
+        """Register a version for Linux, without which a master warns that nobody gets jobs."""
+        self.execute(
+            "insert into app_version (appid, version_num, platformid, plan_class) "
+            "select a.id, 100, p.id, '' from app a, platform p where p.name='x86_64-pc-linux-gnu'"
+        )
+
     @property
     def validator(self) -> str | None:
         """Which validator config.xml has: "trivial", "bitwise" or "script"."""
