@@ -192,3 +192,9 @@ def test_a_limit_that_all_hit(tmp_path: Path) -> None:
     run = there.run("--memory=1GB")
     assert (run.code, run.stdout) == (0, "The answer is 55\n"), run
     assert "reached" not in run.stderr
+
+
+def test_jobs_that_all_crash_stop_the_batch(tmp_path: Path) -> None:
+    run = place(tmp_path, "import os; os.abort()", calls=40).run()
+    assert run.code == 1 and stopped(run), run
+    assert "ended by signal 6" in run.stderr

@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from dataclasses import replace
 from itertools import chain, islice
 
-from pyboinc.backends import Backend, Failure, failure_to_bytes
-from pyboinc.backends.attempts import is_program_at_fault
+from pyboinc.backends import Attempt, Backend, Failure, failure_to_bytes
+from pyboinc.backends.attempts import CLIENT_ERROR, is_program_at_fault
 from pyboinc.errors import FirstJobsFailed
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.failure_advice import suggested_settings
@@ -24,6 +24,9 @@ from pyboinc.master.uncalled import withdraw_jobs
 
 MIN_FAILED_JOBS = 5
 """The number of jobs that must fail alike; fewer may simply have had bad inputs."""
+
+_MIN_CRASHES = 2
+"""How often a job must crash before its slave is suspected, rather than one host."""
 
 _MAX_JOBS_COMPARED = 100
 _POSTPONED = "not tried again until the master is run: the first jobs all failed alike"
@@ -92,11 +95,19 @@ class EarlyFailureWatch:
                 yield Failure(index, name, "", attempts=attempts)
 
     def _failures_of_this_run(self, failures: Iterable[Failure]) -> Iterator[Failure]:
-        """Yield the failures that the slave's own code caused during this run."""
-        for failure in failures:
-            attempts = failure.attempts[self._earlier_instances.get(failure.name, 0) :]
-            if is_program_at_fault(attempts):
-                yield replace(failure, attempts=attempts)
+        """Yield the failures that the slave's own code caused during this run.
+
+        A crash leaves no traceback, and may be the host's fault.  So crashes count only if they
+        are repeated, all have the same signal, and no job has failed in a clearer way.
+        """
+        recent = [
+            replace(each, attempts=each.attempts[self._earlier_instances.get(each.name, 0) :])
+            for each in failures
+        ]
+        if clear := [failure for failure in recent if is_program_at_fault(failure.attempts)]:
+            yield from clear
+        elif len({crash.exit_status for each in recent for crash in _crashes(each)}) == 1:
+            yield from (each for each in recent if len(_crashes(each)) >= _MIN_CRASHES)
 
     def _postpone(self, failures: Iterable[Failure], given_up: Collection[int]) -> None:
         """Withdraw all jobs and leave them for the next run.
@@ -115,3 +126,7 @@ class EarlyFailureWatch:
             if failure.index not in given_up:
                 report = failure_to_bytes(replace(failure, reason=_POSTPONED))
                 self._directory.deliver(program.job_of(failure.index), report)
+
+
+def _crashes(failure: Failure) -> list[Attempt]:
+    return [each for each in failure.attempts if each.signal and each.outcome == CLIENT_ERROR]
