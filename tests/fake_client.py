@@ -118,6 +118,8 @@ class FakeClient:
     trickles: dict[int, tuple[str, str]] = field(default_factory=dict)
     platforms: tuple[str, ...] = ("x86_64-pc-linux-gnu",)
     said: list[str] = field(default_factory=list)
+    #: further elements of its requests
+    more: str = ""
 
     def request(self, seconds: float = 1.0) -> bytes:
         """What it would say now."""
@@ -146,7 +148,7 @@ class FakeClient:
         parts.append("</other_results>\n")
         for time, (name, text) in self.trickles.items():
             parts.append(TRICKLE.format(name=name, time=time, text=text))
-        return "".join([*parts, "</scheduler_request>\n"]).encode()
+        return "".join([*parts, self.more, "</scheduler_request>\n"]).encode()
 
     def _platforms(self) -> str:
         primary, *others = self.platforms

@@ -25,7 +25,7 @@ from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.backends.served.addresses import Address
-from pyboinc.backends.served.dispatcher import Dispatcher, Pacing
+from pyboinc.backends.served.dispatcher import Dispatcher, DispatchOptions
 from pyboinc.backends.served.keys import Key, from_hex_lines
 from pyboinc.backends.served.scheduler_reply import write_reply
 from pyboinc.backends.served.scheduler_request import parse_request
@@ -50,14 +50,13 @@ class ServedBench:
         self,
         path: Path,
         clients: int = 0,
-        started: int = 0,
         address: Address = HERE,
     ) -> None:
         self.path = path
         self.address = address
         self.clients = clients
         self.signing_key: Path | None = None
-        self.started = started
+        self.options = DispatchOptions()
         for name in ("new", "old", ".pyboinc/local", ".pyboinc/bundles"):
             (path / name).mkdir(parents=True, exist_ok=True)
         archive = uncompressed_zip({"app_slave.py": b"pass\n"})
@@ -84,7 +83,7 @@ class ServedBench:
             self.address,
             signing_key=self.signing_key,
         )
-        self.work = Dispatcher(self.project, self.started, lambda: False, Pacing())
+        self.work = Dispatcher(self.project, lambda: False, self.options)
         self.uploads = UploadHandler(self.project, CallsAtOnce())
         self.scheduler = Scheduler(self.project, self.uploads.incoming, self.work)
         registry = self.project.registry

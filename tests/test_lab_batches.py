@@ -19,6 +19,8 @@ from pyboinc.backends import Backend, Counts
 from pyboinc.errors import BackendError
 from pyboinc.jobdir import RunRecord
 from pyboinc.lab import batch_manager, lab_batch, project_process
+from pyboinc.lab.account_manager import ComputerRequest, Role
+from pyboinc.lab.assignment import ComputerAssigner
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.lab_server import ReverseProxy
@@ -48,6 +50,29 @@ def begin(manager: BatchManager, person: str) -> LabBatch:
     batch = manager.get_or_create(person, "0" * 32)
     batch.begin(RunRecord(batch.token, "local", 1, "app.py"), {"compare": ""})
     return batch
+
+
+def test_waiting_jobs_go_before_backups(manager: BatchManager, monkeypatch: pytest.MonkeyPatch):
+    ann, bob = begin(manager, "ann"), begin(manager, "bob")
+    projects = {batch: Mock(url=batch.person) for batch in (ann, bob)}
+    monkeypatch.setattr(manager, "projects", lambda: projects)
+    assigner = ComputerAssigner(manager, None)
+
+    def may_fetch_from() -> list[str]:
+        request = ComputerRequest("", "", "pc", "pc", 1, "", ("ann", "bob"), (), (), 0.0)
+        return [each.url for each in assigner.assign(request) if each.role is not Role.FINISH]
+
+    ann.counts, bob.counts = Counts(total=1, running=1), Counts(total=1, queued=1)
+    assert may_fetch_from() == ["bob"]
+    bob.counts = Counts(total=1, done=1)
+    assert may_fetch_from() == ["ann"]
+
+
+def test_changed_max_backups_restarts_the_batch(manager: BatchManager):
+    batch = begin(manager, "ann")
+    for max_backups in (None, 0, 0):
+        batch.begin(batch.directory.run_record, {"compare": "", "max_backups": max_backups})
+    assert batch.backend.close.call_count == 1
 
 
 def test_a_reopened_batch_is_not_retired_at_once(manager: BatchManager, clock: Mock) -> None:

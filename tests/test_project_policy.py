@@ -39,6 +39,11 @@ def test_queue_shrinks_to_nothing_at_the_end():
     assert limits == [204, 24, 6, 4]
 
 
+def test_queue_is_not_halved_below_the_time_to_the_next_request():
+    assert holding_limit(4, 1.0, Backlog(40, 40, 1.0, request_seconds=5.0)) == 4 + 4
+    assert holding_limit(4, 1.0, Backlog(4000, 40, 1.0, request_seconds=5.0)) == 204
+
+
 def test_last_jobs_are_kept_from_a_slow_host_only_while_others_take_them():
     assert holding_limit(1, 1000.0, Backlog(1000, 10, 100.0)) == 1
     assert holding_limit(1, 1000.0, Backlog(5, 10, 100.0)) == 0

@@ -395,28 +395,17 @@ def test_a_host_is_known_by_its_last_cpid(bench: ServedBench) -> None:
     assert bench.states() == [(SENT, "INIT")]
 
 
-def test_work_is_shared_evenly(tmp_path: Path) -> None:
-    """Sharing: the first client to ask does not take all of it."""
-    bench = ServedBench(tmp_path, clients=4, started=4)
-    bench.create(20)
-    clients = [bench.client(n, cpus=8) for n in range(1, 5)]
-    for client in clients:
-        client.ask()
-
-    assert [len(one.tasks) for one in clients] == [5, 5, 5, 5]
-    bench.emulator.store.close()
-
-
 def test_computers_that_asked_before_get_a_share(bench: ServedBench) -> None:
     """Sharing: one of two computers does not take a small batch alone; more CPUs get more."""
     small, large = bench.client(cpid="1" * 32), bench.client(cpid="3" * 32, cpus=3)
-    do_one(bench, small, elapsed=0.2)
+    do_one(bench, small, elapsed=10)
+    small.ask()
     large.ask()
     bench.create(12)
     for client in (large, small):
         client.ask()
 
-    assert (len(small.tasks), len(large.tasks)) == (3, 9)
+    assert (len(small.tasks), len(large.tasks)) == (1, 7)
 
 
 def do_one(bench: ServedBench, client: FakeClient, elapsed: float) -> None:
@@ -424,6 +413,7 @@ def do_one(bench: ServedBench, client: FakeClient, elapsed: float) -> None:
     bench.create()
     client.ask()
     (name,) = client.tasks
+    bench.emulator._clock_offset += elapsed
     client.finish(name, output(1), elapsed)
     client.ask(seconds=0)
 
@@ -435,6 +425,7 @@ def test_long_jobs_wait_for_computers_that_come_later(bench: ServedBench) -> Non
     first.ask()
     first.ask()
     assert len(first.tasks) == 2
+    bench.emulator._clock_offset += 3600
     for name in list(first.tasks):
         first.finish(name, output(1), elapsed=3600)
     first.ask()
@@ -444,27 +435,28 @@ def test_long_jobs_wait_for_computers_that_come_later(bench: ServedBench) -> Non
 
 
 def test_a_client_has_short_jobs_in_stock(bench: ServedBench) -> None:
-    """Sharing: as many as last some minutes; a single long one changes little."""
+    """Sharing: as many as last two minutes; it can't claim more time than has passed."""
     client = bench.client(cpus=2)
     do_one(bench, client, elapsed=100)
     bench.create(30)
     client.ask()
-    assert len(client.tasks) == 6
+    assert len(client.tasks) == 4
+    bench.emulator._clock_offset += 100
     client.finish(next(iter(client.tasks)), output(1), elapsed=1e9)
     client.ask()
-    assert len(client.tasks) == 5
+    assert len(client.tasks) == 4
 
 
 def test_limits_of_a_request_and_of_a_host(bench: ServedBench) -> None:
-    """Limits: so many results in a reply, and so many on a host for each of its CPUs."""
+    """Limits: so many results in a reply, and no more on a host than about half of what is left."""
     client = bench.client(0, cpus=8)
     do_one(bench, client, elapsed=0.2)
-    bench.create(70)
+    bench.create(200)
     counts = []
     for _ in range(3):
         client.ask()
         counts.append(len(client.tasks))
-    assert counts == [50, 64, 64]
+    assert counts == [50, 83, 83]
 
 
 def test_what_can_not_be_done_in_time_is_not_sent(bench: ServedBench) -> None:
@@ -914,7 +906,8 @@ def _tell_served(bench: ServedBench) -> None:
         (name,) = client.tasks
         assert name.startswith(f"1_{sequence}_")
         if what == "answer":
-            client.finish(name, output(value), elapsed=1e9)  # the next gets one job at a time
+            bench.emulator._clock_offset += 1000  # a long job, so the next gets one at a time
+            client.finish(name, output(value), elapsed=1e9)
         elif what == "fail":
             client.fail(name, status=value)
         elif what == "vanish":

@@ -22,7 +22,7 @@ to get defaults for the optional methods.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import astuple, dataclass, replace
+from dataclasses import astuple, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -51,7 +51,8 @@ class Counts:
     ``partial`` is the completed share of the running jobs (in jobs) and ``pace`` its growth per
     second; slaves report both, and they are 0 if unknown.  ``arriving`` counts the queued jobs
     that have finished at the project but are not delivered yet.  ``backups`` counts the extra
-    attempts at jobs whose hosts were slow or off; they are not retries.
+    attempts at jobs whose hosts were slow or off; they are not retries.  ``capacity`` is the
+    jobs per second that the hosts which are on could do; None if unknown.
     """
 
     total: int = 0
@@ -63,15 +64,24 @@ class Counts:
     partial: float = 0.0
     pace: float = 0.0
     arriving: int = 0
+    capacity: float | None = field(default=None, kw_only=True)
     backups: int = 0
 
     def to_message(self) -> dict[str, Any]:
         """Serialize the counts.  Earlier releases accept no further item in the list."""
-        return {"counts": list(astuple(self)[:-1]), "backups": self.backups}
+        *counts, capacity, backups = astuple(self)
+        return {"counts": counts, "capacity": capacity, "backups": backups}
 
     @classmethod
     def from_message(cls, message: Mapping[str, Any]) -> Counts:
-        return replace(cls(*message["counts"]), backups=message.get("backups", 0))
+        counts = cls(*message["counts"], capacity=message.get("capacity"))
+        return replace(counts, backups=message.get("backups", 0))
+
+    def expected_rate(self, recent_rate: float | None) -> float | None:
+        """Return the jobs per second from now on: hosts that are off add to *recent_rate* only."""
+        if recent_rate is None or self.capacity is None or not self.queued + self.running:
+            return recent_rate
+        return min(recent_rate, self.capacity)
 
     def as_known(self) -> Counts:
         """Return the counts to display, in which arriving jobs count as done."""

@@ -64,7 +64,8 @@ class BatchProgress(NamedTuple):
     @property
     def time_left(self) -> float | None:
         """Seconds until all jobs are handled at the current rate; None if unknown."""
-        return time_left(self.counts.total - max(self.work, self.handled), self.rate)
+        jobs = self.counts.total - max(self.work, self.handled)
+        return time_left(jobs, self.counts.expected_rate(self.rate))
 
 
 def time_left(jobs: float, rate: float | None) -> float | None:
@@ -86,6 +87,8 @@ def counts_text(counts: Counts, handled: int) -> str:
     if counts.running or counts.queued:
         parts += [f"{counts.running:,} running", f"{counts.queued:,} queued"]
     parts.append(pluralize(counts.retries, "retry", "retries"))
+    if counts.backups:
+        parts.append(pluralize(counts.backups, "backup"))
     return f"{handled:,} of {counts.total:,} handled: {', '.join(parts)}"
 
 

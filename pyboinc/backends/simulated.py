@@ -103,7 +103,7 @@ class SimulatedBackend(Backend):
             raise BackendError("pyboinc simulate has ended; nothing is lost: run it again")
         if "refused" in reply:
             raise getattr(errors, reply["kind"])(reply["refused"])
-        self._counts = Counts(*reply["counts"])
+        self._counts = Counts.from_message(reply)
         self.first_errors += reply["errors"]
         return reply["answer"]
 

@@ -24,7 +24,7 @@ from pyboinc.printed import excerpt, pluralize
 
 _NOTHING_PRINTED = {
     "in progress": "nothing so far; BOINC's clients send it when the job has ended",
-    WITHDRAWN: "nothing; the slave was changed, or its host could not report any more",
+    WITHDRAWN: "nothing; it was not needed, the slave was changed, or its host could not report",
 }
 """Maps an attempt's outcome to the reason why it has no printed text."""
 

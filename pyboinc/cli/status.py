@@ -62,7 +62,8 @@ class Status:
 
     @property
     def time_left(self) -> float | None:
-        return time_left(self.jobs.total - self.progress, self.rate) if self.rate else None
+        rate = self.jobs.expected_rate(self.rate)
+        return time_left(self.jobs.total - self.progress, rate) if rate else None
 
     @property
     def exit_code(self) -> int:
@@ -92,6 +93,7 @@ class Status:
             "fraction_done": min(1.0, self.progress / max(1, self.jobs.total)),
             "jobs": {**jobs, "handled": self.handled},
             "retries": self.jobs.retries,
+            "backups": self.jobs.backups,
         }
 
 

@@ -57,6 +57,9 @@ class ComputerAssigner:
         urls = {batch.program: project.url for batch, project in projects.items()}
         running = [program for program, url in urls.items() if url in request.running]
         waiting = [batch.program for batch in projects if batch.counts.queued]
+        if not any(batch.counts.queued for batch in self._batches.open_batches()):
+            # Only now may a computer ask for backups of other computers' jobs.
+            waiting = [batch.program for batch in projects if batch.counts.running]
         now = time.time()
         chosen = self._fair_share.choose(request.identity, request.cores, running, waiting, now)
         fallback = self._fair_share.choose_fallback(chosen, waiting)

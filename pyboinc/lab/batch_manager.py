@@ -96,6 +96,7 @@ class BatchManager:
 
     def _make_backend(self, directory: JobDirectory, comparison: str) -> Backend:
         """Return a backend of the kind that the batch in *directory* started with."""
+        max_backups = self._batches[directory.path].metadata.get("max_backups")
         if directory.run_record.backend == "boinc":
             if self._real_project is None:
                 raise ConfigurationError(
@@ -105,13 +106,15 @@ class BatchManager:
             if directory.run_record.project != project:  # for `--withdraw` while the lab is stopped
                 directory.run_record.project = project
                 directory.save(directory.run_record)
-            return find_backend("boinc")(directory, self._real_project.settings(directory.path))
+            settings = self._real_project.settings(directory.path, max_backups)
+            return find_backend("boinc")(directory, settings)
         apps = directory.path / "apps"
         if not apps.is_symlink():
             apps.symlink_to(self._path / "apps")
         arguments = {
             "serve": "127.0.0.1:0",
             "signing_key": self._path / "keys" / "archive.pem",
+            "max_backups": max_backups,
             "quiet": True,
         }
         settings = config.load(directory.path, arguments=arguments, environ={})

@@ -145,8 +145,9 @@ class MasterApi:
         match action:
             case "begin":
                 metadata = {name: fields[name] for name in _METADATA_FIELDS}
+                metadata["max_backups"] = fields.get("max_backups")  # None for the default
                 stored = await call(session.begin, self._new_record(batch, fields), metadata)
-                return pack(stored | self._capabilities())
+                return pack(stored | self._capabilities() | {"makes_backups": True})
             case "archive":
                 await call(session.add_archive, fields["digest"], data)
             case "calls":

@@ -69,6 +69,8 @@ class LabBatch:
                 directory.load()
                 if directory.record is None:
                     directory.begin(record)
+        if metadata.get("max_backups") != self.metadata.get("max_backups"):
+            self.close()  # a backend reads its settings when it starts
         self._update_metadata(**metadata)
         self.open()
 
@@ -171,7 +173,8 @@ class LabBatch:
     @property
     def time_left(self) -> float | None:
         """The seconds that the unfinished jobs will take at the recent rate."""
-        return time_left(self.counts.queued + self.counts.running, self._rate.value)
+        rate = self.counts.expected_rate(self._rate.value)
+        return time_left(self.counts.queued + self.counts.running, rate)
 
     def _update_metadata(self, **changes: Any) -> None:
         metadata = {**self.metadata, **changes}

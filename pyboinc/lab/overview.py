@@ -133,7 +133,7 @@ class StatusPage:
             f"{pluralize(unfinished, 'program')} at work."
         )
         program_table = _table(
-            ("Person", "Program", "Done", "Failed", "Jobs", "Time left", "Computers"),
+            ("Person", "Program", "Done", "Failed", "Jobs", "Backups", "Time left", "Computers"),
             [_program_row(batch, online, viewer) for batch in batches],
         )
         computer_table = _table(
@@ -159,7 +159,7 @@ def _program_row(batch: LabBatch, computers: Iterable[LabComputer], viewer: KeyO
     return [
         escape(batch.person),
         name,
-        *(f"{count:,}" for count in (counts.done, counts.failed, counts.total)),
+        *(f"{count:,}" for count in (counts.done, counts.failed, counts.total, counts.backups)),
         "done" if batch.is_finished else span_text(batch.time_left),
         escape(", ".join(working)),
     ]

@@ -18,7 +18,6 @@ from typing import NoReturn
 from pyboinc.backends.local.server import run_server
 from pyboinc.backends.served import ServedOptions
 from pyboinc.backends.served.catalogue import link_built_files
-from pyboinc.backends.served.dispatcher import Pacing
 from pyboinc.backends.served.server import ServedServer
 from pyboinc.lab.output_comparison import OutputComparer, Verdicts
 from pyboinc.worker.channel import Channel, channel_to_parent
@@ -39,9 +38,8 @@ class ProjectServer(ServedServer):
     removes the file with the question, and the job is then *settled*: validated and delivered.
     """
 
-    # More work per core would make other programs wait longer.  Requests are rare because a client
-    # sends at most one every seven seconds, which all its projects have to share.
-    _pacing = Pacing(seconds_per_cpu=120.0, request_seconds=30.0)
+    # A client sends at most one request every seven seconds, which all its projects have to share.
+    _request_seconds = 30.0
 
     def _make_validator(self) -> OutputComparer:
         assert isinstance(self._options, ProjectOptions)

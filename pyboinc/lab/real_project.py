@@ -34,13 +34,14 @@ class RealProject:
     user: str | None
     signing_key: Path | None
 
-    def settings(self, job_directory: Path) -> config.Settings:
+    def settings(self, job_directory: Path, max_backups: int | None = None) -> config.Settings:
         """Return settings that submit the batch in *job_directory* to the project."""
         arguments = {
             "backend": "boinc",
             "project_dir": self.directory,
             "batch_user": self.user,
             "signing_key": self.signing_key,
+            "max_backups": max_backups,
             "quiet": True,
         }
         return config.load(job_directory, arguments=arguments, environ={})

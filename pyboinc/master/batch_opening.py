@@ -225,7 +225,9 @@ class BatchOpener:
         """Return the settings for serving BOINC clients that were typed as flags, as text."""
         flags = {}
         # A project served to BOINC clients has local workers only on request.
-        for name, value in self.settings.given((*SERVING_SETTINGS, "workers")).items():
+        for name, value in self.settings.given(
+            (*SERVING_SETTINGS, "workers", "max_backups")
+        ).items():
             if self.settings.origin(name).startswith("--"):
                 is_path = isinstance(value, Path)
                 flags[name] = os.path.abspath(value) if is_path else format_value(value)

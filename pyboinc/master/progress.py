@@ -264,5 +264,6 @@ def _bar_details(state: BatchProgress) -> list[tuple[str, str]]:
         (f"{counts.running:,} running", "cyan"),
         (f"{counts.queued:,} queued", ""),
         (f"{counts.retries:,} retries", "yellow" if counts.retries else ""),
+        *([(f"{counts.backups:,} backups", "")] if counts.backups else []),
         (rate_text(state.rate), ""),
     ]

@@ -74,13 +74,14 @@ class Backlog(NamedTuple):
     """The instances that are *unsent*, and the *cores* of all hosts that are computing.
 
     *job_seconds* is the time of a job on the average core.  *stalled_seconds* is the time since an
-    instance was last sent.
+    instance was last sent.  *request_seconds* is how long a host that has run out waits for more.
     """
 
     unsent: int
     cores: int
     job_seconds: float
     stalled_seconds: float = 0.0
+    request_seconds: float = 0.0
 
 
 def holding_limit(cores: int, job_seconds: float, backlog: Backlog) -> int:
@@ -89,12 +90,13 @@ def holding_limit(cores: int, job_seconds: float, backlog: Backlog) -> int:
     A host gets only what it can finish at about the time when all hosts together would have emptied
     the *backlog*.  That keeps the last jobs from slow hosts, but not for long if nobody takes them.
     """
-    unsent, all_cores, average_seconds, stalled_seconds = backlog
+    unsent, all_cores, average_seconds, stalled_seconds, request_seconds = backlog
     seconds_to_empty = unsent * average_seconds / all_cores
     last_job_seconds = _SLOW_HOST_FACTOR * average_seconds + _STALL_FACTOR * stalled_seconds
     if job_seconds > seconds_to_empty + last_job_seconds:
         return 0
-    queue_seconds = min(seconds_to_empty / 2, QUEUE_SECONDS)
+    until_next_request = min(seconds_to_empty, request_seconds)
+    queue_seconds = min(max(seconds_to_empty / 2, until_next_request), QUEUE_SECONDS)
     return cores + int(cores * queue_seconds / job_seconds)
 
 

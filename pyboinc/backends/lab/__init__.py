@@ -28,6 +28,7 @@ from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.jobdir.spool import Spool, checksum
+from pyboinc.log import say
 from pyboinc.worker.isolated_validator import Validator
 
 PROTOCOL = 1
@@ -56,11 +57,14 @@ class _Session(TypedDict):
 class LabBackend(Backend):
     """Runs the batch of one job directory at the lab that the user has joined."""
 
+    makes_backups = True
+
     def __init__(self, directory: JobDirectory, settings: Settings) -> None:
         self._directory = directory
         # By the first part of this ID, the lab lets a restarted master take over at once.
         location = f"{os.uname().nodename} {copies.inode_of(directory.state)}"
         self._client = DoorClient(load_membership(), f"{checksum(location.encode())}-{os.getpid()}")
+        self._max_backups = settings.given(["max_backups"]).get("max_backups")
         self._inbox = Inbox(directory)
         self._session: _Session | None = None
         self._counts = Counts()
@@ -89,6 +93,7 @@ class LabBackend(Backend):
             "seed": record.seed,
             "compare": _encode_comparison(self._directory.path),
             "max_output": record.max_output,
+            "max_backups": self._max_backups,
         }
         # For a new batch, fail instead of retrying: the lab's address may be wrong.
         request = self._client.request_with_retries if record.batch else self._client.request
@@ -101,6 +106,8 @@ class LabBackend(Backend):
                 f"the lab's jobs for this batch differ from those in {spool.path}, which may come "
                 "from an older backup; start a new batch with --fresh"
             )
+        if self._max_backups and not reply.get("makes_backups"):
+            say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
         self._session = cast(_Session, reply)
         return self._session
 

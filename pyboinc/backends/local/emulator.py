@@ -39,7 +39,8 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.disk import crash_point
 from pyboinc.jobdir.spool import SpooledCall
-from pyboinc.project import Report, Result, ServerState, Workunit
+from pyboinc.project import Outcome, Output, Report, Result, Results, ServerState, Workunit, policy
+from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A monotonic clock that keeps running while the computer is suspended.
@@ -139,8 +140,23 @@ class Emulator:
         self.settle(job)
 
     def send(self, job: StoredJob, instance: int, host: str, execution: InstanceExecution) -> None:
+        if unsent := job.executions.get(instance):
+            execution.is_backup = unsent.is_backup
         job.executions[instance] = execution
         self._update(job, *rules.send(job.workunit, job.results, instance, host, self.now()))
+
+    def add_backup(self, job: StoredJob) -> None:
+        """Give *job* one more unsent instance, which the caller must send or queue."""
+        job.executions[len(job.results)] = InstanceExecution(is_backup=1)
+        self.tally.backups += 1
+        self._update(job, *policy.add_backup(job.workunit, job.results))
+
+    def set_capacity(self, jobs_per_second: float | None) -> None:
+        """Store :attr:`Counts.capacity`, where other processes can read it."""
+        if jobs_per_second != self.tally.capacity:
+            self.tally.capacity = jobs_per_second
+            sql = "replace into served values ('capacity', ?)"
+            self.store.stage_statement("capacity", sql, (jobs_per_second,))
 
     def renew_deadline(self, job: StoredJob, result: Result) -> None:
         """Give an instance its full time again, because it is being restarted."""
@@ -205,6 +221,8 @@ class Emulator:
     def _update(self, job: StoredJob, workunit: Workunit, results: Iterable[Result]) -> None:
         """Replace a job's rows, and stage the changed ones; rules copy only what they change."""
         old_results, old_retries = job.results, job.count_retries()
+        if job.workunit.succeeded and workunit.succeeded:
+            results = _excuse_losers(workunit, old_results, tuple(results), self.now())
         job.workunit, job.results = workunit, tuple(results)
         self.tally.retries += job.count_retries() - old_retries
         self.store.stage_job(job)
@@ -216,6 +234,11 @@ class Emulator:
         """Run BOINC's transitioner, validator and assimilator on *job*, and act on their output."""
         old_workunit, old_results = job.workunit, job.results
         is_valid, agree = partial(self.outputs.is_valid, job), partial(self.outputs.agree, job)
+        if old_workunit.succeeded and old_workunit.min_quorum == 1 and _has_raced(job):
+            # Nobody has asked for outputs to agree, so a late one only has to be valid itself.
+            canonical = old_results[old_workunit.canonical_instance or 0].output
+            is_valid = partial(self._is_valid_or, canonical, job)
+            agree = partial(_always_agree)
         self.undecided.pop(old_workunit.id, None)
         try:
             settled = rules.settle(
@@ -237,6 +260,9 @@ class Emulator:
             for result in old_results:
                 if result.output is not None and result.instance != job.workunit.canonical_instance:
                     self.uploads.due_deletions.append(result.name)
+
+    def _is_valid_or(self, accepted: Output, job: StoredJob, output: Output) -> bool:
+        return output is not None and (output == accepted or self.outputs.is_valid(job, output))
 
     def _record_disagreement(self, job: StoredJob) -> None:
         workunit = job.workunit
@@ -273,3 +299,25 @@ class Emulator:
         for job_id in changed_ids:
             self.release_job(job_id)
         return True
+
+
+def _has_raced(job: StoredJob) -> bool:
+    """Whether a BOINC client has had the job.  Emulated hosts alone keep to stock BOINC's rules."""
+    return any(result.host and not is_emulated(result.host) for result in job.results)
+
+
+def _always_agree(output: Output, other: Output) -> bool:
+    return True
+
+
+def _excuse_losers(workunit: Workunit, before: Results, after: Results, now: float) -> Results:
+    """Withdraw the clients' instances of a successful job that have just ended without an output.
+
+    Nobody needed them any more, so they are no errors.  One that was aborted is credited.
+    """
+    for old, new in zip(before, after, strict=False):
+        has_ended = old.server_state == ServerState.IN_PROGRESS != new.server_state
+        if has_ended and new.outcome != Outcome.SUCCESS and not is_emulated(new.host):
+            _, after = rules.withdraw(workunit, after, [new.instance], now)
+            after[new.instance].credited = new.exit_status == EXIT_ABORTED_BY_PROJECT  # a new row
+    return after

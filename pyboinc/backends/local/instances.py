@@ -196,6 +196,15 @@ class InstanceRunner:
             if started.job_id in job_ids:
                 self._workers.kill(name)
 
+    def abort_lost_races(self) -> None:
+        """End the instances of jobs that have had a backup, and have succeeded elsewhere."""
+        for name, started in self._started.items():
+            job = self._emulator.job(started.job_id)
+            is_running = not job.results[started.instance].reported
+            if is_running and job.workunit.succeeded and job.count_backups():
+                self._emulator.withdraw(started.job_id, started.instance)
+                self._workers.kill(name)
+
     def handle_ended(self, lane: Lane) -> None:
         """Report the instances that have ended in *lane*, and free their slots."""
         for ended in self._workers.take_ended(lane):

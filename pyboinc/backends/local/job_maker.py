@@ -132,6 +132,8 @@ def change_limits(emulator: Emulator, job_id: int, limits: Limits) -> None:
     if current.errors - disregarded.errors > limits.max_errors:
         disregarded = current
         emulator.store.stage_disregarded_counts(job_id, current)
+    taken_back = sum(map(rules.is_withdrawn, job.results[disregarded.results :]))
+    uncounted = disregarded.results + job.count_backups(disregarded.results) + taken_back
     details = job.details
     details.memory, details.disk, details.fpops = limits.memory, limits.disk, limits.fpops
     workunit, results = rules.limit(
@@ -142,7 +144,7 @@ def change_limits(emulator: Emulator, job_id: int, limits: Limits) -> None:
         delay_bound=limits.delay_bound,
         quorum=limits.quorum,
         max_error_results=disregarded.errors + limits.max_errors,
-        max_total_results=disregarded.results + max_instances(limits.quorum, limits.max_errors),
+        max_total_results=uncounted + max_instances(limits.quorum, limits.max_errors),
     )
     emulator.apply(job, workunit, results)
     if priority_changed:

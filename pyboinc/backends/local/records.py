@@ -64,6 +64,8 @@ class InstanceExecution:
     platform: str = ""
     restart_point: int = 0  # where the fault ``restart`` killed it; 0 if it did not
     hash_seed: int = 0  # its PYTHONHASHSEED; 0 if unknown
+    is_backup: int = 0  # 1 if it was created because another instance was slow
+    estimate: float = 0.0  # the seconds that a BOINC client was told to expect
 
 
 @dataclass(slots=True)
@@ -80,12 +82,20 @@ class StoredJob:
         return DisregardedCounts(sum(result.is_error for result in self.results), len(self.results))
 
     def count_retries(self) -> int:
-        """Return how many instances were created beyond the quorum, ignoring withdrawn ones."""
+        """Count the instances beyond the quorum, except backups and withdrawn ones."""
         instance_count = sum(
             result.outcome != Outcome.DIDNT_NEED and result.exit_status != EXIT_ABORTED_BY_PROJECT
             for result in self.results
+            if not self._is_backup(result)
         )
         return max(0, instance_count - self.workunit.min_quorum)
+
+    def count_backups(self, first_instance: int = 0) -> int:
+        return sum(map(self._is_backup, self.results[first_instance:]))
+
+    def _is_backup(self, result: Result) -> bool:
+        execution = self.executions.get(result.instance)
+        return execution is not None and bool(execution.is_backup)
 
 
 class JobResult(NamedTuple):
@@ -102,12 +112,14 @@ class DisregardedCounts(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """The numbers of all, successful and failed jobs of a batch, and of their retries."""
+    """The numbers of all, successful and failed jobs of a batch, its retries and backups."""
 
     total: int = 0
     done: int = 0
     failed: int = 0
     retries: int = 0
+    backups: int = 0
+    capacity: float | None = None  # see Counts
 
     @property
     def unfinished(self) -> int:

@@ -99,6 +99,8 @@ def counts_of(tally: Tally, instances: Iterable[SentInstance], unlisted_count: i
         done=tally.done,
         failed=tally.failed,
         retries=tally.retries,
+        backups=tally.backups,
+        capacity=tally.capacity,
         partial=sum(fractions),
         pace=mean_rate * len(running),  # instances without a rate count as average
     )

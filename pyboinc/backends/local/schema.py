@@ -67,6 +67,10 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         "alter table result add column restart_point default 0",
         "alter table result add column hash_seed default 0",
     ),
+    5: (
+        "alter table result add column is_backup default 0",
+        "alter table result add column estimate default 0",
+    ),
 }
 """The statements that bring a database to each version, from the version before it."""
 

@@ -262,7 +262,10 @@ class Store:
         no_error = f"{Outcome.INIT:d}, {Outcome.SUCCESS:d}, {Outcome.DIDNT_NEED:d}"
         disagrees = f"{ValidateState.INVALID:d}, {ValidateState.INCONCLUSIVE:d}"
         has_failed = f"r.outcome not in ({no_error}) or r.validate_state in ({disagrees})"
-        return self._job_ids_with_result(batch, f"w.error_mask = 0 and ({has_failed})")
+        is_own_end = f"r.exit_status != {EXIT_ABORTED_BY_PROJECT}"
+        return self._job_ids_with_result(
+            batch, f"w.error_mask = 0 and {is_own_end} and ({has_failed})"
+        )
 
     def _job_ids_with_result(self, batch: int, condition: str) -> list[int]:
         """Return the IDs of the workunits ``w`` with a result ``r`` that meets *condition*."""
@@ -289,13 +292,15 @@ class Store:
             "from workunit where batch = ?",
             (batch,),
         )
-        ((retries,),) = self.execute(  # the sum of StoredJob.count_retries()
-            "select coalesce(sum(max(0, instance_count - min_quorum)), 0) from ("
-            "select w.min_quorum, sum(r.outcome != ? and r.exit_status != ?) as instance_count "
+        ((retries, backups),) = self.execute(  # as in StoredJob.count_retries()
+            "select coalesce(sum(max(0, instance_count - min_quorum)), 0), "
+            "coalesce(sum(backups), 0) from (select w.min_quorum, sum(r.is_backup) as backups, "
+            "sum(r.outcome != ? and r.exit_status != ? and not r.is_backup) as instance_count "
             "from result r join workunit w on w.id = r.workunit where w.batch = ? group by w.id)",
             (int(Outcome.DIDNT_NEED), EXIT_ABORTED_BY_PROJECT, batch),
         )
-        return Tally(total, done, failed, retries)
+        ((capacity,),) = self.execute("select max(value) from served where name = 'capacity'")
+        return Tally(total, done, failed, retries, backups, capacity)
 
 
 def _connect(path: Path, read_only: bool) -> sqlite3.Connection:

@@ -49,6 +49,10 @@ class UnsentQueue:
         )
         self._client_entries: list[_Entry] = []  # those that no emulated host may take
 
+    def __len__(self) -> int:
+        """Return the number of entries, of which some may be outdated."""
+        return len(self._entries) + len(self._client_entries)
+
     def add_new(self, job: StoredJob, result: Result, job_count: int) -> None:
         """Add a new instance; if it is a retry, it goes behind the *job_count* existing jobs."""
         if result.instance >= job.workunit.min_quorum:

@@ -19,6 +19,7 @@ from pyboinc.backends.served.certificate import certificate_files
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.project.policy import DEFAULT_MAX_BACKUPS
 
 
 @dataclass(frozen=True, slots=True)
@@ -31,6 +32,7 @@ class ServedOptions(ServerOptions):
     port: int = 0  # 0 for the port of the last run, or any free one
     clients: int = 0  # the number of clients that PyBOINC starts itself
     is_open: bool = False  # whether volunteers are invited to attach more
+    max_backups: int = DEFAULT_MAX_BACKUPS
     app: str = "pyboinc"  # the name given to ``pyboinc build``
     signing_key: str = ""  # the path of the key that signs code archives, if not the project's own
     public_url: str = ""  # that of a reverse proxy, if any
@@ -77,6 +79,7 @@ class ServedBackend(LocalBackend):
             port=port,
             clients=settings.boinc_clients,
             is_open=settings.serve is not None,
+            max_backups=settings.max_backups,
             app=settings.app,
             signing_key=str(settings.signing_key or ""),
             public_url=settings.public_url or "",

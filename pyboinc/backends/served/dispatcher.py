@@ -1,51 +1,54 @@
 """Decides how much work each BOINC client gets, and which jobs it may be given.
 
-As in BOINC, a *result* is one attempt at a job, and a *host* is a client's computer.  A host gets
-enough short jobs that it never has to wait for the server.  It gets a long job only when it can
-start it, because a job queued at one host can't move to an idle or newly attached one.
-
-*Managed* clients are those that PyBOINC starts itself.  They are known in advance and don't vanish,
-so if there are any, work is simply divided among the hosts from the start.
+As in BOINC, a *result* is one attempt at a job, and a *host* is a client's computer.  The amounts
+come from :mod:`pyboinc.project.policy`, applied to what :mod:`.activity` knows about the hosts.
 """
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable
 from typing import NamedTuple
 
 from pyboinc.app.versions import operating_system_of
 from pyboinc.backends.local.records import InstanceExecution, JobResult, StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Host
-from pyboinc.backends.served.scheduler_reply import FLOPS, AppVersion
-from pyboinc.backends.served.served_project import ServedProject, estimated_fpops
+from pyboinc.backends.served.activity import (
+    GRACE_SECONDS,
+    WORKERS,
+    HostActivity,
+    JobTimes,
+    TaskActivity,
+)
+from pyboinc.backends.served.scheduler_reply import AppVersion
+from pyboinc.backends.served.scheduler_request import Request
+from pyboinc.backends.served.served_project import ServedProject, estimated_seconds
+from pyboinc.backends.served.stragglers import Plan, Stragglers
 from pyboinc.errors import RejectedArchive
-from pyboinc.project import Outcome, may_send, quorum_hosts
+from pyboinc.project import Outcome, Result, ServerState, may_send, policy, quorum_hosts
+from pyboinc.project.policy import Backlog, HostLoad
 
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's feeder has a similar limit."""
 
-_MAX_RESULTS_PER_CPU = 8
-_MAX_COUNTED_CPUS = 64  # of one host, when work is divided
-_ACTIVE_SECONDS = 600.0  # how long a host counts as active after its last request
-_LAST_JOB_WEIGHT = 0.1  # in the moving average of job durations
+_MAX_COUNTED_CORES = 512  # of one host, which may claim any number
+
+_PLAN_SECONDS_PER_100 = 0.05
+"""A plan is reused this long for every hundred jobs and hosts, to bound the time spent planning."""
 
 # The intervals between a client's routine requests.
 _REQUEST_SECONDS = 5.0  # if it works only for this project
 _REQUEST_SECONDS_OF_SHARED_HOST = 10.0  # otherwise, divided by our resource share
 _MAX_REQUEST_SECONDS = 600.0
-_GRACE_SECONDS = 15.0  # how long a request is still expected after it was due
 
 
-class Pacing(NamedTuple):
-    """How much work hosts keep in reserve, and how often they ask for more."""
-
-    seconds_per_cpu: float = 300.0
+class DispatchOptions(NamedTuple):
+    max_backups: int = policy.DEFAULT_MAX_BACKUPS
     request_seconds: float | None = None  # None to adapt it to each host
+    workers: int = 0  # that run emulated hosts beside the clients
 
 
 class Dispatcher:
-    """Sends the project's unsent results to hosts.
+    """Sends the project's unsent results, and backups of its stragglers, to hosts.
 
     *tolerates_rounding* returns whether outputs can agree without being bit-identical.
     """
@@ -53,86 +56,222 @@ class Dispatcher:
     def __init__(
         self,
         project: ServedProject,
-        managed_client_count: int,
         tolerates_rounding: Callable[[], bool],
-        pacing: Pacing,
+        options: DispatchOptions,
     ) -> None:
         self.tolerates_rounding = tolerates_rounding
         self._project = project
-        self._emulator = project.emulator
+        self._emulator = emulator = project.emulator
         self._registry = project.registry
         self._held_results = project.held_results
-        self._managed_client_count = managed_client_count
-        self._pacing = pacing
-        self._mean_seconds: dict[str, float] = {}  # of a job, by the program that it runs
-        self._expected_until: dict[int, float] = {}  # the time of a host's next request, by its ID
+        self._options = options
+        self._request_seconds = options.request_seconds or _REQUEST_SECONDS
+        self._times = JobTimes()
+        self._times.restore(emulator.store, emulator.batch)
+        self._hosts: dict[str, HostActivity] = {}  # by name
+        self._stragglers = Stragglers(emulator, self._hosts, self._times, options.max_backups)
+        self._plan, self._plan_expiry = Plan({}, set()), 0.0
+        self._idle_workers = 0
+        self._last_sent_at = emulator.now()
+        for host in self._registry.hosts.values():
+            if self._held_results.at(host):  # it could not ask while no server was running
+                self._update_tasks(host)
+
+    # What requests reveal.
+
+    def observe(self, host: Host, request: Request) -> None:
+        """Learn from a *request* whose reports are recorded; take back what others should do."""
+        now, activity = self._emulator.now(), self._update_tasks(host)
+        activity.observe_uptime(request.uptime, now)
+        activity.cores = min(request.usable_cpus, _MAX_COUNTED_CORES)
+        activity.wants_work, activity.is_starved = request.work_seconds > 0, False
+        activity.due_at = now + self.request_interval(request.resource_share)
+        for trickle in request.trickles:
+            if task := activity.tasks.get(trickle.task):
+                task.advanced_at = now
+        waiting = []
+        for position, (job, result) in enumerate(self._needed_at(host)):
+            task = activity.tasks[result.name]
+            # The list includes other projects' tasks, which may have the same name.
+            remaining = request.seconds_remaining.get((result.name, round(result.report_deadline)))
+            if remaining is not None and task.estimate:
+                task.observe(remaining, self._queue_seconds(host, position), now)
+            if task.waiting_at == now and result.server_state == ServerState.IN_PROGRESS:
+                waiting.append(JobResult(job, result))
+        take_back = self._current_plan().take_back if waiting else ()
+        for job, result in waiting:
+            if result.name in take_back:
+                self._stragglers.take_back(job, result)
+                self._held_results.remove(result)
+                del activity.tasks[result.name]
+
+    def request_interval(self, resource_share: float) -> float:
+        """Return the seconds between a client's requests, given this project's share of its time.
+
+        A client waits five seconds between any two requests, across all its projects, and gives
+        priority to requests that a project scheduled.  Scheduling too many would starve the others.
+        """
+        if self._options.request_seconds or resource_share == 1:
+            return self._request_seconds
+        seconds = _REQUEST_SECONDS_OF_SHARED_HOST / max(resource_share, 0.001)
+        return min(seconds, _MAX_REQUEST_SECONDS)
+
+    def record_success(self, host: Host, result: Result, elapsed: float) -> None:
+        self._times.record(host.name, elapsed, self._emulator.now() - (result.sent_time or 0.0))
+
+    def _needed_at(self, host: Host) -> list[JobResult]:
+        """Return the results that *host* holds, except those of finished jobs."""
+        held = [(self._emulator.job(row.workunit), row) for row in self._held_results.at(host)]
+        return [
+            JobResult(job, job.results[row.instance])
+            for job, row in held
+            if not job.workunit.finished
+        ]
+
+    def _update_tasks(self, host: Host) -> HostActivity:
+        """Return the activity of *host*, with exactly the tasks that it is needed for."""
+        if host.name not in self._hosts:
+            due_at = self._emulator.now() + self._request_seconds
+            self._hosts[host.name] = HostActivity(min(host.cpus, _MAX_COUNTED_CORES), due_at)
+        activity = self._hosts[host.name]
+        known, activity.tasks = activity.tasks, {}
+        for position, (job, result) in enumerate(self._needed_at(host)):
+            if result.name not in known:
+                sent_at, estimate = (
+                    result.sent_time or 0.0,
+                    job.executions[result.instance].estimate,
+                )
+                self._times.guess(estimate)
+                started_at = sent_at + self._queue_seconds(host, position)
+                known[result.name] = TaskActivity(sent_at, estimate, started_at)
+            activity.tasks[result.name] = known[result.name]
+        return activity
+
+    def _queue_seconds(self, host: Host, position: int) -> float:
+        return position // self._hosts[host.name].cores * self._times.seconds_on(host.name)
+
+    # How much work a host gets.
 
     def send(self, host: Host, version: AppVersion, limit: int) -> list[JobResult]:
-        """Send *host* as many unsent results as it may get, but at most *limit*; return them."""
-        held_jobs = [self._emulator.job(result.workunit) for result in self._held_results.at(host)]
-        limit = min(limit, self._fair_result_count(host) - len(held_jobs))
-        wanted_seconds = _counted_cpus(host) * self._pacing.seconds_per_cpu
-        held_seconds = sum(map(self._assumed_seconds, held_jobs))
+        """Send *host* as many results as it may get, but at most *limit*; return them."""
+        activity = self._update_tasks(host)
+        if not activity.is_working(self._emulator.now()):
+            return []
+        job_seconds = self._times.seconds_on(host.name)
+        may_hold = policy.holding_limit(activity.cores, job_seconds, self._backlog())
+        if not self._times.is_measured:  # no queue on the strength of a guess
+            may_hold = activity.cores
+        sent = self._send_unsent(host, version, min(limit, may_hold - len(activity.tasks)))
+        self._update_tasks(host)
+        if len(activity.tasks) < activity.cores and len(sent) < limit:
+            activity.is_starved = may_hold > 0 or not self._emulator.unsent
+        if activity.is_starved:
+            for job in self._planned_backups(host.name)[: limit - len(sent)]:
+                if self.check_sendable(JobResult(job, job.results[-1]), version):
+                    sent.append(self._send(host, *self._stragglers.add_backup(job)))
+            self._update_tasks(host)
+        return sent
+
+    def _send_unsent(self, host: Host, version: AppVersion, limit: int) -> list[JobResult]:
         sent: list[JobResult] = []
         skipped: list[JobResult] = []
-        while len(sent) < limit and held_seconds < wanted_seconds and len(skipped) < _MAX_SKIPPED:
+        while len(sent) < limit and len(skipped) < _MAX_SKIPPED:
             unsent = self._emulator.unsent.take()
             if unsent is None:
                 break
-            job, instance = unsent.job, unsent.result.instance
-            if self.check_sendable(unsent, version) and self._suits(host, version, job):
-                self._emulator.send(
-                    job, instance, host.name, InstanceExecution(platform=host.description)
-                )
-                self._held_results.add(job.results[instance])
-                sent.append(JobResult(job, job.results[instance]))
-                held_seconds += self._assumed_seconds(job)
+            if self.check_sendable(unsent, version) and self._suits(host, version, unsent.job):
+                sent.append(self._send(host, *unsent))
             else:
                 skipped.append(unsent)
         for job, result in skipped:
             self._emulator.unsent.add(job, result)
         return sent
 
-    def schedule_request(self, host: Host, resource_share: float, wants_work: bool) -> float:
-        """Return the seconds until *host* should ask again, and expect it unless it is idle."""
-        seconds = self._pacing.request_seconds or _request_interval(resource_share)
-        if wants_work or self._held_results.at(host):
-            self._expected_until[host.id] = self._emulator.now() + seconds + _GRACE_SECONDS
-        else:
-            self._expected_until.pop(host.id, None)
-        return seconds
+    def _send(self, host: Host, job: StoredJob, result: Result) -> JobResult:
+        measured = self._times.seconds_on(host.name) if self._times.is_measured else None
+        estimate = estimated_seconds(job, measured)
+        execution = InstanceExecution(platform=host.description, estimate=estimate)
+        self._emulator.send(job, result.instance, host.name, execution)
+        self._held_results.add(job.results[result.instance])
+        self._last_sent_at = self._emulator.now()
+        return JobResult(job, job.results[result.instance])
 
-    # How much work a host gets.
+    def _loads(self) -> list[HostLoad]:
+        """Describe the hosts that are working.  Only those that have found no job count as idle."""
+        now, seconds_on = self._emulator.now(), self._times.seconds_on
+        loads = []
+        for name, host in self._hosts.items():
+            if host.is_working(now):
+                held = len(host.tasks) if host.is_starved else host.cores
+                loads.append(HostLoad(name, host.cores, held, seconds_on(name)))
+        if workers := self._options.workers:
+            busy = workers - self._idle_workers
+            loads.append(HostLoad(WORKERS, workers, busy, seconds_on(WORKERS)))
+        return loads
 
-    def record_duration(self, job: StoredJob, seconds: float) -> None:
-        """Add the duration of a finished *job* to the moving average for its program."""
-        seconds = min(self._pacing.seconds_per_cpu, seconds)
-        mean = self._mean_seconds.get(job.details.slave, seconds)
-        self._mean_seconds[job.details.slave] = mean + _LAST_JOB_WEIGHT * (seconds - mean)
+    def _backlog(self) -> Backlog:
+        loads = self._loads()
+        cores = sum(load.cores for load in loads)
+        return Backlog(
+            unsent=len(self._emulator.unsent),
+            cores=cores,
+            job_seconds=cores / _jobs_per_second(loads),
+            stalled_seconds=self._emulator.now() - self._last_sent_at,
+            request_seconds=self._request_seconds,
+        )
 
-    def _assumed_seconds(self, job: StoredJob) -> float:
-        """Return how much of a host's reserve of work *job* takes up."""
-        # Until a job has finished, managed clients get their whole share; others one per CPU.
-        default = 0.0 if self._managed_client_count else self._pacing.seconds_per_cpu
-        return self._mean_seconds.get(job.details.slave, default)
+    # Stragglers.
 
-    def _fair_result_count(self, host: Host) -> int:
-        """Return how many results *host* may hold: its share of the remaining jobs, by CPUs."""
-        cpus = _counted_cpus(host)
-        since = self._emulator.now() - _ACTIVE_SECONDS
-        active = (other for other in self._registry.hosts.values() if other.last_rpc >= since)
-        # Some managed clients may not have sent their first request yet.
-        all_cpus = max(sum(map(_counted_cpus, active)), cpus * self._managed_client_count)
-        share = math.ceil(self._emulator.tally.unfinished * cpus / all_cpus)
-        minimum = 1 if self._managed_client_count else cpus  # in case other hosts have vanished
-        return min(_MAX_RESULTS_PER_CPU * cpus, max(minimum, share))
+    def review(self, idle_workers: int = 0) -> None:
+        """Do what no request prompts: give backups to idle workers, and publish the capacity."""
+        emulator = self._emulator
+        for name in [name for name in self._hosts if self._registry.host_named(name) is None]:
+            del self._hosts[name]  # evicted
+        if not self._options.workers:
+            loads = self._loads()
+            is_known = self._times.is_measured or not loads
+            emulator.set_capacity(float(f"{_jobs_per_second(loads):.2g}") if is_known else None)
+            return
+        if emulator.tally.done and not self._times.is_measured:
+            self._times.restore(emulator.store, emulator.batch)
+        self._idle_workers = idle_workers
+        for job in self._planned_backups(WORKERS) if idle_workers else ():
+            emulator.unsent.add(*self._stragglers.add_backup(job))
+
+    def _planned_backups(self, host_name: str) -> list[StoredJob]:
+        jobs = map(self._emulator.job, self._current_plan().backups.pop(host_name, ()))
+        return list(filter(self._stragglers.is_open, jobs))
+
+    def _current_plan(self) -> Plan:
+        now = self._emulator.now()
+        if now < self._plan_expiry:
+            return self._plan
+        loads = self._loads()
+        idle = [str(load.key) for load in loads if load.held < load.cores]
+        jobs = list(map(self._emulator.job, self._held_results.job_ids())) if idle else []
+        # A backup has to be fetched and reported, which takes longer than one interval.
+        start_seconds = self._request_seconds + GRACE_SECONDS
+        self._plan = self._stragglers.plan(
+            jobs, loads, lambda job: self._unsuitable(job, idle), start_seconds
+        )
+        self._plan_expiry = now + (len(jobs) + len(loads)) // 100 * _PLAN_SECONDS_PER_100
+        return self._plan
+
+    def _unsuitable(self, job: StoredJob, idle: list[str]) -> set[str]:
+        """Return the names of the hosts, at least among the *idle*, that must not back *job* up."""
+        names = {name for name in self._hosts_that_tried(job) | quorum_hosts(job.results) if name}
+        if job.workunit.min_quorum > 1:
+            for host in filter(None, map(self._registry.host_named, idle)):
+                if not self._can_agree_with_quorum(host.platform, job):
+                    names.add(host.name)
+        return names
 
     # Which host may get which result (BOINC's ``sched_check.cpp``).
 
     def check_sendable(self, job_result: JobResult, version: AppVersion) -> bool:
         """Return whether any host with *version* could run a result; if not, tell the user why."""
         job, result = job_result
-        seconds, delay_bound = estimated_fpops(job) / FLOPS, job.workunit.delay_bound
+        seconds, delay_bound = estimated_seconds(job), job.workunit.delay_bound
         if seconds > delay_bound:
             obstacle = (
                 f"it is estimated to take {seconds:.0f} s, longer than its delay_bound of "
@@ -187,23 +326,13 @@ class Dispatcher:
         """Whether a suitable host that has not *tried* the job is about to ask for work."""
         now = self._emulator.now()
         return any(
-            self._expected_until.get(host.id, 0.0) >= now
+            host.name in self._hosts
+            and self._hosts[host.name].is_working(now)
             and host.name not in tried
             and self._can_agree_with_quorum(host.platform, job)
             for host in self._registry.hosts.values()
         )
 
 
-def _counted_cpus(host: Host) -> int:
-    return min(host.cpus, _MAX_COUNTED_CPUS)
-
-
-def _request_interval(resource_share: float) -> float:
-    """Return the seconds between a client's requests, given this project's share of its time.
-
-    A client waits five seconds between any two requests, across all its projects, and gives
-    priority to requests that a project scheduled.  Scheduling too many would starve the others.
-    """
-    if resource_share == 1:
-        return _REQUEST_SECONDS
-    return min(_REQUEST_SECONDS_OF_SHARED_HOST / max(resource_share, 0.001), _MAX_REQUEST_SECONDS)
+def _jobs_per_second(loads: list[HostLoad]) -> float:
+    return sum(load.cores / load.job_seconds for load in loads)

@@ -65,6 +65,7 @@ class Overview:
             counts = running_progress.counts_of(tally, running)
             now = max(time.time(), store.time_of_last_commit())  # the clock never goes back
             jobs_per_second = _recent_rate(store, batch, now) or counts.pace or None
+            expected_rate = counts.expected_rate(jobs_per_second)
             work_done = counts.done + counts.failed + min(counts.partial, counts.running)
             return self._jobs.program_names() | {
                 "batch": batch,
@@ -77,8 +78,9 @@ class Overview:
                     JobState.QUEUED: counts.queued,
                 },
                 "retries": counts.retries,
+                "backups": counts.backups,
                 "rate": jobs_per_second,
-                "time_left": time_left(counts.total - work_done, jobs_per_second),
+                "time_left": time_left(counts.total - work_done, expected_rate),
                 "fraction_done": work_done / max(1, counts.total),
                 "at_work": self._running_jobs(store, running),
                 "results": _histogram(store, batch, now, is_finished=not tally.unfinished),

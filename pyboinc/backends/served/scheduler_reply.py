@@ -154,6 +154,7 @@ def _account_lines(reply: Reply) -> Iterator[str]:
         yield tag(f"{owner}_total_credit", 0)
         yield tag(f"{owner}_expavg_credit", 0)
     yield "<dont_use_dcf/>"  # the client is not to rescale our estimates of durations
+    yield "<send_full_workload/>"  # it is to say how much time its tasks still need
 
 
 def _work_lines(assignments: list[Assignment], version: AppVersion, url: str) -> Iterator[str]:

@@ -16,6 +16,8 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import islice
+from typing import NamedTuple
 
 from pyboinc.backends import client_stderr
 from pyboinc.backends.served.tag_scanner import (
@@ -44,14 +46,16 @@ _VERSION_ELEMENTS = (
     "core_client_minor_version",
     "core_client_release",
 )
+_UPTIME_ELEMENTS = ("total_duration", "total_active_duration")
 _REPEATED_ELEMENTS = ("result", "msg_from_host", "alt_platform")
 _REQUEST_ELEMENTS = (
     *("authenticator", "hostid", "rpc_seqno", "platform_name", "host_info", "code_sign_key"),
     *("work_req_seconds", "dont_send_work", "resource_share_fraction"),
     *("other_results", "in_progress_results", *_VERSION_ELEMENTS, *_REPEATED_ELEMENTS),
+    *("working_global_preferences", "time_stats"),
     # These are listed only so that the scanner skips them, with any look-alike tags inside.
-    *("working_global_preferences", "global_preferences", "project_preferences", "stderr_out"),
-    *("time_stats", "net_stats", "disk_usage", "coprocs", "app_versions"),
+    *("global_preferences", "project_preferences", "stderr_out"),
+    *("net_stats", "disk_usage", "coprocs", "app_versions"),
     *("cpu_req_secs", "cpu_req_instances"),
 )
 _TASK_ELEMENTS = (
@@ -82,6 +86,13 @@ class Trickle:
     time: float = 0.0
 
 
+class Uptime(NamedTuple):
+    """For how many seconds a client has ever run, and for how many it was allowed to compute."""
+
+    total: float = 0.0
+    active: float = 0.0
+
+
 @dataclass(frozen=True, slots=True)
 class Request:
     """One scheduler request, with every field in bounds."""
@@ -95,11 +106,15 @@ class Request:
     has_code_sign_key: bool = False
     cpid: str = ""  # BOINC's cross-project ID of the host
     cpus: int = 1
+    usable_cpus: int = 1  # those that the volunteer's preferences allow
+    uptime: Uptime = field(default_factory=Uptime)
     resource_share: float = 1.0  # the fraction of the host's time given to this project
     system: str = ""
     finished_tasks: tuple[FinishedTask, ...] = ()
     unfinished_tasks: tuple[str, ...] | None = None  # their names; None if the client omits them
     trickles: tuple[Trickle, ...] = ()
+    seconds_remaining: Mapping[tuple[str, int], float] = field(default_factory=dict)
+    """The client's estimate for its tasks of all projects, by name and deadline."""
 
 
 def parse_request(body: bytes) -> Request:
@@ -135,6 +150,10 @@ def _make_request(
     unfinished = fields.get("other_results", fields.get("in_progress_results"))
     alternatives = [first_contents(text, ("name",)).get("name") for text in lists["alt_platform"]]
     platforms = [fields.get("platform_name"), *alternatives[:_MAX_ALTERNATIVE_PLATFORMS]]
+    cpus = min(max(1, to_integer(host.get("p_ncpus"), 1)), _MAX_CPUS)
+    preferences = first_contents(fields.get("working_global_preferences", ""), ("max_ncpus_pct",))
+    cpu_percent = to_number(preferences.get("max_ncpus_pct"), 0.0)
+    times = first_contents(fields.get("time_stats", ""), _UPTIME_ELEMENTS)
     return Request(
         authenticator=clean_line(fields.get("authenticator"), 64),
         hostid=to_integer(fields.get("hostid")),
@@ -144,12 +163,15 @@ def _make_request(
         work_seconds=0.0 if takes_no_work else wanted_seconds,
         has_code_sign_key="1024" in fields.get("code_sign_key", ""),  # a key states its bit length
         cpid=clean_line(host.get("host_cpid"), 64),
-        cpus=min(max(1, to_integer(host.get("p_ncpus"), 1)), _MAX_CPUS),
+        cpus=cpus,
+        usable_cpus=max(1, int(cpus * cpu_percent / 100)) if 0 < cpu_percent < 100 else cpus,
+        uptime=Uptime(*(to_number(times.get(name), 0.0) for name in _UPTIME_ELEMENTS)),
         resource_share=min(max(0.0, resource_share), 1.0),
         system=clean_line(host.get("os_name")),
         finished_tasks=tuple(_parse_task(text, stderr_texts) for text in lists["result"]),
         unfinished_tasks=None if unfinished is None else tuple(_task_names(unfinished)),
         trickles=tuple(_parse_trickle(text) for text in lists["msg_from_host"]),
+        seconds_remaining=dict(_seconds_remaining(fields.get("in_progress_results", ""))),
     )
 
 
@@ -183,6 +205,13 @@ def _task_names(text: str) -> Iterator[str]:
         if count == MAX_ELEMENTS:
             raise RejectedRequest(f"more than {MAX_ELEMENTS:,} other results")
         yield clean_line(content)
+
+
+def _seconds_remaining(text: str) -> Iterator[tuple[tuple[str, int], float]]:
+    for _, content in islice(elements(text, ("ip_result",)), MAX_ELEMENTS):
+        task = first_contents(content, ("name", "report_deadline", "time_remaining"))
+        key = clean_line(task.get("name")), to_integer(task.get("report_deadline"))
+        yield key, max(0.0, to_number(task.get("time_remaining"), 0.0))
 
 
 def _parse_task(text: str, stderr_texts: dict[str, str]) -> FinishedTask:

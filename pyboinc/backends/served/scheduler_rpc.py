@@ -60,6 +60,7 @@ class Scheduler:
                 reply.host_id = host.id
                 self._detach_lost_tasks(account, host, request)
             self._record_reports(host, request, reply)
+            self._dispatcher.observe(host, request)
             self._update_tasks(host, request, reply)
         else:
             reply.refuse("There are too many hosts now; try again later", _DELAY_AFTER_REFUSAL)
@@ -94,7 +95,7 @@ class Scheduler:
         job = self._emulator.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
         if task.client_state == ClientState.FILES_UPLOADED and task.exit_status == 0:
-            self._dispatcher.record_duration(job, task.elapsed)
+            self._dispatcher.record_success(host, result, task.elapsed)
             digest = self._take_output(result.name, task)
             report = Report.success(result.instance, digest, host.name)
         else:
@@ -116,8 +117,9 @@ class Scheduler:
         execution.signal = int(task.signal)
         execution.platform = host.description
         self._emulator.store.stage_result(job, instance)
+        is_needed = not job.workunit.succeeded
         cause = cause_of_end(execution.stderr, task.exit_status, task.signal)
-        if cause and task.exit_status not in (0, EXIT_ABORTED_BY_PROJECT):
+        if cause and task.exit_status not in (0, EXIT_ABORTED_BY_PROJECT) and is_needed:
             self._emulator.first_errors.note(job.results[instance].name, cause)
 
     def _take_output(self, result_name: str, task: FinishedTask) -> bytes | None:
@@ -153,9 +155,7 @@ class Scheduler:
             )
         if not request.has_code_sign_key:
             reply.code_sign_key = self._project.catalogue.code_sign_key.public
-        reply.max_delay = self._dispatcher.schedule_request(
-            host, request.resource_share, wants_work
-        )
+        reply.max_delay = self._dispatcher.request_interval(request.resource_share)
 
     def _assign_work(
         self, host: Host, version: AppVersion, lost: list[JobResult], wants_work: bool, reply: Reply
@@ -177,6 +177,8 @@ class Scheduler:
         if result is None or result.outcome == Outcome.CLIENT_DETACHED:
             return AbortRequest.NOW
         workunit = self._emulator.peek_job(result.workunit).workunit
+        if workunit.succeeded:  # another instance has won
+            return AbortRequest.NOW
         abort = abort_request(workunit, result)
         is_late = (result.sent_time or 0.0) + workunit.delay_bound <= self._emulator.now()
         if abort is AbortRequest.IF_NOT_STARTED and is_late:

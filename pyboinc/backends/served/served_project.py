@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 import secrets
 import sys
-from collections import defaultdict
+from collections import Counter, defaultdict
 from hashlib import md5
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
@@ -60,12 +60,19 @@ class HeldResults:
     def at(self, host: Host) -> list[Result]:
         return list(self._by_host[host.name].values())
 
-    def count_in_progress(self) -> int:
-        return sum(
-            result.server_state == ServerState.IN_PROGRESS
+    def job_ids(self) -> Counter[int]:
+        """Return how many results of each job are in progress."""
+        return Counter(
+            result.workunit
             for results in self._by_host.values()
             for result in results.values()
+            if result.server_state == ServerState.IN_PROGRESS
         )
+
+    def count_in_progress(self) -> int:
+        """Count the results that unfinished jobs need, which excludes backups."""
+        held = ((self._emulator.job(job_id).workunit, n) for job_id, n in self.job_ids().items())
+        return sum(min(n, workunit.min_quorum) for workunit, n in held if not workunit.finished)
 
     def detach(self, host: Host) -> None:
         """Give up all results of *host*, which has lost them or will not return."""
@@ -182,6 +189,7 @@ class ServedProject:
     def make_assignment(self, job: StoredJob, result: Result, key_id: str) -> Assignment:
         """Describe *result* for a client whose app version trusts the signing key *key_id*."""
         output_name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
+        seconds = job.executions[result.instance].estimate or estimated_seconds(job)
         return Assignment(
             result_name=result.name,
             deadline=result.report_deadline,
@@ -193,7 +201,7 @@ class ServedProject:
                 delay_bound=job.workunit.delay_bound,
                 memory=job.details.memory,
                 disk=job.details.disk,
-                fpops=estimated_fpops(job),
+                fpops=max(1.0, seconds * FLOPS),
             ),
         )
 
@@ -220,11 +228,12 @@ def may_be_reported(result: Result) -> bool:
     return result.server_state == ServerState.IN_PROGRESS or is_late
 
 
-def estimated_fpops(job: StoredJob) -> float:
-    """Return a job's estimated number of floating-point operations.
+def estimated_seconds(job: StoredJob, measured: float | None = None) -> float:
+    """Return how long a client is told that *job* takes: the user's estimate, or the *measured*.
 
-    The default estimate is only a guess, so it is capped to fit in half of the job's time limit.
+    Any but the user's is capped at half of the job's time limit, so that no job is refused for it.
     """
-    fpops = job.details.fpops
-    is_default = fpops == Limits().fpops
-    return min(fpops, job.workunit.delay_bound / 2 * FLOPS) if is_default else fpops
+    seconds = job.details.fpops / FLOPS
+    if job.details.fpops != Limits().fpops:
+        return seconds
+    return min(measured or seconds, job.workunit.delay_bound / 2)

@@ -20,7 +20,7 @@ from pyboinc.backends.served import ServedOptions
 from pyboinc.backends.served.addresses import Address, listen_for_clients
 from pyboinc.backends.served.attaching import SNAPSHOT, ProjectAccess
 from pyboinc.backends.served.certificate import Certificate
-from pyboinc.backends.served.dispatcher import Dispatcher, Pacing
+from pyboinc.backends.served.dispatcher import Dispatcher, DispatchOptions
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.web_server import WebServer
@@ -33,11 +33,12 @@ from pyboinc.worker.channel import Channel
 class ServedServer(Server):
     """A server that belongs to one master, and also answers BOINC clients."""
 
-    _pacing = Pacing()
+    _request_seconds: float | None = None  # between a client's requests; None to adapt it
 
     _options: ServedOptions
     # Created by _start_services(), once the project has recovered from any earlier crash.
     _project: ServedProject
+    _dispatcher: Dispatcher
     _web: WebServer
 
     def __init__(self, options: ServedOptions, master: Channel) -> None:
@@ -65,12 +66,14 @@ class ServedServer(Server):
             self._reader_key(),
         )
         access = self._open_accounts()
-        self._expire_overdue()
-        self._commit()
-        dispatcher = Dispatcher(
-            project, options.clients, self._validator.tolerates_rounding, self._pacing
+        self._dispatcher = Dispatcher(
+            project,
+            self._validator.tolerates_rounding,
+            DispatchOptions(options.max_backups, self._request_seconds, options.workers),
         )
-        self._web = WebServer(project, dispatcher, self._calls, certificate)
+        self._review()
+        self._commit()
+        self._web = WebServer(project, self._dispatcher, self._calls, certificate)
         self._web.start(listener)
         log.info("serving BOINC clients at %s", project.url)
         if self._master is not None:
@@ -94,10 +97,13 @@ class ServedServer(Server):
         client_keys = [project.registry.client_account(n).key for n in range(1, client_count + 1)]
         return ProjectAccess(project.url, volunteer_key, project.local_url, client_keys)
 
-    def _expire_overdue(self) -> None:
-        """Enforce the deadlines of clients, now and then once a second."""
+    def _review(self) -> None:
+        """Look after deadlines and stragglers, now and then once a second."""
         self._project.held_results.expire_overdue()
-        self._timers.enter(1.0, 0, self._expire_overdue)
+        self._runner.abort_lost_races()
+        idle_workers = max(0, self._options.workers - len(self._runner.sent_instances()))
+        self._dispatcher.review(idle_workers if self._are_hosts_started else 0)
+        self._timers.enter(1.0, 0, self._review)
 
     def _stop_services(self) -> None:
         """Let the web server finish its open requests, and save a snapshot of its page."""

@@ -17,7 +17,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import closing
-from dataclasses import asdict, astuple
+from dataclasses import asdict
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -154,8 +154,8 @@ class Project:
                 self.last_error = error
                 master.send({"refused": str(error), "kind": type(error).__name__})
                 continue
-            counts, errors = astuple(self._batch.counts()), self._runner.first_errors.take()
-            master.send({"answer": answer, "counts": counts, "errors": errors})
+            counts, errors = self._batch.counts().to_message(), self._runner.first_errors.take()
+            master.send({"answer": answer, **counts, "errors": errors})
         return report
 
     def _next_message(self, master: Channel, locate: Callable[[], str]) -> Any:

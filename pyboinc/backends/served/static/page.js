@@ -119,7 +119,8 @@ function drawBatch(batch, list) {
   const tiles = element("ul", { class: "tiles" }, ...STATES.map((item) =>
     element("li", { id: `jobs-${item}` }, element("b", {}, jobs[item]),
       element("i", { class: item }), item)),
-    element("li", { id: "retries" }, element("b", {}, batch.retries), "tried again"));
+    element("li", { id: "retries" }, element("b", {}, batch.retries), "tried again"),
+    element("li", { id: "backups" }, element("b", {}, batch.backups), "backups"));
   const head = element("div", { class: "far" }, element("strong", { id: "far" }, progress), bar);
   main.replaceChildren(head, tiles, ...drawRunningJobs(batch), ...drawErrors(batch.errors),
     ...drawResults(batch.results), ...drawJobs(list), ...drawHosts(batch.hosts));
