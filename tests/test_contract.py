@@ -97,6 +97,9 @@ def test_outcomes_and_counts(make: Make) -> None:
     check_success(side, 0)
     check_failure(side, 1)
     assert side.backend.describe(side.job(7)) == ()
+    if cores := side.backend.host_cores(since=0.0):  # emulated and simulated hosts are not listed
+        assert cores[side.backend.describe(side.job(0))[0].host] >= 1
+    assert side.backend.host_cores(since=2.0**31 - 1) == {}
 
 
 def check_success(side: Side, sequence: int) -> None:

@@ -52,7 +52,7 @@ def test_thousands_of_quick_calls_are_a_few_jobs(project: StandIn, tmp_path: Pat
     assert "timing last_digit() locally, to choose how many calls make a job" in ran.stderr
     jobs = project.select("select rsc_fpops_est from workunit order by id")
     assert len(jobs) <= 4
-    assert jobs[0] == (5 * 4e9,)
+    assert jobs[0] == (10 * 4e9,)
     inputs = (tmp_path / "job" / ".pyboinc" / "spool").stat().st_size
     assert inputs < 150_000, "the table is in an archive, which its two jobs share"
 

@@ -10,6 +10,10 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
+from boinc_project import mariadb
+from boinc_project.masters import BoincPlace
+from boinc_project.place import StandIn
+from boinc_project.world import World
 
 from pyboinc import config
 from pyboinc.backends import Attempt
@@ -93,6 +97,19 @@ def test_failed_query_leaves_the_default_size(directory: JobDirectory) -> None:
     assert directory.job_limits["fpops"] == DEFAULT
 
 
+def test_real_project_gets_the_size_from_a_local_run(tmp_path: Path) -> None:
+    mariadb.require()
+    with closing(StandIn(tmp_path / "project")) as project:
+        files = {"app_master.py": MASTER, "app_slave.py": SLAVE}
+        place = BoincPlace(tmp_path / "job", project, files)
+        command = [sys.executable, "app_master.py"]
+        place.run(command=[*command, "--backend", "local"])
+        with closing(World(project)) as world, world.at_work():
+            place.run(command=[*command, "--fresh"])
+        sizes = project.select("select rsc_fpops_est from workunit order by name")
+    assert [size for (size,) in sizes] == [estimate_fpops(0.0, 100)] * 3 + [1e9]
+
+
 def test_small_estimate_does_not_shorten_a_jobs_time() -> None:
     bound = Limits(fpops=estimate_fpops(0.001, Limits().delay_bound)).workunit()["rsc_fpops_bound"]
     assert bound == Limits().workunit()["rsc_fpops_bound"]
@@ -123,4 +140,5 @@ def test_every_core_gets_jobs(tmp_path: Path, cores: int) -> None:
 
 
 def test_very_short_calls_share_a_job(tmp_path: Path) -> None:
-    assert group(tmp_path, "boinc", 500, 0.001, 500) == [500]
+    assert group(tmp_path, "boinc", 2_500, 0.001, 500) == [2_000, 500]
+    assert group(tmp_path, "boinc", 20, 0.1, 500) == [10, 10]

@@ -39,7 +39,7 @@ recent jobs.  After a few one-second jobs, that estimate can be a thousand times
 
 _TYPICAL_FLOPS = 4e9
 _SLOW_HOST_FLOPS = 1e9
-_MIN_JOB_SECONDS = 5.0  # a job's process takes a while to start
+_MIN_JOB_SECONDS = 10.0  # a job's process takes a while to start
 
 _INTERPRETER_BYTES = 250_000_000
 """Disk space allowed for the interpreter and packages like numpy, on top of the job's files."""

@@ -85,6 +85,7 @@ class JobSizes:
     _JOBS_PER_DEADLINE = 10  # leaves time for slow computers
     _MIN_CALLS_FOR_TIMING = 100
     _MIN_JOB_SECONDS = 1.0  # less work is not worth starting a job for
+    _MIN_CALL_SECONDS = 0.005  # shorter times are mostly noise, and a full job takes seconds
     _JOBS_PER_CORE = 2  # so that a fast core can take over from a slow one
     _MIN_CORES = 8  # more hosts may be about to attach
     _CORES_IF_UNKNOWN = 32
@@ -115,9 +116,9 @@ class JobSizes:
         target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
         most = call_time.calls_within(min(target, longest))
-        fewest = int(self._MIN_JOB_SECONDS / max(call_time.seconds or 0.0, _CLOCK_RESOLUTION))
-        if most <= fewest:
+        if call_time.seconds is None or call_time.seconds < self._MIN_CALL_SECONDS:
             return most
+        fewest = int(self._MIN_JOB_SECONDS / call_time.seconds)
         cores = max(self._MIN_CORES, self._count_cores() or self._CORES_IF_UNKNOWN)
         return min(most, max(fewest, math.ceil(waiting / (self._JOBS_PER_CORE * cores))))
 

@@ -108,7 +108,7 @@ class _Simulation:
         """Advance until all jobs are finished, the time is up or nothing more can happen."""
         world, time_limit = self._world, self._plan.days * DAY
         # A stock project takes days over any batch; PyBOINC's may take minutes.
-        sampling_interval = HOUR / 4 if self._plan.scheduler_name == "stock" else HOUR / 256
+        sampling_interval = HOUR / 4 if self._plan.scheduler_name == "stock" else HOUR / 4096
         next_progress = 0.0
         self._take_sample()
         while not self._is_finished and world.now < time_limit and not world.clock.is_idle:
