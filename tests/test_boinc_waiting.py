@@ -130,6 +130,7 @@ def test_jobs_that_were_sent_since_the_last_count_are_no_standstill(
 ) -> None:
     """Waiting: a master counts running jobs now and then, and takes its own for nobody else's."""
     side = make(2, 3)
+    capsys.readouterr()  # the stand-in has no app version
     side.project.execute("update result set server_state=4 limit 1")
     project = Project(side.project.root, "pyboinc")
     with closing(Database(project.login)) as database:
