@@ -55,6 +55,20 @@ def record(directory: Path) -> RunRecord:
     return seen.record
 
 
+@pytest.mark.parametrize(("value", "is_said"), [("2", True), ("0", False)])
+def test_max_backups_without_effect_is_reported(
+    directory: Path,
+    project: Project,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    value: str,
+    is_said: bool,
+) -> None:
+    monkeypatch.setenv("PYBOINC_MAX_BACKUPS", value)
+    run(directory, two_calls, ignore, quiet=False)
+    assert ("max_backups (PYBOINC_MAX_BACKUPS) has no effect" in capsys.readouterr().err) == is_said
+
+
 class Stop(BaseException):
     """Ends a run as a kill would: nothing that could catch it does."""
 

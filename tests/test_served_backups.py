@@ -182,6 +182,16 @@ def test_batch_ends_without_a_killed_and_a_suspended_client(pool: Pool) -> None:
     assert pool.overview()["backups"] == pool.backups > 0
 
 
+def test_backups_of_short_jobs_keep_a_host_busy_between_requests(pool: Pool) -> None:
+    pool.seconds = lambda job: 5.0
+    off, other = pool.start(30, 1, 1)
+    pool.run(2 * STEP)
+    off.is_on = False
+    pool.run(200, until=lambda: pool.backups)
+    pool.run(STEP)
+    assert len(off.client.tasks) > 4 and len(other.client.tasks) > 2
+
+
 def test_suspended_client_gets_nothing_until_it_resumes(pool: Pool) -> None:
     (computer,) = pool.start(3, 1)
     computer.is_suspended = True

@@ -124,7 +124,7 @@ class HostActivity:
     due_at: float
     wants_work: bool = False
     is_starved: bool = False
-    """Whether its last request left cores idle because no unsent job suited it."""
+    """Whether its last request found too few unsent jobs that suited it."""
     suspended_since: float = math.inf
     uptime: Uptime = field(default_factory=Uptime)
     tasks: dict[str, TaskActivity] = field(default_factory=dict)  # by name, in the order sent

@@ -66,6 +66,8 @@ class Dispatcher:
         self._held_results = project.held_results
         self._options = options
         self._request_seconds = options.request_seconds or _REQUEST_SECONDS
+        # A backup has to be fetched and reported, which takes longer than one interval.
+        self._start_seconds = self._request_seconds + GRACE_SECONDS
         self._times = JobTimes()
         self._times.restore(emulator.store, emulator.batch)
         self._hosts: dict[str, HostActivity] = {}  # by name
@@ -163,9 +165,9 @@ class Dispatcher:
             may_hold = activity.cores
         sent = self._send_unsent(host, version, min(limit, may_hold - len(activity.tasks)))
         self._update_tasks(host)
-        if len(activity.tasks) < activity.cores and len(sent) < limit:
-            activity.is_starved = may_hold > 0 or not self._emulator.unsent
-        if activity.is_starved:
+        found_too_few = len(activity.tasks) < may_hold or not self._emulator.unsent
+        activity.is_starved = found_too_few and len(sent) < limit
+        if activity.is_starved and self._load(host.name).held < activity.cores:
             for job in self._planned_backups(host.name)[: limit - len(sent)]:
                 if self.check_sendable(JobResult(job, job.results[-1]), version):
                     sent.append(self._send(host, *self._stragglers.add_backup(job)))
@@ -198,16 +200,20 @@ class Dispatcher:
 
     def _loads(self) -> list[HostLoad]:
         """Describe the hosts that are working.  Only those that have found no job count as idle."""
-        now, seconds_on = self._emulator.now(), self._times.seconds_on
-        loads = []
-        for name, host in self._hosts.items():
-            if host.is_working(now):
-                held = len(host.tasks) if host.is_starved else host.cores
-                loads.append(HostLoad(name, host.cores, held, seconds_on(name)))
+        now = self._emulator.now()
+        loads = [self._load(name) for name, host in self._hosts.items() if host.is_working(now)]
         if workers := self._options.workers:
             busy = workers - self._idle_workers
-            loads.append(HostLoad(WORKERS, workers, busy, seconds_on(WORKERS)))
+            loads.append(HostLoad(WORKERS, workers, busy, self._times.seconds_on(WORKERS)))
         return loads
+
+    def _load(self, name: str) -> HostLoad:
+        host, job_seconds = self._hosts[name], self._times.seconds_on(name)
+        if not host.is_starved:
+            return HostLoad(name, host.cores, host.cores, job_seconds)
+        # Short jobs end before the host can fetch more, so they don't count as held.
+        ending = int(self._start_seconds / job_seconds) if self._times.is_measured else 0
+        return HostLoad(name, host.cores, len(host.tasks) - ending * host.cores, job_seconds)
 
     def _backlog(self) -> Backlog:
         loads = self._loads()
@@ -249,10 +255,8 @@ class Dispatcher:
         loads = self._loads()
         idle = [str(load.key) for load in loads if load.held < load.cores]
         jobs = list(map(self._emulator.job, self._held_results.job_ids())) if idle else []
-        # A backup has to be fetched and reported, which takes longer than one interval.
-        start_seconds = self._request_seconds + GRACE_SECONDS
         self._plan = self._stragglers.plan(
-            jobs, loads, lambda job: self._unsuitable(job, idle), start_seconds
+            jobs, loads, lambda job: self._unsuitable(job, idle), self._start_seconds
         )
         self._plan_expiry = now + (len(jobs) + len(loads)) // 100 * _PLAN_SECONDS_PER_100
         return self._plan
