@@ -8,6 +8,7 @@ import re
 import shutil
 import signal
 import socket
+import sys
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -158,6 +159,10 @@ def test_a_laptop_that_is_away(shared_lab: LabSite, tmp_path: Path) -> None:
             assert pause(lab.process)
     check(place, finish(begin(place, ann)), ANSWER)
     assert sum(computer.done.values()) == 8
+    command = [sys.executable, "-m", "pyboinc", "simulate", "--like", ".", "--seeds", "1"]
+    plan = finish(place.start(environ=ann, command=command))
+    assert "on 1 host (as recorded)" in plan.stdout, plan
+    assert "in the real run" in plan.stdout
 
 
 def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
