@@ -97,3 +97,9 @@ def test_policy_of_stock_clients_selects_stock_boinc():
 def test_policy_without_effect_is_refused(scheduler, policy):
     with pytest.raises(ConfigurationError):
         VOLUNTEERS.with_value("scheduler", scheduler).with_value(policy, 1)
+
+
+def test_stock_scheduler_gives_the_released_figures():
+    found = metrics(Plan(("40",), 600, quorum=2, delay_bound_days=1), scheduler="stock")
+    assert (found["results"], found["missed"]) == (1583, 308), "as at 0b6a8a18"
+    assert found["days"] == pytest.approx(2.294994)

@@ -298,6 +298,7 @@ class Host:
             if task.is_reported_twice:
                 server.accept_report(self._record, task)
         if self._queue:
-            for task in server.abort_unneeded(self._queue):
+            for task in server.find_unneeded(self._queue):
                 self._queue.remove(task)
                 self._queued_seconds -= task.cpu_seconds
+                server.accept_abort(task, 0.0)

@@ -194,16 +194,13 @@ class Server:
             host.record_error()
         self.backend.apply(job, change)
 
-    def abort_unneeded(self, unstarted: list[Task]) -> list[Task]:
-        """Abort the *unstarted* tasks that are overdue or redundant, and return them."""
-        unneeded = [
+    def find_unneeded(self, unstarted: list[Task]) -> list[Task]:
+        """Return the *unstarted* tasks that are overdue or redundant, for their host to abort."""
+        return [
             task
             for task in unstarted
             if task.instance in task.job.state.unneeded or task not in task.job.deadlines.awaited
         ]
-        for task in unneeded:
-            self.accept_abort(task, 0.0)
-        return unneeded
 
     def accept_abort(self, task: Task, cpu_seconds: float) -> None:
         """Record that a host has aborted *task* at the server's request, after *cpu_seconds*."""
