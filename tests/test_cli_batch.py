@@ -82,6 +82,7 @@ def test_status_as_json_has_the_documented_keys(done: Path) -> None:
         "finished": True,
         "jobs": {"total": 8, "queued": 0, "running": 0, "done": 7, "failed": 1, "handled": 8},
         "retries": 2,
+        "backups": 0,
         "rate": None,
         "time_left": None,
         "fraction_done": 1.0,
