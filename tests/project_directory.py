@@ -15,6 +15,7 @@ from functools import cache
 from pathlib import Path
 
 from pyboinc.app import signing
+from pyboinc.app.signing import generate
 
 SCRIPTS = Path(__file__).parents[1] / "pyboinc" / "backends" / "boinc" / "bin"
 
@@ -129,7 +130,7 @@ DAEMONS = ("feeder", "transitioner", "file_deleter")
 @cache
 def cached_key(name: str) -> str:
     """Return a public key for each *name*, generated once: that takes up to a second."""
-    return signing.public_key(signing.generate())
+    return signing.public_key(generate())  # not signing.generate, which some tests replace
 
 
 def _element(name: str, *lines: str) -> str:

@@ -65,7 +65,7 @@ def test_fresh_project_is_ready_for_a_master(project: StandIn, tmp_path: Path) -
     result = setup(project)
     assert result.exit_code == 0, result.output
     assert (project.root / KEY).stat().st_mode & 0o777 == 0o600
-    assert active_versions(project) == [100]
+    assert active_versions(project) == [1]
     assert "start" in (project.root / "calls").read_text().split()
     ((number, key, password),) = project.select("select id, authenticator, passwd_hash from user")
     weak_key = f"{number}_{md5((key + password).encode()).hexdigest()}"
@@ -102,7 +102,7 @@ def test_project_that_was_set_up_earlier_gets_a_key_only_on_request(project: Sta
     assert "no public key yet: --make-key" in setup(project).output
     assert not (project.root / KEY).exists()
     assert setup(project, "--make-key").exit_code == 0
-    assert active_versions(project) == [100]
+    assert active_versions(project) == [1]
 
 
 @pytest.mark.parametrize("flag", ["--public-key", "--apps"])
@@ -117,6 +117,19 @@ def test_key_that_is_kept_elsewhere_is_never_replaced(
     assert setup(project, "--make-key").exit_code == 2
     setup(project, "--force")
     assert not (project.root / KEY).exists()
+
+
+@pytest.mark.parametrize("platform", [LINUX, "windows_x86_64"])
+def test_owners_key_and_versions_replace_those_of_a_bare_setup(
+    project: StandIn, tmp_path: Path, platform: str
+) -> None:
+    assert setup(project).exit_code == 0
+    (tmp_path / "public_key").write_text(cached_key("second"))
+    built = make_versions(tmp_path / "built", f"1.0/{platform}")
+    result = setup(project, "--public-key", tmp_path / "public_key", "--apps", built)
+    assert result.exit_code == 0, result.output
+    assert (project.ours / "public_key").read_text() == cached_key("second")
+    assert active_versions(project) == ([1, 100] if platform == LINUX else [100])
 
 
 def test_key_that_was_moved_off_the_server_is_not_replaced(project: StandIn) -> None:
@@ -134,7 +147,7 @@ def test_key_survives_removal_and_is_used_again(
     monkeypatch.delattr(signing, "generate")
     (project.root / KEY).chmod(0o640)
     assert setup(project).exit_code == 0
-    assert active_versions(project) == [101]
+    assert active_versions(project) == [2]
     assert (project.root / KEY).stat().st_mode & 0o777 == 0o600
 
 
@@ -156,8 +169,8 @@ def test_interrupted_setup_is_completed(
             setup(project)
     result = setup(project)
     assert "boinccmd --project_attach" in result.output
-    assert active_versions(project) == [100]
-    assert (project.root / f"apps/pyboinc/1.0/{LINUX}/version.xml").exists()
+    assert active_versions(project) == [1]
+    assert (project.root / f"apps/pyboinc/0.1/{LINUX}/version.xml").exists()
 
 
 @pytest.fixture

@@ -23,6 +23,9 @@ from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
 BuildVersions = Callable[[str, str, str, Path], None]
 """Builds app versions, given the app, the version, the public key and the output directory."""
 
+_FIRST_VERSION = "0.1"
+"""Below the 1.0 of `pyboinc build`, so that the owner's own first build replaces it."""
+
 
 @dataclass
 class MakeServerKey:
@@ -68,7 +71,8 @@ class AddBuiltVersions:
         public_key = signing.public_key(signing.load(project.server_key_file))
         # Hosts cache files by name, so the numbers of retired versions can't be used again.
         registered = registration.read_registration_if_possible(project.login, project.app)
-        version = next_version_text(registered.versions if registered else ())
+        used = registered.versions if registered else ()
+        version = next_version_text(used) if used else _FIRST_VERSION
         with tempfile.TemporaryDirectory(prefix="pyboinc-setup-") as output:
             self.build(project.app, version, public_key, Path(output))
             VersionPlanner(project, plan, force=False).plan_versions(Path(output), public_key)

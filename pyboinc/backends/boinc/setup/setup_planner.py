@@ -157,9 +157,11 @@ class SetupPlanner:
 
     def _plan_key_and_versions(self) -> None:
         project, request, steps = self._project, self._request, self._plan.steps
+        # The key that setup made is only a default: it yields to the owner's key and versions.
+        may_replace_key = request.force or bool(project.record.uses_server_key and request.apps)
         project.record.uses_server_key = self._uses_server_key()
         if not project.record.uses_server_key:
-            public_key = self._plan_public_key()
+            public_key = self._plan_public_key(may_replace_key)
         else:
             public_key = (project.read_file(f"{PYBOINC_FOLDER}/public_key") or b"").decode()
             if not public_key:
@@ -198,7 +200,7 @@ class SetupPlanner:
             return is_first_run and not is_key_chosen
         return request.make_key
 
-    def _plan_public_key(self) -> str | None:
+    def _plan_public_key(self, may_replace_key: bool) -> str | None:
         """Plan to install the requested key; return the key that the project will then have."""
         name = f"{PYBOINC_FOLDER}/public_key"
         before = self._project.read_file(name)
@@ -210,7 +212,7 @@ class SetupPlanner:
                 )
             return before.decode() if before else None
         key = signing.read_public_key(self._request.public_key)
-        if before not in (None, key.encode()) and not self._request.force:
+        if before not in (None, key.encode()) and not may_replace_key:
             raise ConfigurationError(
                 f"{self._project.path(name)} is another key, and it is built into the app versions "
                 "that volunteers have: build new ones with the new key, and pass both: --apps DIR "

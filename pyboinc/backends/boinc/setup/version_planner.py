@@ -77,6 +77,12 @@ class VersionPlanner:
         self._plan_registration(sorted(self._installed.union(built)))
         if self._registered is not None:
             self._plan_retirements(list(newest.values()))
+            if public_key and built:
+                trusted = (None, key_id(public_key))
+                kept = (each for each in current.values() if each is newest[each.id.platform])
+                if stale := [each.id for each in kept if each.key_id not in trusted]:
+                    reason = "it trusts another key, and would refuse every job"
+                    self._plan.steps.append(RetireVersions(self._project, stale, reason))
 
     def _read_current_versions(self) -> dict[str, VersionContents]:
         """Return the version that hosts currently get, by platform."""
