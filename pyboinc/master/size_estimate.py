@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections import Counter, defaultdict
 from contextlib import closing, suppress
 from math import inf
-from statistics import fmean
 
 from pyboinc.backends import Backend
 from pyboinc.backends.attempts import SUCCESS
@@ -53,7 +52,10 @@ class SizeEstimator:
             self._measure_finished_jobs()
             times = [self._times_of(slave) for slave in jobs_by_slave]
             if all(times):
-                seconds = fmean(map(fmean, times), list(jobs_by_slave.values()))
+                # Not with `statistics`: it imports `decimal`, whose settings are in a pool's keys.
+                pairs = zip(times, jobs_by_slave.values(), strict=True)
+                total = sum(jobs * sum(each) / len(each) for each, jobs in pairs)
+                seconds = total / jobs_by_slave.total()
                 directory.measured_fpops = estimate_fpops(seconds, self._shortest_delay_bound)
 
     def _measure_finished_jobs(self) -> None:
