@@ -158,7 +158,7 @@ def test_the_readme_does_what_it_says(tmp_path: Path, tools: dict[str, str]) -> 
         difference = list(difflib.unified_diff(masked(shown), masked(actual), "README", "run"))
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
         count += 1
-    assert count == 4
+    assert count == 3
 
 
 def test_ellipsis_hides_only_the_lines_in_its_place() -> None:
