@@ -32,7 +32,7 @@ def test_batch_ends_near_its_lower_bound(scheduler, quorum):
     assert stock["days"] > 10 * ours["days"]
     assert (ours["done"], stock["backups"]) == (300, 0)
     assert ours["backups"] > 0
-    assert ours["extra_cpu"] < 0.3
+    assert ours["extra_cpu"] < (0.3 if scheduler == "served" else 0.4), "BOINC lets losers finish"
 
 
 def test_backups_can_be_switched_off():

@@ -43,6 +43,8 @@ class Client:
 class PolicyServer(Server):
     """A served project or a lab: it chooses each job's host, and aborts running tasks."""
 
+    aborts_running = True
+
     def __init__(self, clock: Clock, policies: Policies, seed: int) -> None:
         super().__init__(clock, policies, seed)
         self._clients: dict[HostRecord, Client] = {}
@@ -203,8 +205,11 @@ class PolicyServer(Server):
 class ProjectServer(PolicyServer):
     """BOINC's own server after ``pyboinc setup``, which can't choose the host for a job.
 
-    All hosts have the same limit per core, and a backup goes to the first host that asks.
+    All hosts have the same limit per core, and a backup goes to the first host that asks.  A task
+    that has started is not aborted: BOINC does that only for cancelled jobs, which earn no credit.
     """
+
+    aborts_running = False
 
     def _holding_limit(self, host: HostRecord, backlog: Backlog) -> int:
         return host.cores * policy.holding_limit(1, backlog.job_seconds, backlog)

@@ -80,7 +80,7 @@ class PromptHost(Host):
         """Abort the *unneeded* tasks that have not finished, and empty that list."""
         while unneeded:
             task = unneeded.pop()
-            if task in self._running:
+            if task in self._running and self._server.aborts_running:
                 self._running.remove(task)
                 self._server.accept_abort(task, task.seconds_run(uptime))
             elif task in self._queue:
