@@ -21,7 +21,7 @@ def master_only_stub(name: str) -> Any:
         kind = errors.NoMasterHere if starts_master else errors.PyboincError
         raise kind(
             name + " is for a master program, and was called in a slave, or in a module that a "
-            "slave imports; what both need has its place in a module of its own"
+            "slave imports; move what both need into a separate module"
         )
 
     return type(name, (), {"__new__": refuse})

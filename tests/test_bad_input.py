@@ -632,7 +632,7 @@ def test_a_program_that_was_refused(place: Place) -> None:
     stops(place.run(command=other), 4, "the program was app_master.py, now other_master.py")
     status = place.run("status", command=(sys.executable, "-m", "pyboinc")).stdout
     assert status.startswith(f"app_master.py in {place.path} (not running)\n")
-    assert "to go on:     python app_master.py\n" in status
+    assert "to resume:    python app_master.py\n" in status
 
 
 def test_a_run_that_accepts_changes_is_killed(half_done: Place) -> None:
@@ -872,7 +872,7 @@ def test_interrupted_once(place: Place) -> None:
     assert "pyboinc: stopping; press ^C again to stop at once" in run.stderr
     last = run.stderr.splitlines()[-1]
     assert re.fullmatch(
-        "pyboinc: stopped with 1 of 4 handled; to go on: python app_master.py", last
+        "pyboinc: stopped with 1 of 4 handled; to resume: python app_master.py", last
     )
     assert "Traceback" not in run.stderr
     assert len(place.handled()) == 1
@@ -883,7 +883,7 @@ def test_interrupted_twice(place: Place) -> None:
     """^C: pressed twice, it stops now; what was at hand will be handled by the next run."""
     run = place.run(environ=crash("handle", what="interrupt twice"))
     assert run.code == 130, run
-    assert "stopped with 0 of 4 handled; to go on: python app_master.py" in run.stderr
+    assert "stopped with 0 of 4 handled; to resume: python app_master.py" in run.stderr
     assert "Traceback" not in run.stderr
     assert place.handled() == []
     goes_on(place)

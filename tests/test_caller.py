@@ -131,7 +131,7 @@ def test_a_changed_slave_is_asked_about(tmp_path: Path) -> None:
     assert asked.code == 4
     assert "  the master's command, with --accept-changes\n" in asked.stderr
     rerun = typed("rerun", "--job", "0", cwd=place.path).stdout
-    advice = "Now type: the master's command, with --accept-changes\n  (app_slave.py changed)\n"
+    advice = "Now run: the master's command, with --accept-changes\n  (app_slave.py changed)\n"
     assert rerun.endswith(advice)
 
     kept = finish(place.start(command=command, environ={"PYBOINC_ACCEPT_CHANGES": "1"}))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 import sys
 from pathlib import Path
@@ -10,6 +11,7 @@ from pathlib import Path
 import click
 import pytest
 from cli_apps import make_app, python, typed, verb
+from pyboinc_simulator.volunteers import presets
 
 import pyboinc
 from pyboinc import cli, config
@@ -29,7 +31,7 @@ def test_the_module_is_the_command(tmp_path: Path) -> None:
     """``python -m pyboinc`` is ``pyboinc``, also in what it says of itself."""
     run = typed("--help", cwd=tmp_path)
     assert run.returncode == 0
-    assert run.stdout.startswith("Usage: pyboinc [OPTIONS] VERB")
+    assert run.stdout.startswith("Usage: pyboinc [OPTIONS] COMMAND")
 
 
 def test_help_names_every_verb_and_exit_code() -> None:
@@ -52,6 +54,12 @@ def test_each_verb_explains_itself(name: str) -> None:
     for parameter in command.params:
         if isinstance(parameter, click.Option):
             assert parameter.help, f"{name} {parameter.opts[0]}"
+
+
+def test_simulate_help_names_every_host_preset() -> None:
+    """The help lists them by hand, because it must not import the simulator."""
+    text = re.sub(r"(?<=-)\n +", "", verb("simulate", "--help").stdout)
+    assert [name for name in presets.HOSTS if name not in text] == []
 
 
 def test_a_verb_loads_its_own_module_only() -> None:

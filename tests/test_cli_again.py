@@ -250,7 +250,7 @@ def test_rerun_of_failed_jobs_after_a_repair(app: Path) -> None:
     result = verb("rerun", "--failed", app)
     assert result.exit_code == 0
     assert result.stdout == (
-        "1 job will be done again.  Now type: "
+        "1 job will be done again.  Now run: "
         f"(cd {path_from_here(app)} && python app_master.py --accept-changes)\n"
         "  (app_slave.py changed)\n"
     )
@@ -270,7 +270,7 @@ def test_rerun_of_chosen_jobs(app: Path) -> None:
     result = verb("rerun", "0", "--job", "1_4", "--failed", app)
     assert result.exit_code == 0
     command = f"(cd {path_from_here(app)} && python app_master.py)"
-    assert result.stdout == f"3 jobs will be done again.  Now type: {command}\n"
+    assert result.stdout == f"3 jobs will be done again.  Now run: {command}\n"
     assert sorted(path.name for path in (app / ".pyboinc" / "previous" / "1").iterdir()) == [
         "1_0.out",
         "1_3.error",
@@ -411,8 +411,8 @@ def test_the_command_after_cancel_and_status_knows_of_a_changed_slave(tmp_path: 
     status = typed("status", cwd=app).stdout
     cancelled = typed("cancel", cwd=app).stdout
     command = "python app_master.py --accept-changes\n  (app_slave.py changed)\n"
-    assert again.endswith(f"  Now type: {command}")
-    assert status.endswith(f"  to go on:     {command}")
+    assert again.endswith(f"  Now run: {command}")
+    assert status.endswith(f"  to resume:    {command}")
     assert f"To see what was done: {command}" in cancelled
 
 

@@ -101,12 +101,12 @@ def test_status_of_an_unfinished_batch_says_how_to_go_on(half: Path) -> None:
     result = verb("status", half)
     assert result.exit_code == 3
     assert "  7 of 8 handled: 6 done, 1 failed, 0 running, 1 queued" in result.stdout
-    assert f"  to go on:     (cd {path_from_here(half)} && python app_master.py)" in result.stdout
+    assert f"  to resume:    (cd {path_from_here(half)} && python app_master.py)" in result.stdout
 
 
 def test_status_names_the_command_that_a_printed_program_needs(half: Path) -> None:
     """status: a program that imports nothing from pyboinc goes on with pyboinc run."""
-    start = f"  to go on:     (cd {path_from_here(half)} &&"
+    start = f"  to resume:    (cd {path_from_here(half)} &&"
     (half / "app_master.py").write_text("pyboinc_master(make_calls, print)")
     assert f"{start} pyboinc run app_master.py)" in verb("status", half).stdout
     (half / "app_master.py").unlink()
@@ -138,7 +138,7 @@ def test_status_of_a_finished_batch_without_jobs(tmp_path: Path) -> None:
     app = make_app(tmp_path / "app", master=MASTER.replace("range(8)", "range(0)"))
     assert python("app_master.py", cwd=app).returncode == 0
     result = verb("status", app)
-    assert (result.exit_code, "to go on" in result.stdout) == (0, False), result.stdout
+    assert (result.exit_code, "to resume" in result.stdout) == (0, False), result.stdout
     assert json.loads(verb("status", app, "--json").stdout)["finished"] is True
 
 

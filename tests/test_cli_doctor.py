@@ -55,7 +55,7 @@ def test_doctor_says_what_to_mend(tmp_path: Path) -> None:
     result = verb("doctor", "--no-trial", tmp_path)
     assert result.exit_code == 2
     assert "MEND  the settings cannot be used\n        quorum in" in result.stdout
-    assert "1 to mend." in result.stdout
+    assert "1 problem to fix." in result.stdout
     assert "trial" not in result.stdout.replace(sys.prefix, "").replace(str(tmp_path), "")
 
 

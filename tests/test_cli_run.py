@@ -368,7 +368,7 @@ def test_one_interrupt_stops_a_master_and_says_how_to_go_on(tmp_path: Path) -> N
         assert master.wait(60) == 130
         assert master.stderr is not None
         said = master.stderr.read()
-    assert "stopped with 0 of 100 handled; to go on: python app_master.py" in said
+    assert "stopped with 0 of 100 handled; to resume: python app_master.py" in said
     assert "Traceback" not in said
     shown = verb("status", tmp_path / "app")
     assert shown.exit_code == 3
@@ -436,4 +436,4 @@ def test_an_interrupt_on_a_terminal_takes_the_live_display_away(tmp_path: Path) 
             shown += data
         assert terminal.wait(60) == 130
     last = shown.decode().rsplit("\x1b[2K", 1)[1]
-    assert last == "pyboinc: stopped with 0 of 100 handled; to go on: python app_master.py\r\n"
+    assert last == "pyboinc: stopped with 0 of 100 handled; to resume: python app_master.py\r\n"

@@ -318,7 +318,7 @@ def test_a_flag_may_be_the_programs_and_ours(own_program: Callable[[str], None])
     assert found.notes == (
         (
             "--seed is a flag of PyBOINC and of app_master.py: PyBOINC has read '7'; to give each"
-            " its own value, type pyboinc run --seed ... app_master.py --seed ..."
+            " its own value, use pyboinc run --seed ... app_master.py --seed ..."
         ),
         (
             "--hosts is a flag of PyBOINC and of app_master.py: PyBOINC ignores 'a.org,b.org',"

@@ -213,7 +213,7 @@ def test_the_verbs_leave_the_batch_of_an_original_alone(prepared: Place, tmp_pat
     before = place.select("select name, error_mask from workunit")
     assert {mask for _, mask in before} == {0}
     cleaned = pyboinc(place, "clean", "--yes")
-    assert f"they go on for {prepared.path}" in cleaned.stdout, cleaned
+    assert f"they keep running for {prepared.path}" in cleaned.stdout, cleaned
     assert not (place / ".pyboinc").exists()
 
 

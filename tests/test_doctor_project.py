@@ -150,7 +150,7 @@ def test_a_project_that_is_none(tmp_path: Path) -> None:
     result = verb("doctor", "--project", tmp_path)
     assert result.exit_code == 2
     assert "is not a BOINC project: it has no config.xml" in result.stdout
-    assert result.stdout.endswith("1 to mend.\n")
+    assert result.stdout.endswith("1 problem to fix.\n")
     assert "has no config.xml" in verb("doctor", "--project", tmp_path / "none").stdout
     (tmp_path / "config.xml").write_text("<boinc>")
     assert "config.xml can not be read" in verb("doctor", "--project", tmp_path).stdout
@@ -396,7 +396,7 @@ def test_a_user_who_does_not_belong(project: Path, monkeypatch: pytest.MonkeyPat
     _, user, cure, end = result.stdout.splitlines()
     assert user.startswith("MEND  4001 cannot use this project of ")
     assert "usermod -a -G" in cure
-    assert end == "1 to mend."
+    assert end == "1 problem to fix."
 
 
 def test_web_server_user_is_observed_from_the_scheduler_log(

@@ -539,12 +539,12 @@ if __name__ == "__main__":
 def test_says_which_value_differs_in_each_run(tmp_path: Path) -> None:
     """Nothing can be used again then, and the user can't guess why."""
     script = Script(tmp_path, ALWAYS_OTHERS)
-    assert "anew" not in script.go().stderr
-    said = re.findall(r"pyboinc: (\S+ is computed anew: .+)", script.go().stderr)
+    assert "recomput" not in script.go().stderr
+    said = re.findall(r"pyboinc: (\S+ is recomputed: .+)", script.go().stderr)
     assert said == [
-        "use() is computed anew: since the last run MODEL.made changed",
-        "apply() is computed anew: since the last run its argument 1.made changed",
-        "Model.at() is computed anew: since the last run its object.made changed",
+        "use() is recomputed: since the last run MODEL.made changed",
+        "apply() is recomputed: since the last run its argument 1.made changed",
+        "Model.at() is recomputed: since the last run its object.made changed",
     ]
 
 
@@ -614,7 +614,7 @@ def test_says_which_data_file_was_changed(tmp_path: Path) -> None:
     (script / "table.csv").write_text("100")
     changed = script.go()
     assert changed.stdout == "4 5\n"
-    assert "pyboinc: table.csv was changed: calls that used it are made anew\n" in changed.stderr
+    assert "pyboinc: table.csv was changed: calls that used it are recomputed\n" in changed.stderr
     (script / "fit.py").write_text(READS_A_TABLE.replace("x + len", "x - len"))
     assert script.go().stdout == "-2 -1\n"
 
@@ -658,7 +658,7 @@ def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
     first, again, others = one.go(), one.go(), other.go()
     assert {run.stdout.split()[0] for run in (first, others)} == {"6"}, first.stderr
     assert again.stdout == first.stdout != others.stdout
-    assert "anew" not in again.stderr
+    assert "recomput" not in again.stderr
     seeded = [script.go("seeded").stdout for script in (one, other)]
     assert seeded[0] == seeded[1] != first.stdout
     assert seeded[0].startswith("6 ")
@@ -860,7 +860,7 @@ def test_lines_for_people_count_the_calls_of_this_pool(tmp_path: Path) -> None:
     for _ in range(2):
         stopped = script.go()
         assert stopped.code == 130
-        assert "stopped with 41 of 42 handled; to go on:" in stopped.stderr
+        assert "stopped with 41 of 42 handled; to resume:" in stopped.stderr
     again = script.go(str(tmp_path / "mark"))
     assert "1 of 1 handled: 1 done, 0 failed, 0 retries" in again.stderr
 
@@ -1153,7 +1153,7 @@ def test_a_file_that_an_argument_names(tmp_path: Path) -> None:
     assert script.go().stdout == "FileNotFoundError\n"
     (script / "value").write_text("1")
     assert script.go().stdout == "1.0\n"
-    assert "1 call is that of an earlier run; what succeeded then is reused\n" in script.go().stderr
+    assert "1 call is that of an earlier run; reusing cached results\n" in script.go().stderr
     (script / "value").write_text("2")
     assert script.go().stdout == "2.0\n"
 
@@ -1207,7 +1207,7 @@ def test_a_folder_that_an_argument_names(tmp_path: Path) -> None:
     (inner / "a.txt").write_text("2")
     changed = script.go(str(tmp_path))
     assert changed.stdout == "2 2 2\n"
-    assert f"{inner}/a.txt was changed: calls that used it are made anew" in changed.stderr
+    assert f"{inner}/a.txt was changed: calls that used it are recomputed" in changed.stderr
     (tmp_path / "b.txt").write_text("3")
     os.utime(tmp_path / "b.txt", (1, 1))  # as a copy has the date of the original
     (tmp_path / "b.txt").rename(inner / "b.txt")
@@ -1249,7 +1249,7 @@ def test_results_of_the_script_in_a_folder_that_an_argument_names(tmp_path: Path
     assert script.go(str(folder), "1").stdout == "3\n"
     assert script.go(str(folder)).stdout == "3\n"
     again = script.go(str(folder))
-    assert (again.stdout, "anew" in again.stderr) == ("3\n", False), again.stderr
+    assert (again.stdout, "recomput" in again.stderr) == ("3\n", False), again.stderr
     assert script.go(str(folder), "5").stdout == "7\n"  # written before the calls, it is data
 
 
@@ -1363,7 +1363,7 @@ def test_a_second_interrupt_changes_nothing(tmp_path: Path) -> None:
     """Neither while the master ends, nor where it left the lock of a future with its thread."""
     ran = Script(tmp_path, STOPPED_TWICE).go()
     assert ran.code == 130
-    assert ran.stderr.endswith("stopped with 0 of 1 handled; to go on: python fit.py\n")
+    assert ran.stderr.endswith("stopped with 0 of 1 handled; to resume: python fit.py\n")
 
 
 def test_an_initializer_in_the_place_of_the_context(tmp_path: Path) -> None:

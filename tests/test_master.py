@@ -884,7 +884,7 @@ def test_one_interrupt_finishes_what_is_at_hand(
         os.kill(os.getpid(), signal.SIGINT)
         handled.append(output)
 
-    with pytest.raises(Interrupted, match=r"stopped with 1 of 3 handled; to go on: "):
+    with pytest.raises(Interrupted, match=r"stopped with 1 of 3 handled; to resume: "):
         run(directory, calls(3), handle)
     assert handled == [0]
     assert "press ^C again" in capsys.readouterr().err
@@ -921,7 +921,7 @@ def test_two_interrupts_stop_now(project: Project, directory: Path) -> None:
 
     with pytest.raises(Interrupted) as caught:
         run(directory, calls(3), handle)
-    assert str(caught.value).startswith("stopped with 0 of 3 handled; to go on: python /")
+    assert str(caught.value).startswith("stopped with 0 of 3 handled; to resume: python /")
     assert names(directory / "new") == ["1_0.out", "1_1.out", "1_2.out"]
 
 

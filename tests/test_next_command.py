@@ -68,7 +68,7 @@ def test_a_file_that_some_jobs_miss(tmp_path: Path) -> None:
     assert advice, said
     assert advice[2] == "python app_master.py --include 'my table' --accept-changes"
     assert advice[0] in typed(place, "pyboinc errors")[1]
-    assert f"Now type: {advice[2]}\n" in typed(place, advice[1])[1]
+    assert f"Now run: {advice[2]}\n" in typed(place, advice[1])[1]
     code, said = typed(place, advice[2])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
@@ -87,7 +87,7 @@ def test_a_program_in_another_folder(tmp_path: Path) -> None:
     commands = f"first: {advice[2]}\nand then: {advice[3]}\n"
     assert commands in typed(above, "pyboinc errors 'my job'")[1]
     assert "No such file" in typed(above, advice[1])[1]
-    assert f"Now type: {advice[3]}\n" in typed(above, advice[2])[1]
+    assert f"Now run: {advice[3]}\n" in typed(above, advice[2])[1]
     code, said = typed(above, advice[3])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
@@ -180,7 +180,7 @@ def test_a_slave_that_was_mended(tmp_path: Path) -> None:
     code, said = typed(place, "python app_master.py")
     assert (code, "redo 2 failed jobs with the changed slave" in said) == (4, True)
     command = re.search(r"pyboinc rerun.*", said)
-    then = re.search(r"type: (.*?)(  |\n)", typed(place, command[0])[1]) if command else None
+    then = re.search(r"Now run: (.*?)(  |\n)", typed(place, command[0])[1]) if command else None
     assert then, said
     code, said = typed(place, then[1])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
@@ -223,7 +223,7 @@ def test_a_program_that_python_does_not_run_by_its_name(
     code, said = typed(above, command)
     assert (code, "  pyboinc run job/app_master.py --fresh\n" in said) == (4, True), said
     said = typed(above, "pyboinc rerun --failed job")[1]
-    then = re.search(r"type: (.*?)(  |\n)", said)
+    then = re.search(r"Now run: (.*?)(  |\n)", said)
     assert then, said
     code, said = typed(above, then[1])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
@@ -286,12 +286,12 @@ def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
         (run / "app_slave.py").write_text(slave)
     above = Place(above.path.rename(tmp_path / "second"), {})
     run = Place(above / "run", {})
-    assert "Now type: python study.py\n" in typed(above, "pyboinc rerun 0 run")[1]
-    assert "to go on:     (cd .. && python study.py)\n" in typed(run, "pyboinc status")[1]
+    assert "Now run: python study.py\n" in typed(above, "pyboinc rerun 0 run")[1]
+    assert "to resume:    (cd .. && python study.py)\n" in typed(run, "pyboinc status")[1]
     if kind == "master":
         record = run / ".pyboinc" / "run.json"
         record.write_text(record.read_text().replace('"../study.py"', '""'))
-        assert "to go on:     python study.py\n" in typed(above, "pyboinc status run")[1]
+        assert "to resume:    python study.py\n" in typed(above, "pyboinc status run")[1]
 
 
 def test_a_limit_that_the_program_sets(tmp_path: Path) -> None:
@@ -352,7 +352,7 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     if kind == "master":  # the command then needs a flag, which must precede "--"
         (job / "app_slave.py").write_text(READS.format(which="< -1"))
     elsewhere = Place(tmp_path)
-    command = re.search("Now type: (.*)", typed(elsewhere, "pyboinc rerun 0 'my work/job'")[1])
+    command = re.search("Now run: (.*)", typed(elsewhere, "pyboinc rerun 0 'my work/job'")[1])
     assert command
     assert command[1] in typed(elsewhere, "pyboinc status 'my work/job'")[1]
     if kind == "master":

@@ -128,7 +128,7 @@ def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
         assert said == [f"draw {x}" for x in range(3)] + [f"third {x}" for x in range(1, 4)], ran
         called = log.read_text().split()
         runs.append((*answers, called.count("third"), called.count("draw")))
-        is_told = "third() is computed anew: it gives another result than before" in ran.stderr
+        is_told = "third() is recomputed: its result differs from the cached one" in ran.stderr
         assert is_told == (len(runs) == 3), ran.stderr
         has_told = "3 calls are those of an earlier run" in ran.stderr
         assert has_told == (len(runs) in (2, 4)), ran.stderr

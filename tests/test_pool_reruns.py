@@ -28,7 +28,9 @@ def reused(ran: Run) -> int:
 
 
 def reasons(ran: Run) -> list[str]:
-    return [line.removeprefix("pyboinc: ") for line in ran.stderr.splitlines() if "anew" in line]
+    return [
+        line.removeprefix("pyboinc: ") for line in ran.stderr.splitlines() if "recomput" in line
+    ]
 
 
 WITH_PACKAGE = """
@@ -77,7 +79,7 @@ def test_the_same_package_in_another_environment(tmp_path: Path) -> None:
     assert (same.stdout, reasons(same)) == ("2 4 Bob\n", [])
     assert set((place / "old").iterdir()) == outputs
 
-    reason = "is computed anew: since the last run package swing changed"
+    reason = "is recomputed: since the last run package swing changed"
     changed = [f"period() {reason}", f"name() {reason}"]
     patched = run(place, PYTHONPATH=install(tmp_path / "patched", "pip", factor=3))
     assert (patched.stdout, reasons(patched), reused(patched)) == ("3 6 Bob\n", changed, 0)
@@ -142,7 +144,7 @@ def test_the_reason_is_what_has_changed_since_the_last_run(tmp_path: Path) -> No
     def reasons_with(settings: str, *words: str, **environ: str) -> list[str]:
         (place / "settings").write_text(settings)
         said = reasons(run(place, *words, **environ))
-        return [line.removeprefix("total() is computed anew: since the last run ") for line in said]
+        return [line.removeprefix("total() is recomputed: since the last run ") for line in said]
 
     assert reasons_with("0 0 0") == []
     assert reasons_with("1 0 0") == ["a changed"]
@@ -152,4 +154,4 @@ def test_the_reason_is_what_has_changed_since_the_last_run(tmp_path: Path) -> No
     assert reasons_with("0 1 1") == ["c changed"]
     for name in "first", "second":
         (place / name).write_text("1")
-        assert reasons_with("0 1 1") == [f"{name} was changed: calls that used it are made anew"]
+        assert reasons_with("0 1 1") == [f"{name} was changed: calls that used it are recomputed"]

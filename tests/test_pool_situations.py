@@ -730,7 +730,7 @@ def test_a_module_that_is_edited_while_the_program_runs(tmp_path: Path) -> None:
     assert run(place, "edit").stdout == "0 1 2\n0 1 2 3 4\n"
     again = run(place)
     assert again.stdout == "0 10 20\n0 10 20 30 40\n"
-    assert "energy() is computed anew: since the last run model.energy changed\n" in again.stderr
+    assert "energy() is recomputed: since the last run model.energy changed\n" in again.stderr
 
 
 PACKAGE = {
@@ -896,7 +896,7 @@ def test_status_names_the_command_with_its_arguments(tmp_path: Path) -> None:
     command = [sys.executable, "fit.py", "3", "--name=a b"]
     assert place.run(command=command, environ=crash("handled", number=1)).killed
     status = place.run(command=[sys.executable, "-m", "pyboinc", "status"])
-    assert "to go on:     python fit.py 3 '--name=a b'\n" in status.stdout, status
+    assert "to resume:    python fit.py 3 '--name=a b'\n" in status.stdout, status
 
 
 UNFINISHED = """
@@ -951,7 +951,7 @@ def test_when_the_program_has_begun(tmp_path: Path) -> None:
     run(place)
     jobs = jobs_in(place)
     ran = run(place)
-    assert "double() is computed anew" not in ran.stderr, ran
+    assert "double() is recomputed" not in ran.stderr, ran
     assert jobs_in(place) < jobs + 9, "one is compared, and two of the others are made again"
 
 
@@ -1166,7 +1166,7 @@ def test_what_is_compared_of_an_earlier_result(tmp_path: Path) -> None:
     (place / "fit.py").write_text(f"{WRITES}# a comment\n")
     ran = run(place, ";")
     assert ran.stdout == "left;right\n" * 3 + "0 1 2 3\n"
-    assert "anew" not in ran.stderr, ran
+    assert "recomput" not in ran.stderr, ran
 
 
 BY_NAME = """

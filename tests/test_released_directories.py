@@ -204,7 +204,7 @@ def test_what_a_later_phase_drew_at_random_stays(commit: str, tmp_path: Path) ->
     )
     run = released.run()
     assert ended(run) == (0, HALF_WAY["second_phase"][1])
-    assert "anew" not in run.stderr
+    assert "recomput" not in run.stderr
     assert len(released.new_runs()) <= missing
 
 
@@ -265,12 +265,12 @@ def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
         for text in (first.stdout, released.printed())
     ]
     assert numbers[0] == numbers[1]
-    assert "computed anew: 10 results stored by an older PyBOINC\n" in first.stderr
+    assert "recomputing 10 results cached by an older PyBOINC\n" in first.stderr
     script = released.path / "measure.py"
     script.write_text(script.read_text().replace("range(10)", "range(12)"))
     second = released.run(script="measure.py")
     # The program was edited, and a spot check cannot confirm results that vary.
-    assert "measure() is computed anew: it gives another result than before" in second.stderr
+    assert "measure() is recomputed: its result differs from the cached one" in second.stderr
     assert [line.split()[0] for line in second.stdout.splitlines()[:10]] == numbers[0]
     assert [line.split()[0] for line in second.stdout.splitlines()[10:]] == ["35", "38"]
     assert "earlier version" not in second.stderr

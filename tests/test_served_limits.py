@@ -210,7 +210,7 @@ def test_uploads_wait_for_room_on_the_disk(
     client.finish(first, b"x" * 100)
     assert "<status>1</status>" in client.upload(second, b"y" * 100)
     assert bench.emulator.first_errors == [
-        f"{second}: its output waits for room on the server's disk"
+        f"{second}: its output waits for free space on the server's disk"
     ]
     client.ask(seconds=0)
 

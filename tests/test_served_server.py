@@ -141,7 +141,7 @@ def test_what_clients_had_is_done_here_when_nobody_serves_any_more(tmp_path: Pat
         place.run(*words, command=[sys.executable, "-m", "pyboinc"]).stdout
         for words in (["status"], ["output", next(iter(client.tasks)).rpartition("_")[0]])
     )
-    assert status.endswith("to go on:     python app_master.py --serve 127.0.0.1:0\n")
+    assert status.endswith("to resume:    python app_master.py --serve 127.0.0.1:0\n")
     assert "(nothing so far; BOINC's clients send it when the job has ended)" in output
 
     run = place.run()
@@ -174,7 +174,7 @@ def test_what_emulated_hosts_had_is_done_by_clients(tmp_path: Path) -> None:
     first.communicate()
     place.wait_for_processes()
     status = place.run("status", command=[sys.executable, "-m", "pyboinc"]).stdout
-    assert "to go on:     python app_master.py --serve 127.0.0.1:0 --workers 1\n" in status
+    assert "to resume:    python app_master.py --serve 127.0.0.1:0 --workers 1\n" in status
 
     place.check(Crowd(place, place.start(*SERVE, command=ALONE)).run(), ANSWER)
 

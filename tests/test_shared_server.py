@@ -166,7 +166,7 @@ def test_after_a_power_cut_the_server_comes_first(tmp_path: Path) -> None:
     *_, first, why, then = place.run("status", command=VERB).stdout.splitlines()
     assert first == "  first:        pyboinc serve"
     assert why == f"  (BOINC clients have {len(client.tasks)} jobs, which would be redone)"
-    assert then == "  to go on:     python app_master.py"
+    assert then == "  to resume:    python app_master.py"
 
 
 def test_only_clients_need_a_server_first(tmp_path: Path) -> None:
@@ -180,7 +180,7 @@ def test_only_clients_need_a_server_first(tmp_path: Path) -> None:
     place.wait_for_processes()
 
     said = place.run("status", command=VERB).stdout
-    assert "to go on:     python app_master.py" in said
+    assert "to resume:    python app_master.py" in said
     assert "pyboinc serve" not in said
 
 

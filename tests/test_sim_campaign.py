@@ -511,5 +511,5 @@ def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:
     assert sorted(os.listdir(second)) == ["app_master.py", "data"]
     same = [os.path.samefile(first / name, second / name) for name in ("app_master.py", "data")]
     assert same == [False, True]
-    with pytest.raises(ConfigurationError, match="set TMPDIR to a directory with more room"):
+    with pytest.raises(ConfigurationError, match="set TMPDIR to a directory with more free space"):
         Program(program).copy_directory(first)

@@ -1,4 +1,4 @@
-"""What travels: a code to a slave, a better one back; and what is better."""
+"""The input (a code), the output (a better one), and how codes are compared."""
 
 from typing import NamedTuple
 

@@ -1,4 +1,4 @@
-"""What travels: arrays of settings and of row numbers to a slave, an array of scores back."""
+"""The input (arrays of settings and row numbers) and the output (an array of scores)."""
 
 from dataclasses import dataclass
 

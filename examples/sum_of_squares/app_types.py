@@ -1,4 +1,4 @@
-"""What travels: a number to a slave, its square back."""
+"""The input (a number) and the output (its square)."""
 
 from typing import NamedTuple
 

@@ -76,7 +76,7 @@ class Verbs(click.Group):
             hint = suggest_name(name, VERBS)
             if name.endswith(".py"):
                 hint = f"to run a program: {shell_quote('pyboinc', 'run', args[0])}"
-            ctx.fail(f"there is no verb {name!r}; {hint}")
+            ctx.fail(f"there is no command {name!r}; {hint}")
         verb, command, words = super().resolve_command(ctx, args)
         if command is not None:
             words = repair_dashes(command, words)
@@ -105,7 +105,7 @@ class Verbs(click.Group):
 
 @click.group(
     cls=Verbs,
-    subcommand_metavar="VERB [ARGS]...",
+    subcommand_metavar="COMMAND [ARGS]...",
     epilog=EXIT_CODES,
     context_settings={
         "help_option_names": ["-h", "--help"],
@@ -115,7 +115,7 @@ class Verbs(click.Group):
 )
 @click.version_option(__version__, "-V", "--version", message="%(prog)s %(version)s")
 def main() -> None:
-    """Run Python jobs on volunteers' computers, and first on this one.
+    """Run Python jobs on BOINC, and test them locally first.
 
     Begin with `pyboinc init my_app`.  A master is your program that submits jobs; a slave is the
     program that computes one.  DIR is the master's directory, by default the current one.

@@ -71,7 +71,7 @@ def _describe_jobs(batch: StoredBatch) -> None:
     echo(f"  batch {batch.record.batch or '-'}: {total} jobs, {handled} of them handled")
     if handled < total:
         original = copies.original_of(batch.directory)
-        fate = "they are cancelled" if original is None else f"they go on for {original}"
+        fate = "they are cancelled" if original is None else f"they keep running for {original}"
         echo(f"    {total - handled} jobs are NOT handled yet: {fate}")
 
 

@@ -10,11 +10,11 @@ from pyboinc import config
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 
 
-@click.command(short_help="Show every setting and who set it.")
+@click.command(short_help="Show every setting and where it comes from.")
 @directory_argument
 @json_flag
 def command(directory: Path, as_json: bool) -> None:
-    """Show the settings that hold in DIR, each with its value and where that comes from.
+    """Show the settings in effect in DIR, each with its value and where that comes from.
 
     A flag wins over the environment, the environment over pyboinc.toml, that over the
     default.

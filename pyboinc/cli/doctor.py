@@ -27,7 +27,7 @@ from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
 from pyboinc.executor.private_files.private_view import supports_private_files
 from pyboinc.jobdir import locks
-from pyboinc.printed import shell_quote
+from pyboinc.printed import pluralize, shell_quote
 
 NETWORK_FILE_SYSTEMS = (
     *("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs"),
@@ -66,7 +66,7 @@ def command(directory: Path, no_trial: bool, project: Path | None, app: str) -> 
         echo(f"{finding.status:4}  {finding.text}")
         for line in finding.remedy.splitlines():
             echo(f"        {line}")
-    echo(f"{fault_count} to mend." if fault_count else "All is well.")
+    echo(f"{pluralize(fault_count, 'problem')} to fix." if fault_count else "All is well.")
     sys.exit(2 if fault_count else 0)
 
 

@@ -47,5 +47,5 @@ def check_free_space(path: Path, show_path: bool = False) -> Finding:
     free = shutil.disk_usage(path).free
     text = f"{free / 1e9:.1f} GB free" + (f" for {path}" if show_path else "")
     return Finding.fault_unless(
-        free >= _MIN_FREE_BYTES, text, "a batch needs room; free some space"
+        free >= _MIN_FREE_BYTES, text, "a batch needs disk space; free some"
     )

@@ -46,14 +46,14 @@ class BatchErrors(NamedTuple):
     """Failed attempts at jobs that succeeded later; None unless the user asked for them."""
 
 
-@click.command(short_help="Show why jobs failed, once for each cause.")
+@click.command(short_help="Show why jobs failed, grouped by cause.")
 @directory_argument
 @json_flag
 @click.option("--all", "show_all", is_flag=True, help="Also show errors that a retry has fixed.")
 def command(directory: Path, as_json: bool, show_all: bool) -> None:
     """Show why jobs in DIR failed, grouped by cause.
 
-    Exits with 1 if a job has failed for good or a function call has raised an exception, else
+    Exits with 1 if a job has failed permanently or a function call has raised an exception, else
     with 0.
     """
     with open_to_read(directory) as batch:

@@ -50,10 +50,10 @@ _EXAMPLE_VALUES = {
 }
 
 
-@click.command(short_help="Make a new app: three files that work.")
+@click.command(short_help="Create a working example app.")
 @click.argument("directory", metavar="DIR", type=ANY_PATH)
 def command(directory: Path) -> None:
-    """Make a new app in DIR: three files that work, and a file of settings.
+    """Create a working example app in DIR: a master, a slave, their types and pyboinc.toml.
 
     No existing file is overwritten.  Tests for pytest (test_app.py) and a .gitignore are added if
     there are none.
@@ -99,7 +99,7 @@ def _describe_setting(setting: Setting) -> str:
 def _next_steps(directory: Path) -> str:
     # Only a virtual environment is sure to have a command called python.
     python = "python" if sys.prefix != sys.base_prefix else Path(sys.executable).name
-    lines = [f"Made {', '.join(APP_FILES)} and {FILE_NAME}.  Now type:", ""]
+    lines = [f"Created {', '.join(APP_FILES)} and {FILE_NAME}.  Now run:", ""]
     if directory.absolute() != Path.cwd():
         lines.append(f"    {shell_quote('cd', directory)}")
     lines += [f"    {python} app_master.py", ""]

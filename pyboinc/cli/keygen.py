@@ -42,15 +42,16 @@ def read_passphrase(file: Path | None, key_name: str, new: bool = False) -> str:
     return signing.normalized_passphrase(passphrase) if new else passphrase
 
 
-@click.command(short_help="Make the key that signs what volunteers run.")
+@click.command(short_help="Create the key that signs what volunteers run.")
 @click.argument("directory", metavar="[DIR]", default=".", type=NEW_DIRECTORY)
 @click.option("--no-passphrase", is_flag=True, help="Do not encrypt the private key.")
 @passphrase_flag
 def command(directory: Path, no_passphrase: bool, passphrase_file: Path | None) -> None:
-    """Create a key pair in DIR.  A project keeps the same pair for its whole life.
+    """Create a key pair in DIR, for signing the code that volunteers run.
 
-    Volunteers run only what the private key has signed.  It is best created and kept on a
-    computer that is not the project's server.
+    The public key is built into the app versions, so replacing the pair requires new ones.  For a
+    public project, create and keep the private key on a computer other than the server.  You don't
+    need this command if `pyboinc setup --make-key` creates the pair.
     """
     private, public = directory / PRIVATE_KEY_FILE, directory / PUBLIC_KEY_FILE
     if no_passphrase and passphrase_file:

@@ -62,7 +62,7 @@ def _rerun(batch: StoredBatch, sequences: set[int]) -> None:
     _mark_for_rerun(batch, finished, outcomes)
     next_step = batch.master.command_to_continue(failures)
     if not batch.master.is_notebook:
-        next_step = f"type: {next_step}"
+        next_step = f"run: {next_step}"
     echo(f"{pluralize(len(finished), 'job')} will be done again.  Now {next_step}")
 
 

@@ -36,7 +36,9 @@ def _option(usage: str, text: str, kind: Any = None) -> click.Option:
 _COMMON_FLAGS = (
     _option(
         "--hosts HOSTS...",
-        "A number of hosts, or a file. Default: 20 for a program, 200 for a batch.",
+        "A number of hosts, PRESET:NUMBER (as in einstein-2016:500), or a TOML file. The presets "
+        "are seti-2016-all, einstein-2016, lhc-2016, seti-boss, lhc-2024, rakesearch, combos-2016 "
+        "and reference. Default: 20 for a program, 200 for a batch.",
     ),
     _option("--seed N", "The random seed; the same seed gives the same run.", _SEED),
     _option(
@@ -81,7 +83,9 @@ BATCH_FLAGS = (
     _option("--job-minutes N", "How long a job takes on this computer."),
     _option("--job-gflop N", "Or how many billion floating-point operations. Default: 3600."),
     _option("--days N", "When to stop, if jobs are left. Default: 365."),
-    _option("--redundancy N", "How many volunteers get each job at first. Default: the quorum."),
+    _option(
+        "--redundancy N", "How many instances of each job are sent at first. Default: the quorum."
+    ),
     *settings_options("max_backups"),
     _option(
         "--policy NAME=VALUE...",

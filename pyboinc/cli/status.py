@@ -208,7 +208,7 @@ def _advice(status: Status, batch: StoredBatch) -> list[str]:
             if stranded:
                 reason = f"BOINC clients have {pluralize(stranded, 'job')}, which would be redone"
                 advice.append(f"first:        pyboinc serve{batch.directory_suffix}\n  ({reason})")
-        advice.append(f"to go on:     {batch.master.command_to_continue()}")
+        advice.append(f"to resume:    {batch.master.command_to_continue()}")
     return advice
 
 

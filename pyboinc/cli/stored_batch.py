@@ -228,7 +228,7 @@ def open_to_read(path: Path) -> Iterator[StoredBatch]:
         if holder is None and _state_signature(path) == before:
             raise
         raise DirectoryBusy(
-            f"process {holder or 'unknown'} is changing what is in {path.absolute()}; look again "
+            f"process {holder or 'unknown'} is changing what is in {path.absolute()}; try again "
             f"when it has ended (now: {damage})"
         ) from damage
 

@@ -261,7 +261,7 @@ def _check_shared_flag(given: GivenFlag, program: str, sharing: FlagSharing) -> 
         return False, f"{conflict}: PyBOINC ignores {given.text!r}, which is none of its backends"
     except ValueError as error:
         return False, f"{conflict}: PyBOINC ignores {given.text!r}, which {error}"
-    advice = f"to give each its own value, type pyboinc run {flag} ... {program} {flag} ..."
+    advice = f"to give each its own value, use pyboinc run {flag} ... {program} {flag} ..."
     return True, f"{conflict}: PyBOINC has read {given.text!r}; {advice}"
 
 

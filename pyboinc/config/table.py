@@ -192,7 +192,7 @@ SETTINGS: tuple[Setting, ...] = (
         "hosts",
         readers.whole_number(1, 1_000_000),
         default=20,
-        help="how many volunteers' computers are emulated",
+        help="how many hosts are emulated",
         metavar="N",
     ),
     # Serving the emulated project to real BOINC clients.
@@ -301,7 +301,7 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     _switch(
         "accept_changes",
-        "keep the results of earlier runs although the slave was changed",
+        "keep the cached results although the slave has changed",
         in_file=False,
     ),
     _switch(

@@ -114,7 +114,7 @@ class PendingJobs:
             self._finish_lookups()
             if count := self.earlier.legacy_result_count:
                 results = pluralize(count, "result")
-                self._batch.tell_once(f"computed anew: {results} stored by an older PyBOINC")
+                self._batch.tell_once(f"recomputing {results} cached by an older PyBOINC")
             if calls:
                 self._batch.tell(queue.matcher.explain_once())
         queue.waiting.extend(calls)
@@ -139,7 +139,7 @@ class PendingJobs:
     def _finish_lookups(self) -> None:
         if changes := self.earlier.end_lookups():
             others = f", and {len(changes) - 1:,} more" if len(changes) > 1 else ""
-            self._batch.tell_once(f"{changes[0]}{others}: calls that used it are made anew")
+            self._batch.tell_once(f"{changes[0]}{others}: calls that used it are recomputed")
 
     def _retry(self, queue: CallQueue, call: Call) -> None:
         call.is_reused = False
@@ -256,7 +256,7 @@ class PendingJobs:
             queue.new_calls.insert(0, call)
         if not is_trusted:
             name = queue.name
-            self._batch.tell(f"{name}() is computed anew: it gives another result than before")
+            self._batch.tell(f"{name}() is recomputed: its result differs from the cached one")
 
     # Failures.
 

@@ -148,7 +148,7 @@ class ResultMatcher:
         self._owes_explanation = False
         name, edition = self.function.name, self.function.edition
         if self.function.has_shared_memory:
-            return f"{name}() is computed anew: it uses memory that processes share"
+            return f"{name}() is recomputed: it uses memory that processes share"
         # Several functions may have one name: the most similar one is taken to be this one.
         last_editions = self.earlier.last_editions(self.function.local_archive.slave)
         changes = [changed_dependencies(last, edition) for last in last_editions]
@@ -157,7 +157,7 @@ class ResultMatcher:
             return None
         root_causes = [dependency for dependency in changed if dependency != name] or changed
         names = shorten_list(list(dict.fromkeys(map(display_name, root_causes))), _MAX_NAMES_SHOWN)
-        return f"{name}() is computed anew: since the last run {names} changed"
+        return f"{name}() is recomputed: since the last run {names} changed"
 
     def _compare_first_arguments(self) -> list[str]:
         """Save the hashes of the first call's objects; return those that the last run lacked."""

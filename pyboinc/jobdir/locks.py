@@ -48,7 +48,7 @@ def take_lock(path: Path) -> int:
 
 def is_open_file_at(descriptor: int, path: Path | str) -> bool:
     """Return whether the file open as *descriptor* is still at *path*."""
-    with wrap_os_errors("look at", path):
+    with wrap_os_errors("check", path):
         try:
             return os.path.samestat(os.fstat(descriptor), os.stat(path))
         except (FileNotFoundError, NotADirectoryError):

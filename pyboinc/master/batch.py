@@ -186,7 +186,7 @@ class Batch:
         handled, total = (0, 0) if record is None else self._owner.handled_and_total()
         if not total:
             return Interrupted(f"stopped before any job was made; run {command} to start")
-        return Interrupted(f"stopped with {handled} of {total} handled; to go on: {command}")
+        return Interrupted(f"stopped with {handled} of {total} handled; to resume: {command}")
 
     # Making jobs.
 

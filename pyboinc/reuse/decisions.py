@@ -86,14 +86,14 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
         ),
         decision=Decision.USE_SLAVE,
         when="it is unchanged, or there is no result to lose",
-        then="goes on with the current slave",
+        then="continues with the current slave",
     ),
     Case(
         name="changed slave accepted",
         applies=lambda facts: facts.accepts_changes,
         decision=Decision.USE_SLAVE,
-        when="it was changed, and you type `--accept-changes`",
-        then="keeps the earlier results for good; the current slave does the other jobs",
+        when="it was changed, and you pass `--accept-changes`",
+        then="keeps the earlier results permanently; the current slave does the other jobs",
         message="keeping {results} from before the slave changed; to redo them: {fresh_command}",
     ),
     Case(
@@ -168,7 +168,7 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
         name="recorded by the first release",
         applies=lambda facts: facts.lacks_fingerprint,
         decision=Decision.CALL_MAKE_CALLS,
-        when="the first release of PyBOINC recorded the calls",
+        when="an older PyBOINC recorded the calls, without their dependencies",
     ),
     Case(
         name="not comparable",
@@ -187,7 +187,7 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
         applies=lambda facts: facts.has_accepted_before,
         decision=Decision.SKIP_MAKE_CALLS,
         when="nothing was changed since you chose the recorded calls by `--accept-changes`",
-        then="goes on with them, and reminds you",
+        then="continues with them, and reminds you",
         message="continuing with the calls that you chose with --accept-changes, although "
         "make_calls now makes different ones; to run those, add --keep-results",
     ),
@@ -196,7 +196,7 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
         applies=lambda facts: True,
         decision=Decision.SKIP_MAKE_CALLS,
         when="nothing was changed, or only how results are handled",
-        then="goes on with the recorded calls: inputs drawn at random stay what they were",
+        then="continues with the recorded calls: inputs drawn at random stay what they were",
     ),
 )
 
@@ -231,7 +231,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         applies=lambda facts: facts.makes_same_calls and not facts.program_changed,
         decision=Decision.KEEP_RECORDED,
         when="its own code and data are unchanged, and it makes the same calls",
-        then="goes on",
+        then="continues",
     ),
     # Three rows for a run that may have begun with another phase than the recorded one.
     Case(
@@ -241,7 +241,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         ),
         decision=Decision.KEEP_RECORDED,
         when="it is unchanged and makes none, as it finds the answers in a file",
-        then="goes on with the recorded calls, so that handlers get all results",
+        then="continues with the recorded calls, so that handlers get all results",
     ),
     Case(
         name="another phase",
@@ -260,8 +260,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             )
         ),
         decision=Decision.KEEP_RECORDED,
-        when="it is unchanged and in the same phase, but its inputs come from chance or a clock",
-        then="goes on with the recorded calls",
+        when="it is unchanged and in the same phase, but its inputs are random or time-dependent",
+        then="continues with the recorded calls",
     ),
     # Two rows for calls that were recorded without a fingerprint, so that changes are unknown.
     Case(
@@ -270,8 +270,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.lacks_fingerprint and facts.makes_all_recorded_calls and not facts.program_changed
         ),
         decision=Decision.TAKE_NEW,
-        when="it makes all calls that the first release recorded, and more",
-        then="makes jobs of the others",
+        when="it makes all calls that an older PyBOINC recorded, and more",
+        then="submits the others",
         message=_COUNTS,
     ),
     Case(
@@ -280,8 +280,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.lacks_fingerprint and not (facts.program_changed or facts.asks_for_new_calls)
         ),
         decision=Decision.KEEP_RECORDED,
-        when="it leaves out calls that the first release recorded",
-        then="goes on with the recorded calls, and says so",
+        when="it leaves out calls that an older PyBOINC recorded",
+        then="continues with the recorded calls, and says so",
         message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
         "now makes different ones; to run those: {fresh_command}",
     ),
@@ -293,7 +293,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         ),
         decision=Decision.TAKE_NEW,
         when="it was changed, and makes only calls that were made before, but fewer",
-        then="gives these their results, and keeps the others for a run that needs them",
+        then="reuses their results, and keeps the others for a run that needs them",
         message=_COUNTS + "; the other results are kept for a run that needs them",
     ),
     Case(
@@ -302,17 +302,17 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.reuses_some_result or facts.may_switch_silently or facts.asks_for_new_calls
         ),
         decision=Decision.TAKE_NEW,
-        when="some calls have an earlier input, there is no result, or you type `--keep-results`",
-        then="gives these their results, makes jobs of the others, and says how many and why",
+        when="some calls have an earlier input, there is no result, or you pass `--keep-results`",
+        then="reuses their results, submits the others, and says how many and why",
         message=_COUNTS,
     ),
     Case(
         name="recorded calls are wanted",
         applies=lambda facts: facts.asks_for_recorded_calls,
         decision=Decision.KEEP_RECORDED,
-        when="no earlier result matches, and you type `--accept-changes`",
-        then="goes on with the recorded calls and the variables that they came with, also in later "
-        "runs",
+        when="no earlier result matches, and you pass `--accept-changes`",
+        then="continues with the recorded calls and the variables that they came with, also in "
+        "later runs",
         message="{changes}: continuing with the recorded calls, as requested; to run the current "
         "ones, add --keep-results",
     ),
@@ -323,7 +323,7 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         when="no earlier result matches",
         then="asks first (exit code 4): `--keep-results` does all calls, and keeps the earlier "
         "results for a run that needs them; `--fresh` does all of them, and sets the "
-        "earlier results aside; `--accept-changes` goes on with the recorded calls",
+        "earlier results aside; `--accept-changes` continues with the recorded calls",
         message="none of the {total:,} calls that the program makes now matches an earlier "
         "result: {changes}. Choose:\n{choices}",
     ),

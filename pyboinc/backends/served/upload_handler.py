@@ -240,9 +240,9 @@ class UploadHandler:
         self._remove_unneeded(is_short_of_room=True)
         if self.incoming.reserve(name, size):
             return None
-        cause = "its output waits for room on the server's disk"
+        cause = "its output waits for free space on the server's disk"
         self._emulator.first_errors.note(result.name, cause)
-        return _reply(_TRANSIENT_ERROR, "there is no room for it now")
+        return _reply(_TRANSIENT_ERROR, "there is no disk space for it now")
 
     def _remove_unneeded(self, is_short_of_room: bool) -> None:
         for name in self.incoming.names():

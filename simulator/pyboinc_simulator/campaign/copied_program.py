@@ -101,7 +101,7 @@ def copy_tree(directory: Path, target: Path, copy_file: Callable[[str, str], obj
     except (OSError, shutil.Error) as error:
         raise ConfigurationError(
             f"{directory} cannot be copied to {target} to run the program there: "
-            f"{error}; fix that, or set TMPDIR to a directory with more room"
+            f"{error}; fix that, or set TMPDIR to a directory with more free space"
         ) from None
 
 

@@ -211,7 +211,7 @@ class InstanceRunner:
         return end.output != self.output(job, end._replace(output=None))
 
     def _record_error(self, instance_name: str, stderr: str) -> None:
-        self.first_errors.note(instance_name, last_line(stderr) or "failed without a word")
+        self.first_errors.note(instance_name, last_line(stderr) or "failed without a message")
 
     def fate_of(self, task: Task, sequence: int, end: InstanceEnd) -> TaskFate:
         """Return what the simulated host must do with *task* for it to come to *end*."""

@@ -65,7 +65,7 @@ def _choose_parent(size: int) -> Path:
         raise ConfigurationError(
             f"a simulation copies the program's directory, which has {size / 1e9:,.1f} GB, and "
             f"there are {free / 1e9:,.1f} GB free in {directory}; move the program and what it "
-            "needs into a directory of their own, or set TMPDIR to a place with more room"
+            "needs into a directory of their own, or set TMPDIR to a place with more free space"
         )
     return directory
 

@@ -55,7 +55,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     if tried:
         result.exercised.append(f"{pluralize(tried, 'wrong output')}, with NaN or 50 % off")
     else:
-        result.not_checked.append("the outputs have no numbers that these rules look at")
+        result.not_checked.append("the outputs have no numbers that these rules check")
     for events in accepted.values():
         findings = (examine(experiments, Scenario.of(event)) for event in events)
         result.add(next(filter(None, findings), None))

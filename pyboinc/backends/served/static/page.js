@@ -119,7 +119,7 @@ function drawBatch(batch, list) {
   const tiles = element("ul", { class: "tiles" }, ...STATES.map((item) =>
     element("li", { id: `jobs-${item}` }, element("b", {}, jobs[item]),
       element("i", { class: item }), item)),
-    element("li", { id: "retries" }, element("b", {}, batch.retries), "tried again"),
+    element("li", { id: "retries" }, element("b", {}, batch.retries), "retries"),
     element("li", { id: "backups" }, element("b", {}, batch.backups), "backups"));
   const head = element("div", { class: "far" }, element("strong", { id: "far" }, progress), bar);
   main.replaceChildren(head, tiles, ...drawRunningJobs(batch), ...drawErrors(batch.errors),
@@ -237,7 +237,7 @@ function drawJob(job) {
   ]);
   main.replaceChildren(element("p", {}, element("a", { href: path }, "All jobs")),
     element("p", { class: "soft" }, `${job.slave}, quorum ${job.quorum}, at most ` +
-      `${formatDuration(job.delay_bound)} for each attempt, ${job.input_bytes} bytes of input`),
+      `${formatDuration(job.delay_bound)} for each instance, ${job.input_bytes} bytes of input`),
     ...values, ...instances);
 }
 
@@ -269,7 +269,7 @@ async function refresh() {
   } catch (problem) {
     shown = "";
     summary.textContent = problem instanceof TypeError
-      ? "The project does not answer; this page asks again." : problem.message;
+      ? "The project does not answer; retrying." : problem.message;
     summary.classList.add("stale");
   }
 }
