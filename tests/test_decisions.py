@@ -175,13 +175,13 @@ def table() -> str:
     """Return the cases as the page has them."""
     lines = []
     for question, subject, cases in (
-        ("Do the results hold for the slave?", "the slave", SLAVE_CASES),
-        ("Is `make_calls` called again?", "the program", PROGRAM_CASES),
-        ("If it is, which calls count?", "the program", CALL_CASES),
+        ("Are the cached results valid?", "If the slave", SLAVE_CASES),
+        ("Is `make_calls` called again?", "If the program", PROGRAM_CASES),
+        ("If so, which calls are used?", "If the program", CALL_CASES),
     ):
-        lines += ["", f"**{question}**", ""]
-        lines += [f"| {subject} | the run | in the log |", "| --- | --- | --- |"]
-        lines += [f"| {case.when} | {case.then} | {case.name} |" for case in cases]
+        lines += ["", f"### {question}", ""]
+        lines += [f"| {subject} | The run | Log name |", "| --- | --- | --- |"]
+        lines += [f"| {case.when} | {case.then} | {case.name} |" for case in cases if case.when]
     return "\n".join(lines) + "\n\n"
 
 

@@ -50,9 +50,10 @@ class Case(Generic[Facts]):
     """What the log calls this case."""
     applies: Callable[[Facts], bool]
     decision: Decision
-    when: str
-    then: str = "calls `make_calls` again"
-    """*when* and *then* are the row in docs/changes.md; their "it" is the slave or the program."""
+    when: str = ""
+    then: str = "calls it again"
+    """*when* and *then* are the row in docs/changes.md.  Cases that only concern a job directory
+    of an older release have no *when*, and no row."""
     message: str = ""
     """What the user is told, if anything.  The module that gathers the facts fills it in."""
 
@@ -76,8 +77,8 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
         name="slave in a notebook",
         applies=lambda facts: facts.is_notebook and not facts.accepts_changes,
         decision=Decision.TREAT_AS_NEW,
-        when="it is called in a notebook or at Python's prompt, without `accept_changes=True`",
-        then="asks nothing: a changed slave counts as a different one, with new jobs",
+        when="runs from a notebook or prompt, without `accept_changes=True`",
+        then="creates new jobs if it has changed",
     ),
     Case(
         name="slave unchanged, or no result yet",
@@ -85,32 +86,31 @@ SLAVE_CASES: tuple[Case[SlaveFacts], ...] = (
             not facts.changed_since_outcomes or (facts.accepts_changes and not facts.has_outputs)
         ),
         decision=Decision.USE_SLAVE,
-        when="it is unchanged, or there is no result to lose",
-        then="continues with the current slave",
+        when="is unchanged, or has no results yet",
+        then="uses the current slave",
     ),
     Case(
         name="changed slave accepted",
         applies=lambda facts: facts.accepts_changes,
         decision=Decision.USE_SLAVE,
-        when="it was changed, and you pass `--accept-changes`",
-        then="keeps the earlier results permanently; the current slave does the other jobs",
+        when="has changed, and you pass `--accept-changes`",
+        then="keeps the cached results permanently",
         message="keeping {results} from before the slave changed; to redo them: {fresh_command}",
     ),
     Case(
         name="changed slave after failures",
         applies=lambda facts: facts.has_only_failures,
         decision=Decision.RETRY_FAILED,
-        when="it was changed, and all jobs so far have failed",
-        then="tries them again",
+        when="has changed, and all jobs so far have failed",
+        then="retries them",
         message="{changes}: no job has succeeded yet, so all are tried again",
     ),
     Case(
         name="changed slave",
         applies=lambda facts: True,
         decision=Decision.ASK,
-        when="it was changed",
-        then="asks first (exit code 4): `--accept-changes` keeps the results, `--fresh` does every "
-        "job again, and `pyboinc rerun --failed` only those that have failed",
+        when="has changed",
+        then="stops with exit code 4",
         message="the slave has changed since its results were computed: {changes}. Choose:\n"
         "{choices}",
     ),
@@ -155,39 +155,37 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
         name="new calls are wanted",
         applies=lambda facts: facts.asks_for_new_calls,
         decision=Decision.CALL_MAKE_CALLS,
-        when="you ask for the current calls (`--keep-results`)",
+        when="is run with `--keep-results`",
     ),
     Case(
         name="something changed",
         applies=lambda facts: facts.anything_changed,
         decision=Decision.CALL_MAKE_CALLS,
-        when="the master, its arguments, a file or environment variable that it reads, or a slave "
-        "was changed",
+        when="has changed, or its dependencies or slaves have",
     ),
     Case(
         name="recorded by the first release",
         applies=lambda facts: facts.lacks_fingerprint,
         decision=Decision.CALL_MAKE_CALLS,
-        when="an older PyBOINC recorded the calls, without their dependencies",
     ),
     Case(
         name="not comparable",
         applies=lambda facts: facts.reads_incomparable_data,
         decision=Decision.CALL_MAKE_CALLS,
-        when="it reads what can't be compared: the answer of a server or of another program",
+        when="reads from a server, a pipe or another program",
     ),
     Case(
         name="may begin elsewhere",
         applies=lambda facts: facts.phases_may_have_shifted,
         decision=Decision.CALL_MAKE_CALLS,
-        when="it finds the answer of a phase in a file of its own, or has a new first phase",
+        when="has a new first phase, or reads a phase's saved answer",
     ),
     Case(
         name="recorded calls were accepted",
         applies=lambda facts: facts.has_accepted_before,
         decision=Decision.SKIP_MAKE_CALLS,
-        when="nothing was changed since you chose the recorded calls by `--accept-changes`",
-        then="continues with them, and reminds you",
+        when="is unchanged since `--accept-changes`",
+        then="keeps the recorded calls and reminds you",
         message="continuing with the calls that you chose with --accept-changes, although "
         "make_calls now makes different ones; to run those, add --keep-results",
     ),
@@ -195,8 +193,8 @@ PROGRAM_CASES: tuple[Case[ProgramFacts], ...] = (
         name="nothing changed",
         applies=lambda facts: True,
         decision=Decision.SKIP_MAKE_CALLS,
-        when="nothing was changed, or only how results are handled",
-        then="continues with the recorded calls: inputs drawn at random stay what they were",
+        when="is unchanged, except for its handlers",
+        then="keeps the recorded calls",
     ),
 )
 
@@ -230,8 +228,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="the same calls",
         applies=lambda facts: facts.makes_same_calls and not facts.program_changed,
         decision=Decision.KEEP_RECORDED,
-        when="its own code and data are unchanged, and it makes the same calls",
-        then="continues",
+        when="is unchanged and makes the same calls",
+        then="keeps them",
     ),
     # Three rows for a run that may have begun with another phase than the recorded one.
     Case(
@@ -240,15 +238,15 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.phases_may_have_shifted and facts.makes_no_calls and not facts.anything_changed
         ),
         decision=Decision.KEEP_RECORDED,
-        when="it is unchanged and makes none, as it finds the answers in a file",
-        then="continues with the recorded calls, so that handlers get all results",
+        when="is unchanged, finds saved answers and makes no calls",
+        then="keeps the recorded calls",
     ),
     Case(
         name="another phase",
         applies=lambda facts: facts.phases_may_have_shifted and facts.is_other_phase,
         decision=Decision.TAKE_NEW,
-        when="it begins with another phase",
-        then="lets each phase find its own results",
+        when="begins with another phase",
+        then="matches results to each phase",
         message=_COUNTS,
     ),
     Case(
@@ -260,8 +258,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             )
         ),
         decision=Decision.KEEP_RECORDED,
-        when="it is unchanged and in the same phase, but its inputs are random or time-dependent",
-        then="continues with the recorded calls",
+        when="is unchanged, but has random or time-dependent inputs",
+        then="keeps the recorded calls",
     ),
     # Two rows for calls that were recorded without a fingerprint, so that changes are unknown.
     Case(
@@ -270,8 +268,6 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.lacks_fingerprint and facts.makes_all_recorded_calls and not facts.program_changed
         ),
         decision=Decision.TAKE_NEW,
-        when="it makes all calls that an older PyBOINC recorded, and more",
-        then="submits the others",
         message=_COUNTS,
     ),
     Case(
@@ -280,8 +276,6 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.lacks_fingerprint and not (facts.program_changed or facts.asks_for_new_calls)
         ),
         decision=Decision.KEEP_RECORDED,
-        when="it leaves out calls that an older PyBOINC recorded",
-        then="continues with the recorded calls, and says so",
         message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
         "now makes different ones; to run those: {fresh_command}",
     ),
@@ -292,8 +286,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.program_changed and facts.makes_only_earlier_calls and facts.makes_fewer_calls
         ),
         decision=Decision.TAKE_NEW,
-        when="it was changed, and makes only calls that were made before, but fewer",
-        then="reuses their results, and keeps the others for a run that needs them",
+        when="has changed and makes a subset of the earlier calls",
+        then="reuses their results",
         message=_COUNTS + "; the other results are kept for a run that needs them",
     ),
     Case(
@@ -302,17 +296,16 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
             facts.reuses_some_result or facts.may_switch_silently or facts.asks_for_new_calls
         ),
         decision=Decision.TAKE_NEW,
-        when="some calls have an earlier input, there is no result, or you pass `--keep-results`",
-        then="reuses their results, submits the others, and says how many and why",
+        when="matches some results, has none yet, or is run with `--keep-results`",
+        then="reuses what matches and submits the rest",
         message=_COUNTS,
     ),
     Case(
         name="recorded calls are wanted",
         applies=lambda facts: facts.asks_for_recorded_calls,
         decision=Decision.KEEP_RECORDED,
-        when="no earlier result matches, and you pass `--accept-changes`",
-        then="continues with the recorded calls and the variables that they came with, also in "
-        "later runs",
+        when="matches no result, and you pass `--accept-changes`",
+        then="keeps the recorded calls and variables from now on",
         message="{changes}: continuing with the recorded calls, as requested; to run the current "
         "ones, add --keep-results",
     ),
@@ -320,10 +313,8 @@ CALL_CASES: tuple[Case[CallFacts], ...] = (
         name="no result fits",
         applies=lambda facts: True,
         decision=Decision.ASK,
-        when="no earlier result matches",
-        then="asks first (exit code 4): `--keep-results` does all calls, and keeps the earlier "
-        "results for a run that needs them; `--fresh` does all of them, and sets the "
-        "earlier results aside; `--accept-changes` continues with the recorded calls",
+        when="matches no result",
+        then="stops with exit code 4",
         message="none of the {total:,} calls that the program makes now matches an earlier "
         "result: {changes}. Choose:\n{choices}",
     ),
