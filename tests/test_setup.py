@@ -950,7 +950,7 @@ def test_a_removal_that_was_cut_short_is_completed(
 def test_a_key_is_replaced(project: Path, tmp_path: Path) -> None:
     """setup: by the commands of docs/safety.md, of which the last says that it is meant."""
     page = (ROOT / "docs/safety.md").read_text()
-    commands = re.findall(r"^    pyboinc (\w+ .*)$", page, flags=re.MULTILINE)
+    commands = re.findall(r"^pyboinc (\w+ .*)$", page, flags=re.MULTILINE)
     (tmp_path / "old").write_text(cached_key("first"))
     assert setup(project, "--public-key", tmp_path / "old").exit_code == 0
     (tmp_path / "new_keys").mkdir()
