@@ -1,6 +1,26 @@
 """PyBOINC: from a Python function and a thousand inputs to volunteers' computers.
 
-This module only exports the public API.  Each name is imported lazily, on first use.
+A *master* program submits jobs with ``pyboinc_call`` and runs them with ``pyboinc_master``::
+
+    from pyboinc import pyboinc_call, pyboinc_master
+
+    def make_calls():
+        for number in range(100):
+            pyboinc_call("app_slave.py", number)
+
+    pyboinc_master(make_calls, print)
+
+A *slave* program computes one job::
+
+    from pyboinc import pyboinc_get_input, pyboinc_return_output
+
+    pyboinc_return_output(pyboinc_get_input() ** 2)
+
+``ProcessPoolExecutor``, ``Pool`` and ``Executor`` run the functions of a single script as jobs.
+All errors derive from ``PyboincError``.  The command ``pyboinc config`` lists the settings, which
+``pyboinc_master`` and the pools accept as keywords.
+
+Each name is imported on first use.
 """
 
 from __future__ import annotations
@@ -8,7 +28,6 @@ from __future__ import annotations
 from pyboinc.in_slave import IN_SLOT as IN_SLOT
 from pyboinc.public_names import TYPE_CHECKING
 from pyboinc.public_names import __dir__ as __dir__
-from pyboinc.public_names import __getattr__ as __getattr__
 from pyboinc.public_names import __version__ as __version__
 
 if TYPE_CHECKING:
@@ -16,8 +35,22 @@ if TYPE_CHECKING:
     from pyboinc.backends import Job as Job
     from pyboinc.codec.agreement import bitwise as bitwise
     from pyboinc.codec.agreement import close_to as close_to
+    from pyboinc.errors import BackendError as BackendError
+    from pyboinc.errors import CheckpointMismatch as CheckpointMismatch
+    from pyboinc.errors import ConfigurationError as ConfigurationError
+    from pyboinc.errors import DirectoryBusy as DirectoryBusy
+    from pyboinc.errors import DirectoryDamaged as DirectoryDamaged
+    from pyboinc.errors import EncodeError as EncodeError
+    from pyboinc.errors import FirstJobsFailed as FirstJobsFailed
+    from pyboinc.errors import Interrupted as Interrupted
+    from pyboinc.errors import JobDirectoryError as JobDirectoryError
     from pyboinc.errors import JobsFailed as JobsFailed
     from pyboinc.errors import PyboincError as PyboincError
+    from pyboinc.errors import RejectedArchive as RejectedArchive
+    from pyboinc.errors import RejectedRequest as RejectedRequest
+    from pyboinc.errors import RejectedResult as RejectedResult
+    from pyboinc.errors import ReplayMismatch as ReplayMismatch
+    from pyboinc.errors import SlaveError as SlaveError
     from pyboinc.executor.executor import Executor as Executor
     from pyboinc.executor.executor import ProcessPoolExecutor as ProcessPoolExecutor
     from pyboinc.executor.pool import Pool as Pool
@@ -29,3 +62,5 @@ if TYPE_CHECKING:
     from pyboinc.slave import pyboinc_return_output as pyboinc_return_output
     from pyboinc.slave import pyboinc_save_checkpoint as pyboinc_save_checkpoint
     from pyboinc.slave import pyboinc_send_trickle_up as pyboinc_send_trickle_up
+else:  # a type checker that saw __getattr__ would accept any misspelt name
+    from pyboinc.public_names import __getattr__ as __getattr__

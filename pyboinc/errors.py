@@ -11,6 +11,10 @@ This file is sent to volunteers, so it must run on Python 3.8 with only the stan
 
 from __future__ import annotations
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # only masters have this class
+    from pyboinc import Failure
+
 
 class PyboincError(Exception):
     """The base class of PyBOINC's errors.
@@ -102,7 +106,7 @@ class JobsFailed(PyboincError):
     ``failures`` is the tuple of :class:`pyboinc.Failure` objects, one for each job.
     """
 
-    def __init__(self, message: str, failures: tuple[object, ...] = ()) -> None:
+    def __init__(self, message: str, failures: tuple[Failure, ...] = ()) -> None:
         super().__init__(message)
         self.failures = failures
 
@@ -113,7 +117,7 @@ class FirstJobsFailed(PyboincError):
     ``failures`` is the tuple of :class:`pyboinc.Failure` objects of the jobs that were tried.
     """
 
-    def __init__(self, message: str, failures: tuple[object, ...] = ()) -> None:
+    def __init__(self, message: str, failures: tuple[Failure, ...] = ()) -> None:
         super().__init__(message)
         self.failures = failures
 

@@ -26,13 +26,27 @@ _MASTER_MODULES = ("master.functions", "executor.executor", "executor.pool")
 """The modules that only masters need, which are slow to import."""
 
 MODULE_BY_NAME = {
+    "BackendError": "errors",
+    "CheckpointMismatch": "errors",
+    "ConfigurationError": "errors",
+    "DirectoryBusy": "errors",
+    "DirectoryDamaged": "errors",
+    "EncodeError": "errors",
     "Executor": "executor.executor",
     "Failure": "backends",
+    "FirstJobsFailed": "errors",
+    "Interrupted": "errors",
     "Job": "backends",
+    "JobDirectoryError": "errors",
     "JobsFailed": "errors",
     "Pool": "executor.pool",
     "ProcessPoolExecutor": "executor.executor",
     "PyboincError": "errors",
+    "RejectedArchive": "errors",
+    "RejectedRequest": "errors",
+    "RejectedResult": "errors",
+    "ReplayMismatch": "errors",
+    "SlaveError": "errors",
     "bitwise": "codec.agreement",
     "close_to": "codec.agreement",
     "pyboinc_call": "master.functions",
@@ -46,13 +60,15 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-_STANDARD_NAMES = ("Pool", "ProcessPoolExecutor")
-"""Names of the standard library, which ``from pyboinc import *`` must not take from a program."""
+_COMMON_NAMES = {"Pool", "ProcessPoolExecutor"} | {
+    name for name, module in MODULE_BY_NAME.items() if module == "errors"
+}
+"""Names that a program may have from elsewhere; ``from pyboinc import *`` does not replace them."""
 
 
 def __getattr__(name: str) -> Any:
     if name == "__all__":
-        taken = sys._getframe(1).f_globals.keys() & _STANDARD_NAMES
+        taken = sys._getframe(1).f_globals.keys() & _COMMON_NAMES
         return [public for public in MODULE_BY_NAME if public not in taken]
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)

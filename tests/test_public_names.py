@@ -32,7 +32,9 @@ def test_the_list_of_public_names_is_complete() -> None:
 def test_the_page_of_programs_has_every_public_name() -> None:
     """Public names: docs/programs.md says what each is for."""
     page = (ROOT / "docs" / "programs.md").read_text("utf-8")
-    assert [name for name in MODULE_BY_NAME if not re.search(rf"`{name}\b", page)] == []
+    names = [name for name, module in MODULE_BY_NAME.items() if module != "errors"]
+    names += ["JobsFailed", "PyboincError"]  # the other exceptions are in the API reference
+    assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
 
 
 @pytest.mark.parametrize("name", sorted(MODULE_BY_NAME))

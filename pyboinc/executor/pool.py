@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import multiprocessing.pool
+import os
 import signal
 import threading
 import weakref
@@ -18,8 +19,9 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 from queue import Empty, SimpleQueue
-from typing import Any
+from typing import Any, Self, Unpack, cast
 
+from pyboinc.config.keywords import SettingKeywords
 from pyboinc.executor import job_server
 from pyboinc.executor.executor import ProcessPoolExecutor
 from pyboinc.executor.program_calls import Arguments
@@ -45,11 +47,11 @@ class Pool(multiprocessing.pool.Pool):
     Further keywords are those of :class:`~pyboinc.ProcessPoolExecutor`, such as settings.
     """
 
-    def __new__(cls, *args: Any, **kwargs: Any) -> Any:
+    def __new__(cls, *args: Any, **kwargs: Any) -> Self:
         if job_server.is_in_job and cls is Pool:  # the enclosing call is the job
             names = "processes", "initializer", "initargs", "maxtasksperchild", "context"
             standard = {name: kwargs[name] for name in names if name in kwargs}
-            return multiprocessing.pool.Pool(*args, **standard)
+            return cast("Self", multiprocessing.pool.Pool(*args, **standard))
         return super().__new__(cls)
 
     def __init__(
@@ -59,7 +61,10 @@ class Pool(multiprocessing.pool.Pool):
         initargs: Iterable[Any] = (),
         maxtasksperchild: int | None = None,
         context: Any = None,
-        **settings: Any,
+        *,
+        directory: str | os.PathLike[str] | None = None,
+        private_files: bool | None = None,
+        **settings: Unpack[SettingKeywords],
     ) -> None:
         self._state = _stdlib.INIT
         if processes is not None and processes < 1:
@@ -74,6 +79,8 @@ class Pool(multiprocessing.pool.Pool):
             initializer,
             tuple(initargs) if initializer else (),
             max_tasks_per_child=maxtasksperchild,
+            directory=directory,
+            private_files=private_files,
             **settings,
         )
         if (

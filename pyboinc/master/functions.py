@@ -7,10 +7,11 @@ import sys
 from collections.abc import Callable, Mapping
 from contextlib import closing
 from pathlib import Path
-from typing import Any
+from typing import Any, Unpack
 
 from pyboinc.app.slave_modules import check_master_may_start
 from pyboinc.backends import Failure
+from pyboinc.config.keywords import LimitKeywords, SettingKeywords
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
@@ -24,7 +25,7 @@ _masters: dict[Path, Master] = {}
 """The master of each job directory, kept between calls of pyboinc_master."""
 
 
-def pyboinc_call(slave: str, input: Any, **limits: Any) -> int:
+def pyboinc_call(slave: str, input: Any, **limits: Unpack[LimitKeywords]) -> int:
     """Run the program *slave* with *input* on a volunteer's computer; return the job's index.
 
     *slave* is a file name in the job directory.  *input* is an instance of a class that the slave
@@ -54,7 +55,7 @@ def pyboinc_master(
     handle_error: Callable[[Failure], object] | None = None,
     *,
     directory: str | os.PathLike[str] | None = None,
-    **settings: Any,
+    **settings: Unpack[SettingKeywords],
 ) -> None:
     """Run the jobs of *make_calls* on volunteers' computers; pass each output to *handle_result*.
 

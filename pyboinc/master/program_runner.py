@@ -83,8 +83,8 @@ def read_source(path: Path) -> bytes:
     try:
         return path.read_bytes()
     except IsADirectoryError:
-        has_master = (path / "app_master.py").is_file()
-        suggestion = f"{path.name}/app_master.py" if has_master else "a file"
+        master = path / "app_master.py"
+        suggestion = str(master) if master.is_file() else "a file"
         raise ConfigurationError(f"{path} is a directory; name the program: {suggestion}") from None
     except FileNotFoundError:
         names = [program.name for program in path.parent.glob("*.py")]
@@ -97,7 +97,7 @@ def read_source(path: Path) -> bytes:
 
 
 def _add_public_names(main: ModuleType, directory: Path) -> None:
-    for name in pyboinc.__all__:
+    for name in dir(pyboinc):
         setattr(main, name, getattr(pyboinc, name))
     if (directory / "app_types.py").is_file():
         types = importlib.import_module("app_types")
