@@ -13,13 +13,16 @@ record then begins at the earliest start.  Each host's lines must be in time ord
 interleaved.  Other columns are ignored.  The record repeats after its last stop or a given period.
 
 Files from spreadsheets may have semicolons, decimal commas, titles above the header and empty rows.
+What could be misread is refused: a row of totals, hosts whose names differ only in case, and dates
+such as 01/02/2024 if no other date in the file shows whether the day or the month comes first.
 """
 
 from __future__ import annotations
 
 import csv
 import re
-from collections.abc import Iterator
+import unicodedata
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from datetime import UTC, datetime, time
 from itertools import islice
@@ -51,6 +54,23 @@ _DATE_PATTERN = re.compile(
 )
 """Matches a date, such as 2024-01-31 or 31.1.2024, and an optional time of day."""
 
+_MONTHS = (
+    *("january", "february", "march", "april", "may", "june", "july", "august"),
+    *("september", "october", "november", "december"),
+)
+
+_NAMED_MONTH_PATTERNS = (
+    re.compile(r"(?P<day>\d\d?)[-./ ]+(?P<name>[a-z]{3,})[-./, ]+(?P<year>\d{4}|\d\d\b)"),
+    re.compile(r"(?P<name>[a-z]{3,})[. ]+(?P<day>\d\d?)[, ]+(?P<year>\d{4})"),
+)
+"""Match 13 Jan 2024 or 13-Jan-24, and January 13, 2024, in lower case."""
+
+_SUMMARY_PATTERN = re.compile(
+    r"((.* )?(sub)?totals?( .*)?|sum|average|mean|median|summe|gesamt\w*|totale|totaal):?",
+    re.IGNORECASE,
+)
+"""Matches the labels of the rows in which a spreadsheet sums up other rows."""
+
 
 class _UpTime(NamedTuple):
     """One CSV row: a host's up-time in seconds, and its start and stop as they are in the file."""
@@ -70,6 +90,7 @@ class _Header(NamedTuple):
     columns: tuple[int, int, int]
     unit: float
     delimiter: str
+    is_day_first: bool | None = None  # in dates such as 01/02/2024; None if unknown
 
 
 def read_traces(path: Path, period: float | None = None) -> HostTraces:
@@ -103,7 +124,14 @@ def read_traces(path: Path, period: float | None = None) -> HostTraces:
 def _group_by_host(up_times: list[_UpTime]) -> dict[str, list[_UpTime]]:
     """Return each host's up-times; raise if one is impossible or out of order."""
     by_host: dict[str, list[_UpTime]] = {}
+    spellings: dict[str, str] = {}
     for up_time in up_times:
+        spelling = spellings.setdefault(up_time.host.casefold(), up_time.host)
+        if spelling != up_time.host:
+            raise ConfigurationError(
+                f"{up_time.where}: the host names {up_time.host!r} and {spelling!r} differ only in"
+                " case; spell them alike if they are one host, or rename one"
+            )
         if not 0 <= up_time.start < up_time.stop <= FOREVER:  # also rejects NaN
             raise ConfigurationError(
                 f"{up_time.where}: an up-time from {up_time.as_text} is impossible;"
@@ -156,11 +184,22 @@ def _read_up_times(path: Path) -> Iterator[_UpTime]:
         strict=True,
     )
     try:
-        for row in reader:
-            if any(cell.strip() for cell in row):
-                yield _parse_row(f"{path}, line {header.line + reader.line_num}", row, header)
+        rows = [(reader.line_num, row) for row in reader if any(cell.strip() for cell in row)]
     except csv.Error as error:
         raise ConfigurationError(f"{path}: this is not a CSV file: {error}") from None
+    times = (row[index] for _, row in rows for index in header.columns[1:] if row[index:])
+    header = header._replace(is_day_first=_is_day_first(times))
+    for number, row in rows:
+        yield _parse_row(f"{path}, line {header.line + number}", row, header)
+
+
+def _is_day_first(cells: Iterable[str]) -> bool | None:
+    """Return whether the day precedes the month in these dates, or None if no date shows it."""
+    for cell in cells:
+        date = _DATE_PATTERN.fullmatch(plain_characters(cell).strip())
+        if date and len(date["last"]) == 4 and max(int(date["first"]), int(date["month"])) > 12:
+            return int(date["first"]) > 12
+    return None
 
 
 def _find_header(path: Path, lines: list[str]) -> _Header:
@@ -193,6 +232,12 @@ def _parse_row(where: str, row: list[str], header: _Header) -> _UpTime:
     if len(row) <= max(header.columns):
         raise ConfigurationError(f"{where}: it has {len(row)} columns, fewer than the header")
     host, start, stop = (row[column].strip() for column in header.columns)
+    host = unicodedata.normalize("NFC", " ".join(plain_characters(host).split()))
+    if _SUMMARY_PATTERN.fullmatch(host):
+        raise ConfigurationError(
+            f"{where}: {host!r} looks like a summary of other rows; delete the line, or rename"
+            " the host if it is one"
+        )
     if not host:
         raise ConfigurationError(f"{where}: it names no host")
     try:
@@ -209,8 +254,8 @@ def _parse_time(text: str, header: _Header) -> float:
     if has_decimal_points:
         with suppress(ValueError):
             return float(text) * header.unit
-    if date := _DATE_PATTERN.fullmatch(plain_characters(text).strip()):
-        return _parse_date(text, **date.groupdict())
+    if date := _DATE_PATTERN.fullmatch(_with_numeric_month(plain_characters(text).strip())):
+        return _parse_date(text, date, header.is_day_first)
     try:
         number = parse_number(text, {}, whole=not has_decimal_points)
     except ValueError as error:
@@ -220,20 +265,40 @@ def _parse_time(text: str, header: _Header) -> float:
     return float(number) * header.unit
 
 
-def _parse_date(
-    text: str, first: str, separator: str, month: str, last: str, clock: str | None
-) -> float:
+def _with_numeric_month(text: str) -> str:
+    """Rewrite "13 Jan 2024 08:00" as "2024-1-13 08:00"; return any other text unchanged."""
+    for pattern in _NAMED_MONTH_PATTERNS:
+        if date := pattern.match(text.lower()):
+            for month, name in enumerate(_MONTHS, 1):
+                if name.startswith(date["name"]):
+                    year = date["year"] if len(date["year"]) == 4 else "20" + date["year"]
+                    return f"{year}-{month}-{date['day']}{text[date.end() :]}"
+    return text
+
+
+def _parse_clock(text: str) -> time:
+    """Parse a time of day, such as 9:30, 09:30:15+01:00 or 9:30 PM."""
+    text = re.sub(r"^(\d)\b", r"0\1", text.strip())
+    if twelve_hour := re.fullmatch(r"(0\d|1[012])(\S*?) ?([ap])m", text.lower()):
+        hour, rest, half = twelve_hour.groups()
+        text = f"{int(hour) % 12 + (12 if half == 'p' else 0):02}{rest}"
+    return time.fromisoformat(text)
+
+
+def _parse_date(text: str, date: re.Match[str], is_day_first: bool | None) -> float:
     """Return the seconds since year 1 of a date and time, assuming UTC if no zone is given."""
+    first, month, last = date.group("first", "month", "last")
+    if is_day_first is None and date["separator"] == ".":
+        is_day_first = True
     if len(first) == 4:
         year, day = first, last
-    elif len(last) == 4 and separator == ".":  # with other separators, the month may come first
-        day, year = first, last
-    else:
+    elif len(last) != 4 or is_day_first is None:
         raise ValueError(f"{text!r} can be two dates; write it as 2024-01-31 15:00")
-    iso_clock = re.sub(r"^(\d):", r"0\1:", (clock or "00:00").strip())  # 9:30 becomes 09:30
+    else:
+        year, (day, month) = last, (first, month) if is_day_first else (month, first)
     try:
         midnight = datetime(int(year), int(month), int(day))
-        moment = datetime.combine(midnight, time.fromisoformat(iso_clock))
+        moment = datetime.combine(midnight, _parse_clock(date["clock"] or "00:00"))
     except ValueError as error:
         raise ValueError(f"{text!r} is not a valid date and time ({error})") from None
     if moment.tzinfo is None:
