@@ -297,6 +297,24 @@ def own_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[st
     return write_program
 
 
+@pytest.mark.parametrize(
+    "flag", ["--failure_rate", "--failurerate", "-failure-rate", "--Failure-Rate=0.2"]
+)
+def test_respelt_flag_is_refused(own_program: Callable[[str], None], flag: str) -> None:
+    own_program("import sys; print(sys.argv[1])")
+
+    with pytest.raises(ConfigurationError, match="did you mean --failure-rate"):
+        load_with(("data.csv", flag, "0.2"))
+    assert load_with(("--", flag, "0.2")).failure_rate == 0
+
+
+@pytest.mark.parametrize("source", ["add_argument('--failure_rate')", "def main(failure_rate): 0"])
+def test_respelt_flag_may_be_the_programs(own_program: Callable[[str], None], source: str) -> None:
+    own_program(source)
+
+    assert load_with(("--failure_rate", "0.2")).failure_rate == 0
+
+
 def test_a_programs_own_flags_are_its_own(own_program: Callable[[str], None]) -> None:
     """What its text names is not remarked upon, however near it is to a flag of ours."""
     own_program("parser.add_argument('-n'); parser.add_argument('--seeds'); import argparse")

@@ -153,6 +153,7 @@ def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> N
     with closing(Computer(tmp_path)) as computer:
         assert computer.run("import orbits.earth").exit_status == 1
         assert computer.stderr().endswith("pyboinc build --with orbits brings it to volunteers)\n")
+        assert "pip install orbits" in computer.stderr()
         assert computer.run("import winreg").exit_status == 1
         assert "(Python has no winreg on this host (" in computer.stderr()
         # What a user without root's rights gets.

@@ -103,8 +103,7 @@ def _next_steps(directory: Path) -> str:
     if directory.absolute() != Path.cwd():
         lines.append(f"    {shell_quote('cd', directory)}")
     lines += [f"    {python} app_master.py", ""]
-    lines.append(
-        f"It ends with: {EXPECTED_ANSWER}.  Add --failure-rate 0.2 to try unreliable computers."
-    )
+    lines.append(f"It ends with: {EXPECTED_ANSWER}.")
+    lines.append("To run it again on unreliable hosts, add --fresh --failure-rate 0.2.")
     lines.append(f"To test it, run pytest: the tests are in {TEST_FILE}.")
     return "\n".join(lines)

@@ -7,6 +7,7 @@ imported only after checking that it is installed.
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Sequence
 from importlib.util import find_spec
@@ -151,6 +152,8 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     program_flags_given, batch_flags_given = _given(PROGRAM_FLAGS), _given(BATCH_FLAGS)
     if program is None and program_flags_given and not batch_flags_given:
         program = Path("app_master.py")
+    elif program is not None and os.path.isfile(program / "app_master.py"):
+        program /= "app_master.py"
     if program is None:
         _refuse_flags(
             program_flags_given, "without a program; name it: pyboinc simulate app_master.py"

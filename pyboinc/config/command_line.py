@@ -15,6 +15,9 @@ flags, and we read them too unless
 * the flag has no value, or one that we can't use;
 * the setting is already set, by an argument of ``pyboinc_master`` or a flag of ``pyboinc run``; or
 * the setting ``yields_to_program``, as ``--verbose`` does.
+
+One of our flags with other punctuation or case, such as ``--failure_rate``, is an error unless it
+may be the program's.  Any other near miss gets a warning.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.typed.characters import plain_characters, unquoted
-from pyboinc.typed.spelling import find_misspelt
+from pyboinc.typed.spelling import find_misspelt, find_respelt
 from pyboinc.users_files import is_users_file, main_file
 
 _FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # -5 is a number
@@ -155,7 +158,8 @@ class _WatchedArgv(list[str]):
         if not is_users_file(os.path.abspath(sys._getframe(2).f_code.co_filename)):
             wanted = None  # a library is looking, and the program's parser may refuse the flag
         flags = {wanted, *flags_of_running_parsers(_argv_before_stripping)}
-        observed_flags.update(flag for flag in BY_FLAG if flag in flags)
+        names = {*BY_FLAG, *_flags_like_ours(_argv_before_stripping)}
+        observed_flags.update(name for name in names if name in flags)
         if super().__getitem__(slice(1, None)) == _argv_after_stripping:  # the program may edit it
             not_ours = self.kept_flags | observed_flags
             with suppress(ConfigurationError):  # reported later, when the settings are loaded
@@ -201,7 +205,13 @@ def watch_argv() -> None:
 
 
 def _has_our_flags() -> bool:
-    return any(word.partition("=")[0] in BY_FLAG for word in sys.argv[1:])
+    return bool(_flags_like_ours(sys.argv[1:]))
+
+
+def _flags_like_ours(argv: Sequence[str]) -> list[str]:
+    """Return the flags in *argv* that are ours if case and punctuation are ignored."""
+    names = (word.partition("=")[0] for word in argv)
+    return [name for name in names if _FLAG_PATTERN.match(name) and find_respelt(name, BY_FLAG)]
 
 
 def _replace_argv(kept_flags: frozenset[str]) -> None:
@@ -266,6 +276,7 @@ def _check_shared_flag(given: GivenFlag, program: str, sharing: FlagSharing) -> 
 
 
 def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]:
+    """Yield a warning for each likely typo in *argv*, and raise for one that is certain."""
     for word in _before_double_dash(argv):
         written = word.partition("=")[0]
         name, repaired = plain_characters(written), _repair_dashes(written)
@@ -274,6 +285,11 @@ def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]
             continue
         is_unknown = _FLAG_PATTERN.match(name) and not (name in BY_FLAG or program.may_accept(name))
         if is_unknown and (meant := find_misspelt(name, BY_FLAG)):
+            if program.name and find_respelt(name, BY_FLAG) and not program.may_derive(name):
+                raise ConfigurationError(
+                    f"{written} is not a flag of PyBOINC or of {program.name}; did you mean "
+                    f"{meant}? To pass it to the program, put it after --"
+                )
             yield f"PyBOINC leaves {written} to the program; did you mean {meant}?"
 
 

@@ -22,7 +22,7 @@ _MAX_MODULES_PER_DIRECTORY = 200
 """Keeps the scan of unimported modules short in a huge directory; any others are ignored."""
 
 observed_flags: set[str] = set()
-"""Those of PyBOINC's flags that the running program was seen to define or to look for."""
+"""PyBOINC's flags, in any spelling, that the running program was seen to define or to look for."""
 
 
 class ProgramFlags(NamedTuple):
@@ -31,6 +31,12 @@ class ProgramFlags(NamedTuple):
     name: str
     """The file name; empty if the process is not running a user's script, as in a notebook."""
     flags: frozenset[str] = frozenset()
+    source: str = ""
+
+    def may_derive(self, flag: str) -> bool:
+        """Return whether the source has a name, such as a parameter, that could become *flag*."""
+        name = flag.lstrip("-").replace("-", "_")
+        return re.search(rf"\b{re.escape(name)}\b", self.source) is not None
 
     def may_accept(self, flag: str) -> bool:
         """Return whether *flag* is one of these flags, possibly abbreviated or as in ``-n5``."""
@@ -50,7 +56,7 @@ def scan_program_flags(include_unimported: bool = False) -> ProgramFlags:
         return ProgramFlags("")
     text = "\n".join(_read_sources(main, include_unimported))
     flags = frozenset({*_QUOTED_FLAG_PATTERN.findall(text), *observed_flags})
-    return ProgramFlags(os.path.basename(main), flags)
+    return ProgramFlags(os.path.basename(main), flags, text)
 
 
 def _read_sources(main: str, include_unimported: bool) -> list[str]:

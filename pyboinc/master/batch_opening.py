@@ -89,9 +89,20 @@ class BatchOpener:
             if not settings.quiet:
                 say(self._banner())
             if has_jobs:
+                self._note_unused_faults()
                 save_record_and_switch_archives(directory, backend)
             on_error.pop_all()
         return backend
+
+    def _note_unused_faults(self) -> None:
+        """Warn if this run asks for faults or delays, but earlier runs have finished every job."""
+        origins = map(self.settings.origin, ("failure_rate", "fault", "latency"))
+        given = [origin for origin in origins if origin.startswith(("--", "PYBOINC_"))]
+        if given and 0 < len(self.directory.program) <= len(self.directory.journal.handled):
+            self.display.note(
+                f"{given[0]} has no effect on the jobs that earlier runs have finished; "
+                "add --fresh to run them again"
+            )
 
     def _load_for_fresh_start(self) -> bool:
         """Load what is readable of the existing batch; return whether there is one to discard."""

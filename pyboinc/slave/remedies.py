@@ -70,8 +70,8 @@ def _advice_on_module(name: str) -> str | None:
         return f"Python has no {name} on this host ({sys.platform}): do without it"
     return (
         "a slave has only the modules of the job directory and those installed on its computer: "
-        f"if {name} is your own file, put it beside the slave; if it is a package, pyboinc build "
-        f"--with {name} brings it to volunteers"
+        f"if {name} is your own file, put it beside the slave; if it is a package, pip install "
+        f"{name} installs it locally, and pyboinc build --with {name} brings it to volunteers"
     )
 
 

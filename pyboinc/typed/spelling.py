@@ -44,6 +44,12 @@ def find_misspelt(name: str, candidates: Iterable[str]) -> str | None:
     return words[match] if match else None
 
 
+def find_respelt(name: str, candidates: Iterable[str]) -> str | None:
+    """Return the word in *candidates* that equals *name* but for case and punctuation, or None."""
+    letters = _letters(name)
+    return next((word for word in candidates if _letters(word) == letters), None)
+
+
 def _abbreviates(typed: str, word: str) -> bool:
     """Return whether *typed* is *word* with a short ending cut off, like ``mem`` for ``memory``."""
     if len(typed) < 3 or not word.startswith(typed):  # one or two letters begin too many words
