@@ -23,7 +23,7 @@ NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:
 	chromedriver:chromium-driver /usr/bin/python3:python3 git:git \
 	zsh:zsh wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
-.PHONY: demo test quick needed compiled sweep flakes mutants clean
+.PHONY: demo test quick docs needed compiled sweep flakes mutants clean
 
 demo: .venv/installed                  ## sum of squares on emulated volunteers, three instances in ten failing
 	@rm -rf .venv/demo && cp -R examples/sum_of_squares .venv/demo
@@ -31,7 +31,7 @@ demo: .venv/installed                  ## sum of squares on emulated volunteers,
 
 # Root installs what is missing; the tests themselves run as an ordinary user.
 ifeq ($(shell id -u),0)
-test: needed                           ## lint, types, all tests, a part of them on each Python.  COVERAGE=1 measures
+test: needed                           ## lint, types, docs, all tests, a part of them on each Python.  COVERAGE=1 measures
 	tests/as_a_user.sh make test
 else
 test: .venv/bin/tox needed
@@ -44,6 +44,10 @@ endif
 quick: .venv/bin/tox                   ## lint, types, and a minute of the tests that belong to what has changed
 	UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") \
 		.venv/bin/python -m tox run-parallel --parallel-no-spinner -e lint,types,quick
+
+docs: .venv/bin/tox                    ## the documentation site
+	UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") .venv/bin/python -m tox run -e docs
+	@echo "Open build/docs/index.html"
 
 needed:                                ## what tests need beside Python, if it may be installed
 	@missing=; for each in $(NEEDED); do \
@@ -76,5 +80,5 @@ mutants: .venv/installed               ## does a test notice a change?  Hours.  
 	@.venv/bin/python -c "import pip" 2> /dev/null || { $(NEW_VENV); }
 	.venv/bin/python -m pip install --quiet "tox>=4.64" "tox-uv>=1.39"
 
-clean:                                 ## what the two commands made
-	rm -rf .venv .tox .mutants .coverage .coverage.*
+clean:                                 ## what the other targets made
+	rm -rf .venv .tox build/docs .mutants .coverage .coverage.*

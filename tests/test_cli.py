@@ -290,8 +290,8 @@ def test_every_verb_and_flag_is_described(name: str) -> None:
 
 
 def test_the_document_has_every_exit_code() -> None:
-    """docs/command_line.md: the exit codes are those of the help."""
-    text = (Path(__file__).parent.parent / "docs" / "command_line.md").read_text("utf-8")
+    """docs/exit_codes.md: the exit codes are those of the help."""
+    text = (Path(__file__).parent.parent / "docs" / "exit_codes.md").read_text("utf-8")
     for line in cli.EXIT_CODES.splitlines()[2:]:
         code, meaning = line.split(maxsplit=1)
         assert f"| {code} | {meaning} |" in text

@@ -9,6 +9,8 @@ from pathlib import Path
 import pytest
 from source import ROOT, Module, modules
 
+from pyboinc.public_names import MODULE_BY_NAME
+
 PLACES = (".", "docs", "docs/internals", "examples/*", "benchmarks", "ops", "tests", "tests/data")
 DOCUMENTS = sorted(document for place in PLACES for document in ROOT.glob(f"{place}/*.md"))
 
@@ -35,14 +37,19 @@ def test_links_lead_somewhere(document: Path) -> None:
             assert anchor in anchors(linked.read_text()), f"{document.name} links to {target}"
 
 
-@pytest.mark.parametrize(
-    ("index", "pages"), [("README.md", "docs/*.md"), ("CONTRIBUTING.md", "docs/internals/*.md")]
-)
-def test_each_page_is_in_its_index(index: str, pages: str) -> None:
-    """Documents: users find their pages from the README, who works on PyBOINC from CONTRIBUTING."""
-    text = (ROOT / index).read_text()
-    names = [str(page.relative_to(ROOT)) for page in ROOT.glob(pages)]
-    assert names and [name for name in names if f"]({name})" not in text] == []
+def test_each_page_is_in_the_index() -> None:
+    """Documents: docs/index.md lists each page once, so the site's navigation reaches it."""
+    docs = ROOT / "docs"
+    trees = re.findall(r"```\{toctree\}\n.*?\n\n(.*?)```", (docs / "index.md").read_text(), re.S)
+    listed = [line.split("<")[-1].rstrip(">") for tree in trees for line in tree.splitlines()]
+    pages = [str(page.relative_to(docs).with_suffix("")) for page in docs.rglob("*.md")]
+    assert sorted(["index", *listed]) == sorted(pages)
+
+
+def test_api_reference_has_every_public_name() -> None:
+    """Documents: docs/api.md has an autodoc directive for each name that ``pyboinc`` exports."""
+    documented = re.findall(r"\.\. auto\w+:: pyboinc\.(\w+)\n", (ROOT / "docs/api.md").read_text())
+    assert set(MODULE_BY_NAME) - set(documented) == set()
 
 
 def anchors(text: str) -> set[str]:

@@ -3,7 +3,7 @@
 The master appends each ``pyboinc_call`` to a log, the *spool*, under a *sequence* number.  A
 backend turns each call into a job, has hosts run the *slave* (the user's code for a job), and
 delivers the *outcome* (an output or a failure report) into ``new/`` in the job directory.  One run
-of a job on one host is an *attempt*.  A run of the master looks like this:
+of a job on one host is an *attempt*.  A run of the master looks like this::
 
     backend.use_archives(...)           # only if the user has edited the slave since the last run
     batch = backend.begin_batch(token)
