@@ -1,15 +1,20 @@
-"""Pages with programs are true: their files are written, their commands typed, all compared.
+"""The examples in the manual work: each page's files are written and its commands are run.
 
-As ``test_readme.py`` does it for the README.  ``python tests/test_pages.py`` types all of it and
-writes what was printed into the pages.
+The conventions are those of ``test_readme.py``, except that the sessions of a page share one
+directory.  ``python tests/test_pages.py [PAGE...]`` writes the current output into the pages.
 """
 
 from __future__ import annotations
 
 import difflib
+import re
+import runpy
+import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
+from xml.etree import ElementTree
 
 import pytest
 from pyboinc_simulator.campaign.scenario import Kind
@@ -17,28 +22,57 @@ from pyboinc_simulator.checks.read_options import read_options
 from pyboinc_simulator.checks.registry import NAMES
 from pyboinc_simulator.probes.probe import Trait
 from source import ROOT
-from test_readme import blocks, environment_with_tools, masked, name_of, type_in
+from test_readme import blocks, environment_with_tools, masked, name_of, shortened, type_in
 
+from pyboinc.cli import init
 from pyboinc.cli.simulate import PROGRAM_FLAGS
 from pyboinc.config.table import BY_NAME
 
 pytestmark = pytest.mark.unmeasured
 
-PAGES = {"docs/validation.md": ("pi", 1), "docs/simulate.md": ("squares", 2)}
-"""Each page with the name of its job directory, and how many sessions it has."""
+TUTORIAL = "docs/tutorial.md"
+
+PAGES = {
+    "docs/checkpoints.md": ("walk", 1),
+    "docs/debugging.md": ("squares", 2),
+    "docs/simulate.md": ("squares", 2),
+    "docs/validation.md": ("pi", 1),
+}
+"""Each page other than the tutorial, with its job directory's name and its number of sessions."""
+
+START_FROM_INIT = {"docs/checkpoints.md", "docs/debugging.md"}
+"""The pages that tell the reader to start from the program that ``pyboinc init`` writes."""
 
 
-def sessions(page: str, place: Path, environment: dict[str, str]) -> Iterator[tuple[str, str]]:
-    """Do what a page says in *place*; yield each session as it is shown, and as it was."""
-    job = place / PAGES[page][0]
+def write_example(job: Path) -> None:
+    for name in init.APP_FILES:
+        (job / name).write_text(init.read_template(name))
+
+
+def sessions(page: str, place: Path, *, real_clients: bool = False) -> Iterator[tuple[str, str]]:
+    """Follow a page in *place*; yield each session as the page shows it, and as it ran."""
+    environment = environment_with_tools(place)
+    job = place / ("percolation" if page == TUTORIAL else PAGES[page][0])
     job.mkdir()
+    if page in START_FROM_INIT:
+        write_example(job)
     for language, content in blocks((ROOT / page).read_text()):
         if language == "python" and (name := name_of(content)):
             (job / name).parent.mkdir(exist_ok=True)
             (job / name).write_text(content)
-        elif language == "console":
-            printed = type_in(content, job, environment)
-            yield content, printed.replace(str(place), "/home/ada")
+        elif language == "console" and (real_clients or "--boinc-clients" not in content):
+            printed = type_in(content, job, environment).replace(str(place), "/home/ada")
+            yield content, shortened(printed, content)
+
+
+def check_page(page: str, place: Path, *, real_clients: bool = False) -> int:
+    """Assert that each session prints what the page shows; return the number of sessions."""
+    count = 0
+    for shown, actual in sessions(page, place, real_clients=real_clients):
+        difference = list(difflib.unified_diff(masked(shown), masked(actual), page, "run"))
+        assert not difference, "\n".join([*difference, "", "It printed:", actual])
+        count += 1
+    return count
 
 
 @pytest.fixture
@@ -48,14 +82,48 @@ def tmp_path(on_disk: Path) -> Path:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_a_page_does_what_it_says(page: str, tmp_path: Path) -> None:
-    """Documents: every file and command on the page, in order, prints what it shows."""
-    count = 0
-    for shown, actual in sessions(page, tmp_path, environment_with_tools(tmp_path)):
-        difference = list(difflib.unified_diff(masked(shown), masked(actual), page, "run"))
-        assert not difference, "\n".join([*difference, "", "It printed:", actual])
-        count += 1
-    assert count == PAGES[page][1]
+def test_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
+    assert check_page(page, tmp_path) == PAGES[page][1]
+
+
+def test_tutorial_works_on_the_emulator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert check_page(TUTORIAL, tmp_path) == 5
+
+    # Matplotlib is not a dependency, so a mock records what the script plots.
+    matplotlib = Mock()
+    monkeypatch.setitem(sys.modules, "matplotlib", matplotlib)
+    monkeypatch.setitem(sys.modules, "matplotlib.pyplot", matplotlib.pyplot)
+    monkeypatch.chdir(tmp_path / "percolation")
+    # This run replaces the one on real clients, which writes the table with the fixed master.
+    type_in("$ python app_master.py", Path.cwd(), environment_with_tools(Path.cwd()))
+    runpy.run_path("plot.py")
+    small, large = (
+        dict(zip(*call.args[:2], strict=True)) for call in matplotlib.pyplot.plot.call_args_list
+    )
+    assert small[0.55] > large[0.55] and small[0.6] < large[0.6], "the curves cross in between"
+
+
+@pytest.mark.sweep
+def test_tutorial_works_on_real_clients(tmp_path: Path) -> None:
+    assert check_page(TUTORIAL, tmp_path, real_clients=True) == 6
+
+
+def test_ci_command_writes_its_reports(tmp_path: Path) -> None:
+    github, gitlab = re.findall(
+        r"pyboinc simulate .*--junit-xml.*", (ROOT / "docs/ci.md").read_text()
+    )
+    assert github == gitlab
+    job = tmp_path / "squares"
+    job.mkdir()
+    write_example(job)
+    master = job / "app_master.py"
+    master.write_text(master.read_text().replace("range(100)", "range(10)"))
+
+    printed = type_in(f"$ {github}; echo $?", job, environment_with_tools(tmp_path))
+
+    assert printed.splitlines()[-1] == "0", printed
+    assert len(ElementTree.parse(job / "simulate.xml").findall(".//testcase")) == len(NAMES)
+    assert (job / "simulate.html").exists()
 
 
 def test_simulate_page_lists_all_checks_events_and_flags() -> None:
@@ -75,11 +143,10 @@ def test_simulate_page_has_valid_settings(tmp_path: Path) -> None:
 
 
 if __name__ == "__main__":
-    for page in PAGES:
+    for page in sys.argv[1:] or [*PAGES, TUTORIAL]:
         with tempfile.TemporaryDirectory() as directory:
-            text = (ROOT / page).read_text()
-            for shown, actual in sessions(
-                page, Path(directory), environment_with_tools(Path(directory))
-            ):
-                text = text.replace(shown, actual, 1)
-            (ROOT / page).write_text(text)
+            ran = list(sessions(page, Path(directory), real_clients=True))
+        text = (ROOT / page).read_text()
+        for shown, actual in ran:
+            text = text.replace(shown, actual, 1)
+        (ROOT / page).write_text(text)
