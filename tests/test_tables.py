@@ -78,4 +78,4 @@ def test_retries_outlast_the_mix_as_documented() -> None:
     assert fails(0.5) == pytest.approx(1 / 7_000, rel=0.05)
     assert fails(0.9) == pytest.approx(1 / 5, rel=0.1)
     words = " ".join(FAULTS.split())
-    assert "one job in 7,000 fails for good at a failure rate of 0.5, and one in five" in words
+    assert "one job in 7,000 fails permanently at a failure rate of 0.5, and one in five" in words
