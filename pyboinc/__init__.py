@@ -17,8 +17,27 @@ A *slave* program computes one job::
     pyboinc_return_output(pyboinc_get_input() ** 2)
 
 ``ProcessPoolExecutor``, ``Pool`` and ``Executor`` run the functions of a single script as jobs.
-All errors derive from ``PyboincError``.  The command ``pyboinc config`` lists the settings, which
-``pyboinc_master`` and the pools accept as keywords.
+The command ``pyboinc config`` lists the settings, which ``pyboinc_master`` and the pools accept as
+keywords.
+
+Each exception can be imported by name, as in ``from pyboinc import EncodeError``::
+
+    PyboincError                the base class
+        JobsFailed              some jobs failed permanently
+        FirstJobsFailed         the first jobs all failed in the same way
+        ConfigurationError      a setting or flag is unknown or invalid
+        EncodeError             a value cannot be serialized
+        SlaveError              a slave misused the API
+        BackendError            the project cannot be reached
+        Interrupted             the user pressed Ctrl-C
+        JobDirectoryError       the job directory cannot be used
+            DirectoryBusy       another master is running in it
+            DirectoryDamaged    one of its files is corrupt
+        CheckpointMismatch      the stored state belongs to another program or version
+            ReplayMismatch      a resumed program submitted a different job
+        RejectedResult          an output is malformed or unsafe to load
+        RejectedArchive         an archive's signature or a key file is invalid
+        RejectedRequest         a request to a served project is invalid
 
 Each name is imported on first use.
 """

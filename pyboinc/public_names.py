@@ -60,16 +60,20 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-_COMMON_NAMES = {"Pool", "ProcessPoolExecutor"} | {
-    name for name, module in MODULE_BY_NAME.items() if module == "errors"
+_STANDARD_NAMES = ("Pool", "ProcessPoolExecutor")
+"""Names of the standard library, which ``from pyboinc import *`` must not take from a program."""
+
+_SPECIFIC_ERRORS = {name for name, module in MODULE_BY_NAME.items() if module == "errors"} - {
+    "JobsFailed",
+    "PyboincError",
 }
-"""Names that a program may have from elsewhere; ``from pyboinc import *`` does not replace them."""
+"""These are not in ``__all__``, because a program may have its own ``ConfigurationError``."""
 
 
 def __getattr__(name: str) -> Any:
     if name == "__all__":
-        taken = sys._getframe(1).f_globals.keys() & _COMMON_NAMES
-        return [public for public in MODULE_BY_NAME if public not in taken]
+        taken = sys._getframe(1).f_globals.keys() & _STANDARD_NAMES
+        return [public for public in MODULE_BY_NAME if public not in taken | _SPECIFIC_ERRORS]
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:

@@ -22,8 +22,9 @@ def test_the_list_of_public_names_is_sorted() -> None:
 
 
 def test_the_list_of_public_names_is_complete() -> None:
-    """Public names: each one exists, and is in ``__all__``."""
-    assert set(pyboinc.__all__) == set(MODULE_BY_NAME)
+    """Public names: each one exists, and is in ``__all__`` unless it is a specific error."""
+    assert set(pyboinc.__all__) <= set(MODULE_BY_NAME)
+    assert {MODULE_BY_NAME[name] for name in MODULE_BY_NAME.keys() - pyboinc.__all__} == {"errors"}
     for name in MODULE_BY_NAME:
         assert getattr(pyboinc, name) is not None
     assert dir(pyboinc) == sorted(MODULE_BY_NAME)
@@ -32,9 +33,7 @@ def test_the_list_of_public_names_is_complete() -> None:
 def test_the_page_of_programs_has_every_public_name() -> None:
     """Public names: docs/programs.md says what each is for."""
     page = (ROOT / "docs" / "programs.md").read_text("utf-8")
-    names = [name for name, module in MODULE_BY_NAME.items() if module != "errors"]
-    names += ["JobsFailed", "PyboincError"]  # the other exceptions are in the API reference
-    assert [name for name in names if not re.search(rf"`{name}\b", page)] == []
+    assert [name for name in pyboinc.__all__ if not re.search(rf"`{name}\b", page)] == []
 
 
 @pytest.mark.parametrize("name", sorted(MODULE_BY_NAME))

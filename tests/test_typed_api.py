@@ -77,7 +77,7 @@ def test_mypy_reports_exactly_the_mistakes(tmp_path: Path) -> None:
 
 def test_help_documents_every_public_name() -> None:
     text = pydoc.plain(pydoc.render_doc(pyboinc))
-    documented = re.findall(r"^    (?:class )?(\w+)\(", text, re.MULTILINE)
+    documented = re.findall(r"^ +(?:class )?(\w+)(?:\(|  )", text, re.MULTILINE)
     assert set(documented) >= MODULE_BY_NAME.keys()
 
 
@@ -91,4 +91,4 @@ def test_star_import_keeps_the_programs_own_exception() -> None:
     namespace: dict[str, object] = {"ConfigurationError": KeyError}
     exec("from pyboinc import *", namespace)
     assert namespace["ConfigurationError"] is KeyError
-    assert namespace["EncodeError"] is errors.EncodeError
+    assert namespace["JobsFailed"] is errors.JobsFailed

@@ -97,7 +97,7 @@ def read_source(path: Path) -> bytes:
 
 
 def _add_public_names(main: ModuleType, directory: Path) -> None:
-    for name in dir(pyboinc):
+    for name in pyboinc.__all__:  # type: ignore[attr-defined]  # computed by __getattr__
         setattr(main, name, getattr(pyboinc, name))
     if (directory / "app_types.py").is_file():
         types = importlib.import_module("app_types")
