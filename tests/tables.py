@@ -1,6 +1,6 @@
 """The table of settings in docs/configuration.md, made from the source.
 
-``python tests/tables.py`` writes it anew.
+``python tests/tables.py`` regenerates it.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ def with_table(document: str) -> str:
 
 def table() -> str:
     """One line for each setting."""
-    head = "| flag | default | what it is |\n| --- | --- | --- |\n"
+    head = "| Flag | Default | Description |\n| --- | --- | --- |\n"
     return head + "".join(map(_row, SETTINGS))
 
 

@@ -76,7 +76,7 @@ def test_quantiles_are_finite_and_rise(text: str, one: float, other: float) -> N
 def test_the_document_has_every_form() -> None:
     """docs/configuration.md: its table names each distribution that can be written."""
     document = (ROOT / "docs" / "configuration.md").read_text("utf-8")
-    table = document.partition("| form | distribution |")[2]
+    table = document.partition("| Syntax | Distribution |")[2]
     named = re.findall(r"^\| `(\w+):", table, re.MULTILINE)
     assert sorted(named) == sorted({family for family, _ in TEXTS.values()})
 

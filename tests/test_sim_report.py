@@ -427,9 +427,9 @@ def test_the_file_of_hosts_in_the_document_can_be_read(tmp_path: Path) -> None:
     """docs/planning.md: its TOML file and its trace are what the simulator reads."""
     text = DOCUMENT.read_text("utf-8")
     (file,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
-    (trace,) = re.findall(r"    (host,start,stop\n(?:    .*\n)+)", text)
+    (trace,) = re.findall(r"```text\n(host,start,stop\n.*?)```", text, re.DOTALL)
     (tmp_path / "hosts.toml").write_text(file)
-    (tmp_path / "laboratory.csv").write_text(trace.replace("    ", ""))
+    (tmp_path / "laboratory.csv").write_text(trace)
     plan = Plan((str(tmp_path / "hosts.toml"),), jobs=5)
     assert simulate(plan, 1).hosts == 950
     assert plans_of_sweeps(plan, ["hosts=200,einstein-2016/daily:5"])

@@ -25,9 +25,9 @@ def test_the_table_of_settings_is_true() -> None:
 
 def test_the_file_in_the_document_is_a_file(tmp_path: Path) -> None:
     """Documents: the pyboinc.toml shown there is read without complaint, and gives what it says."""
-    block = re.search(r"^ {4}# pyboinc\.toml\n(?: {4}.*\n|\n)+", DOCUMENT.read_text(), re.MULTILINE)
+    block = re.search(r"```toml\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)
     assert block is not None
-    (tmp_path / "pyboinc.toml").write_text(re.sub("^ {4}", "", block[0], flags=re.MULTILINE))
+    (tmp_path / "pyboinc.toml").write_text(block[1])
 
     found = load(tmp_path, environ={})
 
@@ -40,7 +40,7 @@ def test_the_message_in_the_document_is_the_message() -> None:
     with pytest.raises(ValueError, match="PYBOINC_FAILURE_RATE") as caught:
         load(Path("/nowhere"), environ={"PYBOINC_FAILURE_RATE": "1.5"})
 
-    assert f"    {caught.value}\n" in DOCUMENT.read_text(encoding="utf-8")
+    assert f"\n{caught.value}\n" in DOCUMENT.read_text(encoding="utf-8")
 
 
 OF_NO_INSTANCE = tuple(
