@@ -370,10 +370,7 @@ def test_the_help_names_every_flag() -> None:
     assert [line.split()[0] for line in text.splitlines() if line.startswith("  --")] == [
         setting.flag for setting in SETTINGS
     ]
-    assert (
-        "  --hosts N               How many volunteers' computers are emulated. Default: 20."
-        in text
-    )
+    assert "  --hosts N               How many hosts are emulated. Default: 20." in text
     assert max(map(len, text.splitlines())) <= 100
 
 
