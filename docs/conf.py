@@ -4,17 +4,19 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import click
 from docutils import nodes
 from sphinx import addnodes
 from sphinx.application import Sphinx
 
 import pyboinc
+from pyboinc.cli import main
 
 DOCS = Path(__file__).resolve().parent
 
 project = "PyBOINC"
 release = pyboinc.__version__
-extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinx_click"]
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx_click"]
 
 myst_heading_anchors = 4  # the same anchors as GitHub's
 highlight_language = "text"
@@ -30,6 +32,7 @@ html_theme = "furo"
 html_title = f"PyBOINC {release}"
 html_show_copyright = False
 html_copy_source = False
+html_search_scorer = str(DOCS / "search_scorer.js")
 
 
 def link_to_repository(app: Sphinx, doctree: nodes.document) -> None:
@@ -65,7 +68,15 @@ def escape_wildcards(app: Sphinx, context: object, lines: list[str]) -> None:
     lines[:] = [line.replace("*", r"\*") for line in lines]
 
 
+def name_commands() -> None:
+    """Give each command its name: sphinx-click would call them all after their function."""
+    context = click.Context(main)
+    for name in main.list_commands(context):
+        main.get_command(context, name).name = name
+
+
 def setup(app: Sphinx) -> None:
+    name_commands()
     app.connect("doctree-read", link_to_repository, priority=400)  # before downloads are collected
     app.connect("sphinx-click-process-description", escape_wildcards)
     app.connect("sphinx-click-process-options", escape_wildcards)

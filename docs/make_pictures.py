@@ -56,7 +56,8 @@ def live_page(browser: webdriver.Chrome, directory: Path) -> None:
                 sys.exit("pyboinc serve did not start")
             browser.get(f"http://{address}/")
             WebDriverWait(browser, 60).until(lambda _: len(list(job.glob("old/*"))) > 33)
-            save(browser, "live-page", height=700)
+            causes = browser.find_element("tag name", "table").rect
+            save(browser, "live-page", round(causes["y"] + causes["height"]) + 20)
         finally:
             server.send_signal(signal.SIGINT)
             server.communicate()
@@ -66,9 +67,11 @@ def plan_report(browser: webdriver.Chrome, directory: Path) -> None:
     """The top of the report that ``pyboinc simulate --report`` writes."""
     report = directory / "plan.html"
     flags = ["--jobs", "2000", "--hosts", "200", "--quorum", "2", "--seeds", "3"]
-    subprocess.run([*PYBOINC, "simulate", *flags, "--report", report], cwd=directory, check=True)
+    subprocess.run(
+        [*PYBOINC, "simulate", *flags, "--report", report.name], cwd=directory, check=True
+    )
     browser.get(report.as_uri())
-    save(browser, "plan-report", height=900)
+    save(browser, "plan-report", height=1160)
 
 
 def finding(browser: webdriver.Chrome, directory: Path) -> None:
@@ -92,7 +95,7 @@ def finding(browser: webdriver.Chrome, directory: Path) -> None:
     page = directory / "finding.html"
     page.write_text(terminal.export_html(theme=MONOKAI))
     browser.get(page.as_uri())
-    browser.execute_script("document.body.style.cssText = 'margin: 20px; font-size: 14px'")
+    browser.execute_script("document.body.style.margin = '20px'")
     browser.execute_script("document.querySelector('code').style.fontSize = '14px'")
     save(browser, "finding", browser.find_element("tag name", "pre").size["height"] + 40)
 
@@ -122,6 +125,7 @@ def chromium() -> Iterator[webdriver.Chrome]:
         "--headless=new",
         "--no-sandbox",
         "--hide-scrollbars",
+        f"--window-size={WIDTH},800",
         "--disable-dev-shm-usage",
         "--disable-background-networking",
         "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1",
