@@ -11,7 +11,7 @@ from __future__ import annotations
 import hashlib
 import random
 import sys
-from dataclasses import astuple, replace
+from dataclasses import asdict, replace
 from itertools import count
 from pathlib import Path
 
@@ -67,7 +67,9 @@ class Scenario:
         else:
             self._batch()
         world = self.world
-        counters = dict(zip(RECORDED_COUNTERS.split(), astuple(world.counters), strict=True))
+        values = asdict(world.counters)
+        del values["backups"], values["work_aborted"]  # a stock server has neither
+        counters = dict(zip(RECORDED_COUNTERS.split(), values.values(), strict=True))
         # The recorded traces end with two more fields, which nobody used.
         self.trace.append(repr({**counters, "interval": 3600.0, "series": {}}))
         self.trace.append(

@@ -188,7 +188,9 @@ _starters: dict[bool, Starter] = {}
 
 def _starter(environ: Mapping[str, str]) -> Starter:
     """Return the server for processes with this environment."""
-    measured = {name: text for name, text in environ.items() if name.startswith(MEASURED)}
+    # Not a test's own variables: the server would keep them for all later tests.
+    shared = environ.items() & os.environ.items()
+    measured = {name: text for name, text in shared if name.startswith(MEASURED)}
     if bool(measured) not in _starters:
         _starters[bool(measured)] = Starter(measured)
     return _starters[bool(measured)]

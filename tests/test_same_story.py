@@ -139,9 +139,9 @@ def states(place: Place, story: tuple[str, ...] = REAL) -> States:
     """The rows in the database of *place*, where *story* is told."""
     found: dict[str, tuple[int, bool, list[tuple[int, ...]]]] = {}
     rows = place.select(
-        "select w.sequence, w.error_mask, w.canonical_instance is not null, r.server_state,"
-        " r.outcome, r.client_state, r.validate_state, r.exit_status"
-        " from workunit w join result r on r.workunit = w.id order by 1, 4, 5, 6, 7, 8"
+        "select w.sequence, w.error_mask, w.canonical_instance is not null, r.server_state, "
+        "r.outcome, r.client_state, r.validate_state, r.exit_status from workunit w join result r "
+        "on r.workunit = w.id order by 1, 4, 5, 6, 7, 8"
     )
     for sequence, mask, canonical, *columns in rows:
         entry = found.setdefault(story[int(str(sequence))], (int(str(mask)), bool(canonical), []))
@@ -158,7 +158,7 @@ def test_real_clients_processes_and_simulator_tell_the_same_story(
     place.mkfifo("wait")
     (place / "liars").touch()
     # One more than must look at a job: what has failed need not wait for those that are held up.
-    lab = Lab(place, place.start(command=command(4)))
+    lab = Lab(place, place.start(command=command(4, "--max-backups=0")))
     offline = _goes_offline(lab)
     emulated = _emulated(tmp_path, seed)
     assert emulated == EXPECTED
@@ -168,7 +168,11 @@ def test_real_clients_processes_and_simulator_tell_the_same_story(
     _is_cancelled(lab)  # while the late answers are on their way
     for what in ("late", "offline"):
         lab.until(f"{what} is answered late", lambda w=what: not _has(place, w, NO_REPLY))
-    assert states(place) == {**EXPECTED, "offline": EXPECTED["late"]}
+    found = states(place)
+    # Unlike stock BOINC, a served project aborts a started instance whose job is done.
+    assert found.pop("late") == (0, True, [(5, 1, 5, 1, 0), (5, 3, 6, 2, 202)])
+    assert found.pop("offline") == EXPECTED["late"]
+    assert found == {name: rows for name, rows in EXPECTED.items() if name != "late"}
     (place / "wait").write_text("all is seen")
     assert ended(lab).stdout == told(REAL)
 

@@ -358,13 +358,14 @@ class World:
         # What the server knows may have changed while the job was done.
         rows = self._load(rows.workunit.id)
         reported = rules.report(rows.workunit, rows.results, said, int(time.time()))
-        self._write(rows, reported.workunit, reported.results)
+        # BOINC writes the report at once, so nobody may see its outcome without these details.
         self._change(
             "update result set stderr_out=%s, xml_doc_out=%s, elapsed_time=1.5 where id=%s",
             stderr,
             "" if said.output is None else "<file_info>",
             rows.ids[instance],
         )
+        self._write(rows, reported.workunit, reported.results)
 
     def _do(self, rows: Rows, instance: int) -> tuple[Report, str]:
         """Run a slave in a slot, as a client would; return its report and its stderr."""
