@@ -1,5 +1,7 @@
 """A joblib backend that runs the work on volunteers' computers, for example for scikit-learn.
 
+Select it with ``parallel_config``::
+
     with joblib.parallel_config(backend=PyboincBackend()):
         search.fit(X, y)
 
