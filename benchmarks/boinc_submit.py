@@ -4,8 +4,8 @@
 
 A program is measured from its start to the last row in the project's database.  Beside it, in the
 same rounds, what somebody would type who had all inputs as files: copy them into the project, and
-run create_work.  That is a stand-in for BOINC's (tests/boinc_project/tools.py), which does nothing
-but its INSERTs into a real MariaDB (Debian's packages mariadb-server-core and
+run create_work.  That is a stand-in for BOINC's (tests/support/boinc_project/tools.py), which does
+nothing but its INSERTs into a real MariaDB (Debian's packages mariadb-server-core and
 mariadb-client-core).
 """
 
@@ -24,7 +24,7 @@ from pathlib import Path
 
 from measuring import NoAnswer, environment, in_turns, median, verdict
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests"))
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests/support"))
 
 from boinc_project.place import FANOUT, StandIn
 from boinc_project.tools import hierarchy

@@ -37,7 +37,7 @@ from pyboinc_simulator.world.world import World
 
 from pyboinc.faults.distributions import Distribution, constant, exponential, parse
 
-sys.path.append(str(Path(__file__).resolve().parent.parent / "tests"))
+sys.path.append(str(Path(__file__).resolve().parent.parent / "tests/support"))
 
 from scenarios import never_run_out
 

@@ -34,7 +34,7 @@ ROOT = Path(__file__).resolve().parent.parent
 
 def run_steady(hosts: int, hours: float) -> dict[str, float]:
     """Simulate the steady workload; return host-days a second, and bytes and results a host."""
-    sys.path.append(str(ROOT / "tests"))
+    sys.path.append(str(ROOT / "tests/support"))
     from pyboinc_simulator.volunteers import presets
     from pyboinc_simulator.volunteers.population import HostGroup, Population
     from pyboinc_simulator.world.policies import JobTemplate, Policies

@@ -24,6 +24,8 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
+from source import ROOT
+
 # pytest would compile all of PyBOINC anew, in each process, as it does for a package with a plugin.
 for finder in sys.meta_path:
     getattr(finder, "_must_rewrite", set()).difference_update({"pyboinc", "pyboinc_simulator"})
@@ -82,15 +84,15 @@ hypothesis.settings.load_profile("ci" if CI else "laptop")
 
 LONG = {
     "test_benchmarks",
-    "test_boinc_client",
-    "test_boinc_standing",
-    "test_build",
+    "test_served_real_clients",
+    "test_shared_server_real_client",
+    "test_app_versions",
     "test_contract_programs",
-    "test_disk_states",
-    "test_journey",
+    "test_power_cuts",
+    "test_install_to_result",
     "test_readme",
-    "test_same_story",
-    "test_served_public_url",
+    "test_client_parity",
+    "test_addresses",
     "test_shared_server",
     "test_windows",
 }
@@ -117,7 +119,7 @@ def pytest_report_header() -> list[str]:
 
 
 def _has_tests_of_executors() -> bool:
-    """Whether Python's own, which ``test_executor_standard.py`` takes, are installed."""
+    """Whether Python's own, which ``test_executor_stdlib.py`` takes, are installed."""
     try:
         return find_spec("test.test_concurrent_futures.util") is not None
     except ModuleNotFoundError:
@@ -196,7 +198,7 @@ def same_imports(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
     search_path, before = [*sys.path], set(sys.modules)
     yield
     sys.path[:] = search_path
-    programs = str(tmp_path_factory.getbasetemp()), str(Path(__file__).parents[1] / "examples")
+    programs = str(tmp_path_factory.getbasetemp()), str(ROOT / "examples")
     for name in sys.modules.keys() - before:
         if str(getattr(sys.modules[name], "__dict__", {}).get("__file__")).startswith(programs):
             del sys.modules[name]

@@ -19,7 +19,7 @@ import numpy as np
 import pandas as pd
 import pytest
 from masters import Place, Run
-from test_pools_at_volunteers import run, said
+from served_pools import run, said
 
 from pyboinc import codec
 from pyboinc.app.credential_guard import (

@@ -11,7 +11,7 @@ processes would have to share the stream.  Instead, every draw is a hash::
     uniforms            = the upper 53 bits of each word, divided by 2**53: in [0, 1)
 
 The result is the same on every machine and Python version.  The layout must never change, or
-recorded seeds would change their meaning; ``tests/test_draws.py`` holds reference values.
+recorded seeds would change their meaning; ``tests/faults/test_draws.py`` holds reference values.
 """
 
 from __future__ import annotations

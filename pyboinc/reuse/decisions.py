@@ -13,8 +13,8 @@ equal input, or becomes a new job (``known_jobs.py``).
 *Recorded* calls are those that the previous run used; *earlier* jobs and results may come from
 any run.  A *phase* is one call of ``pyboinc_master``.
 
-To add a case, insert its row above those that it overrides.  In ``tests/test_decisions.py`` add a
-program that reaches the row, and run that file with Python to update docs/changes.md.
+To add a case, insert its row above those that it overrides.  In ``tests/reuse/test_decisions.py``
+add a program that reaches the row, and run that file with Python to update docs/changes.md.
 """
 
 from __future__ import annotations

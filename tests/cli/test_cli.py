@@ -12,13 +12,14 @@ import click
 import pytest
 from cli_apps import make_app, python, typed, verb
 from pyboinc_simulator.volunteers import presets
+from source import DATA, ROOT
 
 import pyboinc
 from pyboinc import cli, config
 from pyboinc.config.table import SETTINGS
 from pyboinc.errors import ConfigurationError, DirectoryBusy, Interrupted, PyboincError
 
-HISTORIES = Path(__file__).parent / "data" / "histories_other_order.jsonl.gz"
+HISTORIES = DATA / "histories_other_order.jsonl.gz"
 
 
 def test_version() -> None:
@@ -280,7 +281,7 @@ def test_the_library_is_not_slower_for_the_command(tmp_path: Path) -> None:
 @pytest.mark.parametrize("name", cli.VERBS)
 def test_every_verb_and_flag_is_described(name: str) -> None:
     """docs/command_line.md has a line for each verb, and ``--help`` one for each of its flags."""
-    text = (Path(__file__).parent.parent / "docs" / "command_line.md").read_text("utf-8")
+    text = (ROOT / "docs" / "command_line.md").read_text("utf-8")
     assert f"\n| `{name}` | " in text
     command = cli.main.get_command(click.Context(cli.main), name)
     assert command is not None and command.help
@@ -291,7 +292,7 @@ def test_every_verb_and_flag_is_described(name: str) -> None:
 
 def test_the_document_has_every_exit_code() -> None:
     """docs/exit_codes.md: the exit codes are those of the help."""
-    text = (Path(__file__).parent.parent / "docs" / "exit_codes.md").read_text("utf-8")
+    text = (ROOT / "docs" / "exit_codes.md").read_text("utf-8")
     for line in cli.EXIT_CODES.splitlines()[2:]:
         code, meaning = line.split(maxsplit=1)
         assert f"| {code} | {meaning} |" in text

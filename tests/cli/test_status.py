@@ -16,6 +16,7 @@ from pathlib import Path
 
 import pytest
 from cli_apps import MASTER, copy_of, make_app, master_at_work, python, typed, verb
+from source import ROOT
 
 from pyboinc.backends import Counts
 from pyboinc.cli import status as module
@@ -91,7 +92,7 @@ def test_status_as_json_has_the_documented_keys(done: Path) -> None:
         "longest_running": None,
         "trickle": None,
     }
-    document = Path(__file__).parent.parent / "docs" / "command_line.md"
+    document = ROOT / "docs" / "command_line.md"
     for key in [*data, *data["jobs"]]:
         assert f"`{key}`" in document.read_text("utf-8"), f"{key} is not documented"
 

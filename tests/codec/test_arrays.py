@@ -10,11 +10,11 @@ import codec_hostile
 import numpy as np
 import pytest
 from codec_arrays import opcodes
+from codec_equality import alike
 from codec_types import Plain
 from codec_watch import CLASSES
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from test_codec import alike
 
 from pyboinc import close_to
 from pyboinc.codec import Budget, Registry, RejectedResult, arrays, decode, encode, same_value

@@ -32,7 +32,9 @@ import codec_refused
 import codec_types
 import numpy as np
 import pytest
+from codec_equality import alike
 from codec_types import Node, Plain, Slots
+from source import DATA
 
 from pyboinc import codec
 from pyboinc.codec import (
@@ -56,30 +58,7 @@ VALUES = {
     **codec_types.class_values(),
     **{"numpy: " + name: value for name, value in codec_types.numpy_values().items()},
 }
-PICKLES = json.loads(
-    gzip.decompress((pathlib.Path(__file__).parent / "data/codec_pickles.json.gz").read_bytes())
-)
-
-
-def alike(a: Any, b: Any) -> bool:
-    """Whether *a* and *b* are equal and of equal types, all the way down."""
-    if type(a) is not type(b):
-        return False
-    if isinstance(a, np.ndarray):
-        same_kind = a.dtype == b.dtype and a.shape == b.shape
-        if a.dtype.names is not None:  # the bytes between fields are nobody's
-            return same_kind and all(alike(a[name], b[name]) for name in a.dtype.names)
-        same_order = a.flags.f_contiguous == b.flags.f_contiguous
-        if a.dtype.hasobject:
-            return same_kind and same_order and alike(a.ravel().tolist(), b.ravel().tolist())
-        return same_kind and same_order and a.tobytes() == b.tobytes()
-    if isinstance(a, dict):
-        return len(a) == len(b) and all(key in b and alike(a[key], b[key]) for key in a)
-    if isinstance(a, (list, tuple, deque)):
-        return len(a) == len(b) and all(map(alike, a, b))
-    if type(a) is Plain:
-        return alike(vars(a), vars(b))
-    return bool(a == b)
+PICKLES = json.loads(gzip.decompress((DATA / "codec_pickles.json.gz").read_bytes()))
 
 
 @pytest.mark.parametrize("name", VALUES)

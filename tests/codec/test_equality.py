@@ -8,13 +8,13 @@ import subprocess
 import sys
 from collections import OrderedDict, defaultdict, deque
 from datetime import UTC, datetime
-from pathlib import Path
 from typing import Any
 
 import codec_types
 import numpy as np
 import pytest
 from codec_types import Data, Frozen, Metres, Named, Node, Pair, Plain, Rows, Slots, Table
+from source import SUPPORT
 
 from pyboinc.codec import Registry, RejectedResult, decode, encode, same_value
 
@@ -171,10 +171,9 @@ def written_by_two_processes(expression: str) -> list[bytes]:
         "value = t.Plain([words, words, {'a': {1, 'b', ('c', frozenset('de'))}}])\n"
         f"sys.stdout.buffer.write({expression})"
     )
-    tests = str(Path(__file__).parent)
     written = []
     for seed in ("1", "2"):
-        environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": tests}
+        environment = {**os.environ, "PYTHONHASHSEED": seed, "PYTHONPATH": str(SUPPORT)}
         command = [sys.executable, "-c", program]
         written.append(subprocess.run(command, env=environment, stdout=-1, check=True).stdout)
     return written

@@ -13,10 +13,10 @@ import codec_types
 import numpy as np
 import pytest
 from codec_arrays import tampered
+from codec_equality import alike
 from codec_hostile import MEMO, STOP, get, name, new, number, pickled, row, table, text
 from codec_types import Data, Label, Plain
 from codec_watch import WATCHED, is_inert, outcome, watching
-from test_codec import alike
 
 from pyboinc.codec import Budget, Registry, RejectedResult, decode, encode, loader
 from pyboinc.codec.load_context import LoadContext

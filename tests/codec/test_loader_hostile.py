@@ -20,6 +20,7 @@ import numpy as np
 import pytest
 from codec_hostile import PAYLOADS, pickled
 from codec_watch import CLASSES, WATCHED, forget_combinations, is_inert, outcome, watching
+from source import ROOT, SUPPORT
 
 from pyboinc.codec import Budget, RejectedResult, decode
 from pyboinc.codec.global_names import KNOWN_GLOBALS
@@ -104,7 +105,7 @@ def test_nothing_runs_and_nothing_changes(group: str) -> None:
             refused[label] = result
     assert loaded == {label for label in INERT if label.startswith(group + ":")}
     assert world() == before
-    again = "python tests/codec_reasons.py writes anew for which reasons they are refused"
+    again = "python tests/support/codec_reasons.py writes anew for which reasons they are refused"
     assert codec_reasons.lines(refused) == codec_reasons.known(group), again
 
 
@@ -344,8 +345,7 @@ def test_a_deep_rejected_value_is_freed_safely() -> None:
         "threading.stack_size(512 * 1024)\n"
         "thread = threading.Thread(target=run); thread.start(); thread.join()\n"
     )
-    here = os.path.dirname(os.path.abspath(__file__))
-    command = [sys.executable, "-c", program, here, os.path.dirname(here)]
+    command = [sys.executable, "-c", program, str(SUPPORT), str(ROOT)]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True)
 
     assert len(done.stdout.splitlines()) == 7, done.stdout

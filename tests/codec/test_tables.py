@@ -13,7 +13,6 @@ import subprocess
 import sys
 import threading
 from itertools import pairwise
-from pathlib import Path
 from typing import Any
 
 import codec_hostile
@@ -29,6 +28,7 @@ from codec_watch import CLASSES
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.extra import pandas as tables_of
+from source import DATA, SUPPORT
 
 from pyboinc import bitwise, close_to
 from pyboinc.codec import (
@@ -44,8 +44,7 @@ from pyboinc.codec import (
 from pyboinc.reuse.known_jobs import key_of_value
 
 VALUES = codec_tables.values()
-HERE = Path(__file__).parent
-STORED = json.loads(gzip.decompress((HERE / "data/tables.json.gz").read_bytes()))
+STORED = json.loads(gzip.decompress((DATA / "tables.json.gz").read_bytes()))
 
 pytestmark = pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::DeprecationWarning")
 
@@ -358,7 +357,7 @@ def test_pandas_is_loaded_by_its_values_alone() -> None:
         "assert 'pandas' not in sys.modules\n"
         "import codec_tables; sys.stdout.buffer.write(encode(codec_tables.values()))"
     )
-    environment = {**os.environ, "PYTHONHASHSEED": "random", "PYTHONPATH": str(HERE)}
+    environment = {**os.environ, "PYTHONHASHSEED": "random", "PYTHONPATH": str(SUPPORT)}
     command = [sys.executable, "-W", "ignore", "-c", program]
     written = subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout
 

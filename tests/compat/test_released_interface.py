@@ -20,6 +20,7 @@ from cli_apps import python, verb
 from click.core import ParameterSource
 from released.read_interface import PLAN, structure
 from released_data import COMMITS, WITH_LABS, missing, recorded, unpack
+from source import ROOT, SUPPORT
 
 from pyboinc import config, errors
 from pyboinc.backends import Attempt, Counts, Failure, Job
@@ -27,7 +28,7 @@ from pyboinc.jobdir import JobDirectory
 
 pytestmark = pytest.mark.unmeasured
 
-THEIR_BACKEND = Path(__file__).parent / "released/programs/backend"
+THEIR_BACKEND = SUPPORT / "released/programs/backend"
 
 SETTINGS = {
     "backend": "theirs",
@@ -381,7 +382,7 @@ def test_modules_that_are_commands(
 
 def test_the_compiler_of_the_simulator() -> None:
     """Released: ``python -m simulator.compiled`` in a checkout."""
-    run = python("-m", "simulator.compiled", "--show", cwd=Path(__file__).parents[1])
+    run = python("-m", "simulator.compiled", "--show", cwd=ROOT)
     assert run.returncode == 0, run.stderr
 
 

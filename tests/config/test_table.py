@@ -20,7 +20,7 @@ def test_the_table_of_settings_is_true() -> None:
     """Documents: docs/configuration.md lists every setting as the program knows it."""
     text = DOCUMENT.read_text(encoding="utf-8")
 
-    assert text == with_table(text), "python tests/tables.py writes the table anew"
+    assert text == with_table(text), "python tests/support/tables.py writes the table anew"
 
 
 def test_the_file_in_the_document_is_a_file(tmp_path: Path) -> None:

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 from measuring import unmeasured
-from source import ROOT
+from source import SUPPORT
 
 pytestmark = pytest.mark.unmeasured
 
@@ -17,7 +17,7 @@ def test_killed_in_the_recovery_from_a_kill_it_ends_well(seed: int) -> None:
     """Recovery: killed at any step, and again at any step of the next run, nothing is lost."""
     run = subprocess.run(
         [sys.executable, "-m", "sweep.pairs", str(seed)],
-        env={**unmeasured(), "PYTHONPATH": str(ROOT / "tests")},
+        env={**unmeasured(), "PYTHONPATH": str(SUPPORT)},
         capture_output=True,
         text=True,
         check=False,

@@ -130,6 +130,6 @@ def test_the_program_of_the_design_document_is_as_printed() -> None:
 def test_every_example_is_tested() -> None:
     """Examples: each folder has its expected output and is named in this file."""
     folders = {path.name for path in EXAMPLES.iterdir() if path.is_dir()}
-    assert folders == {*NAMES, "design_document", "pools"}  # these by test_pools.py
+    assert folders == {*NAMES, "design_document", "pools"}  # these by test_pool_examples.py
     for folder in folders:
         assert (EXAMPLES / folder / "expected_output.txt").exists()

@@ -1,7 +1,8 @@
 """The examples in the manual work: each page's files are written and its commands are run.
 
 The conventions are those of ``test_readme.py``, except that the sessions of a page share one
-directory.  ``python tests/test_pages.py [PAGE...]`` writes the current output into the pages.
+directory.  ``PYTHONPATH=tests/support python tests/e2e/test_pages.py [PAGE...]`` writes the current
+output into the pages.
 """
 
 from __future__ import annotations
@@ -17,12 +18,12 @@ from unittest.mock import Mock
 from xml.etree import ElementTree
 
 import pytest
+from doc_sessions import blocks, environment_with_tools, masked, name_of, shortened, type_in
 from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.checks.read_options import read_options
 from pyboinc_simulator.checks.registry import NAMES
 from pyboinc_simulator.probes.probe import Trait
 from source import ROOT
-from test_readme import blocks, environment_with_tools, masked, name_of, shortened, type_in
 
 from pyboinc.cli import init
 from pyboinc.cli.simulate import PROGRAM_FLAGS

@@ -275,7 +275,7 @@ WITHOUT_NAMES = """
         assert pool.submit(third).result() == 2
         assert list(pool.map(" ".join, [["a", "b"]])) == ["a b"]
 """
-"""The end of that script at home; ``test_pools_at_volunteers.py`` has such calls elsewhere."""
+"""The end of that script at home; ``test_function_for_volunteers.py`` has such calls elsewhere."""
 
 
 def test_functions_of_all_kinds(tmp_path: Path) -> None:

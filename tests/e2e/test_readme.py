@@ -9,26 +9,30 @@ The README's code is run in one directory, which begins as ``pyboinc init`` make
 * ``make`` is typed in a copy of the repository, whose environment is already installed.
 
 What differs from run to run is compared by its shape, as ``VARIES`` says; the rest exactly.
-``python tests/test_readme.py`` types all of it and writes what was printed into the README.
+``PYTHONPATH=tests/support python tests/e2e/test_readme.py`` types all of it and writes what was
+printed into the README.
 """
 
 from __future__ import annotations
 
 import ast
 import difflib
-import os
 import re
-import shlex
 import shutil
-import subprocess
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
 import distributions
 import pytest
-from measuring import unmeasured
+from doc_sessions import (
+    blocks,
+    environment_with_tools,
+    masked,
+    name_of,
+    shortened,
+    type_in,
+)
 from source import ROOT
 
 from pyboinc.cli import init
@@ -36,40 +40,6 @@ from pyboinc.cli import init
 pytestmark = pytest.mark.unmeasured
 
 README = ROOT / "README.md"
-
-VARIES = [
-    (r"seed(=|:? )\d+", "seed N"),
-    (r"\bresume: \d+ of", "resume: N of"),
-    (r"in \d+(\.\d+)? s$|in \d+(:\d\d)+$", "in TIME"),
-    (r"host-\d+(, host-\d+)*( and \d+ more)?", "HOSTS"),
-    (r"(/[\w.-]+)+/squares", "squares"),
-    (r"Linux \w+|macOS [\w.]+", "PLATFORM"),
-    (r"Python 3\.\d+\.\d+", "PYTHON"),
-    (r"\d+ retries", "N retries"),
-    (r"retries, \d+(\.\d+)? days?", "retries, N days"),
-]
-"""What is masked in what was printed and in what the README shows, and by which word."""
-
-PROGRESS = re.compile(r"pyboinc: \d+ of \d+ handled: .* left$")
-"""A line of progress, which a quick machine may not print: left out on both sides."""
-
-
-def blocks(text: str) -> list[tuple[str, str]]:
-    """The fenced blocks of a Markdown text, in order: language and content."""
-    return re.findall(r"^```(\w+)\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
-
-
-def name_of(content: str) -> str:
-    """The name of the file that a block is, by the comment with which it begins; else nothing."""
-    named = re.match(r"# ([\w./]+\.py)(:.*)?\n", content)
-    return named[1] if named else ""
-
-
-def masked(output: str) -> list[str]:
-    lines = [line.rstrip() for line in output.splitlines() if not PROGRESS.match(line)]
-    for pattern, word in VARIES:
-        lines = [re.sub(pattern, word, line) for line in lines]
-    return lines
 
 
 @pytest.fixture
@@ -85,35 +55,6 @@ def tools(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     return environment_with_tools(tmp_path, str(python))
 
 
-def environment_with_tools(place: Path, python: str = sys.executable) -> dict[str, str]:
-    """An environment in which ``python`` is *python*, and ``pyboinc`` the one that this has."""
-    tools = place / "tools"
-    tools.mkdir()
-    for name, command in {"python": "", "pyboinc": " -m pyboinc"}.items():
-        (tools / name).write_text(f'#!/bin/sh\nexec "{python}"{command} "$@"\n')
-        (tools / name).chmod(0o755)
-    path = f"{tools}{os.pathsep}{os.environ['PATH']}"
-    return {**unmeasured(), "PATH": path}
-
-
-def type_in(session: str, directory: Path, environment: dict[str, str]) -> str:
-    """Type the lines of *session* with a ``$`` into a shell; return them with what it prints."""
-    typed = [line for line in session.splitlines() if line.startswith("$ ")]
-    script = "\n".join(f"echo {shlex.quote(line)}\n{line[2:]}" for line in typed)
-    run = subprocess.run(
-        ["bash", "-c", script],
-        cwd=directory,
-        env=environment,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-        timeout=300,
-    )
-    return run.stdout
-
-
 def sessions(text: str, place: Path, environment: dict[str, str]) -> Iterator[tuple[str, str]]:
     """Do what the README says in *place*; yield each session as it is shown, and as it was."""
     files = {name: init.read_template(name) for name in init.APP_FILES}
@@ -126,17 +67,6 @@ def sessions(text: str, place: Path, environment: dict[str, str]) -> Iterator[tu
             (job / name).write_text(content)
         directory = installed_copy(place) if "$ make" in session else job
         yield session, shortened(type_in(session, directory, environment), session)
-
-
-def shortened(output: str, shown: str) -> str:
-    """Return *output* without the lines for which *shown* has ``...``."""
-    lines = [line for line in output.splitlines() if not PROGRESS.match(line)]
-    expected = masked(shown)
-    changes = difflib.SequenceMatcher(None, expected, masked(output)).get_opcodes()
-    for _, begin, end, first, last in reversed(changes):
-        if expected[begin:end] == ["..."] and first < last:
-            lines[first:last] = ["..."]
-    return "".join(f"{line}\n" for line in lines)
 
 
 def installed_copy(place: Path) -> Path:

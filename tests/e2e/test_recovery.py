@@ -20,6 +20,7 @@ from pathlib import Path
 
 import pytest
 from masters import Place, Run, crash, finish, parent, wait_for_end
+from protocol_steps import named
 from source import ROOT
 from starter import WHOLE
 from variants import swept, swept_except
@@ -96,11 +97,6 @@ def rows() -> Iterator[Row]:
                         yield Row(table, who, step, about, line)
 
 
-def named(line: str) -> list[list[str]]:
-    """The second cell of a line, between semicolons: steps, and behind them what they are about."""
-    return [re.findall("`([^`]*)`", some) for some in line.split("|")[2].split(";")]
-
-
 STEPS = {
     *("make directory", "lock", "remove", "write", "fsync", "publish", "append", "truncate"),
     *("make calls", "begin batch", "make jobs", "load", "handle", "handled", "retire", "restore"),
@@ -112,7 +108,7 @@ ROWS = list(dict.fromkeys(rows()))
 
 DISTINCT_ROWS = [row for row in ROWS if row.step != "fsync"]
 """An fsync changes nothing that a later process sees: a kill before it leaves what one before the
-next step leaves.  It matters for power cuts, which test_disk_states.py tries."""
+next step leaves.  It matters for power cuts, which test_power_cuts.py tries."""
 
 LAST_OF_EACH_LINE = {row.line: row for row in DISTINCT_ROWS}.values()
 """The steps of one line leave the same, so the others are left to ``make sweep``."""

@@ -6,14 +6,9 @@ import subprocess
 import sys
 
 import pytest
+from master_programs import PROGRAMS
 
 pytestmark = pytest.mark.unmeasured
-
-PROGRAMS = [
-    "from pyboinc import pyboinc_call, pyboinc_master",
-    "from pyboinc import Executor",
-    "import sys; from pyboinc.cli import main; sys.argv = ['pyboinc', 'run', 'x.py']; main()",
-]
 
 
 @pytest.mark.parametrize("program", PROGRAMS)

@@ -983,7 +983,7 @@ if __name__ == "__main__":
 
 
 def test_cancels_and_ends_as_a_pool_of_processes(tmp_path: Path) -> None:
-    """What Python's own tests can't show here: see ``test_executor_standard.py``."""
+    """What Python's own tests can't show here: see ``test_executor_stdlib.py``."""
     os.mkfifo(tmp_path / "gate")
     ran = Script(tmp_path / "job", ENDS).go(str(tmp_path / "gate"))
     assert ran.stdout.splitlines() == [

@@ -20,9 +20,9 @@ from pathlib import Path
 
 import pytest
 from cli_apps import make_app, python, typed, verb
+from displays import Clock, Terminal, counts, display
+from emulator_bench import Bench
 from masters import PROGRAM, Place, crash
-from test_emulator import Bench
-from test_progress import Clock, Terminal, counts, display
 
 from pyboinc import codec, disk, removal
 from pyboinc.backends import Attempt, Failure, failure_from_bytes, failure_to_bytes

@@ -21,10 +21,10 @@ from urllib.parse import urlsplit
 
 import pytest
 from fake_client import FakeClient
-from lab_site import ALONE, REQUEST, LabSite, OfficeComputer, begin, program
+from lab_site import ALONE, REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
 from served_masters import Address, address_of, pause, place_of
-from test_lab import key_of, kill
-from test_served_public_url import free_port
+from served_site import free_port
+from source import SUPPORT
 
 from pyboinc.lab.access_keys import AccessKeys
 
@@ -197,7 +197,7 @@ def server(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Server]:
     path = tmp_path_factory.mktemp("access")
-    hooks = [str(Path(__file__).with_name("route_hook")), os.environ.get("PYTHONPATH")]
+    hooks = [str(SUPPORT / "route_hook"), os.environ.get("PYTHONPATH")]
     environ = {
         "PYTHONPATH": os.pathsep.join(filter(None, hooks)),
         "PYBOINC_TEST_ROUTES": str(path / "routes"),

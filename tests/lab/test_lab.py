@@ -9,7 +9,7 @@ import shutil
 import signal
 import socket
 import sys
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from functools import partial
@@ -20,12 +20,11 @@ from urllib.parse import urljoin
 
 import pytest
 from cli_apps import verb
-from lab_site import LabSite, OfficeComputer, begin, program
+from lab_site import LabSite, OfficeComputer, begin, key_of, kill, program
 from masters import Place, Run, finish
 from reverse_proxy import Proxy
 from served_masters import Address, files, pause
-from starter import Process
-from test_served_public_url import free_port
+from served_site import free_port
 
 from pyboinc import codec
 from pyboinc.backends.lab.door_client import DoorClient
@@ -58,21 +57,10 @@ def shared_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabSite]:
     site.kill(signal.SIGTERM)
 
 
-def key_of(person: Mapping[str, str]) -> str:
-    """The key with which a person has joined."""
-    text = Path(person["XDG_CONFIG_HOME"], "pyboinc", "lab.json").read_text()
-    return str(json.loads(text)["key"])
-
-
 def check(place: Place, run: Run, answer: str) -> None:
     """The program has its answer, and each outcome is in old/."""
     assert (run.stdout, run.code) == (answer, 0), run
     assert os.listdir(place / "new") == []
-
-
-def kill(master: Process) -> None:
-    os.killpg(master.pid, signal.SIGKILL)
-    master.communicate()
 
 
 def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> None:

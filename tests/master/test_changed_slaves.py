@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 import pytest
+from changing_programs import HALF, PHASES, WITH_CENTRE
 from masters import Place, finish
 from served_masters import pause, serve, stop
 
@@ -16,21 +17,6 @@ pytestmark = pytest.mark.unmeasured
 
 ALONE = (sys.executable, "app_master.py")
 
-HALF = """
-import time
-from pathlib import Path
-from pyboinc import (
-    pyboinc_get_input, pyboinc_load_checkpoint, pyboinc_return_output, pyboinc_save_checkpoint
-)
-number, signs = pyboinc_get_input()
-before = pyboinc_load_checkpoint() or "nothing"
-if "{version}" != "new" and number > 1:
-    pyboinc_save_checkpoint("an old slave's")
-    Path(signs, "began").touch()
-    while not Path(signs, "go on").exists():
-        time.sleep(0.01)
-"""
-"""Each but the new one saves a checkpoint in the jobs 2 and 3, and waits there."""
 
 SLAVE = HALF + 'pyboinc_return_output("{version} " + before)\n'
 
@@ -129,28 +115,6 @@ def test_a_server_that_stands_hears_of_it_before_calls_are_made(half: Half) -> N
     run = finish(master)
     assert run.stdout == "old nothing, old nothing, new nothing, new nothing\n", run
     stop(server)
-
-
-PHASES = """
-import os
-from pathlib import Path
-from pyboinc import pyboinc_call, pyboinc_master
-
-def make_calls():
-    for number in range(4):
-        pyboinc_call("app_slave.py", (number, os.environ["SIGNS"]))
-
-for centre in "ab":
-    Path("centre.txt").write_text(centre)
-    outputs = {}
-    pyboinc_master(make_calls, lambda output, job: outputs.update({job.input[0]: output}))
-    print(*outputs.values(), sep=", ")
-"""
-
-WITH_CENTRE = (
-    HALF.replace("if ", 'centre = open("centre.txt").read()\nif centre == "b" and ')
-    + 'pyboinc_return_output("{version} " + centre)\n'
-)
 
 
 def test_phases_with_slaves_of_their_own(half: Half) -> None:

@@ -990,7 +990,7 @@ def test_a_master_in_another_thread(project: Project, directory: Path) -> None:
 def test_where_a_program_lies_is_its_job_directory(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Job directory: that of the master program (tests/test_caller.py has all others)."""
+    """Job directory: that of the master program (tests/master/test_caller.py has all others)."""
     (directory / "app_master.py").touch()
     main = sys.modules["__main__"]  # of pytest-xdist's workers it has no file
     monkeypatch.setattr(main, "__file__", str(directory / "app_master.py"), raising=False)

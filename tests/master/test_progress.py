@@ -12,9 +12,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from displays import Clock, Terminal, counts, display, run, settings
 
-from pyboinc import config
-from pyboinc.backends import GIVEN_UP, Counts
+from pyboinc.backends import GIVEN_UP
 from pyboinc.backends.pace import (
     BatchProgress,
     RateEstimator,
@@ -26,45 +26,6 @@ from pyboinc.backends.pace import (
 from pyboinc.master.progress import MAX_CAUSES_SHOWN, SECONDS_BETWEEN_LINES, Display
 
 TEST = Path(__file__)
-
-
-class Clock:
-    """Time that goes on when it is told to."""
-
-    def __init__(self) -> None:
-        self.now = 1000.0
-
-    def __call__(self) -> float:
-        return self.now
-
-
-class Terminal(io.StringIO):
-    """A stream that says it is a terminal."""
-
-    def isatty(self) -> bool:
-        return True
-
-
-def settings(*flags: str, **environ: str) -> config.Settings:
-    return config.load(Path("/nonexistent"), argv=flags, environ={"TERM": "xterm", **environ})
-
-
-def display(stream: io.StringIO, clock: Clock, *flags: str, **environ: str) -> Display:
-    return Display(settings(*flags, **environ), stream, clock)
-
-
-def counts(done: int, total: int = 100, **more: int) -> Counts:
-    failed = more.pop("failed", 0)
-    return Counts(total=total, done=done, failed=failed, queued=total - done - failed, **more)
-
-
-def run(shown: Display, clock: Clock, seconds: float, rate: float, total: int = 100) -> None:
-    """Let *rate* jobs be handled in each of so many *seconds*, and show it ten times a second."""
-    begun = clock.now
-    while clock.now < begun + seconds:
-        clock.now += 0.1
-        handled = min(total, int((clock.now - begun) * rate))
-        shown.show(counts(handled, total), handled)
 
 
 # Lines, where stderr is no terminal.

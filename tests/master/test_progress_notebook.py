@@ -9,8 +9,8 @@ from types import ModuleType, SimpleNamespace
 from typing import Any
 
 import pytest
+from displays import Clock, Terminal, counts, display, run
 from masters import Place
-from test_progress import Clock, Terminal, counts, display, run
 
 from pyboinc import pyboinc_call
 from pyboinc.backends import Counts

@@ -5,20 +5,16 @@ from __future__ import annotations
 import re
 import textwrap
 from enum import IntEnum, IntFlag
-from pathlib import Path
 
 import pytest
-import test_project_daemons
-import test_project_replay
-import test_project_rules
-import test_project_scheduler
+import recorded_histories
+from source import DATA, ROOT, TESTS
 
 from pyboinc import project
 from pyboinc.project import states
 
-TESTS = Path(__file__).parent
-DOCUMENT = (TESTS.parent / "docs/internals/project_model.md").read_text()
-HISTORIES = (TESTS / "data" / "README.md").read_text()
+DOCUMENT = (ROOT / "docs/internals/project_model.md").read_text()
+HISTORIES = (DATA / "README.md").read_text()
 
 NUMBERS = {
     states.ServerState: "1 INACTIVE, 2 UNSENT, 4 IN_PROGRESS, 5 OVER",
@@ -56,17 +52,17 @@ def test_the_example_runs() -> None:
 def test_each_rule_has_tests_and_each_test_a_rule() -> None:
     """The numbers in the names of tests are those of the document."""
     stated = re.findall(r"^\*\*(\d+)\. ", DOCUMENT, flags=re.MULTILINE)
-    modules = (test_project_rules, test_project_scheduler, test_project_daemons)
-    tested = {name.split("_")[2] for module in modules for name in vars(module) if "_rule_" in name}
+    source = "".join(path.read_text() for path in TESTS.glob("project/test_*.py"))
+    tested = set(re.findall(r"^def test_rule_(\d+)", source, flags=re.MULTILINE))
 
     assert set(stated) == tested
     assert stated == [str(number) for number in range(1, len(stated) + 1)]
 
 
-@pytest.mark.parametrize("name", test_project_replay.FILES)
+@pytest.mark.parametrize("name", recorded_histories.FILES)
 def test_the_counts(name: str) -> None:
     """How many histories there are, and how many steps."""
-    histories = test_project_replay.histories(name)
+    histories = recorded_histories.histories(name)
     steps = sum(len(each["steps"]) for each in histories)
 
     assert f"{name}: {len(histories)} of {len(histories)} histories agree" in HISTORIES
@@ -75,5 +71,5 @@ def test_the_counts(name: str) -> None:
 
 def test_every_event_of_a_history_is_described() -> None:
     """Somebody else can record one."""
-    for event in test_project_replay.EVENTS:
+    for event in recorded_histories.EVENTS:
         assert f"`{event}`" in HISTORIES

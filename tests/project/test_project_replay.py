@@ -7,41 +7,15 @@ import gzip
 import json
 import subprocess
 import sys
-from functools import cache
 from pathlib import Path
 
 import pytest
+from recorded_histories import EVENTS, FILES, histories
+from source import DATA
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.project import NEVER, Result, ServerState, Workunit
-from pyboinc.project.replay import main, next_transition, read_histories, replay
-
-DATA = Path(__file__).parent / "data"
-FILES = {"histories.jsonl.gz": 604, "histories_other_order.jsonl.gz": 59}
-
-EVENTS = {
-    "create",
-    "send",
-    "success",
-    "error",
-    "abort",
-    "aborted_by_project",
-    "timeout",
-    "late_success",
-    "late_error",
-    "late_abort",
-    "together",
-    "cancel",
-    "detach",
-    "repeat_report",
-    "report_unsent",
-    "report_by_stranger",
-}
-
-
-@cache
-def histories(name: str = "histories.jsonl.gz") -> list[dict]:
-    return [history for _, history in read_histories(DATA / name)]
+from pyboinc.project.replay import main, next_transition, replay
 
 
 def history(name: str) -> dict:

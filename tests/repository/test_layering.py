@@ -7,32 +7,8 @@ from collections.abc import Collection, Iterator
 from graphlib import CycleError, TopologicalSorter
 
 import pytest
-from source import ROOT, Import, Module, modules
-
-BEGINS, ENDS = "<!-- the layout begins -->\n```text\n", "```\n<!-- the layout ends -->\n"
-
-
-def floors() -> dict[str, int]:
-    """The floor of each room of the picture, from the top; an empty line is between two floors."""
-    picture = (ROOT / "CONTRIBUTING.md").read_text().partition(BEGINS)[2].partition(ENDS)[0]
-    return {
-        line.split()[0].replace("/", "."): number
-        for number, floor in enumerate(picture.split("\n\n"))
-        for line in floor.splitlines()
-    }
-
-
-FLOORS = floors()
-
-SLAVE_HALF = {
-    "pyboinc",
-    "pyboinc.public_names",
-    "pyboinc.in_slave",
-    "pyboinc.slave",
-    "pyboinc.codec",
-    "pyboinc.errors",
-}
-"""The rooms that travel to volunteers."""
+from layers import FLOORS, MODULES, SLAVE_HALF, room_of
+from source import Import, Module
 
 THIRD_PARTY = {
     "pyboinc.cli": {"click", "rich"},
@@ -60,18 +36,8 @@ WHEN_USED = {"pyboinc.codec", "pyboinc.worker", "pyboinc.backends.boinc", "pyboi
 
 OURS = ("pyboinc", "pyboinc_simulator")
 
-SHIMS = {"pyboinc.__main__", "pyboinc.administration", "pyboinc.slave_volunteer"}
-"""Names that others call, each a few lines that lead to where the thing is."""
 
-MODULES = [one for one in modules() if not one.name.startswith(tuple(SHIMS))]
 pytestmark = pytest.mark.unmeasured
-
-
-def room_of(name: str) -> str:
-    """The room that a module is in: the longest that its name begins with."""
-    parts = name.split(".")
-    names = (".".join(parts[:end]) for end in range(len(parts), 1, -1))
-    return next((one for one in names if one in FLOORS), parts[0])
 
 
 def own_imports(module: Module) -> Iterator[tuple[str, int]]:

@@ -1,18 +1,24 @@
-"""``make quick`` chooses tests by what was changed together before."""
+"""``make quick`` finds a file's tests from its path."""
 
 from __future__ import annotations
 
+import pytest
 import quick
 
 
-def test_the_closest_tests_come_first() -> None:
-    """A test that is itself changed, then by commits; one that touched everything says nothing."""
-    codec, config, cli = (f"tests/test_{name}.py" for name in ("codec", "config", "cli"))
-    commits = [
-        {"pyboinc/disk.py", config, codec},
-        {"pyboinc/disk.py", codec},
-        {"pyboinc/errors.py", cli},
-        {"pyboinc/disk.py", cli, *(f"docs/{number}.md" for number in range(50))},
-    ]
-    assert quick.tests_of({"pyboinc/disk.py"}, commits) == [codec, config]
-    assert quick.tests_of({"pyboinc/disk.py", cli}, commits) == [cli, codec, config]
+@pytest.mark.parametrize(
+    ("changed", "tests"),
+    [
+        ("pyboinc/jobdir/journal.py", ["jobdir/test_journal.py"]),
+        ("pyboinc/jobdir/__init__.py", ["jobdir/test_jobdir.py"]),
+        ("pyboinc/cli/build.py", ["cli/test_cli_build.py"]),
+        ("pyboinc/slave/runner.py", ["slave/test_runner.py", "slave/test_runner_exit.py"]),
+        ("pyboinc/backends/boinc/results.py", ["system/backends/boinc/test_results.py"]),
+        ("simulator/pyboinc_simulator/world/clock.py", ["simulator/world/test_clock.py"]),
+        ("pyboinc/parsing/spelling.py", ["parsing/test_parsing.py"]),
+        ("tests/test_disk.py", ["test_disk.py"]),
+        ("README.md", []),
+    ],
+)
+def test_tests_are_found_from_the_path(changed: str, tests: list[str]) -> None:
+    assert quick.tests_of(changed) == [f"tests/{name}" for name in tests]

@@ -1,6 +1,6 @@
 """Each case of a changed program is reached, and docs/changes.md has the tables of them.
 
-``python tests/test_decisions.py`` writes them there.
+``PYTHONPATH=tests/support python tests/reuse/test_decisions.py`` writes them there.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 from masters import Place
 from released_data import FIRST
+from released_directory import Released
 from source import ROOT
-from test_released_directories import Released
 
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, SLAVE_CASES, CallFacts, Decision
 

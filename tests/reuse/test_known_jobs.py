@@ -7,13 +7,13 @@ import pickle
 import subprocess
 import sys
 from collections import OrderedDict
-from pathlib import Path
 from typing import Any
 
 import codec_types
 import pytest
+from codec_strategies import values
 from hypothesis import given, settings
-from test_codec_properties import values
+from source import SUPPORT
 
 from pyboinc.app.file_digests import source_digest
 from pyboinc.codec import Registry, decode, same_value
@@ -89,7 +89,7 @@ def test_a_key_is_the_same_in_each_process() -> None:
         environment = {
             **os.environ,
             "PYTHONHASHSEED": seed,
-            "PYTHONPATH": str(Path(__file__).parent),
+            "PYTHONPATH": str(SUPPORT),
         }
         command = [sys.executable, "-c", program]
         found.add(subprocess.run(command, env=environment, stdout=-1, check=True).stdout)

@@ -48,7 +48,7 @@ def place(tmp_path: Path) -> Place:
 
 
 def simulate(place: Place, *flags: str, hosts: int | str = 20, processes: int = 1) -> Result:
-    """Run only the check *faults*; ``test_sim_checks.py`` has the others."""
+    """Run only the check *faults*; ``test_checks.py`` has the others."""
     own = ("--select=faults", f"--hosts={hosts}", f"--processes={processes}")
     return verb("simulate", str(place / "app_master.py"), *own, *flags)
 

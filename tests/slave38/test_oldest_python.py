@@ -19,11 +19,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
+from slot_python import PACKAGE, python
 
-from pyboinc import codec, errors
+from pyboinc import codec
 from pyboinc.errors import EncodeError, RejectedResult
-
-PACKAGE = Path(errors.__file__).parent
 
 DATA = Path(__file__).parents[1] / "data"
 """With slave.signed, an archive whose key was thrown away: what was signed once opens for ever."""
@@ -64,19 +63,6 @@ def slot(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     classes = codec.Registry.from_modules([app_types])
     (tmp_path / "in").write_bytes(codec.encode(app_types.Number(7), "input", classes))
     return tmp_path
-
-
-def python(slot: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
-    environment = {**os.environ, "PYTHONPATH": str(PACKAGE.parent)}
-    return subprocess.run(
-        [sys.executable, *arguments],
-        cwd=str(slot),
-        env=environment,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        check=False,
-    )
 
 
 def run(slot: Path, program: str) -> subprocess.CompletedProcess[str]:

@@ -10,7 +10,7 @@ import zipfile
 from pathlib import Path
 
 import pytest
-from test_oldest_python import PACKAGE, python
+from slot_python import PACKAGE, python
 
 from pyboinc import codec
 

@@ -10,15 +10,15 @@ from collections.abc import Sequence
 
 from codec_techniques import TECHNIQUES
 from measuring import unmeasured
-from source import ROOT
+from source import SUPPORT
 
 
 def bites(names: Sequence[str]) -> dict[str, list[str]]:
     """Run these techniques under plain `pickle`; return what was seen of each."""
     # Some would write coverage's files.
-    environment = {**unmeasured(), "PYTHONPATH": str(ROOT / "tests")}
+    environment = {**unmeasured(), "PYTHONPATH": str(SUPPORT)}
     with tempfile.TemporaryDirectory() as place:
-        command = [sys.executable, str(ROOT / "tests/codec_sacrifice.py"), *names]
+        command = [sys.executable, str(SUPPORT / "codec_sacrifice.py"), *names]
         done = subprocess.run(
             command,
             cwd=place,

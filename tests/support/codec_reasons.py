@@ -1,7 +1,7 @@
 """Why each hostile payload is refused, in the words that stand beside it in quarantine.
 
-``python tests/codec_reasons.py`` writes tests/data/refused.txt anew: a line for each reason in
-each group, with the number of payloads refused for it, one of them, and where in that one.
+``python tests/support/codec_reasons.py`` writes tests/data/refused.txt anew: a line for each reason
+in each group, with the number of payloads refused for it, one of them, and where in that one.
 """
 
 from __future__ import annotations
@@ -9,15 +9,15 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Mapping
-from pathlib import Path
 
 import codec_traps
 import codec_types
 from codec_hostile import PAYLOADS
+from source import DATA
 
 from pyboinc.codec import Registry, RejectedResult, decode
 
-REASONS = Path(__file__).parent / "data" / "refused.txt"
+REASONS = DATA / "refused.txt"
 
 
 def known(group: str) -> list[str]:

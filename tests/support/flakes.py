@@ -1,6 +1,6 @@
 """``make flakes``: the tests of recovery, a hundred times, each time with another seed, under load.
 
-    python tests/flakes.py [--runs N] [--seed N] [--load N] [TEST ...]
+    python tests/support/flakes.py [--runs N] [--seed N] [--load N] [TEST ...]
 
 A test that fails once in a hundred runs is a race, in the code or in the test; here it is
 found before it is found by somebody else.  Each run has a seed of its own, which orders the
@@ -24,7 +24,7 @@ from contextlib import contextmanager
 
 from source import ROOT
 
-TESTS = ("tests/test_recovery.py", "tests/test_races.py", "tests/test_sweep.py")
+TESTS = ("tests/e2e/test_recovery.py", "tests/e2e/test_races.py", "tests/repository/test_sweep.py")
 """What is run if nothing is named: real masters, killed and started again."""
 
 
@@ -61,7 +61,7 @@ def run(tests: Sequence[str], seed: int) -> tuple[list[str], str]:
 
 def main(arguments: list[str] | None = None) -> int:
     """Run what was asked for as often as that; 0 if nothing failed."""
-    parser = argparse.ArgumentParser(prog="python tests/flakes.py", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python tests/support/flakes.py", description=__doc__)
     parser.add_argument("tests", nargs="*", metavar="TEST", help=" ".join(TESTS))
     parser.add_argument("--runs", type=int, default=100)
     parser.add_argument("--seed", type=int, default=secrets.randbelow(10**6), help="of the first")

@@ -33,6 +33,7 @@ from typing import Any, NoReturn
 import forking
 import quick_keys
 from boinc_project.pauses import shorten_pauses
+from source import TESTS
 
 HOOKS = Path(__file__).parent / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
@@ -68,7 +69,7 @@ def make_ready() -> None:
     processes.start_python = _starting(processes.start_python)
     # First, as PYTHONPATH has it: Debian's Python has a sitecustomize of its own.
     _search_path[:] = sys.path if str(HOOKS) in sys.path else [str(HOOKS), *sys.path]
-    of_tests = _modules_in(os.path.dirname(__file__))
+    of_tests = _modules_in(str(TESTS))
     _warm_modules.update(sys.modules.keys() - {"__main__", *of_tests})
     gc.collect()
     gc.freeze()
@@ -138,7 +139,7 @@ def _start(command: Sequence[str], beside: str) -> None:
     PROGRAM_READS.forget()  # or each master would look at all that the warm process has read
     sys.modules.pop("sitecustomize", None)
     __import__("sitecustomize")
-    _forget_modules_in(os.path.dirname(__file__))  # a master would look through their texts
+    _forget_modules_in(str(TESTS))  # a master would look through their texts
     sys.path.insert(0, beside)
     sys.path_importer_cache.pop(beside, None)
 

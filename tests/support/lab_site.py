@@ -9,7 +9,7 @@ import signal
 import sys
 import threading
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -190,3 +190,14 @@ def program(path: Path, calls: int) -> Place:
 def begin(place: Place, person: dict[str, str], *flags: str) -> Process:
     """Start a program whose jobs the lab has done."""
     return place.start("--lab", *flags, environ=person, command=ALONE)
+
+
+def key_of(person: Mapping[str, str]) -> str:
+    """The key with which a person has joined."""
+    text = Path(person["XDG_CONFIG_HOME"], "pyboinc", "lab.json").read_text()
+    return str(json.loads(text)["key"])
+
+
+def kill(master: Process) -> None:
+    os.killpg(master.pid, signal.SIGKILL)
+    master.communicate()

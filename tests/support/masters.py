@@ -326,3 +326,8 @@ def parent(process: int) -> int:
     """The parent of a process."""
     with open(f"/proc/{process}/stat") as file:
         return int(file.read().rpartition(")")[2].split()[1])
+
+
+def waits_for_a_lock(process: int) -> bool:
+    """Whether a process stands in line for a lock."""
+    return bool(re.search(rf"-> FLOCK .* {process} ", Path("/proc/locks").read_text()))

@@ -2,8 +2,8 @@
 
 ``coverage run -m pytest`` is all that is needed.  ``tests/conftest.py`` calls :func:`begin`,
 from which on each new Python imports ``measured.py`` at its start, and :func:`end`, which
-gives what all of them saw to the coverage that runs here.  tests/test_measuring.py holds it
-against coverage's own way, branch by branch.
+gives what all of them saw to the coverage that runs here.  tests/repository/test_measuring.py holds
+it against coverage's own way, branch by branch.
 """
 
 from __future__ import annotations

@@ -14,10 +14,12 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from pathlib import Path
 
+from source import ROOT
+
 from pyboinc.app import signing
 from pyboinc.app.signing import generate
 
-SCRIPTS = Path(__file__).parents[1] / "pyboinc" / "backends" / "boinc" / "bin"
+SCRIPTS = ROOT / "pyboinc" / "backends" / "boinc" / "bin"
 
 
 class Assimilator:

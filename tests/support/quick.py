@@ -1,7 +1,7 @@
 """``make quick``: for a minute, runs the tests that belong to what has changed.
 
-That is what is not committed yet, or the last commit.  A test belongs to a file if both were often
-changed together.
+That is what is not committed yet, or the last commit.  The tests of a file are found from its path,
+as tests/README.md describes.
 """
 
 from __future__ import annotations
@@ -10,20 +10,19 @@ import os
 import subprocess
 import sys
 import time
-from collections import Counter
-from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
+from source import PACKAGE, ROOT, SIMULATOR, TESTS
 
-ROOT = Path(__file__).parents[1]
-ALWAYS = ["tests/test_layering.py", "tests/test_documents.py", "tests/test_public_names.py"]
+MIRRORS = {PACKAGE: TESTS, SIMULATOR: TESTS / "simulator"}
+ALWAYS = [
+    "tests/repository/test_layering.py",
+    "tests/repository/test_documents.py",
+    "tests/test_public_names.py",
+]
 SECONDS = 60
-_MOST = 10
-"""Files of tests, beside those."""
-_LARGE = 30
-"""A commit of so many files says nothing about which belong together."""
 _END = "PYBOINC_TEST_END"
 
 
@@ -37,25 +36,28 @@ def changed_files() -> set[str]:
     return {line[3:] for line in status} or set(git("show", "--format=", "--name-only").split())
 
 
-def changed_together() -> Iterator[set[str]]:
-    """Yield the files of each commit."""
-    for commit in git("log", "--no-merges", "--name-only", "--format=%x00").split("\0"):
-        yield set(commit.split())
+def tests_of(name: str) -> list[str]:
+    """Return the tests of the file *name*: those named after it, or else those of its package."""
+    path = ROOT / name
+    if path.is_relative_to(TESTS):
+        return [name] if path.match("test_*.py") and path.exists() else []
+    for package, mirror in MIRRORS.items():
+        if path.is_relative_to(package):
+            module = path.parent if path.stem == "__init__" else path.with_suffix("")
+            place = mirror / path.parent.relative_to(package)
+            found = _tests_in(place, module.name)
+            while not found and place != mirror:
+                found, place = _tests_in(place, "*"), place.parent
+            return found or _tests_in(mirror, "*")
+    return []
 
 
-def is_tests(name: str) -> bool:
-    return name.startswith("tests/test_") and name.endswith(".py") and (ROOT / name).exists()
-
-
-def tests_of(changed: set[str], commits: Iterable[set[str]]) -> list[str]:
-    """Return the files of tests that belong to *changed* files, the closest ones first."""
-    scores = Counter({name: float("inf") for name in changed if is_tests(name)})
-    for commit in commits:
-        tests = [name for name in commit if is_tests(name)]
-        if len(commit) < _LARGE and not changed.isdisjoint(commit):
-            for name in tests:
-                scores[name] += 1 / len(tests)
-    return [name for name, _ in scores.most_common(_MOST)]
+def _tests_in(place: Path, module: str) -> list[str]:
+    """Return the files of *module*'s tests in *place*, and in its twin below tests/system."""
+    patterns = (f"test_{module}.py", f"test_{module}_*.py", f"test_{place.name}_{module}.py")
+    places = (place, TESTS / "system" / place.relative_to(TESTS))
+    found = [path for each in places for pattern in patterns for path in sorted(each.glob(pattern))]
+    return [str(path.relative_to(ROOT)) for path in dict.fromkeys(found)]
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -71,7 +73,7 @@ def pytest_terminal_summary(terminalreporter: Any) -> None:
 
 
 def main() -> int:
-    files = tests_of(changed_files(), changed_together())
+    files = sorted({test for name in changed_files() for test in tests_of(name)})
     print("Tests that belong to what has changed:", *files or ["none"])
     os.environ[_END] = str(time.time() + SECONDS)
     names = dict.fromkeys([*files, *ALWAYS])

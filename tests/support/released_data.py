@@ -7,7 +7,9 @@ import tarfile
 from pathlib import Path
 from typing import Any
 
-DATA = Path(__file__).parent / "data/released"
+from source import TESTS
+
+DATA = TESTS / "data/released"
 COMMITS = sorted(path.name for path in DATA.iterdir())
 
 FIRST = "320ff60"

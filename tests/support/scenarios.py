@@ -1,9 +1,9 @@
 """Random small scenarios for the simulator, and everything that happens in them.
 
 A scenario is made of one number: hosts, policies, limits, workunits, and who else decides how
-instances end.  ``python tests/scenarios.py NUMBER`` prints its trace, ``--digests`` the digests
-of all; the recorded ones are in data/simulator_traces.txt, and the engine is held
-to them by ``test_sim_traces.py``.
+instances end.  ``python tests/support/scenarios.py NUMBER`` prints its trace, ``--digests`` the
+digests of all; the recorded ones are in data/simulator_traces.txt, and the engine is held to them
+by ``test_trace_digests.py``.
 """
 
 from __future__ import annotations
@@ -13,7 +13,6 @@ import random
 import sys
 from dataclasses import asdict, replace
 from itertools import count
-from pathlib import Path
 
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
@@ -28,11 +27,12 @@ from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, Job, Task, Ta
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.state_table import Event
 from pyboinc_simulator.world.world import World
+from source import DATA
 
 from pyboinc.faults.distributions import constant, exponential, parse
 from pyboinc.project import Assimilation
 
-DIGESTS = Path(__file__).parent / "data" / "simulator_traces.txt"
+DIGESTS = DATA / "simulator_traces.txt"
 SCENARIOS = 80
 
 LEAN = {"buffer_min": 0.0, "daily_result_quota": 0, "jobs_at_a_time": 1}

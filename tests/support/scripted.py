@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from source import SUPPORT
 
 from pyboinc import codec
 from pyboinc.backends import Attempt, Counts, Failure, failure_to_bytes, finding
@@ -171,7 +172,7 @@ def _caller() -> Caller:
     found = find_caller()
     if found.program is None or not found.program.name.startswith("test_"):
         return found
-    return found._replace(program=found.program.with_name("scripted_program.py"))
+    return found._replace(program=SUPPORT / "scripted_program.py")
 
 
 def forget() -> None:

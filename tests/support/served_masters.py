@@ -232,3 +232,14 @@ class Crowd:
         for name in list(client.tasks):
             if all(one.name != name for one in client.reports):
                 self.work(client, name, int(name.split("_")[1]))
+
+
+ALONE = (sys.executable, "app_master.py")
+VERB = (sys.executable, "-m", "pyboinc")
+
+
+def until(condition: Callable[[], object], *processes: Process) -> None:
+    """Wait until *condition* holds; fail if one of the *processes* ends first."""
+    while not condition():
+        for process in processes:
+            assert pause(process), f"it has ended: {process.communicate()}"

@@ -97,3 +97,11 @@ def rest(sock: socket.socket) -> bytes:
         except ConnectionResetError:
             pass
     return b"".join(parts)
+
+
+def free_port() -> int:
+    """A port that nobody has now: a proxy has to know it before the server begins."""
+    with socket.socket() as probe:
+        probe.bind(("127.0.0.1", 0))
+        port: int = probe.getsockname()[1]
+        return port

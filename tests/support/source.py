@@ -1,4 +1,4 @@
-"""What the source says of itself, read with ``ast``."""
+"""The directories of the checkout, and its modules parsed with ``ast``."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
+TESTS = ROOT / "tests"
+SUPPORT = TESTS / "support"
+DATA = TESTS / "data"
 PACKAGE = ROOT / "pyboinc"
 SIMULATOR = ROOT / "simulator" / "pyboinc_simulator"
 

@@ -1,15 +1,15 @@
 """The table of settings in docs/configuration.md, made from the source.
 
-``python tests/tables.py`` regenerates it.
+``python tests/support/tables.py`` regenerates it.
 """
 
 from __future__ import annotations
 
-from pathlib import Path
+from source import ROOT
 
 from pyboinc.config.table import SETTINGS, Setting
 
-DOCUMENT = Path(__file__).parent.parent / "docs" / "configuration.md"
+DOCUMENT = ROOT / "docs" / "configuration.md"
 BEGIN, END = "<!-- the settings begin -->\n", "<!-- the settings end -->\n"
 
 

@@ -14,10 +14,11 @@ import pytest
 import pythons
 from boinc_project import mariadb
 from measuring import unmeasured
+from source import ROOT
 
 pytestmark = pytest.mark.unmeasured
 
-BENCHMARKS = Path(__file__).parents[1] / "benchmarks"
+BENCHMARKS = ROOT / "benchmarks"
 
 
 def run(*arguments: str) -> str:

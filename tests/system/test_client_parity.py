@@ -3,8 +3,9 @@
 One job is done at once; one raises, and one segfaults, wherever it is tried; of one a host gives a
 wrong answer, which two others outvote; one is answered when its deadline has passed and another
 host has done it; one is cancelled while a host computes it.  Who tells it does not matter:
-each leaves the rows that a real server does (``tests/test_project_replay.py``).  A real client can
-be late for one more cause, which ends alike: it had done the job in time, and was offline.
+each leaves the rows that a real server does (``tests/project/test_project_replay.py``).  A real
+client can be late for one more cause, which ends alike: it had done the job in time, and was
+offline.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from pathlib import Path
 from boinc_lab import BOINC, Lab, command, ended
 from masters import Place
 from served_masters import put_keys
-from test_same_states import simulated
+from simulated_states import simulated
 
 from pyboinc.faults import FaultKind, FaultPlan
 

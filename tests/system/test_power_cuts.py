@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from measuring import unmeasured
-from source import ROOT
+from source import SUPPORT
 from sweep.power_cut import Recording, Tree, states
 from sweep.recorder import Place
 from sweep.trace import CALLS, NotUnderstood, Trace, record
@@ -165,7 +165,7 @@ def test_a_program_that_is_run_again_after_a_power_cut_ends_well(seed: int) -> N
     assert shutil.which("strace"), "install strace, as CI does"
     run = subprocess.run(
         [sys.executable, "-m", "sweep.disk_states", str(seed)],
-        env={**unmeasured(), "PYTHONPATH": str(ROOT / "tests")},
+        env={**unmeasured(), "PYTHONPATH": str(SUPPORT)},
         capture_output=True,
         text=True,
         check=False,

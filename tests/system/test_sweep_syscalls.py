@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 from masters import Run
+from source import SUPPORT
 from sweep.stages import Point, Stage
 from sweep.syscalls import Trial, check_message
 from sweep.tracing import ROLES, STRACE, Call, Fault, Tracer
@@ -175,7 +176,7 @@ def test_without_strace_the_sweep_says_so(tmp_path: Path) -> None:
     """The sweep: what it needs is named, and it does not seem to have found nothing."""
     run = subprocess.run(
         [sys.executable, "-m", "sweep", "syscalls"],
-        env={"PATH": str(tmp_path), "PYTHONPATH": str(Path(__file__).parent)},
+        env={"PATH": str(tmp_path), "PYTHONPATH": str(SUPPORT)},
         capture_output=True,
         text=True,
     )

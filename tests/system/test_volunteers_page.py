@@ -1,7 +1,8 @@
 """docs/volunteers.md is true: its commands are typed, against a stand-in of a BOINC project.
 
 The stand-in has a real database, and programs, daemons and volunteers that behave as BOINC's.
-``python tests/test_volunteers_page.py`` types all of it and writes what was printed into the page.
+``PYTHONPATH=tests/support python tests/system/test_volunteers_page.py`` types all of it and writes
+what was printed into the page.
 """
 
 from __future__ import annotations
@@ -19,8 +20,8 @@ import pythons
 from boinc_project import mariadb
 from boinc_project.place import StandIn
 from boinc_project.world import World
+from doc_sessions import blocks, environment_with_tools, masked, shortened, type_in
 from source import ROOT
-from test_readme import blocks, environment_with_tools, masked, shortened, type_in
 
 pytestmark = pytest.mark.unmeasured
 

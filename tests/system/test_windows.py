@@ -16,10 +16,10 @@ import pytest
 import wine
 from clients import Client, cpu_seconds, until
 from fake_client import FakeClient
+from master_programs import PROGRAMS
 from masters import processes_of
 from served_masters import Crowd, hold_emulated_hosts, place_of
-from source import ROOT
-from test_masters_on_windows import PROGRAMS
+from source import ROOT, TESTS
 from wine import WindowsClient, Wine
 
 from pyboinc import close_to, codec
@@ -297,20 +297,20 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
 
 def test_the_codec_and_the_slave_half_on_windows(system: Wine, tmp_path: Path) -> None:
     """Their own tests, as far as they speak of no other system, pass with Windows' Python."""
-    chosen = ("test_codec.py", "test_slave.py", "slave38")
-    for pattern in (*chosen, "codec_*.py", "slave38/*.py", "data/*"):
-        for path in (ROOT / "tests").glob(pattern):
-            copy = tmp_path / path.relative_to(ROOT / "tests")
-            copy.parent.mkdir(exist_ok=True)
+    chosen = ("codec/test_codec.py", "slave/test_slave.py", "slave38")
+    for pattern in (*chosen, "support/*.py", "slave38/*.py", "data/*"):
+        for path in TESTS.glob(pattern):
+            copy = tmp_path / path.relative_to(ROOT)
+            copy.parent.mkdir(parents=True, exist_ok=True)
             if path.is_file():
                 copy.write_bytes(path.read_bytes())
-    (tmp_path / "pytest.ini").write_text("[pytest]\n")
+    (tmp_path / "tests/pytest.ini").write_text("[pytest]\npythonpath = support\n")
     # Not what encode() says of an error at home, nor what it refuses of a long double, which is
     # none on Windows; nor tests that start a process for what others here show with the exe.
     other = "with_its_path or encode_refuses or refusal_says or was_changed or was_signed"
     other += " or by_hand or is_imported or inputs_module or local_module or a_slave_ or missing"
     options = ["-q", "-p", "no:cacheprovider", "--basetemp=temporary", "-k", f"not ({other})"]
-    status, text = system.run("-m", "pytest", *options, *chosen, cwd=tmp_path)
+    status, text = system.run("-m", "pytest", *options, *chosen, cwd=tmp_path / "tests")
     assert status == 0, text
 
 

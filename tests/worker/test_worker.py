@@ -296,7 +296,7 @@ def test_a_slave_can_not_import_the_masters_neighbours(computer: Computer) -> No
     """Environment: modules beside the master are not found."""
     program = """
 found = []
-for name in ("computers", "test_workers"):
+for name in ("computers", "test_worker"):
     try:
         __import__(name)
     except ImportError:

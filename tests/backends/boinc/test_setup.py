@@ -70,7 +70,7 @@ def key() -> str:
 
 
 def setup(project: Path, *flags: object) -> Result:
-    """Run setup without a key on the server, which test_setup_server_key.py covers."""
+    """Run setup without a key on the server, which test_server_key.py covers."""
     return verb("setup", project, "--yes", "--no-make-key", *flags)
 
 

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 from cli_apps import wait_for
+from displays import Clock, Terminal, counts, display
 from masters import Place
-from test_progress import Clock, Terminal, counts, display
 
 from pyboinc.backends import Counts
 from pyboinc.backends.local.records import Tally

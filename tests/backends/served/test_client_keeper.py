@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import re
 import subprocess
 import sys
 import time
@@ -11,7 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
-from masters import PATIENCE
+from masters import PATIENCE, waits_for_a_lock
 from served_masters import command_lines
 
 from pyboinc.backends.served.client_keeper import Client, ClientVersion
@@ -57,11 +56,6 @@ def until(condition: Callable[[], object]) -> None:
     while not condition():
         assert time.monotonic() < end, "it did not happen"
         time.sleep(0.02)
-
-
-def waits_for_a_lock(process: int) -> bool:
-    """Whether a process stands in line for a lock."""
-    return bool(re.search(rf"-> FLOCK .* {process} ", Path("/proc/locks").read_text()))
 
 
 def test_the_next_keeper_waits_for_the_clients_of_the_last(tmp_path: Path) -> None:

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 from unittest import mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from source import DATA
 
 from pyboinc.backends.served import scheduler_request
 from pyboinc.backends.served.scheduler_reply import (
@@ -24,7 +24,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedRequest
 from pyboinc.project import AbortRequest
 
-EXCHANGES = Path(__file__).with_name("data") / "exchanges"
+EXCHANGES = DATA / "exchanges"
 
 
 def recorded(name: str) -> Request:

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 import served_bench
+from emulator_bench import Bench
 from fake_client import FakeClient, Report, names, one
 from served_bench import INPUT, MAX_OUTPUT, ServedBench, output
-from test_emulator import Bench
 
 from pyboinc.backends.local import reruns
 from pyboinc.backends.local.attempts_from_rows import attempts_of

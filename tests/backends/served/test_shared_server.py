@@ -8,7 +8,6 @@ import signal
 import socket
 import sqlite3
 import subprocess
-import sys
 from collections.abc import Callable
 from contextlib import chdir
 from pathlib import Path
@@ -18,7 +17,7 @@ import pytest
 from cli_apps import verb
 from fake_client import FakeClient
 from masters import Place, finish
-from served_masters import Address, Crowd, pause, place_of, serve, square, stop
+from served_masters import ALONE, VERB, Address, Crowd, place_of, serve, square, stop, until
 from starter import Process
 
 from pyboinc import config
@@ -29,16 +28,7 @@ from pyboinc.errors import BackendError
 from pyboinc.jobdir.locks import lock_holder
 from pyboinc.worker.channel import Channel
 
-ALONE = (sys.executable, "app_master.py")
-VERB = (sys.executable, "-m", "pyboinc")
 ANSWER = "The answer is 140\n"  # of eight calls
-
-
-def until(condition: Callable[[], object], *processes: Process) -> None:
-    """Wait until *condition* holds; fail if one of the *processes* ends first."""
-    while not condition():
-        for process in processes:
-            assert pause(process), f"it has ended: {process.communicate()}"
 
 
 def made(place: Place, jobs: int) -> Callable[[], bool]:

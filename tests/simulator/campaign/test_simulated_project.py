@@ -3,15 +3,10 @@
 from __future__ import annotations
 
 from pathlib import Path
-from typing import Any
-from unittest.mock import patch
 
 import pytest
 from masters import MASTER, Place
-from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import Program
-from pyboinc_simulator.campaign.simulated_project import Project
-from pyboinc_simulator.campaign.volunteers import Volunteers
+from simulated_states import COLUMNS, States, simulated
 
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
 
@@ -19,10 +14,6 @@ pytestmark = pytest.mark.unmeasured
 
 JOBS = 25
 
-COLUMNS = ("instance", "server_state", "outcome", "client_state", "validate_state", "exit_status")
-
-States = dict[str, tuple[int, int | None, list[tuple[int, ...]]]]
-"""By workunit: error mask, canonical instance, and the columns of each of its results."""
 
 TOLD = """
 def handle_error(failure):
@@ -48,35 +39,6 @@ def emulated(place: Place, flags: tuple[str, ...]) -> States:
     rows = place.select(f"{query} from workunit w join result on workunit = w.id order by 1, 4")
     for name, mask, canonical, *columns in rows:
         found.setdefault(str(name), (mask, canonical, []))[2].append(tuple(columns))  # type: ignore[arg-type]  # numbers
-    return found
-
-
-def simulated(
-    place: Place, flags: tuple[str, ...], faults: FaultPlan, *, to_the_end: bool = False
-) -> States:
-    """The same in virtual time, on hosts that are always on; *to_the_end*: until all are heard."""
-    campaign = Campaign(Program(place / "app_master.py", flags=flags), 1, "fork", 64_000_000)
-    projects: list[Project] = []
-
-    def watched(*arguments: Any) -> Project:
-        projects.append(Project(*arguments))
-        return projects[-1]
-
-    try:
-        with patch("pyboinc_simulator.campaign.campaign.Project", watched):
-            run = campaign.run(Volunteers(["lhc-2024/always:20"]), faults)
-        assert run.last_exit.exit_code == 0, run.last_exit.stderr
-    finally:
-        campaign.close()
-    (project,) = projects
-    if to_the_end:
-        project.world.run_until_outcome()
-    found: States = {}
-    for job in project.jobs:
-        rows = job.database_rows()
-        states = [tuple(int(getattr(one, name)) for name in COLUMNS) for one in rows.results]
-        one = rows.workunit
-        found[job.name] = int(one.error_mask), one.canonical_instance, states
     return found
 
 

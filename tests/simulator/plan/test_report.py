@@ -403,7 +403,8 @@ EXAMPLE = re.compile(r"(?<=```console\n)\$ (pyboinc simulate --[^\n]*)\n(.*?)(?=
 def test_the_document_shows_what_is_printed() -> None:
     """docs/planning.md: its smaller examples print those lines, but for the numbers.
 
-    ``python tests/test_sim_report.py`` writes into it what all of them print.
+    ``PYTHONPATH=tests/support python tests/simulator/plan/test_report.py`` writes into it what all
+    of them print.
     """
     examples = EXAMPLE.findall(DOCUMENT.read_text("utf-8"))
     assert len(examples) == 2

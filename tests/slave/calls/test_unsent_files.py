@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from masters import Place
-from test_pools_at_volunteers import run
+from served_pools import run
 
 from pyboinc.slave.calls.script import _StandInFinder
 

@@ -40,11 +40,11 @@ class Target:
 TARGETS = {
     "project": Target(
         files=("pyboinc/project/*.py",),
-        quick=("tests/test_project*.py",),
+        quick=("tests/project/test_*.py",),
     ),
     "codec": Target(
         files=("pyboinc/codec/*.py",),
-        quick=("tests/test_codec*.py",),
+        quick=("tests/codec/test_*.py",),
     ),
     "jobdir": Target(
         files=(
@@ -58,14 +58,14 @@ TARGETS = {
             "pyboinc/jobdir/cleaning.py",
         ),
         quick=(
-            "tests/test_jobdir.py",
-            "tests/test_records.py",
+            "tests/jobdir/test_jobdir.py",
+            "tests/jobdir/test_journal.py",
             "tests/test_disk.py",
-            "tests/test_batch_opening.py",
-            "tests/test_master.py",
-            "tests/test_calls.py",
+            "tests/master/test_batch_opening.py",
+            "tests/master/test_master.py",
+            "tests/master/test_calls.py",
         ),
-        slow=("tests/test_recovery.py",),
+        slow=("tests/e2e/test_recovery.py",),
     ),
     "master": Target(
         files=(
@@ -79,12 +79,12 @@ TARGETS = {
             "pyboinc/master/outcome_handling.py",
         ),
         quick=(
-            "tests/test_master.py",
-            "tests/test_batch_opening.py",
-            "tests/test_jobdir.py",
-            "tests/test_calls.py",
+            "tests/master/test_master.py",
+            "tests/master/test_batch_opening.py",
+            "tests/jobdir/test_jobdir.py",
+            "tests/master/test_calls.py",
         ),
-        slow=("tests/test_handlers.py", "tests/test_recovery.py"),
+        slow=("tests/master/test_outcome_handling.py", "tests/e2e/test_recovery.py"),
     ),
 }
 """What is mutated, by the name that ``make mutants ONLY=...`` takes."""

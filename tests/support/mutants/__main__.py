@@ -4,7 +4,7 @@
 
 --sample N runs N mutants of each target, drawn at random from the printed seed.  --keep believes
 what an earlier run has killed: for work on the survivors.  --quick leaves out the slow tests.
---record writes the scores and the survivors into tests/mutants/results.json.
+--record writes the scores and the survivors into tests/support/mutants/results.json.
 """
 
 from __future__ import annotations

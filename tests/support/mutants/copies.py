@@ -34,7 +34,7 @@ def fresh(name: str) -> Path:
 def digest(copy: Path, target: Target) -> str:
     """A name for what *copy* has of a target, and of the tests beside it."""
     found = hashlib.sha256(repr(target).encode())
-    for path in sorted([*copy.glob("pyboinc/**/*.py"), *copy.glob("tests/*.py")]):
+    for path in sorted([*copy.glob("pyboinc/**/*.py"), *copy.glob("tests/**/*.py")]):
         found.update(f"{path.relative_to(copy)}\n".encode() + path.read_bytes())
     return found.hexdigest()[:12]
 
@@ -46,7 +46,7 @@ def pytest(copy: Path, *arguments: str, **environ: str) -> subprocess.Popen[str]
     return subprocess.Popen(
         [*command, *arguments],
         cwd=copy,
-        env={**clean, "CI": "1", "PYTHONPATH": f"{copy}:{copy / 'tests'}", **environ},
+        env={**clean, "CI": "1", "PYTHONPATH": f"{copy}:{copy / 'tests/support'}", **environ},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,

@@ -1,6 +1,6 @@
 """The job directories of a release: programs of its users, run by it and stopped at many points.
 
-A master is killed (SIGKILL) by the release's own ``tests/crash_hook``, just before a chosen
+A master is killed (SIGKILL) by the release's own ``crash_hook``, just before a chosen
 step of ``tests/steps.md``.  Beside each directory lies NAME.runs: a line for each time that a slave
 ran, so that a test can see which jobs the next version does again.
 """
@@ -14,7 +14,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from make import HERE, PYTHON, SOURCE, WORK, pack, run
+from make import HERE, PYTHON, SOURCE, WORK, pack, run, support
 
 PROGRAMS = HERE / "programs"
 MASTER = (PYTHON, "app_master.py", "--workers=1", "--quiet")
@@ -141,7 +141,7 @@ def kill(place: Path, step: str, number: int, *flags: str) -> None:
     chosen = {"who": "master", "step": step, "about": "*", "number": number}
     chosen |= {"what": "kill", "together": False}
     environment = {
-        "PYTHONPATH": str(SOURCE / "tests/crash_hook"),
+        "PYTHONPATH": str(support() / "crash_hook"),
         "PYBOINC_TEST_CRASH": json.dumps(chosen),
         "PYBOINC_TEST_DIRECTORY": str(place),
     }

@@ -1,6 +1,6 @@
 """Make the data of a release: what it leaves on disk, and what it lets programs say.
 
-    python tests/released/make.py COMMIT
+    python tests/support/released/make.py COMMIT
 
 checks COMMIT out into a scratch directory, installs it in an environment of its own, runs
 programs with it, and writes ``tests/data/released/COMMIT/``.  The tests in
@@ -34,7 +34,7 @@ def main(commit: str) -> None:
     import job_directories
     import volunteers_and_projects
 
-    checkout = HERE.parents[1]
+    checkout = HERE.parents[2]
     data = checkout / "tests/data/released" / commit
     shutil.rmtree(SCRATCH, ignore_errors=True)
     WORK.mkdir(parents=True)
@@ -57,9 +57,14 @@ def main(commit: str) -> None:
         shutil.rmtree(SCRATCH)
 
 
+def support() -> Path:
+    """The directory of the release's own test helpers: ``tests/`` itself up to 0b6a8a18."""
+    return SOURCE / ("tests/support" if (SOURCE / "tests/support").exists() else "tests")
+
+
 def record_labs(data: Path) -> None:
     """Write what ``labs.py`` records into *data*."""
-    run(PYTHON, HERE / "labs.py", SOURCE / "tests", WORK)
+    run(PYTHON, HERE / "labs.py", support(), WORK)
     pack(data / "lab.tar.gz", WORK / "lab")
     for name in ("routes.json", "door.json"):
         shutil.copyfile(WORK / name, data / name)

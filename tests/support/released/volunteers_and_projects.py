@@ -2,7 +2,7 @@
 
 ``volunteers.tar.gz``: a key pair, an archive signed with it, and the app version that
 ``pyboinc build`` makes for Linux.  ``project.tar.gz``: a project that ``pyboinc setup`` has
-prepared; ``tests/project_directory.py`` of the release stands in for BOINC's ``make_project``.
+prepared; ``project_directory.py`` of the release stands in for BOINC's ``make_project``.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from make import HERE, PYTHON, SOURCE, WORK, pack, run
+from make import HERE, PYTHON, WORK, pack, run, support
 
 SIGN = """
 import sys
@@ -62,5 +62,5 @@ def make(data: Path) -> None:
 
     project = WORK / "project"
     wanted = ("--apps", volunteers, "--public-key", key)
-    run(PYTHON, "-c", SERVER, SOURCE / "tests", project, *wanted)
+    run(PYTHON, "-c", SERVER, support(), project, *wanted)
     pack(data / "project.tar.gz", project)

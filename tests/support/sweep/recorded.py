@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
 from masters import Run
-from source import ROOT
+from source import SUPPORT
 
 from sweep import distant, trace, warm  # noqa: F401 # distant is a backend
 from sweep.power_cut import Recording
@@ -45,7 +45,7 @@ def record(tasks: Sequence[Task], directory: Path) -> list[tuple[Recording, Run]
         [sys.executable, "-m", "sweep.recorded", json.dumps([asdict(task) for task in tasks])],
         [*places, *others],
         directory,
-        {**os.environ, "PYTHONPATH": str(ROOT / "tests"), "PYTHONDONTWRITEBYTECODE": "1"},
+        {**os.environ, "PYTHONPATH": str(SUPPORT), "PYTHONDONTWRITEBYTECODE": "1"},
         directory / "trace",
     )
     assert run.returncode == 0, run

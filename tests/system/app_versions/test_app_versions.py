@@ -20,9 +20,9 @@ import pytest
 from clients import PROJECT, Client
 from computers import Signpost
 from cryptography.hazmat.primitives.asymmetric import rsa
+from layers import MODULES, SLAVE_HALF, room_of
 from pythons import HERE, mirror
 from source import PACKAGE
-from test_layering import MODULES, SLAVE_HALF, room_of
 from variants import swept
 
 from pyboinc import codec

@@ -238,7 +238,8 @@ class Killed(BaseException):
     """Stands for a kill: nobody catches it."""
 
 
-# With the emulator and at a real project tests/test_recovery.py and test_boinc_recovery.py do this.
+# With the emulator and at a real project tests/e2e/test_recovery.py and test_boinc_recovery.py do
+# this.
 @pytest.mark.parametrize("make", ["simulated"], indirect=True)
 def test_killed_between_each_two_steps(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Contract: a master killed at any step of beginning and submitting leaves no second job."""

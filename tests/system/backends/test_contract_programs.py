@@ -164,7 +164,7 @@ BROKEN = SLAVE.replace("if number == 13:", "if number < 100:").replace(
 """A slave with a fault in its own code, which every job finds."""
 
 
-# With the emulator tests/test_first_jobs.py does this.
+# With the emulator tests/master/test_first_jobs.py does this.
 @pytest.mark.parametrize("program", ["boinc"], indirect=True)
 def test_first_jobs_that_fail_alike(program: Program) -> None:
     """Contract: a slave that is broken is not tried nine times for each job; mended, it goes on."""

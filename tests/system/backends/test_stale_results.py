@@ -16,9 +16,8 @@ from boinc_project.place import StandIn
 from boinc_project.world import World
 from lab_site import LabSite, OfficeComputer, begin
 from masters import Place, crash, finish
-from served_masters import pause, serve, stop
+from served_masters import ALONE, VERB, pause, serve, stop, until
 from starter import Process
-from test_shared_server import ALONE, VERB, until
 from variants import swept
 
 from pyboinc import codec

@@ -19,9 +19,8 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from cli_apps import verb
 from fake_client import FakeClient
-from lab_site import REQUEST, LabSite, OfficeComputer, begin, program
+from lab_site import REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
 from served_masters import pause, square
-from test_lab import key_of, kill
 
 from pyboinc.backends.served import wrong_passwords
 from pyboinc.lab.access_keys import AccessKeys

@@ -12,7 +12,7 @@ from pathlib import Path
 from boinc_lab import BOINC
 from lab_site import LabSite
 from masters import Place, finish
-from test_served_public_url import free_port
+from served_site import free_port
 
 pytestmark = BOINC
 

@@ -9,8 +9,8 @@ import pytest
 from boinc_project.place import private_key
 from contract import BoincSide
 from masters import Place
+from quorum_side import side
 from served_masters import put_keys, serve, stop
-from test_boinc_quorum import side
 
 from pyboinc.app import signing, versions
 from pyboinc.app.versions import version_xml

@@ -11,10 +11,9 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincPlace
 from boinc_project.place import StandIn
 from boinc_project.world import World
+from changing_programs import PHASES, WITH_CENTRE
 from clients import until
-from masters import finish
-from test_changed_slaves import PHASES, WITH_CENTRE
-from test_served_clients import waits_for_a_lock
+from masters import finish, waits_for_a_lock
 
 SLAVE = """
 from app_types import Output

@@ -24,8 +24,8 @@ from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, check_recovery, compute
 from boinc_project.world import World
 from masters import crash
+from protocol_steps import named
 from source import ROOT
-from test_recovery import named
 
 pytestmark = pytest.mark.unmeasured
 

@@ -4,16 +4,13 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Iterator
 from contextlib import closing
 from itertools import count
 from pathlib import Path
 
 import pytest
-from boinc_project import mariadb
-from boinc_project.pauses import shorten_pauses
-from boinc_project.place import StandIn
 from contract import BoincSide
+from quorum_side import side
 
 from pyboinc import codec
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
@@ -22,17 +19,9 @@ from pyboinc.backends.boinc.permissions import User
 from pyboinc.backends.finding import find_backend
 from pyboinc.errors import ConfigurationError
 
+__all__ = ["side"]  # a fixture
+
 TYPES = "from pyboinc import close_to\ncompare = close_to(relative=1e-12)\n"
-
-
-@pytest.fixture
-def side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BoincSide]:
-    mariadb.require()
-    shorten_pauses(monkeypatch.setattr)
-    made = BoincSide(tmp_path / "job", quorum=2)
-    yield made
-    made.close()
-    StandIn.close_all()
 
 
 def test_two_hosts_agree_though_a_bit_differs(side: BoincSide) -> None:

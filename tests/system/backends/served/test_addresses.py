@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import shutil
-import socket
 import ssl
 import subprocess
 import sys
@@ -19,7 +18,7 @@ from fake_client import FakeClient
 from masters import Place, finish
 from reverse_proxy import Proxy, self_made_certificate
 from served_masters import Address, Crowd, address_of, place_of, put_keys, serve, square, stop
-from served_site import Site, rest
+from served_site import Site, free_port, rest
 from ticks import dates_kept
 
 from pyboinc.backends.served import client_keeper
@@ -31,14 +30,6 @@ from pyboinc.errors import ConfigurationError
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return self_made_certificate(tmp_path_factory.mktemp("certificate"))
-
-
-def free_port() -> int:
-    """A port that nobody has now: a proxy has to know it before the server begins."""
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port: int = probe.getsockname()[1]
-        return port
 
 
 def test_a_key_without_its_certificate_is_refused(tmp_path: Path) -> None:

@@ -1,0 +1,87 @@
+"""Runs the console sessions of a Markdown page and masks output that varies."""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+from measuring import unmeasured
+
+VARIES = [
+    (r"seed(=|:? )\d+", "seed N"),
+    (r"\bresume: \d+ of", "resume: N of"),
+    (r"in \d+(\.\d+)? s$|in \d+(:\d\d)+$", "in TIME"),
+    (r"host-\d+(, host-\d+)*( and \d+ more)?", "HOSTS"),
+    (r"(/[\w.-]+)+/squares", "squares"),
+    (r"Linux \w+|macOS [\w.]+", "PLATFORM"),
+    (r"Python 3\.\d+\.\d+", "PYTHON"),
+    (r"\d+ retries", "N retries"),
+    (r"retries, \d+(\.\d+)? days?", "retries, N days"),
+]
+"""What is masked in what was printed and in what the README shows, and by which word."""
+
+PROGRESS = re.compile(r"pyboinc: \d+ of \d+ handled: .* left$")
+"""A line of progress, which a quick machine may not print: left out on both sides."""
+
+
+def blocks(text: str) -> list[tuple[str, str]]:
+    """The fenced blocks of a Markdown text, in order: language and content."""
+    return re.findall(r"^```(\w+)\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
+
+
+def name_of(content: str) -> str:
+    """The name of the file that a block is, by the comment with which it begins; else nothing."""
+    named = re.match(r"# ([\w./]+\.py)(:.*)?\n", content)
+    return named[1] if named else ""
+
+
+def masked(output: str) -> list[str]:
+    lines = [line.rstrip() for line in output.splitlines() if not PROGRESS.match(line)]
+    for pattern, word in VARIES:
+        lines = [re.sub(pattern, word, line) for line in lines]
+    return lines
+
+
+def environment_with_tools(place: Path, python: str = sys.executable) -> dict[str, str]:
+    """An environment in which ``python`` is *python*, and ``pyboinc`` the one that this has."""
+    tools = place / "tools"
+    tools.mkdir()
+    for name, command in {"python": "", "pyboinc": " -m pyboinc"}.items():
+        (tools / name).write_text(f'#!/bin/sh\nexec "{python}"{command} "$@"\n')
+        (tools / name).chmod(0o755)
+    path = f"{tools}{os.pathsep}{os.environ['PATH']}"
+    return {**unmeasured(), "PATH": path}
+
+
+def type_in(session: str, directory: Path, environment: dict[str, str]) -> str:
+    """Type the lines of *session* with a ``$`` into a shell; return them with what it prints."""
+    typed = [line for line in session.splitlines() if line.startswith("$ ")]
+    script = "\n".join(f"echo {shlex.quote(line)}\n{line[2:]}" for line in typed)
+    run = subprocess.run(
+        ["bash", "-c", script],
+        cwd=directory,
+        env=environment,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+        timeout=300,
+    )
+    return run.stdout
+
+
+def shortened(output: str, shown: str) -> str:
+    """Return *output* without the lines for which *shown* has ``...``."""
+    lines = [line for line in output.splitlines() if not PROGRESS.match(line)]
+    expected = masked(shown)
+    changes = difflib.SequenceMatcher(None, expected, masked(output)).get_opcodes()
+    for _, begin, end, first, last in reversed(changes):
+        if expected[begin:end] == ["..."] and first < last:
+            lines[first:last] = ["..."]
+    return "".join(f"{line}\n" for line in lines)

@@ -1,0 +1,35 @@
+"""The job histories that were recorded on a real BOINC server."""
+
+from __future__ import annotations
+
+from functools import cache
+
+from source import DATA
+
+from pyboinc.project.replay import read_histories
+
+FILES = {"histories.jsonl.gz": 604, "histories_other_order.jsonl.gz": 59}
+
+EVENTS = {
+    "create",
+    "send",
+    "success",
+    "error",
+    "abort",
+    "aborted_by_project",
+    "timeout",
+    "late_success",
+    "late_error",
+    "late_abort",
+    "together",
+    "cancel",
+    "detach",
+    "repeat_report",
+    "report_unsent",
+    "report_by_stranger",
+}
+
+
+@cache
+def histories(name: str = "histories.jsonl.gz") -> list[dict]:
+    return [history for _, history in read_histories(DATA / name)]

@@ -1,0 +1,78 @@
+"""A job directory of a release, unpacked and run with the current code."""
+
+from __future__ import annotations
+
+import json
+import os
+import subprocess
+import sys
+from hashlib import sha256
+from pathlib import Path
+from subprocess import CompletedProcess
+
+from cli_apps import python, typed
+from measuring import unmeasured
+from released_data import unpack
+
+
+class Released:
+    """A job directory that a release left behind."""
+
+    def __init__(self, commit: str, name: str, place: Path) -> None:
+        self.path = unpack(commit, name, place)
+        self._earlier = len(self._runs())
+
+    def _runs(self) -> list[str]:
+        return Path(f"{self.path}.runs").read_text().splitlines()
+
+    def new_runs(self) -> list[str]:
+        """The numbers that slaves got since it was unpacked."""
+        return self._runs()[self._earlier :]
+
+    def inputs(self) -> set[str]:
+        """The numbers that slaves ever got."""
+        return set(self._runs())
+
+    def outcomes(self) -> int:
+        """How many jobs have an outcome."""
+        return sum(len(os.listdir(self.path / name)) for name in ("new", "old"))
+
+    def run(self, *flags: str, script: str = "app_master.py") -> CompletedProcess[str]:
+        """Type the command that began the batch."""
+        return python(script, "--workers=1", *flags, cwd=self.path)
+
+    def run_pool(self) -> CompletedProcess[str]:
+        """Run ``measure.py`` in a new interpreter: the modules of the tests would be an edit."""
+        command = [sys.executable, "measure.py", "--workers=1"]
+        return subprocess.run(
+            command, cwd=self.path, env=unmeasured(), capture_output=True, text=True, check=False
+        )
+
+    def printed(self) -> str:
+        """What the program printed when the release ran it."""
+        return (self.path / "printed.txt").read_text()
+
+    def verb(self, *words: str) -> CompletedProcess[str]:
+        """Type a verb there."""
+        return typed(*words, cwd=self.path)
+
+    def had(self, changes: dict[str, str]) -> None:
+        """Let the program have had this text already when the release ran it."""
+        master = self.path / "app_master.py"
+        text = master.read_text()
+        for before, now in changes.items():
+            assert before in text
+            text = text.replace(before, now)
+        master.write_text(text)
+        path = self.path / ".pyboinc/run.json"
+        record = json.loads(path.read_text())
+        record["files"]["app_master.py"] = sha256(master.read_bytes()).hexdigest()
+        path.write_text(json.dumps(record))
+
+    def replay(self, job: str) -> CompletedProcess[str]:
+        """Type ``pyboinc replay``, whose slave writes beside its scratch directory."""
+        return typed("replay", job, cwd=self.path, TMPDIR=str(self.path.parent))
+
+    def mend(self) -> None:
+        """Take away what stops a slave."""
+        Path(f"{self.path}.mended").touch()

@@ -1,0 +1,26 @@
+"""Runs scripts whose pool sends its calls to a served project."""
+
+from __future__ import annotations
+
+import re
+import sys
+
+from masters import Place, Run
+from served_masters import put_keys
+
+SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "1"}
+
+
+def run(place: Place, *command: str, code: int = 0, **environ: str) -> Run:
+    """Run a script of *place* while volunteers do its calls."""
+    put_keys(place / ".pyboinc/local")
+    ran = place.run(command=[sys.executable, *command], environ={**SERVED, **environ})
+    assert ran.code == code, ran
+    return ran
+
+
+def said(ran: Run) -> list[str]:
+    """What the run has said, but for where the project and its page are, and how far it is."""
+    project = "BOINC clients|to attach|a client that|the last state of"
+    usual = re.compile(rf"pyboinc( 0|: ({project}|\d+ of \d+ handled))")
+    return [line for line in ran.stderr.splitlines() if not usual.match(line)]
