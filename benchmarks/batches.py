@@ -21,8 +21,8 @@ from pyboinc_simulator.fork_pool import run_in_forks
 from pyboinc_simulator.plan.plan import Plan, days_text
 from pyboinc_simulator.plan.simulation import simulate
 from pyboinc_simulator.world.schedulers import SCHEDULERS
-from pyboinc_simulator.world.simulated_server import Server
-from pyboinc_simulator.world.state_table import FIRST_ERROR, Event
+from pyboinc_simulator.world.simulated_server import SimulatedServer
+from pyboinc_simulator.world.state_table import FIRST_ERROR, JobEvent
 
 HOUR = 3600.0
 
@@ -57,7 +57,7 @@ BATCHES = {
 }
 
 
-class AcceleratingServer(Server):
+class AcceleratingServer(SimulatedServer):
     """Stock BOINC with batch acceleration (html/ops/batch_accel.php and batch_stats.php, c5c6cb79).
 
     Once an hour, if 85 % of the jobs are done or fewer than 20 are left, each job without an
@@ -95,7 +95,7 @@ class AcceleratingServer(Server):
             for job, sent_at in self._last_sent_at.items():
                 if not (job.state.workunit.finished or job.state.unsent) and now - sent_at > usual:
                     self.counters.backups += 1
-                    self.handle_event(job, Event.BACK_UP)
+                    self.handle_event(job, JobEvent.BACK_UP)
         return now + HOUR if left > 0 else math.inf
 
 

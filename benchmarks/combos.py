@@ -30,8 +30,8 @@ from pathlib import Path
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import HostGroup, Population
-from pyboinc_simulator.world.host import Host
-from pyboinc_simulator.world.jobs_and_tasks import Task
+from pyboinc_simulator.world.host import SimulatedHost
+from pyboinc_simulator.world.jobs_and_tasks import HostTask
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.world import World
 
@@ -98,15 +98,15 @@ class Call:
         return math.inf
 
 
-class CombosHost(Host):
+class CombosHost(SimulatedHost):
     """A host with the habits of ComBoS' client."""
 
     def ring(self, now: float) -> float:
         self._main, self._fetch = WAIT, SLEEP
         self._up_end: float | None = None
         self._suspended = 0.0
-        self._started: Task | None = None
-        self._arrives: Task | None = None
+        self._started: HostTask | None = None
+        self._arrives: HostTask | None = None
         self._held = False
         self._down_ends = 0.0
         self._timer = 0
@@ -191,7 +191,7 @@ class CombosHost(Host):
         task.finish_uptime = now + task.cpu_seconds
         self._at(task.finish_uptime, lambda: self._end_task(task))
 
-    def _end_task(self, task: Task) -> None:
+    def _end_task(self, task: HostTask) -> None:
         if self._started is not task:
             return
         if self._main == IS_DOWN and self._held and self._now < self._down_ends:
@@ -224,7 +224,7 @@ class CombosHost(Host):
         else:
             self._at(self._now + MESSAGE, self._request)
 
-    def _say(self, task: Task) -> None:
+    def _say(self, task: HostTask) -> None:
         server = self._server
         server.counters.requests += 1
         server.accept_report(self._record, task)
@@ -254,7 +254,7 @@ class CombosHost(Host):
 
         self._at(asks, download)
 
-    def _deliver(self, task: Task) -> None:
+    def _deliver(self, task: HostTask) -> None:
         self._arrives = task
         self._fetch = WAIT
         self._look(self._now)

@@ -106,7 +106,7 @@ class EmulatedProject:
         *program* is relative to the directory of the test, the one where pytest was started, or
         pytest's ``rootdir``.
         """
-        from pyboinc_simulator.campaign.copied_program import Program
+        from pyboinc_simulator.campaign.copied_program import MasterProgram
 
         from pyboinc.master.program_runner import read_source
 
@@ -114,7 +114,7 @@ class EmulatedProject:
         path = _find_program(self._request, program)
         with _errors_as_failures():
             read_source(path)  # raises if it can't be run, before its whole directory is copied
-        Program(path).copy_directory(self.path)
+        MasterProgram(path).copy_directory(self.path)
         self._original = path
         return self.path / path.name
 

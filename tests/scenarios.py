@@ -24,9 +24,9 @@ from pyboinc_simulator.volunteers.availability import (
     RandomUpTimes,
 )
 from pyboinc_simulator.volunteers.population import HostGroup, Population
-from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, Job, Task, TaskFate
+from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, HostTask, Job, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
-from pyboinc_simulator.world.state_table import Event
+from pyboinc_simulator.world.state_table import JobEvent
 from pyboinc_simulator.world.world import World
 
 from pyboinc.faults.distributions import constant, exponential, parse
@@ -44,7 +44,7 @@ RECORDED_COUNTERS = """
 """
 """The names that the counters have in the recorded traces."""
 
-REPORTS = [event for event in Event if Event.RIGHT <= event <= Event.ABORTED]
+REPORTS = [event for event in JobEvent if JobEvent.RIGHT <= event <= JobEvent.ABORTED]
 
 
 class Scenario:
@@ -112,8 +112,8 @@ class Scenario:
             if chance.random() < 0.05:
                 world.reissue(outcomes[0].job)
 
-    def _trace_task_event(self, event: int, task: Task) -> None:
-        what = "abort" if event == Event.UNNEEDED else Event(event).name.lower()
+    def _trace_task_event(self, event: int, task: HostTask) -> None:
+        what = "abort" if event == JobEvent.UNNEEDED else JobEvent(event).name.lower()
         self._trace(f"{what} {task.job.sequence} {task.instance} {task.host.number}")
 
     def _trace_outcomes(self) -> None:
@@ -131,11 +131,11 @@ class Scenario:
     def _trace(self, line: str) -> None:
         self.trace.append(f"{self.world.now.hex()} {line}")
 
-    def _fate(self, task: Task) -> TaskFate:
+    def _fate(self, task: HostTask) -> TaskFate:
         chance = self._fates.random()
         ends = NEVER_REPORTED if chance < 0.05 else int(self._fates.choice(REPORTS))
         if chance > 0.4:
-            ends = int(Event.RIGHT)
+            ends = int(JobEvent.RIGHT)
         hold = 1.5 * task.job.template.delay_bound if chance > 0.95 else 0.0
         return TaskFate(ends, task.cpu_seconds * chance, hold, 0.5 < chance < 0.55)
 
@@ -225,7 +225,7 @@ def never_run_out(world: World, template: JobTemplate) -> None:
     server, numbers = world.server, count()
     change = server.states.creation(template)
     if change.new_state.daemons_due:
-        change = change.new_state.after(Event.TRANSITION)
+        change = change.new_state.after(JobEvent.TRANSITION)
     deadlines = server.deadlines_for(template.delay_bound)
 
     def take_one() -> None:

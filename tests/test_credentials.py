@@ -26,7 +26,7 @@ from pyboinc.app.credential_guard import (
     MAX_BYTES_SEARCHED,
     CredentialGuard,
     CredentialSearch,
-    Finding,
+    FoundCredential,
 )
 from pyboinc.app.differences import describe_difference
 from pyboinc.app.shown_values import texts_of_job
@@ -205,7 +205,7 @@ def test_files_are_searched_up_to_a_limit_but_python_whole() -> None:
 
 
 def test_allowing_one_place_allows_no_other() -> None:
-    findings = [Finding(name, name, "a password") for name in ("a.py", "b.py")]
+    findings = [FoundCredential(name, name, "a password") for name in ("a.py", "b.py")]
     with pytest.raises(ConfigurationError, match=r"--allow-credentials b.py$"):
         CredentialGuard(["./a.py"], lambda: True).check(findings)
 

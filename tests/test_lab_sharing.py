@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pyboinc.lab.fair_share import FairShare, Program
+from pyboinc.lab.fair_share import FairShare, LabProgram
 
 SECONDS = 20
 """Between two requests of a computer."""
@@ -18,11 +18,11 @@ HOUR = 3600
 
 
 def shares(
-    computers: Mapping[str, int], waiting: Callable[[int], list[Program]], start: int, end: int
+    computers: Mapping[str, int], waiting: Callable[[int], list[LabProgram]], start: int, end: int
 ) -> tuple[Counter[str], dict[str, int]]:
     """What each person and program has of the cores from *start* on, and when it begins."""
     sharing, had, begun = FairShare(), Counter[str](), dict[str, int]()
-    running: dict[str, list[Program]] = {name: [] for name in computers}
+    running: dict[str, list[LabProgram]] = {name: [] for name in computers}
     for now in range(0, end, SECONDS):
         for name, cores in computers.items():
             chosen = sharing.choose(name, cores, running[name], waiting(now), float(now))
@@ -45,7 +45,7 @@ def test_equal_parts_for_people(cores: list[int], programs: list[int]) -> None:
     """Sharing: each person has the same, however many programs and whatever computers there are."""
     computers = {str(number): each for number, each in enumerate(cores)}
     waiting = [
-        Program(f"{person}-{n}", str(person))
+        LabProgram(f"{person}-{n}", str(person))
         for person, number in enumerate(programs)
         for n in range(number)
     ]
@@ -56,16 +56,16 @@ def test_equal_parts_for_people(cores: list[int], programs: list[int]) -> None:
 
 def test_a_new_program_begins_soon() -> None:
     """Sharing: ten programs that come one after the other each get the next computer that asks."""
-    waiting = [Program(str(n), "abc"[n % 3]) for n in range(10)]
+    waiting = [LabProgram(str(n), "abc"[n % 3]) for n in range(10)]
     _, begun = shares({"x": 4, "y": 4}, lambda now: waiting[: 1 + now // 600], 0, 2 * HOUR)
     assert all(begun[str(n)] <= 600 * n + SECONDS for n in range(10))
 
 
 def test_nobody_saves_up_computers() -> None:
     """Sharing: who comes back after hours without work gets half from then on, and not all."""
-    ann, bob = Program("1", "ann"), Program("2", "bob")
+    ann, bob = LabProgram("1", "ann"), LabProgram("2", "bob")
 
-    def waiting(now: int) -> list[Program]:
+    def waiting(now: int) -> list[LabProgram]:
         return [ann] if HOUR < now < 5 * HOUR else [ann, bob]
 
     had, _ = shares({"x": 2, "y": 2}, waiting, 5 * HOUR, 6 * HOUR)
@@ -76,12 +76,12 @@ def test_without_work_a_computer_is_free() -> None:
     """Sharing: it works for nobody, and for the first who comes."""
     sharing = FairShare()
     assert sharing.choose("x", 2, [], [], 0.0) is None
-    assert sharing.choose("x", 2, [], [program := Program("1", "ann")], 20.0) == program
+    assert sharing.choose("x", 2, [], [program := LabProgram("1", "ann")], 20.0) == program
 
 
 def test_a_computer_that_gets_no_job_is_charged_to_nobody() -> None:
     """Sharing: who is chosen, but has no job for it, loses nothing; another program helps out."""
-    sharing, waiting = FairShare(), [Program("1", "ann"), Program("2", "bob")]
+    sharing, waiting = FairShare(), [LabProgram("1", "ann"), LabProgram("2", "bob")]
     for now in range(0, HOUR, SECONDS):
         sharing.choose("x", 2, [waiting[1]], waiting, float(now))
     ann, bob = waiting

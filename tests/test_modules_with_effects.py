@@ -9,7 +9,7 @@ import pytest
 from masters import MASTER, Place, Run
 from variants import swept
 
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
 
 SLAVE = """
 from helper import work
@@ -136,7 +136,7 @@ def test_a_statement_that_failed_is_not_run_again(tmp_path: Path) -> None:
     """A definition begins at its decorator, which is above the line that Python gives for it."""
     master = "runs = []\n@print(len(runs.append(1)))\ndef f(): pyboinc_master()\nafter = 1\n"
     (tmp_path / "app_master.py").write_text(master)
-    loader = Program(str(tmp_path), "app_slave.py").specs["app_master"].loader
+    loader = SlaveProgram(str(tmp_path), "app_slave.py").specs["app_master"].loader
     assert loader is not None
 
     loader.exec_module(module := ModuleType("app_master"))

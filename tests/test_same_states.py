@@ -9,7 +9,7 @@ from unittest.mock import patch
 import pytest
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.volunteers import Volunteers
 
@@ -55,7 +55,7 @@ def simulated(
     place: Place, flags: tuple[str, ...], faults: FaultPlan, *, to_the_end: bool = False
 ) -> States:
     """The same in virtual time, on hosts that are always on; *to_the_end*: until all are heard."""
-    campaign = Campaign(Program(place / "app_master.py", flags=flags), 1, "fork", 64_000_000)
+    campaign = Campaign(MasterProgram(place / "app_master.py", flags=flags), 1, "fork", 64_000_000)
     projects: list[Project] = []
 
     def watched(*arguments: Any) -> Project:

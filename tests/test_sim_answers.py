@@ -20,7 +20,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from pyboinc_simulator.answers import as_lines, files_written
 from pyboinc_simulator.answers.compare import PRINTED, Answer, Comparison, compare, final_lines
-from pyboinc_simulator.answers.lines import Change, compare_lines
+from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
 
 from pyboinc import codec
 
@@ -67,31 +67,31 @@ def written(path: Path, *contents: str | bytes, name: str = "table") -> Comparis
 )
 def test_harmless_difference_is_no_change(texts: tuple[str, ...]) -> None:
     comparison = printed(*texts)
-    assert (comparison.change, comparison.compared) == (Change.NONE, [PRINTED])
+    assert (comparison.change, comparison.compared) == (ChangeKind.NONE, [PRINTED])
     assert bool(comparison.masked) == (len(texts) > 2)
 
 
 @pytest.mark.parametrize(
     ("texts", "change"),
     [
-        (("sum 5", "sum 6"), Change.VALUE),
-        (("sum 5", ""), Change.VALUE),
-        (("sum 5", "sum 5\nsum 5"), Change.VALUE),
-        (("best is a", "best is b"), Change.VALUE),
-        (("mean 0.3", "mean nan"), Change.VALUE),
-        (("mean 1e-20", "mean 2e-20"), Change.VALUE),
-        (("n 100000000000000000001", "n 100000000000000000002"), Change.VALUE),
-        (("a 1\nb 2", "a 2\nb 1"), Change.VALUE),
-        (('{"a": 1, "b": 2}', '{"a": 2, "b": 1}'), Change.VALUE),
-        (("{1: 5, 2: 6}", "{1: 6, 2: 5}"), Change.VALUE),
-        (("sum 5 in 1.1 s", "sum 6 in 1.2 s", "sum 5 in 1.3 s"), Change.VALUE),
-        (("mean 0.3", "mean 0.30000001"), Change.ROUNDING),
-        (("[1, 2, 3]", "[3, 1, 2]"), Change.POSITION),
-        (("{'a': [1, 2]}", "{'a': [2, 1]}"), Change.POSITION),
-        (("1\n2", "2\n1"), Change.POSITION),
+        (("sum 5", "sum 6"), ChangeKind.VALUE),
+        (("sum 5", ""), ChangeKind.VALUE),
+        (("sum 5", "sum 5\nsum 5"), ChangeKind.VALUE),
+        (("best is a", "best is b"), ChangeKind.VALUE),
+        (("mean 0.3", "mean nan"), ChangeKind.VALUE),
+        (("mean 1e-20", "mean 2e-20"), ChangeKind.VALUE),
+        (("n 100000000000000000001", "n 100000000000000000002"), ChangeKind.VALUE),
+        (("a 1\nb 2", "a 2\nb 1"), ChangeKind.VALUE),
+        (('{"a": 1, "b": 2}', '{"a": 2, "b": 1}'), ChangeKind.VALUE),
+        (("{1: 5, 2: 6}", "{1: 6, 2: 5}"), ChangeKind.VALUE),
+        (("sum 5 in 1.1 s", "sum 6 in 1.2 s", "sum 5 in 1.3 s"), ChangeKind.VALUE),
+        (("mean 0.3", "mean 0.30000001"), ChangeKind.ROUNDING),
+        (("[1, 2, 3]", "[3, 1, 2]"), ChangeKind.POSITION),
+        (("{'a': [1, 2]}", "{'a': [2, 1]}"), ChangeKind.POSITION),
+        (("1\n2", "2\n1"), ChangeKind.POSITION),
     ],
 )
-def test_real_difference_is_a_change(texts: tuple[str, ...], change: Change) -> None:
+def test_real_difference_is_a_change(texts: tuple[str, ...], change: ChangeKind) -> None:
     comparison = printed(*texts)
     assert comparison.change is change
     assert any(line.startswith(("  - ", "  + ")) for line in comparison.lines)
@@ -101,18 +101,18 @@ def test_progress_lines_may_differ_but_the_answer_may_not() -> None:
     expected = "best so far 1\nbest so far 4\nbest 4"
     assert not printed(expected, "best so far 4\nbest so far 4\nbest 4", progress_lines=2).change
     wrong = printed(expected, "best so far 4\nbest so far 4\nbest 1", progress_lines=2)
-    assert wrong.change is Change.VALUE
+    assert wrong.change is ChangeKind.VALUE
     assert final_lines(Answer(tuple(expected.splitlines()), progress_lines=2)) == ["best 4"]
 
 
 def test_progress_lines_are_the_answer_if_there_is_no_other() -> None:
     comparison = printed("2 gives 4\n3 gives 9", "2 gives 4\n3 gives 8", progress_lines=2)
-    assert comparison.change is Change.VALUE
+    assert comparison.change is ChangeKind.VALUE
 
 
 def test_restarted_master_may_add_remarks_and_omit_earlier_lines() -> None:
     expected = Answer(("submitting", "sum 5"))
-    for total, change in (5, Change.NONE), (6, Change.VALUE):
+    for total, change in (5, ChangeKind.NONE), (6, ChangeKind.VALUE):
         actual = Answer(("resuming", f"sum {total}"), printed_earlier=("submitting",))
         assert compare(expected, actual).change is change
 
@@ -135,7 +135,7 @@ def test_changed_lost_or_doubled_row_always_matters(table: dict[int, int], rando
     key, rows = random.choice(list(table)), rows_of(table, clock=1)
     for actual in rows_of({**table, key: table[key] + 1}, clock=1), rows[1:], [*rows, rows[0]]:
         difference = compare_lines(rows_of(table), actual, [rows_of(table, clock=2)])
-        assert difference.change is Change.VALUE
+        assert difference.change is ChangeKind.VALUE
 
 
 @quick
@@ -195,7 +195,7 @@ def test_data_of_a_file_counts_and_its_order_does_not(tmp_path: Path, name: str)
     assert expected != reordered
     assert written(tmp_path, expected, reordered) == Comparison(compared=["table"])
     for actual in changed:
-        assert written(tmp_path, expected, actual, expected).change is Change.VALUE
+        assert written(tmp_path, expected, actual, expected).change is ChangeKind.VALUE
 
 
 def test_truncated_file_has_missing_lines_and_no_added_ones(tmp_path: Path) -> None:
@@ -204,12 +204,12 @@ def test_truncated_file_has_missing_lines_and_no_added_ones(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("start", [b"SQLite format 3\0", b"PK\3\4", b"\x1f\x8b", b"\x93NUMPY", b""])
 def test_unreadable_file_is_compared_by_its_bytes(tmp_path: Path, start: bytes) -> None:
-    assert written(tmp_path, start + b"\xff1", start + b"\xff22").change is Change.VALUE
+    assert written(tmp_path, start + b"\xff1", start + b"\xff22").change is ChangeKind.VALUE
 
 
 @pytest.mark.parametrize("start", [b"\x89HDF", b"\x80"])
 def test_container_with_other_bytes_may_have_the_same_data(tmp_path: Path, start: bytes) -> None:
-    assert written(tmp_path, start + b"\xff1", start + b"\xff22").change is Change.LAYOUT
+    assert written(tmp_path, start + b"\xff1", start + b"\xff22").change is ChangeKind.LAYOUT
 
 
 @quick
@@ -246,12 +246,12 @@ def test_what_is_not_compared_is_named(tmp_path: Path, name: str, contents: Any)
 
 
 def test_added_row_is_found_in_a_table_of_random_numbers(tmp_path: Path) -> None:
-    assert written(tmp_path, "a 5\n", "a 5\na 6\n", "a 8\n").change is Change.VALUE
+    assert written(tmp_path, "a 5\n", "a 5\na 6\n", "a 8\n").change is ChangeKind.VALUE
 
 
 @pytest.mark.parametrize("name", ["log_likelihood.csv", "log-odds.txt", "catalogue.csv"])
 def test_logarithm_is_not_a_log(tmp_path: Path, name: str) -> None:
-    assert written(tmp_path, "1\n", "2\n", name=name).change is Change.VALUE
+    assert written(tmp_path, "1\n", "2\n", name=name).change is ChangeKind.VALUE
 
 
 def test_files_with_generated_names_are_compared_by_content(tmp_path: Path) -> None:
@@ -260,15 +260,15 @@ def test_files_with_generated_names_are_compared_by_content(tmp_path: Path) -> N
         answer_with(tmp_path / str(number), {name: content})
         for number, (name, content) in enumerate(zip(names, "1121", strict=True))
     )
-    assert compare(old, same, [repeat]).change is Change.NONE
-    assert compare(old, other, [repeat]).change is Change.VALUE
+    assert compare(old, same, [repeat]).change is ChangeKind.NONE
+    assert compare(old, other, [repeat]).change is ChangeKind.VALUE
 
 
 def test_file_that_a_restart_leaves_behind_is_no_changed_value(tmp_path: Path) -> None:
     old = answer_with(tmp_path / "old", {"table": "1"})
     new = answer_with(tmp_path / "new", {"table": "1", "table.bak": "1"})
-    assert compare(old, Answer(files=new.files, printed_earlier=())).change is Change.LEFTOVER
-    assert compare(old, new).change is Change.VALUE
+    assert compare(old, Answer(files=new.files, printed_earlier=())).change is ChangeKind.LEFTOVER
+    assert compare(old, new).change is ChangeKind.VALUE
 
 
 def test_missing_or_extra_file_is_a_change_unless_its_name_varies(tmp_path: Path) -> None:
@@ -287,7 +287,7 @@ def test_large_file_is_compared_without_being_kept(
     monkeypatch.setattr(files_written, "MAX_STORED_BYTES", 7)
     assert answer_with(tmp_path, {"t": "a,1\nb,2\n"}).files["t"].content is None
     assert not written(tmp_path, "a,1\nb,2\n", "b,2\na,1\n").change
-    assert written(tmp_path, "a,1\nb,2\n", "a,1\nb,3\n").change is Change.VALUE
+    assert written(tmp_path, "a,1\nb,2\n", "a,1\nb,3\n").change is ChangeKind.VALUE
 
 
 @pytest.mark.parametrize("name", ["zip", "gzip"])

@@ -20,7 +20,7 @@ from unittest.mock import Mock
 import pytest
 from cli_apps import verb
 from masters import MASTER, Place
-from pyboinc_simulator.campaign.copied_program import Program, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import (
     MAX_DOWNTIME_SECONDS,
     StepCount,
@@ -238,7 +238,7 @@ def test_a_module_that_starts_threads_is_not_imported_ahead(
     starter = ForkServer(1, ["with_threads"])
     program = "import sys; print('with_threads' in sys.modules, flush=True)"
     place = Place(tmp_path / "app", {"app_master.py": program})
-    master = Master(Program(place / "app_master.py"), starter, place.path, Start())
+    master = Master(MasterProgram(place / "app_master.py"), starter, place.path, Start())
     assert master.wait(MasterReport()) == MasterExit(0, "False\n", "")
     starter.close()
 
@@ -291,7 +291,7 @@ def test_the_copy_of_a_read_only_program_can_be_written(tmp_path: Path) -> None:
     (place / "data").chmod(0o555)
     place.path.chmod(0o555)
     copied = tmp_path / "copy"
-    Program(place / "app_master.py").copy_directory(copied)
+    MasterProgram(place / "app_master.py").copy_directory(copied)
     place.path.chmod(0o755)
     (place / "data").chmod(0o755)
     names = (".", "data", "data/table.csv")
@@ -306,11 +306,11 @@ def test_a_copy_that_fails_is_removed(tmp_path: Path, monkeypatch: pytest.Monkey
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "scratch"))
     (tmp_path / "scratch").mkdir()
 
-    def copy_half(_: Program, to: Path) -> None:
+    def copy_half(_: MasterProgram, to: Path) -> None:
         to.mkdir(parents=True)
         raise ConfigurationError("No space left on device")
 
-    monkeypatch.setattr(Program, "copy_directory", copy_half)
+    monkeypatch.setattr(MasterProgram, "copy_directory", copy_half)
     result = verb("simulate", str(place / "app_master.py"))
     assert (result.exit_code, result.stderr) == (2, "pyboinc: No space left on device\n")
     assert os.listdir(tmp_path / "scratch") == []
@@ -492,7 +492,7 @@ def test_where_tables_generators_and_methods_differ() -> None:
 def test_a_program_that_can_not_be_read_is_no_obstacle(tmp_path: Path) -> None:
     """Programs: what would be imported ahead of one that is no Python is nothing."""
     (tmp_path / "app_master.py").write_text("def (")
-    program = Program(tmp_path / "app_master.py")
+    program = MasterProgram(tmp_path / "app_master.py")
     assert program.modules_to_preload() == []
 
 
@@ -504,12 +504,12 @@ def test_large_data_is_not_copied_for_each_run(tmp_path: Path) -> None:
     (tmp_path / "app" / "new" / "1_0.out").write_text("of a real run")
     (tmp_path / "app" / "pyboinc_checkpoint").write_text("1\n")
     (tmp_path / "app" / "data").write_bytes(bytes(LARGE_FILE_BYTES + 1))
-    assert Program(program).size() == LARGE_FILE_BYTES + 1 + len("pass\n")
+    assert MasterProgram(program).size() == LARGE_FILE_BYTES + 1 + len("pass\n")
     first, second = tmp_path / "first", tmp_path / "second"
-    Program(program).copy_directory(first)
+    MasterProgram(program).copy_directory(first)
     copy_tree(first, second, link_if_large)
     assert sorted(os.listdir(second)) == ["app_master.py", "data"]
     same = [os.path.samefile(first / name, second / name) for name in ("app_master.py", "data")]
     assert same == [False, True]
     with pytest.raises(ConfigurationError, match="set TMPDIR to a directory with more free space"):
-        Program(program).copy_directory(first)
+        MasterProgram(program).copy_directory(first)

@@ -19,7 +19,7 @@ from pyboinc_simulator.volunteers.population import HostGroup, Population
 from pyboinc_simulator.world.host_record import MIN_CONSECUTIVE_VALID, HostRecord
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.simulated_server import DataServer
-from pyboinc_simulator.world.state_table import Event
+from pyboinc_simulator.world.state_table import JobEvent
 from pyboinc_simulator.world.world import World
 from scenarios import never_run_out
 
@@ -135,7 +135,7 @@ def test_turnaround_on_computers_that_are_off_at_times(seed: int) -> None:
     )
     times: list[float] = []
     simulated.server.on_task_event = lambda event, _: (
-        times.append(simulated.now) if event == Event.RIGHT else None
+        times.append(simulated.now) if event == JobEvent.RIGHT else None
     )
     template = JobTemplate(flops=task * 3600e9, delay_bound=1000 * DAY)
     for job in range(number):

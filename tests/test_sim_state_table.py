@@ -11,7 +11,7 @@ from pyboinc_simulator.world.state_table import (
     DAEMONS,
     RIGHT_OUTPUT,
     UNUSABLE_OUTPUT,
-    Event,
+    JobEvent,
     StateTable,
     client_report,
 )
@@ -61,15 +61,15 @@ class ByTheRules:
         self.workunit = create_workunit(7, "seven", self.now, **TEMPLATE.workunit_columns())
         self.results: Results = ()
 
-    def do(self, event: Event, number: int) -> None:
+    def do(self, event: JobEvent, number: int) -> None:
         """Let the event happen, an instant after what was before."""
         self.now += 0.01
         if event < len(DAEMONS):
             self._pass(DAEMONS[event])
-        elif event == Event.SEND:
+        elif event == JobEvent.SEND:
             host = f"host-{number}"
             self.workunit, self.results = send(self.workunit, self.results, number, host, self.now)
-        elif event == Event.EXPIRE:
+        elif event == JobEvent.EXPIRE:
             self.workunit, self.results = expire(self.workunit, self.results, [number], self.now)
         else:
             reported = client_report(event, number)
@@ -135,25 +135,25 @@ def hurry(rules: ByTheRules) -> None:
             rules.workunit = passed
 
 
-def possible(workunit: Workunit, results: Results, now: float) -> list[tuple[Event, int]]:
+def possible(workunit: Workunit, results: Results, now: float) -> list[tuple[JobEvent, int]]:
     """The events that can happen to these rows, each with its number."""
     events = [
-        (Event(number), 0)
+        (JobEvent(number), 0)
         for number, daemon in enumerate(DAEMONS)
         if has_work(daemon, workunit, results, now)
     ]
     for row in results:
         if row.server_state == ServerState.UNSENT and not workunit.error_mask:
-            events.append((Event.SEND, row.instance))
+            events.append((JobEvent.SEND, row.instance))
         if row.server_state == ServerState.IN_PROGRESS:
-            events.append((Event.EXPIRE, row.instance))
+            events.append((JobEvent.EXPIRE, row.instance))
         if row.server_state == ServerState.IN_PROGRESS or is_silent(row):
             reports = (
-                Event.RIGHT,
-                Event.WRONG,
-                Event.GARBAGE,
-                Event.NO_FILE,
-                Event.ERROR,
+                JobEvent.RIGHT,
+                JobEvent.WRONG,
+                JobEvent.GARBAGE,
+                JobEvent.NO_FILE,
+                JobEvent.ERROR,
             )
             events += [(event, row.instance) for event in reports]
     return events
@@ -222,13 +222,13 @@ def test_a_change_tells_what_it_brings(quorum: int) -> None:
     state = first.new_state
     for instance in range(quorum):
         assert state.unsent == tuple(range(instance, quorum))
-        state = state.after(Event.SEND, instance).new_state
+        state = state.after(JobEvent.SEND, instance).new_state
     for instance in range(quorum):
-        change = state.after(Event.RIGHT, instance)
+        change = state.after(JobEvent.RIGHT, instance)
         state = change.new_state
     assert change.verdicts == tuple((instance, True) for instance in range(quorum))
     assert change.assimilation is not None and change.assimilation.output == RIGHT_OUTPUT
-    again = state.after(Event.RIGHT, 0)
+    again = state.after(JobEvent.RIGHT, 0)
     assert again.is_report_ignored and again.new_state is state
 
 
@@ -236,6 +236,6 @@ def test_the_rules_are_asked_once() -> None:
     """The same event in the same state is the very same change."""
     table = StateTable(SEPARATE_PASSES)
     state = table.creation(JobTemplate()).new_state
-    assert state.after(Event.TRANSITION) is state.after(Event.TRANSITION)
+    assert state.after(JobEvent.TRANSITION) is state.after(JobEvent.TRANSITION)
     other = table.creation(JobTemplate(flops=1.0, priority=3))
     assert other.new_state is state

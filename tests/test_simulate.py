@@ -22,7 +22,7 @@ from cli_apps import verb
 from click.testing import Result
 from masters import MASTER, SLAVE, Place
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.checks import faults
 from pyboinc_simulator.checks.experiments import Experiments
@@ -460,7 +460,7 @@ def test_a_slave_that_raises_fails_as_on_the_emulator(place: Place) -> None:
     assert result.exit_code == 0, result.output
     emulated = place.run("--seed=1").stdout
     assert "too many errors 2 json.decoder.JSONDecodeError" in emulated
-    campaign = Campaign(Program(place / "app_master.py"), 1, "fork", 64_000_000)
+    campaign = Campaign(MasterProgram(place / "app_master.py"), 1, "fork", 64_000_000)
     try:
         assert campaign.baseline().last_exit.stdout == emulated
     finally:

@@ -10,16 +10,16 @@ from computers import Computer, pack
 
 from pyboinc.slave import files as slave_files
 from pyboinc.slave.files import unpack
-from pyboinc.slave.program import Program, place_data
+from pyboinc.slave.program import SlaveProgram, place_data
 
 
-def program_of(place: Path, files: dict[str, str], slave: str = "app_slave.py") -> Program:
+def program_of(place: Path, files: dict[str, str], slave: str = "app_slave.py") -> SlaveProgram:
     """Unpack *files* in *place*, as the program *slave*."""
     unpack(str(pack(place / "a.zip", {slave: "", **files})), str(place / "a"))
-    return Program(str(place / "a"), slave)
+    return SlaveProgram(str(place / "a"), slave)
 
 
-def placed(program: Program, directory: Path) -> dict[str, str]:
+def placed(program: SlaveProgram, directory: Path) -> dict[str, str]:
     """Place the program's data in *directory*; return its files with what they hold."""
     directory.mkdir(exist_ok=True)
     place_data(program, str(directory))

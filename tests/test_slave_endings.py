@@ -12,7 +12,7 @@ from pyboinc import codec, slave
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import boinc_api
 from pyboinc.slave import runner as slave_runner
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
 
 RETURN = "from pyboinc import pyboinc_return_output\npyboinc_return_output(1)\n"
 
@@ -38,7 +38,7 @@ def run(slot: Path, text: str, helper: str = "", prepared: bool = True) -> int:
     directory.mkdir(exist_ok=True)
     (directory / "app_slave.py").write_text(text)
     (directory / "own_helper.py").write_text(helper)
-    program = Program(str(directory), "app_slave.py")
+    program = SlaveProgram(str(directory), "app_slave.py")
     if prepared:
         program.prepare()
     program.install()
@@ -100,7 +100,7 @@ def test_a_client_is_told_last(slot: Path) -> None:
         directory = slot / "program"
         directory.mkdir(exist_ok=True)
         (directory / "app_slave.py").write_text(text)
-        program = Program(str(directory), "app_slave.py")
+        program = SlaveProgram(str(directory), "app_slave.py")
         program.install()
         task = boinc_api.Task(str(slot))
         slave.set_current(slave.ClientInstance(str(slot), program.classes, task))

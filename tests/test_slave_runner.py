@@ -19,7 +19,7 @@ from pyboinc import codec, disk
 from pyboinc.app.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.files import unpack
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
 
 
 @pytest.fixture(scope="module", params=["fork", "spawn"])
@@ -370,7 +370,7 @@ def test_an_input_may_name_the_programs_modules_only(tmp_path: Path) -> None:
         str(pack(tmp_path / "a.zip", {"app_slave.py": "", "a.py": "", "b/__init__.py": ""})),
         str(tmp_path / "a"),
     )
-    program = Program(str(tmp_path / "a"), "app_slave.py")
+    program = SlaveProgram(str(tmp_path / "a"), "app_slave.py")
     assert program.classes.modules == {"a", "b"}
     assert program.find_spec("os") is None
 
@@ -386,7 +386,7 @@ def test_a_text_in_an_input_imports_nothing(computer: Computer, text: str) -> No
 def test_files_that_can_not_be_listed_are_no_program(tmp_path: Path) -> None:
     """Slave: a directory that can not be read is an error, never a program without modules."""
     with pytest.raises(FileNotFoundError, match="missing"):
-        Program(str(tmp_path / "missing"), "app_slave.py")
+        SlaveProgram(str(tmp_path / "missing"), "app_slave.py")
 
 
 def test_the_runners_usage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

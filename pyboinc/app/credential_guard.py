@@ -38,7 +38,7 @@ _MAX_SHORT_TEXT = 200
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
 
-class Finding(NamedTuple):
+class FoundCredential(NamedTuple):
     """A credential that is about to be sent."""
 
     name: str
@@ -61,15 +61,17 @@ class CredentialSearch:
     def forget_objects(self) -> None:
         self._seen.clear()
 
-    def in_file(self, name: str, content: bytes) -> Iterator[Finding]:
+    def in_file(self, name: str, content: bytes) -> Iterator[FoundCredential]:
         is_python = name.endswith(".py")
         text = _decode(content if is_python else content[:MAX_BYTES_SEARCHED])
         line, position = 1, 0
         for start, kind, secret in self._in_text(text, is_python):
             line, position = line + text.count("\n", position, start), start
-            yield Finding(name, f"{name}, line {line}", kind, secret)
+            yield FoundCredential(name, f"{name}, line {line}", kind, secret)
 
-    def in_value(self, name: str, place: str, value: Any, label: str = "") -> Iterator[Finding]:
+    def in_value(
+        self, name: str, place: str, value: Any, label: str = ""
+    ) -> Iterator[FoundCredential]:
         """Search *value*, which the program calls *label*, and everything that it contains."""
         pending = [(label, value)]
         while pending:
@@ -83,20 +85,20 @@ class CredentialSearch:
                 start = item[:MAX_BYTES_SEARCHED]
                 text = start if isinstance(start, str) else _decode(start)
                 if label and (kind := kind_of_named_value(label, text)):
-                    yield Finding(name, place, kind, text)
+                    yield FoundCredential(name, place, kind, text)
                 else:
                     for _, kind, secret in self._in_text(text, is_python=False):
-                        yield Finding(name, place, kind, secret)
+                        yield FoundCredential(name, place, kind, secret)
             elif is_copy_of_environment(item):
-                yield Finding(name, place, "a copy of the environment")
+                yield FoundCredential(name, place, "a copy of the environment")
             else:
                 with suppress(Exception):  # the user's classes may raise anything
                     pending += _parts_of(label, item)
 
-    def in_pickle(self, name: str, place: str, data: bytes) -> Iterator[Finding]:
+    def in_pickle(self, name: str, place: str, data: bytes) -> Iterator[FoundCredential]:
         """Search the text in *data*, such as the source of a notebook's cell."""
         for _, kind, secret in self._in_text(_decode(data[:MAX_BYTES_SEARCHED]), is_python=True):
-            yield Finding(name, place, kind, secret)
+            yield FoundCredential(name, place, kind, secret)
 
     def _in_text(self, text: str, is_python: bool) -> list[tuple[int, str, str]]:
         found = [
@@ -129,11 +131,11 @@ class CredentialGuard:
         """Ask again where jobs go: a server may have been started for the job directory."""
         self._is_active = None
 
-    def check(self, findings: Iterable[Finding]) -> None:
+    def check(self, findings: Iterable[FoundCredential]) -> None:
         """Raise ``ConfigurationError`` for *findings*; they are not iterated if nothing is sent."""
         if not self.is_active:
             return
-        refused: dict[str, Finding] = {}
+        refused: dict[str, FoundCredential] = {}
         for finding in findings:
             if os.path.normpath(finding.name) not in self._allowed:
                 refused.setdefault(finding.place, finding)

@@ -125,7 +125,7 @@ def _is_stdout_or_stderr(path: Path) -> bool:
     return False
 
 
-class _Entry(NamedTuple):
+class _DirectoryEntry(NamedTuple):
     """A file or directory.  macOS stores accents in another Unicode form than editors write."""
 
     name: str  # as the source spells it
@@ -144,16 +144,16 @@ class _FileFinder:
         self._working_directories = working_directories
         self._listing = cache(_listing)
 
-    def glob_inside(self, pattern: str, module: Path) -> Iterator[_Entry]:
+    def glob_inside(self, pattern: str, module: Path) -> Iterator[_DirectoryEntry]:
         """Yield the matches in the job directory, named relative to it."""
         if pattern.startswith("/"):
             return  # volunteers' computers do not have this path
         for path in self._resolve(pattern, module):
             if path != self._root and path.is_relative_to(self._root):
                 parts = path.relative_to(self._root).parts
-                yield from self._descend(_Entry("", self._root), parts)
+                yield from self._descend(_DirectoryEntry("", self._root), parts)
 
-    def glob_outside(self, pattern: str, module: Path) -> Iterator[_Entry]:
+    def glob_outside(self, pattern: str, module: Path) -> Iterator[_DirectoryEntry]:
         """Yield the user's files that *pattern* reaches by an absolute path or through ``..``."""
         if pattern.startswith(("/", "~/")):
             yield from self._glob_absolute(pattern)
@@ -161,7 +161,7 @@ class _FileFinder:
             for path in self._resolve(pattern, module):
                 is_outside = not path.is_relative_to(self._root)
                 if is_outside and path.is_file() and is_users_file(str(path)):
-                    yield _Entry(os.path.relpath(path, self._root), path)
+                    yield _DirectoryEntry(os.path.relpath(path, self._root), path)
 
     def _resolve(self, pattern: str, module: Path) -> list[Path]:
         if MODULE_DIRECTORY in pattern:
@@ -169,7 +169,7 @@ class _FileFinder:
             return [Path(os.path.normpath(module.parent / relative))]
         return [Path(os.path.normpath(start / pattern)) for start in self._working_directories]
 
-    def _glob_absolute(self, pattern: str) -> Iterator[_Entry]:
+    def _glob_absolute(self, pattern: str) -> Iterator[_DirectoryEntry]:
         if ANY_DEPTH in pattern:
             return  # too broad: most matches would not be this program's data
         parts = PurePosixPath(os.path.normpath(os.path.expanduser(pattern))).parts
@@ -177,21 +177,25 @@ class _FileFinder:
         directory, rest = Path(*known_parts), parts[len(known_parts) :]
         if any(map(has_wildcard, rest)) and _is_shared(directory):
             return  # likewise for a wildcard directly in / or /tmp
-        for name, path in self._descend(_Entry(str(directory), directory), rest):
+        for name, path in self._descend(_DirectoryEntry(str(directory), directory), rest):
             is_inside = path.is_relative_to(self._root)
             is_ours = is_inside and is_pyboinc_file(path.relative_to(self._root).as_posix())
             if is_users_file(str(path)) and not is_ours:
                 if pattern.startswith("~"):
                     name = "~" + name.removeprefix(os.path.expanduser("~"))
-                yield _Entry(name, path)
+                yield _DirectoryEntry(name, path)
 
-    def _descend(self, directory: _Entry, parts: Sequence[str]) -> Iterator[_Entry]:
+    def _descend(
+        self, directory: _DirectoryEntry, parts: Sequence[str]
+    ) -> Iterator[_DirectoryEntry]:
         """Yield the files below *directory* whose paths match the pattern *parts*."""
         part, rest = parts[0], parts[1:]
         if part == ANY_DEPTH:  # it may stand for no directory at all
             yield from self._descend(directory, rest or [UNKNOWN])
         for name, name_on_disk in self._matching_names(directory.path, part):
-            entry = _Entry(os.path.join(directory.name, name), directory.path / name_on_disk)
+            entry = _DirectoryEntry(
+                os.path.join(directory.name, name), directory.path / name_on_disk
+            )
             if part == ANY_DEPTH:
                 if entry.path.is_dir() and not entry.path.is_symlink():
                     yield from self._descend(entry, parts)

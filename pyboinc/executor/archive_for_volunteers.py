@@ -23,7 +23,7 @@ from zipfile import ZipFile
 
 from pyboinc import codec
 from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
-from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, Finding
+from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
 from pyboinc.app.job_files import check_size
 from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app.versions import slave_half
@@ -162,7 +162,7 @@ def pack_bundle(
     return _bundle(function, uncompressed_zip(members), shared_values, Remark(summary), *notes)
 
 
-def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[Finding]:
+def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[FoundCredential]:
     """Yield the credentials that the archive for *function* would contain."""
     data_files, _ = _read_data_files(function, needs)
     yield from _credentials_in_files(function.program.sources | data_files)
@@ -175,7 +175,7 @@ def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[
         yield from search.in_value("argv", "the program's command line", command_line)
 
 
-def _credentials_in_files(files: Mapping[str, bytes]) -> Iterator[Finding]:
+def _credentials_in_files(files: Mapping[str, bytes]) -> Iterator[FoundCredential]:
     search = CredentialSearch()
     for name in sorted(files):
         yield from search.in_file(name, files[name])

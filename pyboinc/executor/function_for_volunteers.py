@@ -21,7 +21,7 @@ from threading import Lock
 from types import FunctionType, ModuleType
 from typing import Any
 
-from pyboinc.app.credential_guard import CredentialSearch, Finding
+from pyboinc.app.credential_guard import CredentialSearch, FoundCredential
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
@@ -159,7 +159,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         self._result_classes: list[type] = []
         self.searches_arguments = False
         """Whether calls are searched for credentials, as they must be if they are sent."""
-        self.credentials_in_calls: dict[str, Finding] = {}
+        self.credentials_in_calls: dict[str, FoundCredential] = {}
         """By place.  They are found when a call is encoded: the program may change it later."""
         self._search = CredentialSearch()
         self._parameters = _positional_parameters(self._plain_function)
@@ -187,10 +187,10 @@ class FunctionForVolunteers(FunctionSnapshot):
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
 
-    def credentials_in_variables(self) -> Iterator[Finding]:
+    def credentials_in_variables(self) -> Iterator[FoundCredential]:
         """Yield the credentials in the pickles of the variables and definitions."""
         search = CredentialSearch()
-        found: list[Finding] = []
+        found: list[FoundCredential] = []
         variables = self.sent_variables() | self._variables_of_definitions
         for (module, name), value in variables.items():
             full_name = name if module == "__main__" else f"{module}.{name}"

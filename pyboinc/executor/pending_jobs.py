@@ -29,7 +29,7 @@ from pyboinc.executor.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.program_calls import Call, CallRecord
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
-from pyboinc.master.batch import Batch
+from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
 from pyboinc.printed import pluralize
@@ -51,7 +51,7 @@ class _PendingJob:
 class PendingJobs:
     """The jobs of *batch* whose results have not been delivered, by sequence."""
 
-    def __init__(self, batch: Batch, earlier: EarlierResults) -> None:
+    def __init__(self, batch: MasterBatch, earlier: EarlierResults) -> None:
         self.earlier = earlier
         self.reused_calls = 0
         self._batch = batch

@@ -11,11 +11,11 @@ from collections import Counter
 from collections.abc import Iterable
 
 from pyboinc.executor.file_journal import FileJournal
-from pyboinc.worker.directory_watcher import DirectoryWatcher, Event
+from pyboinc.worker.directory_watcher import DirectoryWatcher, InotifyEvent
 
-_WRITES = Event.CLOSE_WRITE | Event.CREATE
+_WRITES = InotifyEvent.CLOSE_WRITE | InotifyEvent.CREATE
 
-_EVENTS = Event.OPEN | _WRITES | Event.CLOSE_NOWRITE
+_EVENTS = InotifyEvent.OPEN | _WRITES | InotifyEvent.CLOSE_NOWRITE
 """Closes are included because inotify merges equal events that follow one another."""
 
 
@@ -46,11 +46,11 @@ class UnobservedFiles:
         opens: Counter[str] = Counter()
         written = set()
         for path, event in self._watcher.read_raw_events(of_directories=True):
-            if not event & Event.ISDIR:
-                opens[path] += event == Event.OPEN
+            if not event & InotifyEvent.ISDIR:
+                opens[path] += event == InotifyEvent.OPEN
                 if event & _WRITES:
                     written.add(path)
-            elif event & Event.CREATE:
+            elif event & InotifyEvent.CREATE:
                 for file in self._watcher.watch_tree(path, _EVENTS):
                     opens[file] += 1
                     written.add(file)

@@ -65,7 +65,7 @@ def pickle_with_variables(
 
     def dumps(item: Any) -> bytes:
         file = io.BytesIO()
-        _Pickler(file, dependencies.generators, job_directory).dump(item)
+        _VariablePickler(file, dependencies.generators, job_directory).dump(item)
         return file.getvalue()
 
     def can_pickle(item: Any) -> bool:
@@ -100,7 +100,7 @@ def names_in_pickle(data: bytes) -> set[str]:
     return {name.decode() for name in _SHORT_STRING_PATTERN.findall(data)}
 
 
-class _Pickler(pickle.Pickler):
+class _VariablePickler(pickle.Pickler):
     """A pickler that also handles modules, paths, locks, code, and unnamed functions and classes.
 
     A random generator is pickled as its name in *generators*, without its state, because each call

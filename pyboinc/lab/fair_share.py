@@ -25,7 +25,7 @@ _Usage = dict[str, float]
 """Core seconds, by name."""
 
 
-class Program(NamedTuple):
+class LabProgram(NamedTuple):
     """A program's unique name, and its owner."""
 
     name: str
@@ -39,12 +39,12 @@ class LabComputer:
     cores: int
     name: str = ""
     system: str = ""
-    works_for: Program | None = None
-    running: Collection[Program] = ()
+    works_for: LabProgram | None = None
+    running: Collection[LabProgram] = ()
     last_request: float = 0.0
 
     @property
-    def programs(self) -> Collection[Program]:
+    def programs(self) -> Collection[LabProgram]:
         """The programs whose jobs it is running or, if there are none, its assigned program."""
         return self.running or ([self.works_for] if self.works_for else [])
 
@@ -57,16 +57,16 @@ class FairShare:
         self._person_usage: _Usage = {}
         self._program_usage: _Usage = {}
         """Only of programs that have had a computer."""
-        self._previously_waiting: Sequence[Program] = ()
+        self._previously_waiting: Sequence[LabProgram] = ()
 
     def choose(
         self,
         identity: str,
         cores: int,
-        running: Collection[Program],
-        waiting: Sequence[Program],
+        running: Collection[LabProgram],
+        waiting: Sequence[LabProgram],
         now: float,
-    ) -> Program | None:
+    ) -> LabProgram | None:
         """Record a computer's request, and assign it a program; None if no program has work.
 
         *running* lists the programs it is running now, *waiting* the programs with unsent jobs.
@@ -82,13 +82,15 @@ class FairShare:
         computer.works_for = self._start_new(waiting) or self._least_served(computer, waiting)
         return computer.works_for
 
-    def choose_fallback(self, chosen: Program | None, waiting: Sequence[Program]) -> Program | None:
+    def choose_fallback(
+        self, chosen: LabProgram | None, waiting: Sequence[LabProgram]
+    ) -> LabProgram | None:
         """Return the program that a computer should ask if the *chosen* one has no job for it."""
         person_scores, _ = self._scores()
         others = [program for program in waiting if program != chosen]
         return min(others, key=lambda program: person_scores[program.person], default=None)
 
-    def _level_returners(self, waiting: Sequence[Program]) -> None:
+    def _level_returners(self, waiting: Sequence[LabProgram]) -> None:
         """Keep people and programs from building up credit while they have no work."""
         before, self._previously_waiting = self._previously_waiting, waiting
         people = {program.person for program in waiting}
@@ -96,7 +98,7 @@ class FairShare:
         programs = {program.name for program in waiting} & self._program_usage.keys()
         _level(self._program_usage, programs, {program.name for program in before})
 
-    def _start_new(self, waiting: Sequence[Program]) -> Program | None:
+    def _start_new(self, waiting: Sequence[LabProgram]) -> LabProgram | None:
         """Start the account of a program that has never had a computer, and return the program.
 
         Such a program comes first, so that its author soon sees whether it works.
@@ -108,7 +110,9 @@ class FairShare:
             usage[new.name] = min(others, default=0.0)
         return new
 
-    def _least_served(self, computer: LabComputer, waiting: Sequence[Program]) -> Program | None:
+    def _least_served(
+        self, computer: LabComputer, waiting: Sequence[LabProgram]
+    ) -> LabProgram | None:
         """Return the lowest-scoring program of the person with the lowest score."""
         if not waiting:
             return None
@@ -120,7 +124,7 @@ class FairShare:
         person = _lowest(people, person_scores, current.person if current else None, margin)
         names = [program.name for program in waiting if program.person == person]
         name = _lowest(names, program_scores, current.name if current else None, margin)
-        return Program(name, person)
+        return LabProgram(name, person)
 
     def _scores(self) -> tuple[_Usage, _Usage]:
         """Return the scores of the people, and those of the programs."""

@@ -23,7 +23,7 @@ from pyboinc.backends.pace import RateEstimator, time_left
 from pyboinc.backends.served.attaching import ProjectAccess
 from pyboinc.errors import BackendError
 from pyboinc.jobdir import JobDirectory, RunRecord
-from pyboinc.lab.fair_share import Program
+from pyboinc.lab.fair_share import LabProgram
 from pyboinc.lab.project_process import ProjectBackend
 
 _T = TypeVar("_T")
@@ -40,7 +40,7 @@ class LabBatch:
     def __init__(self, path: Path, make_backend: Callable[[JobDirectory, str], Backend]) -> None:
         self.token = path.name
         self.person = path.parent.name
-        self.program = Program(f"{self.person}/{self.token}", self.person)
+        self.program = LabProgram(f"{self.person}/{self.token}", self.person)
         self.directory = JobDirectory(path)
         self.backend: Backend | None = None
         """None unless the batch is open."""

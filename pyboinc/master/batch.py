@@ -2,7 +2,7 @@
 
 An *outcome* is a job's output or failure report.  Its file, an *arrival*, appears in new/ and moves
 to old/ once handled.  A *phase* is one call of ``pyboinc_master``.  The process may be killed at
-any moment, because :meth:`Batch.commit` always works in this order:
+any moment, because :meth:`MasterBatch.commit` always works in this order:
 
 * sync the spool, the log of the calls that the program and its handlers made;
 * sync the journal, which commits those calls and lists the handled outcomes;
@@ -68,7 +68,7 @@ class BatchOwner(Protocol):
         """Update the progress display."""
 
 
-class Batch:
+class MasterBatch:
     """The jobs in the job directory *path*; *arguments* are the settings that *caller* passed.
 
     Its *owner* runs each phase inside :meth:`next_phase`.  It calls :meth:`open` (in the first

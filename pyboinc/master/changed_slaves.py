@@ -43,7 +43,7 @@ from pyboinc.reuse.fingerprint import (
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
-from pyboinc.reuse.record import Change, ReadKind, find_changes
+from pyboinc.reuse.record import DependencyChange, ReadKind, find_changes
 from pyboinc.reuse.slave_versions import SlaveVersions
 
 ArchivesByPhase = dict[int, set[str]]
@@ -236,7 +236,7 @@ def find_slave_changes(
             continue
         name = versions.current_name(slave, by_phase[max(by_phase)])  # it may have been renamed
         if name is None:
-            changes.append(Change(slave, "is gone"))
+            changes.append(DependencyChange(slave, "is gone"))
             continue
         packed = pack(directory.path, name, record.include)
         if record.packages:
@@ -259,9 +259,9 @@ def _describe_upgrades(recorded: dict[str, str], installed: dict[str, str]) -> s
 
 def _compare_with_phases(
     versions: SlaveVersions, by_phase: ArchivesByPhase, current: str, renames: dict[str, str]
-) -> list[Change]:
+) -> list[DependencyChange]:
     """Return nothing if the *current* archive matches any phase; else how the last one differs."""
-    changes: list[Change] = []
+    changes: list[DependencyChange] = []
     for _, archives in sorted(by_phase.items()):
         changes = [change for old in archives for change in versions.changes(old, current, renames)]
         if not changes:

@@ -15,7 +15,7 @@ from pyboinc.backends import Failure, Job
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
-from pyboinc.master.batch import Batch
+from pyboinc.master.batch import MasterBatch
 from pyboinc.master.doubled_results import DoubledResultsCheck
 from pyboinc.printed import pluralize
 from pyboinc.reuse.handler_log import HandlerRecorder
@@ -27,7 +27,7 @@ Handler = Callable[..., object]
 class OutcomeHandling:
     """Calls the handlers of the current phase of *batch*."""
 
-    batch: Batch
+    batch: MasterBatch
     handle_result: Handler
     handle_error: Handler | None
     recorder: HandlerRecorder

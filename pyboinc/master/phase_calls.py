@@ -15,7 +15,7 @@ from contextlib import contextmanager
 
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.compact import CallJobMap
-from pyboinc.master.batch import Batch
+from pyboinc.master.batch import MasterBatch
 from pyboinc.master.program_variables import ProgramVariables
 from pyboinc.master.run_comparison import HANDLERS_CHANGED, Fingerprinter, RunComparison
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, Decision, decide
@@ -31,7 +31,10 @@ class PhaseCalls:
     """Fills *batch* with calls.  *record_calls* runs a ``make_calls`` and receives its calls."""
 
     def __init__(
-        self, batch: Batch, fingerprinter: Fingerprinter, record_calls: Callable[[MakeCalls], None]
+        self,
+        batch: MasterBatch,
+        fingerprinter: Fingerprinter,
+        record_calls: Callable[[MakeCalls], None],
     ) -> None:
         self._batch = batch
         self._directory = batch.directory

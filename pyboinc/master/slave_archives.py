@@ -13,7 +13,7 @@ from collections.abc import Iterable, Iterator
 from zipfile import ZipFile
 
 from pyboinc.app.bundle import Bundle, pack
-from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, Finding
+from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
 from pyboinc.app.output_rules import load_user_rules
 from pyboinc.app.user_classes import UserClasses
 from pyboinc.jobdir import JobDirectory
@@ -114,7 +114,7 @@ class SlaveArchives:
         self._directory.save(record)
 
 
-def _credentials_in(archive: Bundle) -> Iterator[Finding]:
+def _credentials_in(archive: Bundle) -> Iterator[FoundCredential]:
     search = CredentialSearch()
     with ZipFile(io.BytesIO(archive.data)) as files:
         for name in archive.members:

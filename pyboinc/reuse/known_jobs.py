@@ -128,7 +128,7 @@ def key_of_value(value: Any) -> bytes | None:
     """
     for is_fast in (True, False):
         file = HashingFile()
-        pickler = _Pickler(file, HIGHEST_PROTOCOL)
+        pickler = _InputPickler(file, HIGHEST_PROTOCOL)
         pickler.fast = is_fast  # fast mode has no memo, so object identity is ignored
         try:
             pickler.dump(value)
@@ -138,7 +138,7 @@ def key_of_value(value: Any) -> bytes | None:
     return None
 
 
-class _Pickler(Pickler):
+class _InputPickler(Pickler):
     fast: bool
 
     def persistent_id(self, value: Any) -> Any:

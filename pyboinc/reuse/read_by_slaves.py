@@ -20,7 +20,7 @@ from pyboinc.app.file_digests import file_fingerprint, load_digests
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.fingerprint import files_written_by_program
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import Change, ReadKind, States, find_changes
+from pyboinc.reuse.record import DependencyChange, ReadKind, States, find_changes
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
@@ -28,16 +28,16 @@ from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
 _MISSING = "is gone"  # stored in place of a hash
 
 
-class _Entry(NamedTuple):
+class _ReadEntry(NamedTuple):
     location: Path  # of the entry itself
     data_file: str
     hashes: list[str]
 
 
-def find_changed_reads(directory: JobDirectory) -> list[Change]:
+def find_changed_reads(directory: JobDirectory) -> list[DependencyChange]:
     """Return the changes that the user has made to files that slaves read."""
     return [
-        Change(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
+        DependencyChange(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
         for entry, new_hash, by_program in _find_changed_files(directory)
         if not by_program
     ]
@@ -60,7 +60,7 @@ def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
     disk.publish_all(contents)
 
 
-def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_Entry, str, bool]]:
+def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_ReadEntry, str, bool]]:
     """Yield each changed file's entry, its new hash, and whether the program changed it."""
     entries = {entry.location: entry for entry in _read_entries(directory.state / READ_BY_SLAVES)}
     if not entries:
@@ -90,7 +90,7 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_Entry, str, 
         yield entry, new_hash, by_program
 
 
-def _read_entries(directory: Path) -> Iterator[_Entry]:
+def _read_entries(directory: Path) -> Iterator[_ReadEntry]:
     for name in disk.listing_if_any(directory):
         if name.startswith("."):  # a temporary file
             continue
@@ -99,4 +99,4 @@ def _read_entries(directory: Path) -> Iterator[_Entry]:
         except FileNotFoundError:  # a running slave has just removed it
             continue
         if len(fields) >= 2:
-            yield _Entry(directory / name, data_file=fields[0], hashes=fields[1:])
+            yield _ReadEntry(directory / name, data_file=fields[0], hashes=fields[1:])

@@ -74,7 +74,7 @@ Record = Mapping[ReadKind, Mapping[str, State | tuple[State, ...]]]
 """The state of each name that was read, by kind.  Of a tuple of states, any one will do."""
 
 
-class Change(NamedTuple):
+class DependencyChange(NamedTuple):
     """A difference from an earlier run, such as "data.csv" "is new"."""
 
     subject: str
@@ -88,7 +88,9 @@ class Change(NamedTuple):
         return self.subject in files and self.verb != "is gone"
 
 
-def find_changes(record: Record, state_now: Callable[[ReadKind, str], State]) -> Iterator[Change]:
+def find_changes(
+    record: Record, state_now: Callable[[ReadKind, str], State]
+) -> Iterator[DependencyChange]:
     """Yield a change for each entry of *record* that has another state now."""
     for kind, states in record.items():
         for name, old in sorted(states.items()):
@@ -97,15 +99,15 @@ def find_changes(record: Record, state_now: Callable[[ReadKind, str], State]) ->
                 continue
             if kind is ReadKind.PACKAGE_VERSION:
                 if new is not None:  # if it is still needed, its import fails
-                    yield Change(f"the package {name}", f"changed from {old} to {new}")
+                    yield DependencyChange(f"the package {name}", f"changed from {old} to {new}")
             elif kind is ReadKind.ENVIRONMENT and name == ALL_VARIABLES:
-                yield Change("environment variables", "were added or removed")
+                yield DependencyChange("environment variables", "were added or removed")
             elif kind is ReadKind.ENVIRONMENT:
-                yield Change(f"the environment variable {name}")
+                yield DependencyChange(f"the environment variable {name}")
             elif new is None:
-                yield Change(name, "is gone")
+                yield DependencyChange(name, "is gone")
             else:
-                yield Change(name, "is new" if old is None else "changed")
+                yield DependencyChange(name, "is new" if old is None else "changed")
 
 
 class States:

@@ -20,7 +20,7 @@ from pyboinc.app.path_expressions import paths_looked_for
 from pyboinc.app.path_patterns import may_refer_to
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
-from pyboinc.reuse.record import Change
+from pyboinc.reuse.record import DependencyChange
 from pyboinc.slave.files import OUTSIDE_DIRECTORY
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
@@ -76,31 +76,31 @@ class SlaveVersions:
                 return path.relative_to(root).as_posix()
         return None
 
-    def changes(self, old: str, new: str, renames: Mapping[str, str]) -> list[Change]:
+    def changes(self, old: str, new: str, renames: Mapping[str, str]) -> list[DependencyChange]:
         """Return the changes that make the results of the version *old* invalid for *new*."""
         old = self._record.archive_to_run(old)
         if old == new:
             return []
         old_members, new_members = self._members_of(old), self._members_of(new)
         if old_members is None or new_members is None:
-            return [Change("the slave's earlier archive", "is gone")]
+            return [DependencyChange("the slave's earlier archive", "is gone")]
         if self._are_accepted(old_members, new_members):
             return []
         changes = [
-            Change(_display_name(name), "changed" if name in new_members else "is gone")
+            DependencyChange(_display_name(name), "changed" if name in new_members else "is gone")
             for name, hashes in sorted(old_members.items())
             if hashes.isdisjoint(new_members.get(renames.get(name, name), ()))
         ]
         return changes or self._newly_found_files(old, new)
 
     @cache  # noqa: B019  # versions are few, and a run has few instances
-    def _newly_found_files(self, old: str, new: str) -> list[Change]:
+    def _newly_found_files(self, old: str, new: str) -> list[DependencyChange]:
         """Return the data files of the version *new* that *old* may have looked for in vain."""
         added = set(self._members_of(new) or ()).difference(self._members_of(old) or ())
         data_files = [name for name in sorted(added) if not name.endswith(".py")]
         looked_for = _optional_paths_in(self._directory.archives.read(old)) if data_files else ()
         return [
-            Change(_display_name(name), "is new")
+            DependencyChange(_display_name(name), "is new")
             for name in data_files
             if any(may_refer_to(text, name) for text in looked_for)
         ]

@@ -18,7 +18,7 @@ from importlib.machinery import ModuleSpec
 
 from pyboinc import slave
 from pyboinc.in_slave import IN_SLOT
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
 
 __path__: list[str] = []  # makes this module a package, so that Python looks for submodules
 
@@ -33,7 +33,7 @@ class _Finder:
         if package != __name__:
             return None
         directory, _, slave_name = os.fsdecode(bytes.fromhex(encoded_path)).rpartition("//")
-        program = Program(directory, slave_name)
+        program = SlaveProgram(directory, slave_name)
         sys.meta_path.insert(0, program)
         slot, task = os.environ[IN_SLOT], None
         if os.path.exists(slot + "/init_data.xml"):

@@ -1,7 +1,7 @@
 """Compiles and runs a *slave*, the user's program that computes one job.
 
 The slave and its local modules arrive in a zip, the *archive*, which is unpacked into a directory
-so that ``__file__``, tracebacks and data files work as on the author's computer.  `Program` runs
+so that ``__file__``, tracebacks and data files work as on the author's computer.  This module runs
 the slave from there.  A process that runs the same program in many forks compiles it only once.
 """
 
@@ -72,7 +72,7 @@ class _MainSpec(ModuleSpec):
     parent: str | None = None
 
 
-class Program:
+class SlaveProgram:
     """A slave and its local modules, unpacked in *directory*.
 
     *slave* is the program's path relative to *directory*.  Call `prepare` (optional, before forks),
@@ -250,7 +250,7 @@ def _data_files(directory: str, slave_path: str, specs: dict[str, ModuleSpec]) -
     return sorted(os.path.relpath(path, directory) for path in paths if is_data(path))
 
 
-def place_data(program: Program, directory: str) -> None:
+def place_data(program: SlaveProgram, directory: str) -> None:
     """Put the data files of *program* into *directory*, the working directory of a slave.
 
     For the slave ``a/b/s.py``, the file ``a/b/x`` is also placed as ``b/x`` and ``x``.  Existing

@@ -24,7 +24,7 @@ from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import stdout
 from pyboinc.slave.files import unpack
-from pyboinc.slave.program import Program, place_data
+from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
 
 TYPE_CHECKING = False
@@ -36,7 +36,7 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 PROGRAM_DIRECTORY = "program"  # in a slot; the archive is unpacked there
 
 
-def run(program: Program) -> int:
+def run(program: SlaveProgram) -> int:
     """Run the installed *program* in its slot; return its exit status (0..255).
 
     0 means that it returned an output without error.  Any BOINC client has then been notified.
@@ -145,7 +145,7 @@ def main(arguments: Sequence[str]) -> int:
 def run_unpacked(slot: str, name: str, task: Task | None, max_output: int | None = None) -> int:
     """Run the slave *name* of the archive that was unpacked in *slot*; return the exit status."""
     os.environ[IN_SLOT] = slot
-    program = Program(os.path.join(slot, PROGRAM_DIRECTORY), name)
+    program = SlaveProgram(os.path.join(slot, PROGRAM_DIRECTORY), name)
     program.install()
     instance = slave.create_instance(slot, program.classes, task)
     if max_output is not None:

@@ -15,7 +15,7 @@ from hashlib import sha256
 
 from pyboinc.worker.framing import Receiver
 from pyboinc.worker.processes import close_all
-from pyboinc.worker.server_pipes import Server, open_pipes
+from pyboinc.worker.server_pipes import ServerHandle, open_pipes
 
 
 def copy_address(program_pid: int, archive_directory: str) -> str:
@@ -29,7 +29,7 @@ def is_same_user(connection: socket.socket) -> bool:
     return user == os.getuid()
 
 
-def request_job_server(archive_directory: str, parent_socket: int) -> Server:
+def request_job_server(archive_directory: str, parent_socket: int) -> ServerHandle:
     """Return a job server for an archive; raise ``OSError`` if the program has exited.
 
     *parent_socket* is the descriptor that connects this keeper to its parent.
@@ -48,7 +48,7 @@ def request_job_server(archive_directory: str, parent_socket: int) -> Server:
         receiver = Receiver()
         while data := connection.recv(1000):
             for pid, shared_memory in receiver.unpack(data):
-                return Server(pid, keeper_ends, shared_memory, lifeline)
+                return ServerHandle(pid, keeper_ends, shared_memory, lifeline)
     raise ConnectionResetError("the job server ended before it answered")
 
 

@@ -20,7 +20,7 @@ from pathlib import Path
 from pyboinc.users_files import is_users_file
 
 
-class Event(IntEnum):
+class InotifyEvent(IntEnum):
     """The constants ``IN_*`` of Linux's inotify.h."""
 
     ACCESS = 0x1
@@ -38,7 +38,7 @@ class Event(IntEnum):
 
 
 _EVENT_HEADER = struct.Struct("iIII")
-_WRITES = Event.MODIFY | Event.MOVED_TO | Event.CREATE
+_WRITES = InotifyEvent.MODIFY | InotifyEvent.MOVED_TO | InotifyEvent.CREATE
 
 _MAX_DIRECTORIES = 1000
 """The limit on watched directories; each one adds a few microseconds to every job."""
@@ -73,14 +73,16 @@ class DirectoryWatcher:
         self.has_missed_events = False
         """Whether inotify has run out of instances, watches or room in its queue."""
 
-    def start(self, watch_writes: bool = False, events: int = Event.OPEN) -> None:
+    def start(self, watch_writes: bool = False, events: int = InotifyEvent.OPEN) -> None:
         self.has_missed_events = self._descriptor < 0
         for directory in self._directories:
             self.watch(directory, watch_writes, events)
 
-    def watch(self, directory: str, watch_writes: bool = False, events: int = Event.OPEN) -> None:
+    def watch(
+        self, directory: str, watch_writes: bool = False, events: int = InotifyEvent.OPEN
+    ) -> None:
         """Watch one more *directory*, but not its subdirectories."""
-        mask = Event.MASK_ADD | events | (_WRITES if watch_writes else 0)
+        mask = InotifyEvent.MASK_ADD | events | (_WRITES if watch_writes else 0)
         watch = self._libc.inotify_add_watch(self._descriptor, os.fsencode(directory), mask)
         if watch >= 0:
             self._watches[watch] = directory
@@ -111,7 +113,7 @@ class DirectoryWatcher:
         return ((path, bool(event & _WRITES)) for path, event in self.read_raw_events())
 
     def read_raw_events(self, of_directories: bool = False) -> Iterator[tuple[str, int]]:
-        """Yield the path and the :class:`Event` of each use of a file."""
+        """Yield the path and the :class:`InotifyEvent` of each use of a file."""
         # The program may have closed the descriptor and reused its number for another file.
         while self._identity and _identity(self._descriptor) == self._identity:
             try:
@@ -122,8 +124,12 @@ class DirectoryWatcher:
                 watch, mask, _, length = _EVENT_HEADER.unpack_from(data)
                 end = _EVENT_HEADER.size + length
                 name, data = data[_EVENT_HEADER.size : end].rstrip(b"\0"), data[end:]
-                self.has_missed_events |= mask == Event.Q_OVERFLOW
-                if name and (of_directories or not mask & Event.ISDIR) and watch in self._watches:
+                self.has_missed_events |= mask == InotifyEvent.Q_OVERFLOW
+                if (
+                    name
+                    and (of_directories or not mask & InotifyEvent.ISDIR)
+                    and watch in self._watches
+                ):
                     yield os.path.join(self._watches[watch], os.fsdecode(name)), mask
 
     def stop(self) -> None:

@@ -21,7 +21,7 @@ from types import ModuleType
 from pyboinc import slave
 from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.emulated_instance import SEED_RECORDS, EmulatedInstance
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
 from pyboinc.slave.runner import run as run_program
 from pyboinc.slave.stdout import send_to_stderr
 from pyboinc.worker import processes, restarts, slave_faults
@@ -94,8 +94,8 @@ class _ForkingStarter:
 
     def __init__(self, preloaded: set[str]) -> None:
         self._preloaded = preloaded
-        self._programs: dict[tuple[str, str], Program] = {}
-        self._active: Program | None = None
+        self._programs: dict[tuple[str, str], SlaveProgram] = {}
+        self._active: SlaveProgram | None = None
         self._hidden_modules: dict[str, ModuleType] = {}  # preloaded, but named like the program's
         processes.make_lifeline()
         send_to_stderr()
@@ -109,7 +109,7 @@ class _ForkingStarter:
         processes.kill_on_pipe_close(LIFELINE, pid, whole_group=True)
         return pid
 
-    def _activate(self, request: RunRequest) -> Program:
+    def _activate(self, request: RunRequest) -> SlaveProgram:
         """Make the modules of the requested program importable, in place of the last program's."""
         key = request.program_directory, request.slave
         program = self._programs.get(key)
@@ -121,7 +121,7 @@ class _ForkingStarter:
         if _is_emulator_slot(request.slot):
             import pyboinc.slave.seeds  # noqa: F401  # once here, not in every slave
         if program is None:
-            program = self._programs[key] = Program(*key)
+            program = self._programs[key] = SlaveProgram(*key)
             program.prepare()  # compiles it
         clashes = [name for name in self._preloaded if name.partition(".")[0] in program.specs]
         self._hidden_modules = {
@@ -135,7 +135,7 @@ class _ForkingStarter:
         return program
 
 
-def _run_forked_slave(program: Program, request: RunRequest) -> int:
+def _run_forked_slave(program: SlaveProgram, request: RunRequest) -> int:
     os.setpgid(0, 0)
     os.closerange(3, LIFELINE)  # the server's descriptors
     if "numpy.random" in sys.modules:  # unlike `random`, it does not reseed itself after a fork
@@ -145,7 +145,7 @@ def _run_forked_slave(program: Program, request: RunRequest) -> int:
     return _run_and_record(program, request.fault, request.salt, request.restart_point)
 
 
-def _run_and_record(program: Program, fault: str | None, salt: int, restart_point: int) -> int:
+def _run_and_record(program: SlaveProgram, fault: str | None, salt: int, restart_point: int) -> int:
     instance = slave.current()
     restarts.kill_at(restart_point, instance.slot)
     is_pool_call = program.slave.endswith(".call.py")  # an Executor records its own reads
@@ -186,7 +186,7 @@ def run_spawned_slave(arguments: list[str]) -> int:
     processes.die_with(int(server), signal.SIGKILL)
     if not processes.LINUX:
         processes.watch_parent(int(server))
-    program = Program(directory, name)
+    program = SlaveProgram(directory, name)
     program.install()
     slave.set_current(EmulatedInstance(slot, program.classes, int(max_output)))
     send_to_stderr()

@@ -24,7 +24,7 @@ from pyboinc.slave import FILES_DIRECTORY
 from pyboinc.slave.emulated_instance import VARIABLE_RECORDS
 from pyboinc.slave.files import unpack
 from pyboinc.slave.module_variables import variables_record
-from pyboinc.slave.program import Program, names_in, place_data
+from pyboinc.slave.program import SlaveProgram, names_in, place_data
 from pyboinc.worker import processes
 
 _MAX_SECONDS = 10.0  # the imports delay the first job
@@ -59,7 +59,7 @@ def main(archive: str, script: str, *modules: str) -> None:
     processes.die_with(os.getppid(), signal.SIGKILL)
     directory = os.getcwd()
     unpack(archive, f"{directory}/program")
-    program = Program(f"{directory}/program", script)
+    program = SlaveProgram(f"{directory}/program", script)
     program.install()
     os.mkdir(FILES_DIRECTORY)
     os.chdir(FILES_DIRECTORY)

@@ -12,7 +12,7 @@ import signal
 import sys
 
 from pyboinc.worker import forkserver, processes
-from pyboinc.worker.server_pipes import PipeEnds, Server, open_pipes
+from pyboinc.worker.server_pipes import PipeEnds, ServerHandle, open_pipes
 
 MAX_SERVERS = 3
 """Each holds the preloaded modules in memory.  Retries come in waves, so few are needed at once."""
@@ -20,7 +20,7 @@ MAX_SERVERS = 3
 _SERVER_ENDS = PipeEnds(orders=3, pids=4, statuses=5, stderr=2)
 
 
-class ReseededServers(dict[int, Server]):
+class ReseededServers(dict[int, ServerHandle]):
     """The running servers by hash seed; *arguments* are the keeper's ``ISOLATION PRELOAD``."""
 
     def __init__(self, arguments: list[str]) -> None:
@@ -42,7 +42,7 @@ class ReseededServers(dict[int, Server]):
         environment = {**os.environ, "PYTHONHASHSEED": str(hash_seed)}
         pid = os.posix_spawn(sys.executable, command, environment, file_actions=moves)
         processes.close_all(*server_ends, *sources)
-        self[hash_seed] = Server(pid, keeper_ends)
+        self[hash_seed] = ServerHandle(pid, keeper_ends)
 
 
 def main(arguments: list[str]) -> int:

@@ -23,7 +23,7 @@ PipeEnds = namedtuple("PipeEnds", ["orders", "pids", "statuses", "stderr"])
 """One side's descriptors of the four pipes."""
 
 
-class Server:
+class ServerHandle:
     """A keeper's handle on the server process *pid*.
 
     Each slave shares *shared_memory* bytes with the server, which do not count towards its limit.

@@ -22,7 +22,7 @@ from pyboinc.backends.boinc import app_versions, backup_rows, batch_table, proje
 from pyboinc.backends.boinc.archives import Archives
 from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
-from pyboinc.backends.boinc.batch_rows import Batch, BatchState, OutcomeCounts
+from pyboinc.backends.boinc.batch_rows import BatchRows, BatchState, OutcomeCounts
 from pyboinc.backends.boinc.create_work import wait_for_create_work
 from pyboinc.backends.boinc.daemon_config import DaemonKind, find_daemons
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
@@ -44,7 +44,7 @@ _POLL_SECONDS = 0.05
 class _Session(NamedTuple):
     """A batch and the helpers that work on it, from their first use until the backend is closed."""
 
-    batch: Batch
+    batch: BatchRows
     archives: Archives
     job_maker: JobMaker
     delivery: Delivery
@@ -90,7 +90,7 @@ class BoincBackend(Backend):
     def _session(self) -> _Session:
         if self._cached_session is None:
             directory, project, key = self._directory, self._project, self._settings.signing_key
-            batch = Batch(self._database, self._batch_id)
+            batch = BatchRows(self._database, self._batch_id)
             archives = Archives(directory, project, batch.id, key, self._archive_replacements)
             job_maker = JobMaker(directory, project, batch, archives)
             delivery = Delivery(directory, project, batch, self._errors)
@@ -117,7 +117,7 @@ class BoincBackend(Backend):
                 self._begun_batch_id, self._cached_session = batch_id, None
             self._register(imports=[])
             max_backups = min(self._settings.max_backups, backup_rows.MAX_STORED_BACKUPS)
-            Batch(self._database, batch_id).update(project_state=max_backups)
+            BatchRows(self._database, batch_id).update(project_state=max_backups)
             wait_for_create_work(self._directory.state)
             self._is_master = True
         return str(self._batch_id)

@@ -129,7 +129,7 @@ def split_into_pages(values: Sequence[_Value]) -> Iterator[Sequence[_Value]]:
         yield values[start : start + PAGE_SIZE]
 
 
-class Batch:
+class BatchRows:
     """The row of the table ``batch`` that has this *id*, and the workunits that belong to it."""
 
     def __init__(self, database: Database, batch_id: int) -> None:

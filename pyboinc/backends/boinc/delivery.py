@@ -17,7 +17,7 @@ from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import results
 from pyboinc.backends.boinc.batch_files import BatchFiles
-from pyboinc.backends.boinc.batch_rows import Batch, Workunit, WorkunitName, parse_workunit_name
+from pyboinc.backends.boinc.batch_rows import BatchRows, Workunit, WorkunitName, parse_workunit_name
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.errors import RejectedResult
@@ -38,7 +38,7 @@ class Delivery:
     """Delivers one batch's outcomes to *directory*, and adds errors to the display's *errors*."""
 
     def __init__(
-        self, directory: JobDirectory, project: Project, batch: Batch, errors: FirstErrors
+        self, directory: JobDirectory, project: Project, batch: BatchRows, errors: FirstErrors
     ) -> None:
         self._directory = directory
         self._project = project

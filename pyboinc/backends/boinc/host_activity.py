@@ -33,7 +33,7 @@ FLOPS_SQL = "least(greatest(h.p_fpops, 1e8), 1e11)"
 """The speed of a core of host ``h``."""
 
 
-class Task(NamedTuple):
+class TaskRow(NamedTuple):
     """A result in progress."""
 
     id: int
@@ -42,7 +42,7 @@ class Task(NamedTuple):
 
 
 @dataclass
-class Host:
+class HostRow:
     """A host, and the *tasks* of all apps that it holds, oldest first."""
 
     id: int
@@ -51,7 +51,7 @@ class Host:
     flops: float
     #: when it missed a request or was suspended; infinity if it is computing
     silent_since: float
-    tasks: list[Task] = field(default_factory=list)
+    tasks: list[TaskRow] = field(default_factory=list)
 
 
 class _Sample(NamedTuple):
@@ -60,7 +60,7 @@ class _Sample(NamedTuple):
     suspended_since: float = inf
 
 
-class HostActivity:
+class HostTracker:
     """Follows the hosts of a project from one :meth:`read` to the next."""
 
     def __init__(self, database: Database) -> None:
@@ -69,13 +69,13 @@ class HostActivity:
         self._front_since: dict[int, float] = {}  # by result: since when it has had a core
         self._queued: set[int] = set()
 
-    def read(self, request_interval: float, now: float) -> dict[int, Host]:
+    def read(self, request_interval: float, now: float) -> dict[int, HostRow]:
         """Return the hosts that hold tasks or have asked recently, by ID."""
         in_progress = f"from result where server_state={ServerState.IN_PROGRESS:d}"
-        tasks: dict[int, list[Task]] = defaultdict(list)
+        tasks: dict[int, list[TaskRow]] = defaultdict(list)
         query = f"select hostid, id, batch, sent_time {in_progress} order by sent_time, id"
         for host_id, *columns in self._database.execute(query):
-            tasks[host_id].append(Task(*columns))
+            tasks[host_id].append(TaskRow(*columns))
         patience = request_interval + _LATE_REQUEST_SECONDS
         query = f"""
             select id, userid, least(greatest(p_ncpus, 1), {_MAX_CORES}), {FLOPS_SQL},
@@ -90,12 +90,12 @@ class HostActivity:
             is_off = now > sample.request_time + patience
             off_since = sample.request_time + request_interval if is_off else inf
             silent_since = min(off_since, samples[host_id].suspended_since)
-            hosts[host_id] = Host(host_id, user_id, cores, flops, silent_since, tasks[host_id])
+            hosts[host_id] = HostRow(host_id, user_id, cores, flops, silent_since, tasks[host_id])
         self._samples = samples
         self._note_starts(hosts, now)
         return hosts
 
-    def _note_starts(self, hosts: Mapping[int, Host], now: float) -> None:
+    def _note_starts(self, hosts: Mapping[int, HostRow], now: float) -> None:
         """Note which tasks have a core, assuming that a client runs them in order."""
         self._front_since = {
             task.id: now
@@ -106,7 +106,7 @@ class HostActivity:
         }
         self._queued = {task.id for host in hosts.values() for task in host.tasks[host.cores :]}
 
-    def start_times(self, host: Host, job_seconds: Mapping[int, float]) -> dict[int, float]:
+    def start_times(self, host: HostRow, job_seconds: Mapping[int, float]) -> dict[int, float]:
         """Return when each task started or is expected to; *job_seconds* is by result, too."""
         starts: dict[int, float] = {}
         for position, task in enumerate(host.tasks):

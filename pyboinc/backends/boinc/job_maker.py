@@ -26,7 +26,7 @@ from pyboinc.backends.boinc.batch_files import BatchFiles
 from pyboinc.backends.boinc.batch_rows import (
     PAGE_SIZE,
     UNFINISHED_SQL,
-    Batch,
+    BatchRows,
     Workunit,
     WorkunitName,
     parse_workunit_name,
@@ -77,7 +77,7 @@ class JobMaker:
     """Creates the workunits of one batch."""
 
     def __init__(
-        self, directory: JobDirectory, project: Project, batch: Batch, archives: Archives
+        self, directory: JobDirectory, project: Project, batch: BatchRows, archives: Archives
     ) -> None:
         self._directory = directory
         self._project = project

@@ -26,7 +26,7 @@ from typing import cast
 from pyboinc.backends.boinc import backup_rows, batch_table
 from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, fail_results_without_output
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
-from pyboinc.backends.boinc.host_activity import FLOPS_SQL, Host, HostActivity
+from pyboinc.backends.boinc.host_activity import FLOPS_SQL, HostRow, HostTracker
 from pyboinc.backends.boinc.job_limit import write_job_limit
 from pyboinc.backends.boinc.project import (
     ONE_RESULT_PER_USER,
@@ -88,7 +88,7 @@ class _Job:
         is_new = any(row.validate_state == ValidateState.INIT for row in successes)
         return is_new and len(successes) >= self.workunit.min_quorum
 
-    def unsuitable(self, hosts: Collection[Host], config: Element) -> set[int]:
+    def unsuitable(self, hosts: Collection[HostRow], config: Element) -> set[int]:
         """Return the IDs of the hosts that have had it, or to which BOINC would not send it."""
         if is_enabled(config, ONE_RESULT_PER_USER):
             return {host.id for host in hosts if host.user_id in self.user_ids}
@@ -102,7 +102,7 @@ class PolicyDaemon:
         self._project = project
         self._database = database
         self._app_id = batch_table.find_app_id(database, project.app)
-        self._activity = HostActivity(database)
+        self._activity = HostTracker(database)
         self._sizes: dict[int, float] = {}  # by batch, during one review
 
     def review(self, now: float) -> None:
@@ -179,7 +179,7 @@ class PolicyDaemon:
 
     # The limit.
 
-    def _jobs_per_core(self, computing: Sequence[Host]) -> int:
+    def _jobs_per_core(self, computing: Sequence[HostRow]) -> int:
         """Return the limit, which BOINC applies to all hosts and all batches alike."""
         query = f"""
             select batch, count(*) from result
@@ -195,7 +195,7 @@ class PolicyDaemon:
     # Backups.
 
     def _are_jobs_waiting(
-        self, jobs: Mapping[int, _Job], computing: Sequence[Host], config: Element
+        self, jobs: Mapping[int, _Job], computing: Sequence[HostRow], config: Element
     ) -> bool:
         """Return whether a job of any app waits for a host; backups don't count as jobs.
 
@@ -223,7 +223,7 @@ class PolicyDaemon:
     def _plan_backups(
         self,
         jobs: Mapping[int, _Job],
-        hosts: Mapping[int, Host],
+        hosts: Mapping[int, HostRow],
         config: Element,
         lookahead: float,
         now: float,
@@ -253,7 +253,7 @@ class PolicyDaemon:
                 promised[host_id] += 1
                 yield jobs[key]
 
-    def _describe_tasks(self, hosts: Mapping[int, Host]) -> dict[int, Running]:
+    def _describe_tasks(self, hosts: Mapping[int, HostRow]) -> dict[int, Running]:
         running = {}
         for host in hosts.values():
             seconds = {task.id: self._size(task.batch) / host.flops for task in host.tasks}
@@ -261,7 +261,7 @@ class PolicyDaemon:
                 running[key] = Running(seconds[key], start, host.silent_since)
         return running
 
-    def _load(self, host: Host, batch: int, promised: int, lookahead: float) -> HostLoad:
+    def _load(self, host: HostRow, batch: int, promised: int, lookahead: float) -> HostLoad:
         """Describe *host* as it will be in *lookahead* seconds, if it gets no further job.
 
         A client that is refused work waits for its next regular request.  So a backup must be

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.backends.boinc import scripts
-from pyboinc.backends.boinc.batch_rows import Batch
+from pyboinc.backends.boinc.batch_rows import BatchRows
 from pyboinc.backends.boinc.permissions import User, find_user
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,
@@ -37,7 +37,9 @@ class Problem(NamedTuple):
     is_fatal: bool
 
 
-def check_batch_quorum(project: Project, quorum: int, job_directory: Path, batch: Batch) -> None:
+def check_batch_quorum(
+    project: Project, quorum: int, job_directory: Path, batch: BatchRows
+) -> None:
     """Raise if the project would not compare the outputs of *batch*; warn if it is under way."""
 
     def report(problem: Problem) -> None:

@@ -16,7 +16,7 @@ from typing import NamedTuple
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.attempts import CLIENT_ERROR, mark_uncompared_as_success
 from pyboinc.backends.boinc.backup_rows import IS_WITHDRAWN_SQL
-from pyboinc.backends.boinc.batch_rows import Batch, Workunit, parse_workunit_name
+from pyboinc.backends.boinc.batch_rows import BatchRows, Workunit, parse_workunit_name
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.client_stderr import LIMITS_BY_EXIT_STATUS, TaskReport, read_task_report
 from pyboinc.config.limits import Limits, deadline_message, limit_message
@@ -71,7 +71,7 @@ def read_sent_results(database: Database, workunit_ids: Sequence[int]) -> list[R
     return _read_results(database, "r.workunitid", workunit_ids)
 
 
-def read_latest_errors(batch: Batch, limit: int) -> list[ResultRow]:
+def read_latest_errors(batch: BatchRows, limit: int) -> list[ResultRow]:
     """Return up to *limit* of the newest results that failed on the host or uploaded nothing."""
     query = f"""
         select r.id from result r join workunit w on w.id=r.workunitid
@@ -89,7 +89,7 @@ def _read_results(database: Database, column: str, ids: Sequence[int]) -> list[R
     return [ResultRow(*row) for row in rows]
 
 
-def find_retried_jobs(batch: Batch) -> list[int]:
+def find_retried_jobs(batch: BatchRows) -> list[int]:
     """Return the sequences of jobs that have not failed, despite a bad or inconclusive result."""
     query = f"""
         select distinct w.name from workunit w join result r on r.workunitid=w.id
@@ -111,7 +111,7 @@ def read_output_file_name(database: Database, workunit_id: int) -> str | None:
     return match[1] if match else None
 
 
-def read_last_trickle(batch: Batch) -> tuple[str, float, str] | None:
+def read_last_trickle(batch: BatchRows) -> tuple[str, float, str] | None:
     """Return the latest message from a running job as (result name, time, text), or None."""
     query = f"""
         select xml from msg_from_host

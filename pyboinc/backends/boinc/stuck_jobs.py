@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 
-from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, Batch, split_into_pages
+from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, BatchRows, split_into_pages
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import (
     ONE_RESULT_PER_HOST,
@@ -33,7 +33,7 @@ _MAX_RANDOM = 2**31 - 1
 """The highest value of the column ``result.random``, by which the feeder sorts results."""
 
 
-def handle_stuck_jobs(project: Project, batch: Batch) -> None:
+def handle_stuck_jobs(project: Project, batch: BatchRows) -> None:
     """Cancel the jobs of *batch* that have been stuck too long, and keep the feeder flowing."""
     try:
         config = project.read_config()
@@ -63,7 +63,7 @@ def _is_stuck_sql(result_excludes_host: str) -> str:
     return f"exists ({sent_results}) and exists ({hosts}) and not exists ({eligible_hosts})"
 
 
-def _cancel_stuck_jobs(batch: Batch, is_stuck: str) -> None:
+def _cancel_stuck_jobs(batch: BatchRows, is_stuck: str) -> None:
     query = f"""
         select id from workunit where batch=%s and {UNFINISHED_SQL}
         and not exists (select * from result where workunitid=workunit.id

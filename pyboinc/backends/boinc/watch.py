@@ -15,7 +15,7 @@ import time
 
 from pyboinc.backends import Counts
 from pyboinc.backends.boinc.batch_rows import (
-    Batch,
+    BatchRows,
     BatchState,
     InstanceCounts,
     OutcomeCounts,
@@ -33,7 +33,7 @@ MAX_PAUSE_SECONDS = 30.0
 class BatchWatcher:
     """Counts the jobs of one batch, and has *delivery* pass on their outcomes."""
 
-    def __init__(self, project: Project, batch: Batch, delivery: Delivery) -> None:
+    def __init__(self, project: Project, batch: BatchRows, delivery: Delivery) -> None:
         self._project = project
         self._batch = batch
         self._delivery = delivery

@@ -17,7 +17,7 @@ from pyboinc.project import Result, ServerState
 _READ_AHEAD = 64
 
 
-class _Entry(NamedTuple):
+class _QueueEntry(NamedTuple):
     """A position in the queue; the smallest entry is sent first."""
 
     negated_priority: int
@@ -44,10 +44,10 @@ class UnsentQueue:
             (int(ServerState.UNSENT), batch),
         )
         self._entries = sorted(  # a sorted list is a heap
-            _Entry(-priority, job_count if is_retry else sequence, job_id, instance)
+            _QueueEntry(-priority, job_count if is_retry else sequence, job_id, instance)
             for priority, is_retry, sequence, job_id, instance in rows
         )
-        self._client_entries: list[_Entry] = []  # those that no emulated host may take
+        self._client_entries: list[_QueueEntry] = []  # those that no emulated host may take
 
     def __len__(self) -> int:
         """Return the number of entries, of which some may be outdated."""
@@ -64,7 +64,7 @@ class UnsentQueue:
         job_id, instance = job.workunit.id, result.instance
         jobs_ahead = self._jobs_ahead_of_retry.get((job_id, instance), job.details.sequence)
         entries = self._client_entries if for_clients_only else self._entries
-        heapq.heappush(entries, _Entry(-job.workunit.priority, jobs_ahead, job_id, instance))
+        heapq.heappush(entries, _QueueEntry(-job.workunit.priority, jobs_ahead, job_id, instance))
 
     def take(self, for_client: bool = True) -> JobResult | None:
         """Remove and return the next instance, skipping outdated entries; None if there is none."""

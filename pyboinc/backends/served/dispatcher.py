@@ -22,7 +22,7 @@ from pyboinc.backends.served.activity import (
 from pyboinc.backends.served.scheduler_reply import AppVersion
 from pyboinc.backends.served.scheduler_request import Request
 from pyboinc.backends.served.served_project import ServedProject, estimated_seconds
-from pyboinc.backends.served.stragglers import Plan, Stragglers
+from pyboinc.backends.served.stragglers import BackupPlan, Stragglers
 from pyboinc.errors import RejectedArchive
 from pyboinc.project import Outcome, Result, ServerState, may_send, policy, quorum_hosts
 from pyboinc.project.policy import Backlog, HostLoad
@@ -72,7 +72,7 @@ class Dispatcher:
         self._times.restore(emulator.store, emulator.batch)
         self._hosts: dict[str, HostActivity] = {}  # by name
         self._stragglers = Stragglers(emulator, self._hosts, self._times, options.max_backups)
-        self._plan, self._plan_expiry = Plan({}, set()), 0.0
+        self._plan, self._plan_expiry = BackupPlan({}, set()), 0.0
         self._idle_workers = 0
         self._last_sent_at = emulator.now()
         for host in self._registry.hosts.values():
@@ -248,7 +248,7 @@ class Dispatcher:
         jobs = map(self._emulator.job, self._current_plan().backups.pop(host_name, ()))
         return list(filter(self._stragglers.is_open, jobs))
 
-    def _current_plan(self) -> Plan:
+    def _current_plan(self) -> BackupPlan:
         now = self._emulator.now()
         if now < self._plan_expiry:
             return self._plan

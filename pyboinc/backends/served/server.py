@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.local.server import Server, run_server
+from pyboinc.backends.local.server import EmulatorServer, run_server
 from pyboinc.backends.served import ServedOptions
 from pyboinc.backends.served.addresses import Address, listen_for_clients
 from pyboinc.backends.served.attaching import SNAPSHOT, ProjectAccess
@@ -30,7 +30,7 @@ from pyboinc.project import Result
 from pyboinc.worker.channel import Channel
 
 
-class ServedServer(Server):
+class ServedServer(EmulatorServer):
     """A server that belongs to one master, and also answers BOINC clients."""
 
     _request_seconds: float | None = None  # between a client's requests; None to adapt it

@@ -21,7 +21,7 @@ _MAX_TAKEN_BACK = 3
 """How often one job may be taken back, so that it can't move between hosts forever."""
 
 
-class Plan(NamedTuple):
+class BackupPlan(NamedTuple):
     """The IDs of the jobs to back up, by host name, and the names of the results to take back."""
 
     backups: dict[str, list[int]]
@@ -49,7 +49,7 @@ class Stragglers:
         loads: list[HostLoad],
         unsuitable: Callable[[StoredJob], Collection[str]],
         start_seconds: float,
-    ) -> Plan:
+    ) -> BackupPlan:
         """Give the idle cores in *loads* to the stragglers among *jobs*."""
         now = self._emulator.now()
         open_jobs, waiting = [], {}
@@ -63,7 +63,7 @@ class Stragglers:
                 running = [self._as_running(row, now) for row in sent]
                 open_jobs.append(OpenJob(job.workunit.id, needed, running, 0, unsuitable(job)))
         chosen = policy.plan_backups(open_jobs, loads, now, start_seconds=start_seconds)
-        plan = Plan(defaultdict(list), set())
+        plan = BackupPlan(defaultdict(list), set())
         for job_id, host in cast("list[tuple[int, str]]", chosen):
             if job_id in waiting:
                 plan.take_back.add(waiting[job_id])

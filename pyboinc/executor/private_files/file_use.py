@@ -16,17 +16,17 @@ from types import FrameType
 
 from pyboinc.executor.private_files.overlays import LayerPaths, Overlay, locate
 from pyboinc.executor.private_files.own_files import Basis, Change
-from pyboinc.worker.directory_watcher import DirectoryWatcher, Event
+from pyboinc.worker.directory_watcher import DirectoryWatcher, InotifyEvent
 
 _FIRST_USES: dict[int, Basis] = {
-    Event.ACCESS: "read",
-    Event.MOVED_FROM: "read",
-    Event.MODIFY: "unobserved",
-    Event.CREATE: "unobserved",
-    Event.MOVED_TO: "unobserved",
-    Event.DELETE: "none",
+    InotifyEvent.ACCESS: "read",
+    InotifyEvent.MOVED_FROM: "read",
+    InotifyEvent.MODIFY: "unobserved",
+    InotifyEvent.CREATE: "unobserved",
+    InotifyEvent.MOVED_TO: "unobserved",
+    InotifyEvent.DELETE: "none",
 }
-_EVENTS = sum(_FIRST_USES) | Event.CLOSE_NOWRITE
+_EVENTS = sum(_FIRST_USES) | InotifyEvent.CLOSE_NOWRITE
 _MAX_ENTRIES = 1000
 
 
@@ -84,9 +84,9 @@ class FileUses:
 
     def read_events(self) -> None:
         for path, event in self.watcher.read_raw_events(of_directories=True):
-            if event == Event.CREATE | Event.ISDIR:
+            if event == InotifyEvent.CREATE | InotifyEvent.ISDIR:
                 self._new_directories.append(f"{path}/")
-            elif event == Event.CLOSE_NOWRITE:
+            elif event == InotifyEvent.CLOSE_NOWRITE:
                 self._being_hashed.discard(path)
             elif event in _FIRST_USES and path not in self._being_hashed:
                 self._first.setdefault(path, _FIRST_USES[event])

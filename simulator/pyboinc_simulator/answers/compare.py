@@ -20,7 +20,13 @@ from pyboinc.printed import excerpt_line
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
-from pyboinc_simulator.answers.lines import MASK, Change, LineDifference, compare_lines, shape_of
+from pyboinc_simulator.answers.lines import (
+    MASK,
+    ChangeKind,
+    LineDifference,
+    compare_lines,
+    shape_of,
+)
 
 PRINTED = "what it printed"
 
@@ -53,7 +59,7 @@ class Difference(NamedTuple):
     """One thing that differs: a file's name or :data:`PRINTED`, and the lines that show how."""
 
     where: str
-    change: Change
+    change: ChangeKind
     lines: tuple[str, ...]
 
 
@@ -68,8 +74,8 @@ class Comparison:
     """Those keys of ``not_compared`` that vary even without faults."""
 
     @property
-    def change(self) -> Change:
-        return max((difference.change for difference in self.differences), default=Change.NONE)
+    def change(self) -> ChangeKind:
+        return max((difference.change for difference in self.differences), default=ChangeKind.NONE)
 
     @property
     def worst(self) -> list[Difference]:
@@ -200,7 +206,7 @@ def _compare_file(
         else:
             text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
             is_leftover = old == REMOVED and actual.printed_earlier is not None
-            change = Change.LEFTOVER if is_leftover else Change.VALUE
+            change = ChangeKind.LEFTOVER if is_leftover else ChangeKind.VALUE
             comparison.compared.append(name)
             comparison.differences.append(Difference(name, change, (text,)))
     else:
@@ -228,7 +234,7 @@ def _compare_contents(
         is_container = all(
             (one.content or b"").startswith(_CONTAINER_FORMATS) for one in (old, new)
         )
-        change = Change.LAYOUT if is_container else Change.VALUE
+        change = ChangeKind.LAYOUT if is_container else ChangeKind.VALUE
         text = f"{name} has other bytes: {new.size:,}, and {old.size:,} were expected"
         comparison.compared.append(name)
         comparison.differences.append(Difference(name, change, (text,)))

@@ -37,7 +37,7 @@ Shape = tuple[str | None, ...]
 Values = tuple[str, ...]
 
 
-class Change(IntEnum):
+class ChangeKind(IntEnum):
     """How two results differ, from harmless to certain."""
 
     NONE = 0
@@ -56,17 +56,17 @@ class Change(IntEnum):
 class LineDifference:
     """The result of :func:`compare_lines`: the lines that are ``missing`` and ``added``."""
 
-    change: Change = Change.NONE
+    change: ChangeKind = ChangeKind.NONE
     missing: list[str] = field(default_factory=list)
     added: list[str] = field(default_factory=list)
     masked: str | None = None
     """An example of a line in which a difference was ignored, if there is one."""
 
-    def note(self, change: Change, missing: Iterable[str], added: Iterable[str]) -> None:
+    def note(self, change: ChangeKind, missing: Iterable[str], added: Iterable[str]) -> None:
         """Record lines that differ; only those of the most serious change are kept."""
         if change > self.change:
             self.change, self.missing, self.added = change, [], []
-        if change == self.change != Change.NONE:
+        if change == self.change != ChangeKind.NONE:
             self.missing += missing
             self.added += added
 
@@ -121,8 +121,8 @@ def compare_lines(
             _compare_rows(old_rows, new_rows, difference)
         else:
             _compare_bare_values(old_rows, new_rows, difference)
-    if difference.change is Change.VALUE and _have_same_words(difference):
-        difference.change = Change.POSITION
+    if difference.change is ChangeKind.VALUE and _have_same_words(difference):
+        difference.change = ChangeKind.POSITION
     return difference
 
 
@@ -189,9 +189,9 @@ def _compare_rows(old: list[_Row], new: list[_Row], difference: LineDifference) 
     if not missing and not added:
         return
     change = _change_of_floats(missing, added)
-    if change is Change.VALUE and (moved := _moved_columns(old, new)):
+    if change is ChangeKind.VALUE and (moved := _moved_columns(old, new)):
         # Numbered rows that each carry their own key, as in a table that pandas has saved.
-        change = Change.POSITION if moved.are_numbered and moved.columns > 1 else change
+        change = ChangeKind.POSITION if moved.are_numbered and moved.columns > 1 else change
     difference.note(change, _lines(missing), _lines(added))
 
 
@@ -200,13 +200,13 @@ def _compare_bare_values(old: list[_Row], new: list[_Row], difference: LineDiffe
     if _count(old) != _count(new):
         _compare_rows(old, new, difference)
     elif moved := [(one, other) for one, other in zip(old, new, strict=True) if one != other]:
-        difference.note(Change.POSITION, *map(_lines, zip(*moved, strict=True)))
+        difference.note(ChangeKind.POSITION, *map(_lines, zip(*moved, strict=True)))
 
 
 def _compare_progress(old: list[_Row], new: list[_Row], difference: LineDifference) -> None:
     missing, added = _unmatched(old, new), _unmatched(new, old)
     if missing and (moved := _moved_columns(old, new)) and not moved.are_numbered:
-        difference.note(Change.POSITION, _lines(missing), _lines(added))
+        difference.note(ChangeKind.POSITION, _lines(missing), _lines(added))
 
 
 class _Moved(NamedTuple):
@@ -230,10 +230,10 @@ def _moved_columns(old: list[_Row], new: list[_Row]) -> _Moved | None:
     return _Moved(len(moved), any(one == other and one in counts for one, other in pairs))
 
 
-def _change_of_floats(missing: list[_Row], added: list[_Row]) -> Change:
+def _change_of_floats(missing: list[_Row], added: list[_Row]) -> ChangeKind:
     """Return how much the rows differ, if each missing one is paired with the nearest added one."""
     if len(missing) != len(added):
-        return Change.VALUE
+        return ChangeKind.VALUE
     pairs = zip(*(sorted(rows, key=_numeric_order) for rows in (missing, added)), strict=True)
     return max(
         _change_of_value(one, other)
@@ -252,18 +252,18 @@ def _split_float(word: str) -> tuple[str, float] | None:
     return (word.replace(match[0], "#", 1), float(match[0])) if match else None
 
 
-def _change_of_value(old: str, new: str) -> Change:
+def _change_of_value(old: str, new: str) -> ChangeKind:
     if old == new:
-        return Change.NONE
+        return ChangeKind.NONE
     one, other = _split_float(old), _split_float(new)
     if one is None or other is None or one[0] != other[0]:
-        return Change.VALUE
+        return ChangeKind.VALUE
     if math.isclose(one[1], other[1], rel_tol=LAST_DIGITS):
-        return Change.NONE
+        return ChangeKind.NONE
     # A sum that should be 0 consists of nothing but rounding errors, so it has no relative error.
     are_residues = max(abs(one[1]), abs(other[1])) < LAST_DIGITS and max(map(len, (old, new))) > 17
     is_close = math.isclose(one[1], other[1], rel_tol=LOST_DIGITS)
-    return Change.ROUNDING if is_close or are_residues else Change.VALUE
+    return ChangeKind.ROUNDING if is_close or are_residues else ChangeKind.VALUE
 
 
 def _have_same_words(difference: LineDifference) -> bool:

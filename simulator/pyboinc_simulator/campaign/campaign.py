@@ -28,7 +28,7 @@ from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.files_written import WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.copied_program import Program, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
 from pyboinc_simulator.campaign.master_report import FileUse
@@ -56,7 +56,7 @@ class Campaign:
     """
 
     def __init__(
-        self, program: Program, workers: int, isolation: Isolation, max_output: int
+        self, program: MasterProgram, workers: int, isolation: Isolation, max_output: int
     ) -> None:
         self.program = program
         self.keep: Path | None = None

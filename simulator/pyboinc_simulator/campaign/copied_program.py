@@ -24,7 +24,7 @@ _NEVER_COPIED = frozenset(
 
 
 @dataclass(frozen=True)
-class Program:
+class MasterProgram:
     """The program to simulate, with its own *arguments* and PyBOINC's *flags* for it."""
 
     path: Path

@@ -24,8 +24,8 @@ from pyboinc_simulator.campaign.altered_outputs import alter, far_off, not_a_num
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.probes.probe import Probe
-from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, Task, TaskFate
-from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, Event
+from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, HostTask, TaskFate
+from pyboinc_simulator.world.state_table import RIGHT_OUTPUT, JobEvent
 
 SUSPENDED_SECONDS = 4 * 3600.0
 """How long an instance is suspended when the volunteer needs the computer."""
@@ -56,16 +56,16 @@ class InstanceEnd(NamedTuple):
 
     @property
     def event(self) -> int:
-        """The :class:`Event` that the host reports, or ``NEVER_REPORTED``."""
+        """The :class:`JobEvent` that the host reports, or ``NEVER_REPORTED``."""
         if not _UNREPORTED_FAULTS.isdisjoint(self.faults):
             return NEVER_REPORTED
         if self.upload_failed:
-            return Event.UPLOAD_FAILED
+            return JobEvent.UPLOAD_FAILED
         if self.exit_status:
-            return Event.ERROR
+            return JobEvent.ERROR
         if self.label is not None:
-            return Event.RIGHT if self.label == RIGHT_OUTPUT else Event.WRONG
-        return Event.GARBAGE if FaultKind.GARBAGE in self.faults else Event.NO_FILE
+            return JobEvent.RIGHT if self.label == RIGHT_OUTPUT else JobEvent.WRONG
+        return JobEvent.GARBAGE if FaultKind.GARBAGE in self.faults else JobEvent.NO_FILE
 
 
 class InstanceRunner:
@@ -213,7 +213,7 @@ class InstanceRunner:
     def _record_error(self, instance_name: str, stderr: str) -> None:
         self.first_errors.note(instance_name, last_line(stderr) or "failed without a message")
 
-    def fate_of(self, task: Task, sequence: int, end: InstanceEnd) -> TaskFate:
+    def fate_of(self, task: HostTask, sequence: int, end: InstanceEnd) -> TaskFate:
         """Return what the simulated host must do with *task* for it to come to *end*."""
         seconds, report_delay = task.cpu_seconds, 0.0
         if FaultKind.RESTART in end.faults:

@@ -23,7 +23,7 @@ from pyboinc.config.table import BY_VARIABLE
 from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.master_report import MasterReport
 from pyboinc_simulator.campaign.simulated_master import STACK_SIGNAL, Start, StartRequest
 from pyboinc_simulator.campaign.simulated_run import MasterExit
@@ -102,7 +102,7 @@ class Master:
 
     def __init__(
         self,
-        program: Program,
+        program: MasterProgram,
         server: ForkServer,
         directory: Path,
         start: Start,

@@ -40,7 +40,7 @@ class SentInstance:
 
 
 @dataclass
-class Batch:
+class SimulatedBatch:
     """The jobs that one run of ``pyboinc_master`` has submitted, by their number in the batch."""
 
     number: int
@@ -62,7 +62,7 @@ class Batch:
 class ProgramJob:
     """The job for one *call* of the user's program, and what has happened to it so far."""
 
-    batch: Batch
+    batch: SimulatedBatch
     call: SpooledCall
     distinct_job: DistinctJob
     limits: Limits

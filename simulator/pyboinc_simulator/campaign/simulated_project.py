@@ -40,16 +40,21 @@ from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.campaign.delivery_order import DeliveryOrder
 from pyboinc_simulator.campaign.instance_ends import InstanceRunner
 from pyboinc_simulator.campaign.master_report import MasterReport
-from pyboinc_simulator.campaign.program_job import Batch, JobState, ProgramJob, SentInstance
+from pyboinc_simulator.campaign.program_job import (
+    JobState,
+    ProgramJob,
+    SentInstance,
+    SimulatedBatch,
+)
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.campaign.simulated_master import LAST_MESSAGE
 from pyboinc_simulator.campaign.slaves import DistinctJob, Slaves
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, NoEnd
 from pyboinc_simulator.volunteers.population import Population
-from pyboinc_simulator.world.jobs_and_tasks import Task, TaskFate
+from pyboinc_simulator.world.jobs_and_tasks import HostTask, TaskFate
 from pyboinc_simulator.world.policies import DAY, JobTemplate
-from pyboinc_simulator.world.state_table import Event
+from pyboinc_simulator.world.state_table import JobEvent
 from pyboinc_simulator.world.world import JobOutcome, World
 
 MAX_PAUSE_SECONDS = 3600.0
@@ -106,8 +111,8 @@ class Project:
         self._faults = faults
         self._host_count = volunteers.number
         self._max_output = max_output
-        self.batches: dict[str, Batch] = {}  # by the master's token
-        self._batch = Batch(0)  # the current one
+        self.batches: dict[str, SimulatedBatch] = {}  # by the master's token
+        self._batch = SimulatedBatch(0)  # the current one
         self._newer_archives: dict[str, str] = {}  # the replacement for each old code archive
         self._wait_numbers, self._report_numbers = count(1), count(1)  # they index random draws
 
@@ -177,7 +182,9 @@ class Project:
         if token not in self.batches:
             taken = {batch.number for batch in self.batches.values()}
             taken.update(ownership.batch_numbers_in_names(self._directory))
-            self.batches[token] = Batch(next(number for number in count(1) if number not in taken))
+            self.batches[token] = SimulatedBatch(
+                next(number for number in count(1) if number not in taken)
+            )
         self._batch = self.batches[token]
         return self._batch.number
 
@@ -228,7 +235,7 @@ class Project:
         self._batch.jobs[call.sequence] = job
         self._batch.states[job.state] += 1
 
-    def _choose_fate(self, task: Task) -> TaskFate:
+    def _choose_fate(self, task: HostTask) -> TaskFate:
         """Decide how an instance will end, at the moment it is sent to a host."""
         job, instance = self.jobs[task.job.sequence], task.instance
         shift = 1 + task.job.sequence % _OTHER_HOST_COUNT if self._has_other_hosts else 0
@@ -246,9 +253,9 @@ class Project:
         self.add_to_trace(" ".join(words))
         return self._runner.fate_of(task, job.call.sequence, end)
 
-    def _record_report(self, event: int, task: Task) -> None:
+    def _record_report(self, event: int, task: HostTask) -> None:
         """Record when an instance is reported; an outage of the server may follow."""
-        if event in (Event.SEND, Event.EXPIRE):
+        if event in (JobEvent.SEND, JobEvent.EXPIRE):
             return
         sent = self.jobs[task.job.sequence].sent_instances[task.instance]
         sent.reported_at = min(sent.reported_at, self.world.now)  # its report may come twice

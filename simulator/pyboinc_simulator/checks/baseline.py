@@ -10,7 +10,7 @@ from pyboinc.master.slave_reports import note_on_seeds
 from pyboinc.printed import pluralize, shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import compare
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.checks import portability
@@ -180,17 +180,17 @@ def _compare_with_local_run(experiments: Experiments) -> Finding | None:
     if local.last_exit.exit_code != experiments.baseline.last_exit.exit_code:
         title = f"locally the program ends with {exit_text(local.last_exit.exit_code)}"
         return Finding(NAME, Severity.ERROR, title, evidence=end_of_stderr(local.last_exit.stderr))
-    if experiments.judge(local).change is not Change.VALUE:
+    if experiments.judge(local).change is not ChangeKind.VALUE:
         return None
     # What varies on either side, such as a time or a process ID, is left out.
     baseline, again = experiments.baseline.answer, _local_run(experiments).answer
     comparison = compare(
         local.answer, replace(baseline, printed_earlier=local.answer.printed), [again]
     )
-    if comparison.change is not Change.VALUE:
+    if comparison.change is not ChangeKind.VALUE:
         return None
     with suppress(OutOfTime):  # locally, calls end in any order: that is for another check
-        if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is Change.VALUE:
+        if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is ChangeKind.VALUE:
             return None
     finding = Finding(
         NAME,

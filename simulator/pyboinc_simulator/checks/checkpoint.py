@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from pyboinc.printed import pluralize, shorten_list
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -89,7 +89,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         with suppress(OutOfTime):
             answer = experiments.attempt(scenario)
             evidence += answer.evidence or ("the program's answer is the same this time",)
-            severity = Severity.ERROR if answer.change is Change.VALUE else Severity.WARNING
+            severity = Severity.ERROR if answer.change is ChangeKind.VALUE else Severity.WARNING
     return Finding(NAME, severity, title, scenario, evidence, location, cause, fix)
 
 

@@ -16,7 +16,7 @@ from pyboinc.errors import PyboincError
 from pyboinc.printed import excerpt
 from pyboinc.users_files import is_users_file
 from pyboinc_simulator.answers.compare import Comparison, compare
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
@@ -62,12 +62,12 @@ class Trial:
     breakage: tuple[str, ...] = ()
 
     @property
-    def change(self) -> Change:
-        return Change.VALUE if self.breakage else self.comparison.change
+    def change(self) -> ChangeKind:
+        return ChangeKind.VALUE if self.breakage else self.comparison.change
 
     @property
     def severity(self) -> Severity:
-        return Severity.ERROR if self.change is Change.VALUE else Severity.WARNING
+        return Severity.ERROR if self.change is ChangeKind.VALUE else Severity.WARNING
 
     @property
     def evidence(self) -> tuple[str, ...]:
@@ -91,12 +91,12 @@ class Trial:
 
 
 _EFFECTS = {
-    Change.NONE: "nothing changes",
-    Change.POSITION: "values change places",
-    Change.ROUNDING: "a float loses digits",
-    Change.LAYOUT: "a binary file changes",
-    Change.LEFTOVER: "more files are left",
-    Change.VALUE: "the answer changes",
+    ChangeKind.NONE: "nothing changes",
+    ChangeKind.POSITION: "values change places",
+    ChangeKind.ROUNDING: "a float loses digits",
+    ChangeKind.LAYOUT: "a binary file changes",
+    ChangeKind.LEFTOVER: "more files are left",
+    ChangeKind.VALUE: "the answer changes",
 }
 
 
@@ -220,7 +220,7 @@ class Experiments:
         self._has_new_run = False
         return True
 
-    def still_shows(self, scenario: Scenario, change: Change) -> bool:
+    def still_shows(self, scenario: Scenario, change: ChangeKind) -> bool:
         """Whether *scenario* shows a *change* that is confirmed already, and needs no repeat."""
         try:
             run = self.run(scenario)

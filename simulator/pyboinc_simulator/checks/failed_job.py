@@ -10,7 +10,7 @@ from collections import Counter
 from pyboinc.backends.simulated import JOBS_OF_A_POOL
 from pyboinc.errors import PyboincError
 from pyboinc_simulator.answers.as_lines import lines_of_file
-from pyboinc_simulator.answers.lines import Change, shape_of, words_of
+from pyboinc_simulator.answers.lines import ChangeKind, shape_of, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.checks.experiments import Experiments
@@ -40,7 +40,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     elif run is not None and _mentions_failure(experiments.baseline, run):
         return None
     trial = experiments.attempt(scenario)
-    if trial.change is not Change.VALUE:
+    if trial.change is not ChangeKind.VALUE:
         return None
     if trial.breakage:
         return Finding(

@@ -16,7 +16,7 @@ from typing import Any
 
 from pyboinc.config.readers import format_value
 from pyboinc.printed import pluralize
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.kill_points import KillPoint, choose_kill_points
 from pyboinc_simulator.campaign.scenario import KILL_KINDS, ORDER_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
@@ -75,7 +75,7 @@ class Verdict:
 
     @property
     def is_same(self) -> bool:
-        return self.trial.change is not Change.VALUE
+        return self.trial.change is not ChangeKind.VALUE
 
     @property
     def not_compared(self) -> dict[str, str]:
@@ -226,7 +226,7 @@ def _experienced(run: Run) -> Iterator[Event]:
 
 def _smallest_scenario(experiments: Experiments, run: Run) -> Scenario | None:
     def fails(events: list[Event]) -> bool:
-        return experiments.still_shows(Scenario.of(*events), Change.VALUE)
+        return experiments.still_shows(Scenario.of(*events), ChangeKind.VALUE)
 
     events = list(_experienced(run))
     without_order = [event for event in events if event.kind not in ORDER_KINDS]

@@ -12,7 +12,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.printed import excerpt_line
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
-from pyboinc_simulator.answers.lines import Change, LineDifference, compare_lines
+from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, end_of_stderr, exit_text
@@ -137,7 +137,7 @@ class JobExperiments:
                 break
             difference = compare_outputs(expected, actual, outputs)
             varies = difference.masked is not None
-            if difference.change in (Change.NONE, Change.ROUNDING):
+            if difference.change in (ChangeKind.NONE, ChangeKind.ROUNDING):
                 return JobTrial(result, varies=varies)
             trial = JobTrial(result, trial.evidence or self.show(job, difference), varies)
         return trial
@@ -163,7 +163,7 @@ def exact_difference(expected: bytes, actual: bytes) -> LineDifference:
     """Return the lines in which two outputs differ, if only in the last digit."""
     old, new = lines_of_output(expected), lines_of_output(actual)
     missing, added = set(old) - set(new), set(new) - set(old)
-    return LineDifference(Change.VALUE, sorted(missing), sorted(added))
+    return LineDifference(ChangeKind.VALUE, sorted(missing), sorted(added))
 
 
 def line_at_fault(stderr: str) -> str:

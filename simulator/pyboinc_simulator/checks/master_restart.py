@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from pyboinc.printed import shorten_list
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.master_report import FileUse
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, Trial
@@ -68,7 +68,7 @@ def _files_to_blame(
 
 def _explain(experiments: Experiments, files: dict[str, FileUse], trial: Trial) -> tuple[str, str]:
     """Return the cause and the fix."""
-    if trial.change is Change.LEFTOVER:
+    if trial.change is ChangeKind.LEFTOVER:
         return (
             (
                 "the restarted master keeps what the killed one has written, and writes its own "

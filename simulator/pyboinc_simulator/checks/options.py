@@ -15,7 +15,7 @@ from pyboinc.faults import FaultKind
 from pyboinc.master.program_runner import read_source
 from pyboinc.printed import shell_quote
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.watchdog import DEFAULT_TIMEOUT
 
@@ -67,10 +67,10 @@ class Options:
             )
 
     @property
-    def master_program(self) -> Program:
+    def master_program(self) -> MasterProgram:
         # A default that was passed as a flag would look to the master like the user's choice.
         flags = tuple(config.as_argv(self.settings.given(MASTER_SETTINGS)))
-        return Program(self.program.absolute(), self.arguments, flags)
+        return MasterProgram(self.program.absolute(), self.arguments, flags)
 
     def command(self, flags: Sequence[str]) -> str:
         """Return the command that runs the same program and settings with further *flags*."""

@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from pyboinc.backends.simulated import JOBS_OF_A_POOL
 from pyboinc.printed import pluralize
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime, Trial
@@ -27,11 +27,11 @@ _OTHER_JOBS_FIX = (
 )
 
 _FIXES = {
-    Change.POSITION: (
+    ChangeKind.POSITION: (
         "If a value's place says what it belongs to, sort by the input, or write it too"
     ),
-    Change.ROUNDING: "Add floats with math.fsum, or in the order of their jobs",
-    Change.LAYOUT: "Check that the data is the same; if so, write it in the order of the jobs",
+    ChangeKind.ROUNDING: "Add floats with math.fsum, or in the order of their jobs",
+    ChangeKind.LAYOUT: "Check that the data is the same; if so, write it in the order of the jobs",
 }
 
 
@@ -86,14 +86,14 @@ def _explain(experiments: Experiments, trial: Trial) -> tuple[str, str]:
     """Return the cause and the fix."""
     if not trial.breakage and (cause := _describe_other_jobs(experiments, trial.run)):
         return cause, _OTHER_JOBS_FIX
-    if trial.change is Change.ROUNDING:
+    if trial.change is ChangeKind.ROUNDING:
         return (
             "the same floats are added in another order, so they are rounded differently",
             _FIXES[trial.change],
         )
     if trial.change in _FIXES:
         return "the results are written in the order of their arrival", _FIXES[trial.change]
-    if experiments.still_shows(_SHIFT, Change.VALUE):
+    if experiments.still_shows(_SHIFT, ChangeKind.VALUE):
         return (
             (
                 "it happens as soon as every result moves by one place. So the program assumes "

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from pyboinc.printed import pluralize
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -123,7 +123,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     subject = experiments.campaign.as_original(contact.subject) if contact else ""
     severity = meaning.severity
     is_error = severity is Severity.ERROR and not trial.has_failed
-    if is_error and experiments.attempt(scenario).change is not Change.VALUE:
+    if is_error and experiments.attempt(scenario).change is not ChangeKind.VALUE:
         severity = Severity.WARNING
     effect = "fails" if trial.has_failed else "returns another output"
     if trait == Trait.LAST_BITS:

@@ -14,7 +14,7 @@ from pyboinc.app.user_classes import TYPES_FILE
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.printed import pluralize
 from pyboinc.worker.isolated_validator import Validator
-from pyboinc_simulator.answers.lines import Change
+from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.altered_outputs import (
     Alteration,
     alter,
@@ -94,7 +94,7 @@ def _fill(new: float, number: Any) -> Any:
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
-    if trial.change is not Change.VALUE:
+    if trial.change is not ChangeKind.VALUE:
         return None
     job = JobExperiments(experiments).job_of(scenario)
     rule = "compare" if experiments.baseline.calls[job].limits.quorum > 1 else "validate"

@@ -13,7 +13,7 @@ from html import escape
 from itertools import pairwise
 from typing import NamedTuple
 
-from pyboinc_simulator.plan.metrics import HOST_ON, HostActivity
+from pyboinc_simulator.plan.metrics import HOST_ON, HostPeriod
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
 
 # Okabe and Ito's colour-blind-safe palette.
@@ -295,7 +295,7 @@ def draw_scatter(named_points: Sequence[tuple[str, Point]], labels: AxisLabels, 
 
 
 def draw_timeline(
-    rows: Mapping[str, Sequence[HostActivity]], colours: Mapping[str, str], end: float, title: str
+    rows: Mapping[str, Sequence[HostPeriod]], colours: Mapping[str, str], end: float, title: str
 ) -> str:
     """Draw a row per host up to *end* seconds, showing its uptime with its jobs on top."""
     row_height = 18

@@ -88,11 +88,11 @@ class JobCounts:
 
 
 HOST_ON = "on"
-"""The :class:`HostActivity` kind for a period in which the host is switched on."""
+"""The :class:`HostPeriod` kind for a period in which the host is switched on."""
 
 
 @dataclass(frozen=True)
-class HostActivity:
+class HostPeriod:
     """A period (in seconds) in which a host is switched on or holds a job instance.
 
     ``kind`` is HOST_ON or how the instance ended.  ``description`` is its tooltip.
@@ -116,7 +116,7 @@ class Run:
     samples: tuple[JobCounts, ...] = field(repr=False)
     """The progress of the batch, at regular intervals."""
     events: int = 0
-    host_activities: Mapping[int, Sequence[HostActivity]] = field(default_factory=dict, repr=False)
+    host_activities: Mapping[int, Sequence[HostPeriod]] = field(default_factory=dict, repr=False)
     """The activities of a sample of hosts, by host number."""
 
 

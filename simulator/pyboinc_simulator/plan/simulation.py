@@ -17,7 +17,7 @@ from pyboinc_simulator.plan.lower_bound import least_seconds
 from pyboinc_simulator.plan.metrics import (
     HOST_ON,
     SERVER_JOBS_PER_DAY,
-    HostActivity,
+    HostPeriod,
     JobCounts,
     Run,
 )
@@ -25,9 +25,9 @@ from pyboinc_simulator.plan.plan import Plan
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
 from pyboinc_simulator.volunteers.population import GIGA, Population
 from pyboinc_simulator.world.clock import gc_paused
-from pyboinc_simulator.world.jobs_and_tasks import Job, Task
+from pyboinc_simulator.world.jobs_and_tasks import HostTask, Job
 from pyboinc_simulator.world.schedulers import SCHEDULERS, Scheduler
-from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, Event
+from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, JobEvent
 from pyboinc_simulator.world.world import World
 
 MAX_SAMPLES = 400
@@ -35,7 +35,7 @@ MAX_SAMPLES = 400
 
 MAX_RECORDED_HOSTS = 12
 
-_EXPIRE = int(Event.EXPIRE)
+_EXPIRE = int(JobEvent.EXPIRE)
 
 _MAX_UP_PERIODS = 2_000
 """The most up-times recorded per host; a chart can't resolve more."""
@@ -123,7 +123,7 @@ class _Simulation:
                 next_progress = time.monotonic() + PROGRESS_SECONDS
         on_progress(Progress(1.0, world.clock.event_count, world.now))
 
-    def _record_task_event(self, event: int, task: Task) -> None:
+    def _record_task_event(self, event: int, task: HostTask) -> None:
         if event == SEND and not self._has_begun[task.job.sequence]:
             self._has_begun[task.job.sequence] = 1
             self._jobs_begun += 1
@@ -214,11 +214,11 @@ class _Simulation:
 
 
 _END_LABELS: dict[int, str] = {
-    Event.RIGHT: "success",
-    Event.WRONG: "wrong",
-    Event.ERROR: "error",
-    Event.EXPIRE: "deadline missed",
-    Event.UNNEEDED: "aborted",
+    JobEvent.RIGHT: "success",
+    JobEvent.WRONG: "wrong",
+    JobEvent.ERROR: "error",
+    JobEvent.EXPIRE: "deadline missed",
+    JobEvent.UNNEEDED: "aborted",
 }
 
 
@@ -229,27 +229,27 @@ class _Timeline:
         step = max(population.size // MAX_RECORDED_HOSTS, 1)
         sampled_hosts = range(0, population.size, step)[:MAX_RECORDED_HOSTS]
         self._population = population
-        self._tasks_of_host: dict[int, list[HostActivity]] = {host: [] for host in sampled_hosts}
-        self._sent_at: dict[Task, float] = {}
+        self._tasks_of_host: dict[int, list[HostPeriod]] = {host: [] for host in sampled_hosts}
+        self._sent_at: dict[HostTask, float] = {}
 
-    def record(self, event: int, task: Task, now: float) -> None:
+    def record(self, event: int, task: HostTask, now: float) -> None:
         if event == SEND:
             if task.host.number in self._tasks_of_host:
                 self._sent_at[task] = now
         elif task in self._sent_at:
             label = _END_LABELS[event]
             description = f"job_{task.job.sequence}, instance {task.instance}: {label}"
-            activity = HostActivity(self._sent_at.pop(task), now, label, description)
+            activity = HostPeriod(self._sent_at.pop(task), now, label, description)
             self._tasks_of_host[task.host.number].append(activity)
 
-    def activities_until(self, end: float) -> dict[int, list[HostActivity]]:
+    def activities_until(self, end: float) -> dict[int, list[HostPeriod]]:
         """Return each host's up-times until *end*, followed by its tasks."""
         return {
             host: [*self._up_periods(host, end), *tasks]
             for host, tasks in self._tasks_of_host.items()
         }
 
-    def _up_periods(self, host: int, end: float) -> Iterator[HostActivity]:
+    def _up_periods(self, host: int, end: float) -> Iterator[HostPeriod]:
         # Use a fresh Availability, because the simulated host's own can't go back in time.
         availability = self._population.availability(host)
         description = f"on ({self._population.flops[host] / GIGA:.3g} GFLOPS a core)"
@@ -259,7 +259,7 @@ class _Timeline:
                 return
             availability.advance_to(start)
             stop = availability.up_until
-            yield HostActivity(start, min(stop, end), HOST_ON, description)
+            yield HostPeriod(start, min(stop, end), HOST_ON, description)
             if stop >= end:
                 return
             availability.advance_to(stop)

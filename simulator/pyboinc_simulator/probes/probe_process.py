@@ -14,7 +14,7 @@ import sys
 
 from pyboinc import slave
 from pyboinc.slave import runner, stdout
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
 from pyboinc.worker import processes
 from pyboinc_simulator.probes import foreign_host, slave_setup
 from pyboinc_simulator.probes.debugger import stop_at_breakpoints
@@ -27,7 +27,7 @@ def main(order: ProbeOrder) -> int:
     processes.die_with(order.parent, signal.SIGKILL)
     slave_setup.install()
     stop_at_breakpoints(order.debugger)
-    program = Program(order.program_directory, order.slave)
+    program = SlaveProgram(order.program_directory, order.slave)
     program.install()
     slave.set_current(slave.Instance(order.slot, program.classes, order.max_output))
     stdout.send_to_stderr()

@@ -21,7 +21,7 @@ from types import FrameType
 from typing import Any
 from unittest.mock import patch
 
-from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.testing import tracer
 
 _SUBPROCESS_VARIABLES = "COVERAGE_PROCESS_START", "COVERAGE_PROCESS_CONFIG", "COV_CORE_DATAFILE"
@@ -78,7 +78,9 @@ def _measured_files(coverage: Any, program: Path) -> list[str]:
     """Return the files beside *program* that the user's ``source``, ``omit`` and so on select."""
     if not program.is_file():
         return []
-    paths = (os.path.realpath(path) for path, _ in Program(program).files() if path.endswith(".py"))
+    paths = (
+        os.path.realpath(path) for path, _ in MasterProgram(program).files() if path.endswith(".py")
+    )
     # No public method answers this question.
     return sorted({path for path in paths if coverage._should_trace(path, None).trace})
 

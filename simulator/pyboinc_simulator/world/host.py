@@ -18,9 +18,9 @@ from typing import Final
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import Computer
-from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, ChooseFate, Task
+from pyboinc_simulator.world.jobs_and_tasks import NEVER_REPORTED, ChooseFate, HostTask
 from pyboinc_simulator.world.reports import ReportSampler
-from pyboinc_simulator.world.simulated_server import Server
+from pyboinc_simulator.world.simulated_server import SimulatedServer
 from pyboinc_simulator.world.state_table import FIRST_ERROR
 
 _ROUNDING_SECONDS: Final = 1e-6
@@ -35,7 +35,7 @@ _MIN_ON_FRACTION: Final = 0.1
 _finish_uptime = attrgetter("finish_uptime")
 
 
-class Host:
+class SimulatedHost:
     """A *computer* that works for *server*.
 
     *report_sampler* draws what it reports for each task, unless *choose_fate* decides that.
@@ -68,7 +68,7 @@ class Host:
 
     def __init__(
         self,
-        server: Server,
+        server: SimulatedServer,
         computer: Computer,
         report_sampler: ReportSampler,
         choose_fate: ChooseFate | None,
@@ -85,9 +85,9 @@ class Host:
         self._record = server.register_host(computer.number, computer.flops, computer.cores)
         self._backoff_stream = draws.stream(server.seed, computer.number, draws.BACKOFF)
         self._refusals = self._refusals_in_a_row = 0  # requests that got no work
-        self._queue: list[Task] = []
-        self._running: list[Task] = []  # in order of completion
-        self._unreported: list[Task] = []
+        self._queue: list[HostTask] = []
+        self._running: list[HostTask] = []  # in order of completion
+        self._unreported: list[HostTask] = []
         self._queued_seconds = 0.0  # the sum of cpu_seconds over the queue
         self._sum_of_finish_uptimes = 0.0  # over the running tasks
         self._report_at = inf  # unless a work request carries the reports earlier
@@ -199,7 +199,7 @@ class Host:
         self._may_request_at = reply_at + policies.fetch_period
         self._receive(tasks, now, reply_at)
 
-    def _receive(self, tasks: list[Task], now: float, reply_at: float) -> None:
+    def _receive(self, tasks: list[HostTask], now: float, reply_at: float) -> None:
         """Queue the *tasks* that were requested at *now*, and download their inputs."""
         server = self._server
         for task in tasks:
@@ -252,7 +252,7 @@ class Host:
                 self._sum_of_finish_uptimes = task.finish_uptime
                 running.append(task)
 
-    def _finish_tasks(self, now: float, uptime: float) -> list[Task]:
+    def _finish_tasks(self, now: float, uptime: float) -> list[HostTask]:
         """Upload the outputs of finished tasks, and return the tasks that are to be reported."""
         running, finished = self._running, []
         while running and running[0].finish_uptime <= uptime + _ROUNDING_SECONDS:
@@ -272,7 +272,7 @@ class Host:
             finished.append(task)
         return finished
 
-    def _postpone_reports(self, finished: list[Task]) -> None:
+    def _postpone_reports(self, finished: list[HostTask]) -> None:
         """Keep tasks for reporting after the usual delay, or sooner if a deadline is near."""
         policies = self._server.policies
         for task in finished:
@@ -283,7 +283,7 @@ class Host:
             if report_at < self._report_at:
                 self._report_at = report_at
 
-    def _report(self, just_finished: list[Task], now: float) -> None:
+    def _report(self, just_finished: list[HostTask], now: float) -> None:
         """Contact the server: report all uploaded tasks, and drop those that it no longer needs."""
         server, tasks = self._server, just_finished
         server.counters.requests += 1

@@ -34,7 +34,7 @@ class Job:
 
 
 @dataclass(slots=True, eq=False)
-class Task:
+class HostTask:
     """An instance of a job on the host that it was sent to."""
 
     job: Job
@@ -69,7 +69,7 @@ class Task:
 
 
 class TaskFate(NamedTuple):
-    """What a host will do with a task; the fields are those of :class:`Task`.
+    """What a host will do with a task; the fields are those of :class:`HostTask`.
 
     The host does not report before *min_report_delay* seconds have passed since the task was sent.
     """
@@ -80,7 +80,7 @@ class TaskFate(NamedTuple):
     is_reported_twice: bool = False
 
 
-ChooseFate = Callable[[Task], TaskFate]
+ChooseFate = Callable[[HostTask], TaskFate]
 """Returns the fate of a task that has just been sent."""
 
 
@@ -91,9 +91,9 @@ class Deadlines:
     in which they were sent, so one SimPy process waits for them all.
     """
 
-    def __init__(self, delay_bound: float, on_missed: Callable[[Task], None]) -> None:
+    def __init__(self, delay_bound: float, on_missed: Callable[[HostTask], None]) -> None:
         self.delay_bound = delay_bound
-        self.awaited: dict[Task, None] = {}
+        self.awaited: dict[HostTask, None] = {}
         """The tasks that are neither reported nor overdue, as an ordered set."""
         self.is_watching = False
         """Whether the process runs.  It ends when it finds no task awaited."""

@@ -16,10 +16,10 @@ from pyboinc.project import policy
 from pyboinc.project.policy import Backlog, HostLoad, JobSize, OpenJob, Running
 from pyboinc_simulator.world.clock import Clock
 from pyboinc_simulator.world.host_record import HostRecord
-from pyboinc_simulator.world.jobs_and_tasks import Job, Task
+from pyboinc_simulator.world.jobs_and_tasks import HostTask, Job
 from pyboinc_simulator.world.policies import JobTemplate, Policies
-from pyboinc_simulator.world.simulated_server import Server
-from pyboinc_simulator.world.state_table import FIRST_ERROR, Event
+from pyboinc_simulator.world.simulated_server import SimulatedServer
+from pyboinc_simulator.world.state_table import FIRST_ERROR, JobEvent
 
 _QUIET_REVIEW_SHARE = 0.02
 """While nothing is sent, reviews may be this share of the quiet time apart, to save events."""
@@ -34,13 +34,13 @@ class Client:
     off_since: float = 0.0
     """Infinity while the host is on."""
     held: int = 0
-    started_at: dict[Task, float] = field(default_factory=dict)
+    started_at: dict[HostTask, float] = field(default_factory=dict)
     """When each of its tasks was expected to start, plus the time that the host was off since."""
     backups: list[Job] = field(default_factory=list)
-    unneeded: list[Task] = field(default_factory=list)
+    unneeded: list[HostTask] = field(default_factory=list)
 
 
-class PolicyServer(Server):
+class PolicyServer(SimulatedServer):
     """A served project or a lab: it chooses each job's host, and aborts running tasks."""
 
     aborts_running = True
@@ -49,7 +49,7 @@ class PolicyServer(Server):
         super().__init__(clock, policies, seed)
         self._clients: dict[HostRecord, Client] = {}
         self._idle: dict[Client, None] = {}  # on, and with a free core or a task to abort
-        self._tasks: dict[Job, list[Task]] = {}  # in progress
+        self._tasks: dict[Job, list[HostTask]] = {}  # in progress
         self._backups: dict[Job, int] = {}
         self._size = JobSize(0.0)
         self._cores_on = 0
@@ -86,7 +86,7 @@ class PolicyServer(Server):
 
     # Requests.
 
-    def assign(self, client: Client, held: int, now: float) -> list[Task]:
+    def assign(self, client: Client, held: int, now: float) -> list[HostTask]:
         """Return the new tasks for a *client* that has *held* unfinished ones."""
         host, tasks = client.record, []
         while client.backups:
@@ -120,18 +120,18 @@ class PolicyServer(Server):
     def _add_backup(self, job: Job) -> None:
         self._backups[job] = self._backups.get(job, 0) + 1
         self.counters.backups += 1
-        self.handle_event(job, Event.BACK_UP)
+        self.handle_event(job, JobEvent.BACK_UP)
 
-    def accept_report(self, host: HostRecord, task: Task) -> None:
+    def accept_report(self, host: HostRecord, task: HostTask) -> None:
         if self._forget(task) and task.report < FIRST_ERROR:
             self._size.record(task.cpu_seconds * host.flops)
         super().accept_report(host, task)
 
-    def _end_task(self, task: Task, event: Event) -> None:
+    def _end_task(self, task: HostTask, event: JobEvent) -> None:
         self._forget(task)
         super()._end_task(task, event)
 
-    def _forget(self, task: Task) -> bool:
+    def _forget(self, task: HostTask) -> bool:
         """Stop tracking *task*; return whether it was in progress."""
         if self._clients[task.host].started_at.pop(task, None) is None:
             return False

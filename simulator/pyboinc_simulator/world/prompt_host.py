@@ -10,14 +10,14 @@ from __future__ import annotations
 from math import inf
 
 from pyboinc_simulator.volunteers.population import Computer
-from pyboinc_simulator.world.host import Host
-from pyboinc_simulator.world.jobs_and_tasks import ChooseFate, Task
+from pyboinc_simulator.world.host import SimulatedHost
+from pyboinc_simulator.world.jobs_and_tasks import ChooseFate, HostTask
 from pyboinc_simulator.world.policy_server import PolicyServer
 from pyboinc_simulator.world.reports import ReportSampler
-from pyboinc_simulator.world.simulated_server import Server
+from pyboinc_simulator.world.simulated_server import SimulatedServer
 
 
-class PromptHost(Host):
+class PromptHost(SimulatedHost):
     """A host that requests work whenever a task ends, and takes what its server allows."""
 
     __slots__ = ("_client", "_due")
@@ -26,7 +26,7 @@ class PromptHost(Host):
 
     def __init__(
         self,
-        server: Server,
+        server: SimulatedServer,
         computer: Computer,
         report_sampler: ReportSampler,
         choose_fate: ChooseFate | None,
@@ -76,7 +76,7 @@ class PromptHost(Host):
             due = queue[0].downloaded_at
         return self._report_at if self._report_at < due else due
 
-    def _abort(self, unneeded: list[Task], uptime: float) -> None:
+    def _abort(self, unneeded: list[HostTask], uptime: float) -> None:
         """Abort the *unneeded* tasks that have not finished, and empty that list."""
         while unneeded:
             task = unneeded.pop()

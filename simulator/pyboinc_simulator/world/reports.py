@@ -10,7 +10,7 @@ import numpy as np
 
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.population import Population
-from pyboinc_simulator.world.state_table import Event
+from pyboinc_simulator.world.state_table import JobEvent
 
 _HOSTS_PER_DRAW = 64
 _FIRST_BLOCK_SIZE = 192
@@ -44,7 +44,7 @@ class ReportSampler:
         uniforms = draws.uniforms(self._streams[hosts, np.newaxis], tasks)  # a row for each host
         error_rate = self._population.error_rate[hosts, np.newaxis]
         wrong_rate = self._population.wrong_rate[hosts, np.newaxis]
-        reports = np.full(uniforms.shape, Event.RIGHT, np.uint8)
-        reports[uniforms < error_rate + (1.0 - error_rate) * wrong_rate] = Event.WRONG
-        reports[uniforms < error_rate] = Event.ERROR
+        reports = np.full(uniforms.shape, JobEvent.RIGHT, np.uint8)
+        reports[uniforms < error_rate + (1.0 - error_rate) * wrong_rate] = JobEvent.WRONG
+        reports[uniforms < error_rate] = JobEvent.ERROR
         return list(map(bytearray, reports))

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple
 
-from pyboinc_simulator.world.host import Host
+from pyboinc_simulator.world.host import SimulatedHost
 from pyboinc_simulator.world.policies import Policies
 from pyboinc_simulator.world.policy_server import PolicyServer, ProjectServer
 from pyboinc_simulator.world.prompt_host import PromptHost
-from pyboinc_simulator.world.simulated_server import Server
+from pyboinc_simulator.world.simulated_server import SimulatedServer
 
 
 class Scheduler(NamedTuple):
     """A kind of project.  *policies* are its defaults."""
 
     description: str
-    server_class: type[Server]
-    host_class: type[Host]
+    server_class: type[SimulatedServer]
+    host_class: type[SimulatedHost]
     policies: Policies
 
 
@@ -25,7 +25,7 @@ _PROMPT: Final = Policies(report_delay=0.0, feeder_interval=0.0, daily_result_qu
 SCHEDULERS: Final = {
     "served": Scheduler("a served project or lab", PolicyServer, PromptHost, _PROMPT),
     "project": Scheduler("a BOINC project after pyboinc setup", ProjectServer, PromptHost, _PROMPT),
-    "stock": Scheduler("stock BOINC", Server, Host, Policies()),
+    "stock": Scheduler("stock BOINC", SimulatedServer, SimulatedHost, Policies()),
 }
 
 STOCK_POLICIES: Final = frozenset(

@@ -18,7 +18,7 @@ from pyboinc_simulator.world.clock import Clock
 from pyboinc_simulator.world.feeder import Feeder
 from pyboinc_simulator.world.jobs_and_tasks import Job
 from pyboinc_simulator.world.policies import Policies
-from pyboinc_simulator.world.state_table import DAEMONS, RIGHT_OUTPUT, Event, StateChange
+from pyboinc_simulator.world.state_table import DAEMONS, RIGHT_OUTPUT, JobEvent, StateChange
 
 
 @dataclass(slots=True)
@@ -129,7 +129,7 @@ class Backend:
         self._daemons = [
             _Daemon(self, event, intervals[event], phase) for event, phase in enumerate(phases)
         ]
-        finish = _Daemon(self, int(Event.FINISH), intervals[0], 0.0, phases[Event.ASSIMILATE])
+        finish = _Daemon(self, int(JobEvent.FINISH), intervals[0], 0.0, phases[JobEvent.ASSIMILATE])
         self._daemons.append(finish)
 
     def apply(self, job: Job, change: StateChange) -> None:

@@ -18,13 +18,13 @@ from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.world.clock import Clock
 from pyboinc_simulator.world.feeder import Feeder, Unsent
 from pyboinc_simulator.world.host_record import HostRecord
-from pyboinc_simulator.world.jobs_and_tasks import Deadlines, Job, Task
+from pyboinc_simulator.world.jobs_and_tasks import Deadlines, HostTask, Job
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.simulated_daemons import Backend, Counters
-from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, Event, StateTable
+from pyboinc_simulator.world.state_table import FIRST_ERROR, SEND, JobEvent, StateTable
 
 
-class Server:
+class SimulatedServer:
     """One project: its scheduler, with the feeder, the daemons and the data server behind it."""
 
     def __init__(self, clock: Clock, policies: Policies, seed: int) -> None:
@@ -36,7 +36,7 @@ class Server:
         self.feeder = Feeder(policies.feeder_slots, policies.feeder_interval)
         self.backend = Backend(clock, policies, self.feeder, self.counters)
         self.data_server = DataServer(policies.bandwidth)
-        self.on_task_event: Callable[[int, Task], None] | None = None
+        self.on_task_event: Callable[[int, HostTask], None] | None = None
         """Called with each Event that happens to a task."""
         self.outage_until = 0.0
         """No work is sent before this time."""
@@ -72,7 +72,7 @@ class Server:
             self._deadlines[delay_bound] = Deadlines(delay_bound, self._expire)
         return self._deadlines[delay_bound]
 
-    def handle_event(self, job: Job, event: Event, instance: int = 0) -> None:
+    def handle_event(self, job: Job, event: JobEvent, instance: int = 0) -> None:
         self.backend.apply(job, job.state.after(event, instance))
 
     def send_work(
@@ -83,13 +83,13 @@ class Server:
         backlog: float,
         on_fraction: float,
         room: int = sys.maxsize,
-    ) -> list[Task]:
+    ) -> list[HostTask]:
         """Send *host* enough tasks to fill *seconds* of processor time, and return them.
 
         *backlog* is the work it already holds, in seconds.  *on_fraction* is the fraction of the
         time that it is switched on.  At most *room* tasks are sent.
         """
-        tasks: list[Task] = []
+        tasks: list[HostTask] = []
         max_tasks = self._allowance(host, now) if self._tracks_hosts else host.max_tasks_per_reply
         if max_tasks > room:
             max_tasks = room
@@ -138,7 +138,7 @@ class Server:
         """Return whether *job* must go to a host that has not had it, and there still is one."""
         return self.policies.one_result_per_host and len({*job.hosts} - {None}) < self._host_count
 
-    def _send(self, job: Job, instance: int, host: HostRecord, now: float) -> Task:
+    def _send(self, job: Job, instance: int, host: HostRecord, now: float) -> HostTask:
         if self._tracks_hosts:
             if self._replicates_adaptively and job.state.workunit.target_nresults == 1:
                 self._replicate_unless_trusted(job, host)
@@ -148,7 +148,7 @@ class Server:
         job.state = (state.changes[instance][SEND] or state.after(SEND, instance)).new_state
         job.hosts[instance] = host
         self.counters.sent += 1
-        task = Task(job, instance, job.flops / host.flops, now + deadlines.delay_bound)
+        task = HostTask(job, instance, job.flops / host.flops, now + deadlines.delay_bound)
         deadlines.awaited[task] = None
         if not deadlines.is_watching:
             deadlines.start_watching(self.clock.environment)
@@ -161,7 +161,7 @@ class Server:
         stream = draws.stream(self.seed, host.number, draws.TRUST)
         if not host.is_trusted(draws.uniform(stream, host.tasks_sent)):
             self.counters.jobs_replicated += 1
-            self.handle_event(job, Event.REPLICATE)
+            self.handle_event(job, JobEvent.REPLICATE)
 
     def schedule_reply(self, now: float, task_count: int = 0) -> float:
         """Occupy the first free scheduler with a request, and return the time of its reply."""
@@ -175,7 +175,7 @@ class Server:
         self._schedulers_free_at[self._schedulers_free_at.index(free_at)] = replied_at
         return replied_at
 
-    def accept_report(self, host: HostRecord, task: Task) -> None:
+    def accept_report(self, host: HostRecord, task: HostTask) -> None:
         job, event, counters = task.job, task.report, self.counters
         if self.on_task_event is not None:
             self.on_task_event(event, task)
@@ -194,7 +194,7 @@ class Server:
             host.record_error()
         self.backend.apply(job, change)
 
-    def find_unneeded(self, unstarted: list[Task]) -> list[Task]:
+    def find_unneeded(self, unstarted: list[HostTask]) -> list[HostTask]:
         """Return the *unstarted* tasks that are overdue or redundant, for their host to abort."""
         return [
             task
@@ -202,20 +202,20 @@ class Server:
             if task.instance in task.job.state.unneeded or task not in task.job.deadlines.awaited
         ]
 
-    def accept_abort(self, task: Task, cpu_seconds: float) -> None:
+    def accept_abort(self, task: HostTask, cpu_seconds: float) -> None:
         """Record that a host has aborted *task* at the server's request, after *cpu_seconds*."""
         task.job.deadlines.awaited.pop(task, None)
         task.cpu_seconds = cpu_seconds
         self.counters.aborted += 1
         self.counters.work_aborted += cpu_seconds * task.host.flops
-        self._end_task(task, Event.UNNEEDED)
+        self._end_task(task, JobEvent.UNNEEDED)
 
-    def _expire(self, task: Task) -> None:
+    def _expire(self, task: HostTask) -> None:
         self.counters.missed_deadlines += 1
         task.host.record_error()
-        self._end_task(task, Event.EXPIRE)
+        self._end_task(task, JobEvent.EXPIRE)
 
-    def _end_task(self, task: Task, event: Event) -> None:
+    def _end_task(self, task: HostTask, event: JobEvent) -> None:
         if self.on_task_event is not None:
             self.on_task_event(event, task)
         self.handle_event(task.job, event, task.instance)

@@ -33,7 +33,7 @@ RIGHT_OUTPUT, UNUSABLE_OUTPUT = "right", "garbage"
 DAEMONS = rules.DEFAULT_ORDER
 
 
-class Event(IntEnum):
+class JobEvent(IntEnum):
     """What can happen to a job."""
 
     # The pass of a daemon.  The value is the daemon's index in DAEMONS.
@@ -67,9 +67,9 @@ class Event(IntEnum):
 
 
 # Plain ints for the code that runs for every task; they are faster than enum members.
-SEND: Final = int(Event.SEND)
-FIRST_ERROR: Final = int(Event.ERROR)
-_EVENT_COUNT: Final = len(Event)
+SEND: Final = int(JobEvent.SEND)
+FIRST_ERROR: Final = int(JobEvent.ERROR)
+_EVENT_COUNT: Final = len(JobEvent)
 
 
 @dataclass(slots=True)
@@ -162,28 +162,28 @@ class StateTable:
         self, workunit: Workunit, results: Results, event: int, instance: int
     ) -> _Rows:
         match event:
-            case Event.TRANSITION:
+            case JobEvent.TRANSITION:
                 return _Rows(*rules.transition(workunit, results, NOW))
-            case Event.VALIDATE:
+            case JobEvent.VALIDATE:
                 return _Rows(*rules.validate(workunit, results, NOW, valid=_is_usable))
-            case Event.ASSIMILATE:
+            case JobEvent.ASSIMILATE:
                 workunit, assimilation = rules.assimilate(workunit, results, NOW)
                 return _Rows(workunit, results, assimilation)
-            case Event.DELETE_FILES:
+            case JobEvent.DELETE_FILES:
                 return _Rows(*rules.delete_files(workunit, results))
-            case Event.REPLICATE:  # as in BOINC's sched_send.cpp, add_result_to_reply()
+            case JobEvent.REPLICATE:  # as in BOINC's sched_send.cpp, add_result_to_reply()
                 quorum = self._replicated_quorum
                 workunit = replace(workunit, target_nresults=quorum, min_quorum=quorum)
                 return _Rows(replace(workunit, transition_time=NOW), results)
-            case Event.CANCEL:
+            case JobEvent.CANCEL:
                 return _Rows(*rules.cancel(workunit, results, NOW))
-            case Event.REISSUE:
+            case JobEvent.REISSUE:
                 return _Rows(*rules.reissue(workunit, results, NOW))
-            case Event.BACK_UP:
+            case JobEvent.BACK_UP:
                 return _Rows(*add_backup(workunit, results))
-            case Event.SEND:
+            case JobEvent.SEND:
                 return _Rows(*rules.send(workunit, results, instance, ANY_HOST, NOW))
-            case Event.EXPIRE:
+            case JobEvent.EXPIRE:
                 return _Rows(*rules.expire(workunit, results, (instance,), NOW))
         report = client_report(event, instance)
         workunit, results, ignored = rules.report(workunit, results, report, NOW)
@@ -221,16 +221,16 @@ class StateTable:
         No host holds an instance, so no report can come between them.  The outcome is delivered at
         the same time as before; the verdicts are recorded with it, a second or two late.
         """
-        if state.daemons_due != (Event.TRANSITION,):
+        if state.daemons_due != (JobEvent.TRANSITION,):
             return
-        transition = state.after(Event.TRANSITION)
-        if transition.has_effects or transition.new_state.daemons_due != (Event.VALIDATE,):
+        transition = state.after(JobEvent.TRANSITION)
+        if transition.has_effects or transition.new_state.daemons_due != (JobEvent.VALIDATE,):
             return
-        validation = transition.new_state.after(Event.VALIDATE)
-        if Event.ASSIMILATE in validation.new_state.daemons_due:
-            assimilation = validation.new_state.after(Event.ASSIMILATE)
-            state.changes[0][Event.FINISH] = replace(assimilation, verdicts=validation.verdicts)
-            state.daemons_due = (int(Event.FINISH),)
+        validation = transition.new_state.after(JobEvent.VALIDATE)
+        if JobEvent.ASSIMILATE in validation.new_state.daemons_due:
+            assimilation = validation.new_state.after(JobEvent.ASSIMILATE)
+            state.changes[0][JobEvent.FINISH] = replace(assimilation, verdicts=validation.verdicts)
+            state.daemons_due = (int(JobEvent.FINISH),)
 
 
 def _are_closed(results: Results) -> bool:
@@ -250,17 +250,17 @@ def _is_transition_idle(workunit: Workunit, results: Results) -> bool:
 
 def client_report(event: int, instance: int) -> Report:
     match event:
-        case Event.RIGHT:
+        case JobEvent.RIGHT:
             return Report.success(instance, RIGHT_OUTPUT)
-        case Event.WRONG:
+        case JobEvent.WRONG:
             return Report.success(instance, ("wrong", instance))
-        case Event.GARBAGE:
+        case JobEvent.GARBAGE:
             return Report.success(instance, UNUSABLE_OUTPUT)
-        case Event.NO_FILE:
+        case JobEvent.NO_FILE:
             return Report.success(instance, None)
-        case Event.ABORTED:
+        case JobEvent.ABORTED:
             return Report.abort(instance)
-        case Event.UPLOAD_FAILED:
+        case JobEvent.UPLOAD_FAILED:
             return Report.error(instance, 0, rules.ClientState.UPLOAD_FAILED)
     return Report.error(instance)
 

@@ -22,12 +22,12 @@ import numpy as np
 from pyboinc.project import Assimilation, Output
 from pyboinc_simulator.volunteers.population import Population
 from pyboinc_simulator.world.clock import Clock, gc_paused
-from pyboinc_simulator.world.host import Host
+from pyboinc_simulator.world.host import SimulatedHost
 from pyboinc_simulator.world.jobs_and_tasks import ChooseFate, Job
 from pyboinc_simulator.world.policies import DAY, JobTemplate, Policies
 from pyboinc_simulator.world.reports import ReportSampler
-from pyboinc_simulator.world.simulated_server import Server
-from pyboinc_simulator.world.state_table import Event
+from pyboinc_simulator.world.simulated_server import SimulatedServer
+from pyboinc_simulator.world.state_table import JobEvent
 
 
 class JobOutcome(NamedTuple):
@@ -54,8 +54,8 @@ class World:
         *,
         choose_fate: ChooseFate | None = None,
         on_outcome: Callable[[Job, Assimilation], None] | None = None,
-        host_class: type[Host] = Host,
-        server_class: type[Server] = Server,
+        host_class: type[SimulatedHost] = SimulatedHost,
+        server_class: type[SimulatedServer] = SimulatedServer,
     ) -> None:
         self.population = population
         self.clock = Clock()
@@ -81,10 +81,10 @@ class World:
 
     def cancel(self, job: Job) -> None:
         """Cancel a job: nothing more is sent, and it ends as failed."""
-        self.server.handle_event(job, Event.CANCEL)
+        self.server.handle_event(job, JobEvent.CANCEL)
 
     def reissue(self, job: Job) -> None:
-        self.server.handle_event(job, Event.REISSUE)
+        self.server.handle_event(job, JobEvent.REISSUE)
 
     def run(self, until: float = inf) -> None:
         """Advance to the time *until*, or until no events are left."""

@@ -15,7 +15,7 @@ from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.steps import MakeDirectory, SetMode, Step, WriteFile
 
 
-class Plan:
+class SetupPlan:
     """Steps in order, and notes for the administrator.  Names are relative to the project."""
 
     def __init__(self, project: OwnedProject) -> None:

@@ -20,7 +20,7 @@ from pyboinc.backends.boinc.daemon_config import DaemonKind, parse_daemons
 from pyboinc.backends.boinc.job_limit import RemoveJobLimit, has_job_limit
 from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.change_list import Plan
+from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.config_editor import with_host_name
 from pyboinc.backends.boinc.setup.daemon_processes import plan_restart
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, RECORD_FILE, OwnedProject
@@ -37,10 +37,10 @@ class RemovalPlanner:
     def __init__(self, project: OwnedProject, force: bool = False) -> None:
         self._project = project
         self._record = project.record
-        self._plan = Plan(project)
+        self._plan = SetupPlan(project)
         self._force = force
 
-    def make_plan(self) -> Plan:
+    def make_plan(self) -> SetupPlan:
         project = self._project
         if not project.is_set_up:  # an interrupted run may have left an empty directory
             if project.pyboinc_folder.is_dir() and not any(project.pyboinc_folder.iterdir()):
@@ -76,7 +76,7 @@ class RemovalPlanner:
             self._plan.notes.append(f"{name} stays, as does the account for your own computers")
         return self._plan
 
-    def make_pruning_plan(self) -> Plan:
+    def make_pruning_plan(self) -> SetupPlan:
         """Plan to retire and delete the app versions that hosts no longer get."""
         project = self._project
         registered = registration.read_registration(project.login, project.app)

@@ -16,7 +16,7 @@ from pyboinc import disk
 from pyboinc.app import signing
 from pyboinc.backends.boinc.app_versions import next_version_text
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.change_list import Plan
+from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.version_planner import VersionPlanner
 
@@ -50,7 +50,7 @@ class MakeServerKey:
                 signing.save(signing.generate(), Path(scratch, path.name))
                 os.link(Path(scratch, path.name), path)
             disk.sync_directory(path.parent)
-        plan = Plan(self.project)
+        plan = SetupPlan(self.project)
         name = self.project.relative_name(self.project.public_key_file)
         plan.ensure_file(name, signing.public_key(signing.load(path)).encode())
         _carry_out(plan, self.project)
@@ -67,7 +67,7 @@ class AddBuiltVersions:
         return "build  app versions, and add them to apps/, project.xml and the database"
 
     def do(self, root: Path) -> None:
-        project, plan = self.project, Plan(self.project)
+        project, plan = self.project, SetupPlan(self.project)
         public_key = signing.public_key(signing.load(project.server_key_file))
         # Hosts cache files by name, so the numbers of retired versions can't be used again.
         registered = registration.read_registration_if_possible(project.login, project.app)
@@ -79,6 +79,6 @@ class AddBuiltVersions:
         _carry_out(plan, project)
 
 
-def _carry_out(plan: Plan, project: OwnedProject) -> None:
+def _carry_out(plan: SetupPlan, project: OwnedProject) -> None:
     for step in [project.save_record_step(), *plan.steps]:
         step.do(project.root)

@@ -24,7 +24,7 @@ from pyboinc.backends.boinc.project import (
 )
 from pyboinc.backends.boinc.setup import daemon_processes, registration
 from pyboinc.backends.boinc.setup.account import CreateAccount, attach_command
-from pyboinc.backends.boinc.setup.change_list import Plan
+from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.server_key import AddBuiltVersions, BuildVersions, MakeServerKey
@@ -105,9 +105,9 @@ class SetupPlanner:
     def __init__(self, project: OwnedProject, request: SetupRequest) -> None:
         self._project = project
         self._request = request
-        self._plan = Plan(project)
+        self._plan = SetupPlan(project)
 
-    def make_plan(self) -> Plan:
+    def make_plan(self) -> SetupPlan:
         for program in ("script_assimilator", "script_validator", "xadd", "update_versions"):
             if not os.access(path := self._project.program_path(program), os.X_OK):
                 raise ConfigurationError(

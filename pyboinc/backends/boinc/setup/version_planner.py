@@ -14,7 +14,7 @@ from pyboinc.app.versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.change_list import Plan
+from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.registration import (
     ForgetRetiredVersions,
@@ -43,7 +43,7 @@ _PLATFORM_TITLES = {
 class VersionPlanner:
     """Adds steps to *plan*.  *force* permits a version that has another key or fewer packages."""
 
-    def __init__(self, project: OwnedProject, plan: Plan, force: bool) -> None:
+    def __init__(self, project: OwnedProject, plan: SetupPlan, force: bool) -> None:
         self._project = project
         self._plan = plan
         self._force = force
