@@ -26,7 +26,7 @@ import aiohttp
 from aiohttp import web
 from measuring import verdict
 
-from pyboinc.app.bundle import pack
+from pyboinc.archive.bundle import pack
 from pyboinc.backends.local.server_process import start_server_process
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.served import ServedOptions

@@ -44,10 +44,10 @@ Each name is imported on first use.
 
 from __future__ import annotations
 
-from pyboinc.in_slave import IN_SLOT as IN_SLOT
 from pyboinc.public_names import TYPE_CHECKING
 from pyboinc.public_names import __dir__ as __dir__
 from pyboinc.public_names import __version__ as __version__
+from pyboinc.slave_detection import IN_SLOT as IN_SLOT
 
 if TYPE_CHECKING:
     from pyboinc.backends import Failure as Failure

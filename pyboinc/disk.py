@@ -24,7 +24,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from pyboinc import removal
+from pyboinc import rmtree
 from pyboinc.errors import JobDirectoryError, RejectedResult
 
 
@@ -348,7 +348,7 @@ def remove_tree(path: Path) -> None:
     with wrap_os_errors("remove", path):
         crash_point("remove", path)
         if path.is_symlink() or path.exists():
-            removal.remove(os.fspath(path))
+            rmtree.remove(os.fspath(path))
 
 
 def remove_empty(path: Path) -> None:

@@ -16,7 +16,7 @@ import sys
 from pathlib import Path
 
 from pyboinc.credentials import redact
-from pyboinc.printed import printable
+from pyboinc.formatting import printable
 
 MAX_LOG_BYTES = 1 << 20
 """Above this size the log is renamed to ``log.1``, and a new log is started."""

@@ -14,7 +14,7 @@ import os
 import sys
 from importlib import import_module
 
-from pyboinc.in_slave import IN_SLOT, master_only_stub
+from pyboinc.slave_detection import IN_SLOT, master_only_stub
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave's modules
@@ -115,7 +115,7 @@ def _is_slave() -> bool:
 
 def _explain_shadowing_errors() -> None:
     """Arrange for a hint if an import fails because a user's random.py, say, hides Python's."""
-    import_module("pyboinc.app.stdlib_shadowing").install_shadowing_hooks()
+    import_module("pyboinc.analysis.stdlib_shadowing").install_shadowing_hooks()
 
 
 def _exit_quietly(interrupt: KeyboardInterrupt) -> NoReturn:

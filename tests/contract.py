@@ -22,14 +22,14 @@ from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer
 
 from pyboinc import codec, config
-from pyboinc.app import bundle
-from pyboinc.app.user_classes import UserClasses
+from pyboinc.archive import bundle
 from pyboinc.backends import Backend, Failure, failure_from_bytes
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.draws import uniforms
 from pyboinc.jobdir import JobDirectory, RunRecord
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.channel import Channel, open_channel
 
 SLAVE = """

@@ -14,8 +14,8 @@ from collections.abc import Iterator, Mapping
 from functools import cache
 from pathlib import Path
 
-from pyboinc.app import signing
-from pyboinc.app.signing import generate
+from pyboinc.archive import signing
+from pyboinc.archive.signing import generate
 
 SCRIPTS = Path(__file__).parents[1] / "pyboinc" / "backends" / "boinc" / "bin"
 

@@ -25,7 +25,7 @@ from pyboinc.master.caller import Caller, find_caller
 from pyboinc.reuse import fingerprint
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.users_files import users_file
+from pyboinc.user_code import users_file
 
 
 class Project:

@@ -17,9 +17,7 @@ from fake_client import FakeClient
 from served_masters import put_keys
 
 from pyboinc import codec
-from pyboinc.app.output_rules import OutputValidator, UserRules
-from pyboinc.app.user_classes import UserClasses
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.local import reruns
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
@@ -36,6 +34,8 @@ from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
 from pyboinc.jobdir.spool import SpooledCall, checksum
 from pyboinc.project import Outcome, ServerState
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
 
 MAX_OUTPUT = 100_000
 INPUT = b"an input"

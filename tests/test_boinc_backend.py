@@ -64,7 +64,7 @@ def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Make]:
 def square(data: bytes) -> bytes:
     """What the slave does, without a slave: the inputs are plain numbers."""
     from pyboinc import codec
-    from pyboinc.app.user_classes import UserClasses
+    from pyboinc.validation.user_classes import UserClasses
 
     number: Any = UserClasses(Path()).call_with_registry(
         lambda registry: codec.decode(data, registry)
@@ -1232,7 +1232,7 @@ def test_a_batch_that_the_project_does_not_know(make: Make) -> None:
 
 def test_what_is_not_signed_is_not_made_into_jobs(make: Make) -> None:
     """Signing: without a key the master says who has to sign; a foreign key is refused."""
-    from pyboinc.app import signing
+    from pyboinc.archive import signing
 
     side = make(2, signing_key=None)
     side.open()

@@ -19,9 +19,9 @@ from boinc_lab import BOINC, Lab, command, ended
 from masters import Place
 from served_masters import place_of, put_keys
 
-from pyboinc.app import signing
-from pyboinc.app import versions as build
-from pyboinc.app.versions.self_contained import Builder
+from pyboinc import app_versions as build
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.archive import signing
 
 pytestmark = BOINC
 

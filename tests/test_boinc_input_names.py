@@ -13,7 +13,7 @@ from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from contract import BoincSide
 
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.backends.boinc import job_maker
 
 

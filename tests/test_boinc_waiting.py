@@ -18,7 +18,7 @@ from cli_apps import verb
 from contract import BoincSide
 from project_directory import cached_key
 
-from pyboinc.app.versions import AppVersion, version_xml, write_version
+from pyboinc.app_versions import AppVersion, version_xml, write_version
 from pyboinc.backends.boinc import standstill, stuck_jobs, watch
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project

@@ -25,10 +25,9 @@ from source import PACKAGE
 from test_layering import MODULES, SLAVE_HALF, room_of
 from variants import swept
 
+from pyboinc import app_versions as build
 from pyboinc import codec
-from pyboinc.app import signing
-from pyboinc.app import versions as build
-from pyboinc.app.versions import (
+from pyboinc.app_versions import (
     bundled_modules,
     bytecode,
     slave_half,
@@ -36,9 +35,10 @@ from pyboinc.app.versions import (
     unix,
     version_xml,
 )
-from pyboinc.app.versions.runtimes import PYTHON_VERSION
-from pyboinc.app.versions.self_contained import Builder
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.app_versions.runtimes import PYTHON_VERSION
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.slave.archive import public_key_text
 

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from pyboinc.app import signing
-from pyboinc.app.versions import windows_exe
+from pyboinc.app_versions import windows_exe
+from pyboinc.archive import signing
 from pyboinc.errors import ConfigurationError
 
 COMPILER = "x86_64-w64-mingw32-gcc"

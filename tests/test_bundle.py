@@ -14,10 +14,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyboinc.app import job_files
-from pyboinc.app.bundle import pack
-from pyboinc.app.program_files import describe_changes_since, find_program_files
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.analysis import job_files
+from pyboinc.analysis.program_files import describe_changes_since, find_program_files
+from pyboinc.archive.bundle import pack
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 
 SLAVE = "from app_types import Input\nimport numpy, pkg.part\n"

@@ -14,7 +14,7 @@ import pandas
 import pytest
 
 from pyboinc import codec
-from pyboinc.app.bundle import pack
+from pyboinc.archive.bundle import pack
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult, ReplayMismatch
 from pyboinc.jobdir import JobDirectory, RunRecord
 from pyboinc.master.calls import Calls

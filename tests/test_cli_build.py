@@ -18,10 +18,10 @@ import pytest
 import pythons
 from click.testing import CliRunner, Result
 
+from pyboinc import app_versions as versions
 from pyboinc import cli
-from pyboinc.app import versions
-from pyboinc.app.versions import runtimes
-from pyboinc.app.versions.runtimes import PYTHON_VERSION, TARGETS
+from pyboinc.app_versions import runtimes
+from pyboinc.app_versions.runtimes import PYTHON_VERSION, TARGETS
 from pyboinc.cli import keygen
 
 NOWHERE = os.environ["UV_PYTHON_INSTALL_MIRROR"]

@@ -13,8 +13,8 @@ from click.testing import CliRunner, Result
 from masters import Place
 
 from pyboinc import cli
-from pyboinc.app import signing
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.cli import keygen, options
 from pyboinc.slave.archive import open_archive
 

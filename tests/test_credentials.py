@@ -22,16 +22,16 @@ from masters import Place, Run
 from test_pools_at_volunteers import run, said
 
 from pyboinc import codec
-from pyboinc.app.credential_guard import (
+from pyboinc.archive.credential_guard import (
     MAX_BYTES_SEARCHED,
     CredentialGuard,
     CredentialSearch,
     FoundCredential,
 )
-from pyboinc.app.differences import describe_difference
-from pyboinc.app.shown_values import texts_of_job
 from pyboinc.credentials import find_credentials, hide_environment, redact
 from pyboinc.errors import ConfigurationError
+from pyboinc.validation.differences import describe_difference
+from pyboinc.validation.shown_values import texts_of_job
 
 SECRET = "made-up-word-123"
 RANDOM = "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7cF0hL3nR6"

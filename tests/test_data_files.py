@@ -10,10 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from pyboinc.app import send_policy
-from pyboinc.app.bundle import Bundle, pack
-from pyboinc.app.path_patterns import may_refer_to
-from pyboinc.app.program_files import find_program_files
+from pyboinc.analysis import send_policy
+from pyboinc.analysis.path_patterns import may_refer_to
+from pyboinc.analysis.program_files import find_program_files
+from pyboinc.archive.bundle import Bundle, pack
 from pyboinc.errors import ConfigurationError
 
 SLAVE = "import os, subprocess, sys\nimport numpy as np\nfrom pathlib import Path\n"
@@ -431,7 +431,7 @@ def test_a_shared_module_may_name_the_masters_output(job: Path, master: str, sen
 def test_what_a_master_prints_to_is_not_sent(job: Path) -> None:
     """``python app_master.py > results.csv`` makes no other slave of one that reads all tables."""
     packed(job, "glob.glob('*.csv')")
-    text = "from pyboinc.app.bundle import pack\nprint(*pack('.', 'app_slave.py').data_files)"
+    text = "from pyboinc.archive.bundle import pack\nprint(*pack('.', 'app_slave.py').data_files)"
 
     with (job / "results.csv").open("w") as results:
         subprocess.run([sys.executable, "-c", text], cwd=job, stdout=results, check=True)

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from pyboinc.app.imports import Import, imports_in
-from pyboinc.app.program_modules import ProgramModules
-from pyboinc.app.syntax import parse
+from pyboinc.analysis.imports import Import, imports_in
+from pyboinc.analysis.program_modules import ProgramModules
+from pyboinc.analysis.syntax import parse
 from pyboinc.errors import ConfigurationError
 
 Job = Callable[[Mapping[str, str]], Path]

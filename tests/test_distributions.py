@@ -14,7 +14,7 @@ from source import ROOT
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.distributions import Distribution, constant, exponential, parse
-from pyboinc.typed.quantities import DAYS
+from pyboinc.parsing.quantities import DAYS
 
 PHASES = (0.338, 0.029, 0.390, 30.121, 0.272, 1.069)
 TEXTS: dict[str, tuple[str, tuple[float, ...]]] = {

@@ -16,8 +16,6 @@ from typing import Any
 import pytest
 
 from pyboinc import codec, disk
-from pyboinc.app.output_rules import OutputValidator, UserRules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.local import emulator as emulator_module
 from pyboinc.backends.local import job_maker, reruns
@@ -36,6 +34,8 @@ from pyboinc.faults.distributions import Latency
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ClientState, Outcome, Report, ServerState, ValidateState
 from pyboinc.project.states import EXIT_ABORTED_VIA_GUI
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
 
 MAX_OUTPUT = 10_000
 

@@ -14,8 +14,6 @@ import pytest
 from source import SIMULATOR
 
 from pyboinc import codec, config, disk
-from pyboinc.app.output_rules import OutputValidator, UserRules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local import LocalBackend, instances, records
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
@@ -25,6 +23,8 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master import master_faults
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.worker import EndedInstance
 
 MAX_OUTPUT = 1000

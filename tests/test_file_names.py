@@ -10,7 +10,7 @@ import pytest
 from masters import MASTER, SLAVE, Place
 
 from pyboinc import config
-from pyboinc.app.bundle import pack
+from pyboinc.archive.bundle import pack
 from pyboinc.cli.options import settings_options
 from pyboinc.config.readers import file_names, format_value
 

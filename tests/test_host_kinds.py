@@ -12,8 +12,9 @@ from masters import Place
 from served_masters import put_keys, serve, stop
 from test_boinc_quorum import side
 
-from pyboinc.app import signing, versions
-from pyboinc.app.versions import version_xml
+from pyboinc import app_versions as versions
+from pyboinc.app_versions import version_xml
+from pyboinc.archive import signing
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.calls import Calls
 from pyboinc.master.notes import invalid_on_windows, notes_on_hosts

@@ -12,7 +12,7 @@ import pythons
 from boinc_lab import BOINC
 from measuring import unmeasured
 
-from pyboinc.app import versions
+from pyboinc import app_versions as versions
 
 pytestmark = pytest.mark.unmeasured
 

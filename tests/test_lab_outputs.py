@@ -16,12 +16,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from pyboinc import bitwise, close_to, codec
-from pyboinc.app.output_rules import OutputValidator, Undecided, UserRules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.codec import global_names
 from pyboinc.codec.load_context import NotInstalled
 from pyboinc.codec.standard_types import Constructor
 from pyboinc.lab.output_comparison import OutputComparer, Verdicts
+from pyboinc.validation.output_rules import OutputValidator, Undecided, UserRules
+from pyboinc.validation.user_classes import UserClasses
 
 
 @dataclass

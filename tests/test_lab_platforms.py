@@ -10,8 +10,8 @@ from lab_site import LabSite, OfficeComputer, begin, program
 from masters import Run, finish
 from served_masters import Address, pause
 
-from pyboinc.app.versions import WINDOWS, versions_in
-from pyboinc.app.versions.runtimes import TARGETS
+from pyboinc.app_versions import WINDOWS, versions_in
+from pyboinc.app_versions.runtimes import TARGETS
 
 MAC = "arm64-apple-darwin"
 

@@ -27,7 +27,7 @@ FLOORS = floors()
 SLAVE_HALF = {
     "pyboinc",
     "pyboinc.public_names",
-    "pyboinc.in_slave",
+    "pyboinc.slave_detection",
     "pyboinc.slave",
     "pyboinc.codec",
     "pyboinc.errors",
@@ -43,7 +43,8 @@ THIRD_PARTY = {
     "pyboinc.backends.served": {"aiohttp", "cryptography"},
     "pyboinc.lab": {"aiohttp"},
     "pyboinc.backends.boinc": {"pymysql"},
-    "pyboinc.app": {"cryptography", "tzdata"},
+    "pyboinc.archive": {"cryptography"},
+    "pyboinc.app_versions": {"tzdata"},
     "pyboinc_simulator.volunteers": {"numpy"},
     "pyboinc_simulator.world": {"numpy", "simpy"},
     "pyboinc_simulator.plan": {"numpy"},
@@ -55,7 +56,13 @@ THIRD_PARTY = {
 }
 """Which room may import what from a package index."""
 
-WHEN_USED = {"pyboinc.codec", "pyboinc.worker", "pyboinc.backends.boinc", "pyboinc.app"}
+WHEN_USED = {
+    "pyboinc.codec",
+    "pyboinc.worker",
+    "pyboinc.backends.boinc",
+    "pyboinc.archive",
+    "pyboinc.app_versions",
+}
 """The rooms that may do so only in a function; the others at their start."""
 
 OURS = ("pyboinc", "pyboinc_simulator")

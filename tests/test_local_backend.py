@@ -19,7 +19,7 @@ from masters import PATIENCE, SLAVE, TYPES, wait_for_end
 from starter import fork_servers
 
 from pyboinc import codec, config
-from pyboinc.app import bundle
+from pyboinc.archive import bundle
 from pyboinc.backends import local
 from pyboinc.backends.local import LocalBackend
 from pyboinc.backends.local.server_process import ServerOptions

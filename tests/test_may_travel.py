@@ -10,9 +10,9 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from pyboinc.app import signing
-from pyboinc.app.bundle import Bundle, pack
-from pyboinc.app.send_policy import has_private_key
+from pyboinc.analysis.send_policy import has_private_key
+from pyboinc.archive import signing
+from pyboinc.archive.bundle import Bundle, pack
 from pyboinc.errors import ConfigurationError
 
 SLAVE = "from pyboinc import pyboinc_return_output\n{text}\npyboinc_return_output(1)\n"

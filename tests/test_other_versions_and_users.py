@@ -11,9 +11,9 @@ from pathlib import Path
 import pandas as pd
 import pytest
 
-from pyboinc.app import signing
-from pyboinc.app.versions.bytecode import add_pycache
-from pyboinc.app.versions.wheels import _installed_versions, _unpacked
+from pyboinc.app_versions.bytecode import add_pycache
+from pyboinc.app_versions.wheels import _installed_versions, _unpacked
+from pyboinc.archive import signing
 from pyboinc.backends.served.attaching import other_users_can_start
 from pyboinc.backends.served.offered_versions import make_script
 from pyboinc.codec import tables

@@ -18,8 +18,8 @@ import pytest
 from cli_apps import wait_for
 from masters import Place
 
-from pyboinc.app.shown_values import program_name, texts_of_job
 from pyboinc.slave import stdout
+from pyboinc.validation.shown_values import program_name, texts_of_job
 
 SLAVE = """
 import sys

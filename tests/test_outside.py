@@ -11,8 +11,8 @@ from zipfile import ZipFile
 import pytest
 from masters import Place
 
-from pyboinc.app import content_key, data_files, outside_files
-from pyboinc.app.bundle import Bundle, pack
+from pyboinc.analysis import content_key, data_files, outside_files
+from pyboinc.archive.bundle import Bundle, pack
 
 MASTER = """
 from pyboinc import pyboinc_call, pyboinc_master

@@ -14,14 +14,14 @@ from hypothesis import strategies as st
 
 from pyboinc.backends.boinc.project import cron_line
 from pyboinc.cli import main
-from pyboinc.log import say
-from pyboinc.printed import (
+from pyboinc.formatting import (
     excerpt,
     pluralize,
     printable,
     printable_line,
     shell_quote,
 )
+from pyboinc.log import say
 
 WORDS = st.text(st.characters(exclude_characters="\x00", exclude_categories=["Cs"]), max_size=12)
 

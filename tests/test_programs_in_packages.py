@@ -10,9 +10,9 @@ import pytest
 from cli_apps import python
 from variants import swept, swept_except
 
-from pyboinc import users_files
-from pyboinc.app.module_search import user_directories_on_sys_path
-from pyboinc.app.program_modules import ProgramModules, package_name_of
+from pyboinc import user_code
+from pyboinc.analysis.module_search import user_directories_on_sys_path
+from pyboinc.analysis.program_modules import ProgramModules, package_name_of
 from pyboinc.errors import ConfigurationError
 
 TYPES = """
@@ -173,9 +173,7 @@ def test_what_is_installed_in_the_job_directory_is_not_the_users(
     for name in ours:
         (tmp_path / name).mkdir(parents=True)
     monkeypatch.setattr(sys, "base_prefix", str(tmp_path / "python"))
-    monkeypatch.setattr(
-        users_files, "_python_directories", users_files._python_directories.__wrapped__
-    )
+    monkeypatch.setattr(user_code, "_python_directories", user_code._python_directories.__wrapped__)
     monkeypatch.setattr(sys, "path", ["", str(tmp_path), *(str(tmp_path / name) for name in ours)])
 
     assert user_directories_on_sys_path(tmp_path) == [tmp_path / "src"]

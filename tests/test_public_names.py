@@ -61,7 +61,7 @@ def test_import_pyboinc_loads_nothing_but_itself() -> None:
     )
     loaded = run.stdout.split()
     ours = [name for name in loaded if name.split(".")[0] == "pyboinc"]
-    assert ours == ["pyboinc", "pyboinc.in_slave", "pyboinc.public_names"]
+    assert ours == ["pyboinc", "pyboinc.public_names", "pyboinc.slave_detection"]
     foreign = {name.split(".")[0] for name in loaded} - sys.stdlib_module_names - {"pyboinc"}
     assert foreign == set()
 

@@ -8,7 +8,7 @@ import pytest
 from masters import Place
 from variants import swept
 
-from pyboinc.app.file_digests import file_fingerprint
+from pyboinc.analysis.file_digests import file_fingerprint
 
 MASTER = """
 import os, pathlib, shutil

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from masters import Place
 
-from pyboinc.app import content_key, file_digests
+from pyboinc.analysis import content_key, file_digests
 from pyboinc.executor.call_reads import first_change
 from pyboinc.executor.call_recorder import CallRecorder, _ReportingArgv
 from pyboinc.reuse.databases import committed_rows
@@ -180,7 +180,7 @@ def path_bytes(path: Path) -> bytes:
 LARGE = """
 from pathlib import Path
 from pyboinc import pyboinc_call, pyboinc_master
-from pyboinc.app import content_key, file_digests
+from pyboinc.analysis import content_key, file_digests
 read = []
 digest = content_key.file_digest
 content_key.file_digest = lambda file, name: read.append(file.name) or digest(file, name)

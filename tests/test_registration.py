@@ -9,7 +9,7 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
 
-from pyboinc.app.versions import Version
+from pyboinc.app_versions import Version
 from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup import registration

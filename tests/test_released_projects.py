@@ -27,7 +27,7 @@ from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
 from served_masters import put_keys
 
 from pyboinc import codec
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.boinc import scripts
 from pyboinc.backends.boinc.daemon_config import validator_command
 from pyboinc.backends.boinc.project import Project

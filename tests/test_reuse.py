@@ -15,7 +15,7 @@ import pytest
 from hypothesis import given, settings
 from test_codec_properties import values
 
-from pyboinc.app.file_digests import source_digest
+from pyboinc.analysis.file_digests import source_digest
 from pyboinc.codec import Registry, decode, same_value
 from pyboinc.reuse.known_jobs import key_of_value
 

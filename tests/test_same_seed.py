@@ -15,8 +15,6 @@ import pytest
 from masters import Place
 
 from pyboinc import codec, config
-from pyboinc.app.output_rules import OutputValidator, UserRules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local import LocalBackend, instances, records
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.store import Store
@@ -24,6 +22,8 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.spool import SpooledCall
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.reseeded_servers import MAX_SERVERS
 from pyboinc.worker.worker import EndedInstance
 

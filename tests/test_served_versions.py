@@ -13,11 +13,11 @@ from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 from fake_client import one
 from served_bench import ServedBench, has_signed, output
 
-from pyboinc.app import signing
-from pyboinc.app import versions as build
-from pyboinc.app.versions import system_python
-from pyboinc.app.versions.runtimes import TARGETS
-from pyboinc.app.versions.self_contained import Builder
+from pyboinc import app_versions as build
+from pyboinc.app_versions import system_python
+from pyboinc.app_versions.runtimes import TARGETS
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.archive import signing
 from pyboinc.backends.served import client_routes, offered_versions
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id, open_archive

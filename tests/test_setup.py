@@ -32,7 +32,7 @@ from project_directory import (
 from source import ROOT
 
 from pyboinc import disk
-from pyboinc.app.versions import AppVersion, version_xml, write_version
+from pyboinc.app_versions import AppVersion, version_xml, write_version
 from pyboinc.backends.boinc import daemon_config, scripts
 from pyboinc.backends.boinc.app_versions import VersionId, VersionRow
 from pyboinc.backends.boinc.project import DatabaseLogin

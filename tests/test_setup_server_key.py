@@ -20,8 +20,9 @@ from contract import BoincSide
 from masters import Place
 from project_directory import cached_key, contents, make_versions
 
+from pyboinc import app_versions as versions
 from pyboinc import disk
-from pyboinc.app import signing, versions
+from pyboinc.archive import signing
 from pyboinc.backends.boinc.archives import NotSigned
 
 KEY = "keys/pyboinc_server_key.pem"

@@ -13,7 +13,7 @@ from cli_apps import verb
 from click.testing import Result
 from project_directory import cached_key
 
-from pyboinc.app.versions import AppVersion, slave_half, version_xml, write_version
+from pyboinc.app_versions import AppVersion, slave_half, version_xml, write_version
 from pyboinc.backends.served import keys
 from pyboinc.slave.archive import key_id
 

@@ -16,8 +16,8 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 
-from pyboinc.app import signing
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.slave import archive as slave_archive
 from pyboinc.slave.archive import open_archive

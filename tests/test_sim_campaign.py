@@ -40,9 +40,9 @@ from quick_simulations import quick_simulations
 from source import ROOT
 
 from pyboinc import codec
-from pyboinc.app import bundle
-from pyboinc.app.differences import describe_difference
+from pyboinc.archive import bundle
 from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.validation.differences import describe_difference
 
 Simulate = Callable[..., Any]
 EXAMPLES = ROOT / "examples"

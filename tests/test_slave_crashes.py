@@ -14,8 +14,8 @@ from computers import Signpost
 from cryptography.hazmat.primitives.asymmetric import rsa
 
 from pyboinc import codec
-from pyboinc.app import signing
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.client_stderr import read_task_report
 
 SAY = """

@@ -9,10 +9,10 @@ from pathlib import Path
 import pytest
 
 from pyboinc import codec, slave
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import boinc_api
 from pyboinc.slave import runner as slave_runner
 from pyboinc.slave.program import SlaveProgram
+from pyboinc.slave_detection import IN_SLOT
 
 RETURN = "from pyboinc import pyboinc_return_output\npyboinc_return_output(1)\n"
 

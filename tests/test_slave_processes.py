@@ -11,8 +11,8 @@ import pytest
 from computers import Computer
 
 from pyboinc import codec
-from pyboinc.app import signing
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.served import offered_versions
 
 SLAVE = """

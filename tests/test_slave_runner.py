@@ -16,7 +16,7 @@ import pytest
 from computers import HEAD, Computer, pack
 
 from pyboinc import codec, disk
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.files import unpack
 from pyboinc.slave.program import SlaveProgram

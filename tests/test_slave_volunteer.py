@@ -14,8 +14,8 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 
 import pyboinc
 from pyboinc import codec
-from pyboinc.app import signing
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, SlaveError
 from pyboinc.slave import boinc_api
 from pyboinc.slave import client_orders as slave_watcher

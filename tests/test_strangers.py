@@ -24,7 +24,7 @@ from masters import PROGRAM, Place, crash
 from test_emulator import Bench
 from test_progress import Clock, Terminal, counts, display
 
-from pyboinc import codec, disk, removal
+from pyboinc import codec, disk, rmtree
 from pyboinc.backends import Attempt, Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, JobsFailed, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive, quarantine
@@ -65,7 +65,7 @@ def open_place() -> Iterator[Path]:
     path = Path(tempfile.mkdtemp(prefix="pyboinc-strangers-"))
     path.chmod(0o777)
     yield path
-    removal.remove(str(path))
+    rmtree.remove(str(path))
 
 
 def looks_harmless(text: str) -> None:
@@ -432,10 +432,10 @@ def test_a_tree_that_is_hard_to_remove(tmp_path: Path) -> None:
     os.symlink(tmp_path, "loop", dir_fd=here)
     os.close(here)
     (tmp_path / "keep").touch()
-    removal.remove(str(tmp_path / ("d" * 100)))
+    rmtree.remove(str(tmp_path / ("d" * 100)))
     assert sorted(os.listdir(tmp_path)) == [".0", "keep"]
     with pytest.raises(FileNotFoundError):
-        removal.remove(str(tmp_path / "gone"))
+        rmtree.remove(str(tmp_path / "gone"))
 
 
 # ---------------------------------------------------------------- archives and packed files

@@ -10,11 +10,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed import quantities
-from pyboinc.typed.characters import unquoted
-from pyboinc.typed.quantities import Units, parse_number
-from pyboinc.typed.spelling import find_misspelt, nearest
-from pyboinc.typed.text_files import decode_text
+from pyboinc.parsing import quantities
+from pyboinc.parsing.characters import unquoted
+from pyboinc.parsing.quantities import Units, parse_number
+from pyboinc.parsing.spelling import find_misspelt, nearest
+from pyboinc.parsing.text_files import decode_text
 
 PLACE = Path("a.txt")
 

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 import pyboinc
-from pyboinc import users_files
-from pyboinc.users_files import is_users_file
+from pyboinc import user_code
+from pyboinc.user_code import is_users_file
 
 
 @pytest.fixture(autouse=True)
 def forgotten() -> Iterator[None]:
     """Where Python is may be another place in each test."""
     yield
-    users_files._python_directories.cache_clear()
+    user_code._python_directories.cache_clear()
     is_users_file.cache_clear()
 
 
@@ -47,7 +47,7 @@ def test_an_environment_made_of_the_folder_of_a_program(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``python -m venv .``: what lies beside its directories is the user's."""
-    users_files._python_directories.cache_clear()
+    user_code._python_directories.cache_clear()
     monkeypatch.setattr(sys, "prefix", str(tmp_path))
     assert is_users_file(f"{tmp_path}/app_master.py")
     assert not is_users_file(f"{tmp_path}/bin/pip")

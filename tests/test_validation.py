@@ -18,14 +18,14 @@ import pytest
 from masters import PATIENCE, SLAVE, TYPES, Place
 from variants import swept
 
-from pyboinc.app.output_rules import OutputValidator, UserRules, load_user_rules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local.records import Tally
 from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.project import Outcome, ValidateState
+from pyboinc.validation.output_rules import OutputValidator, UserRules, load_user_rules
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker import isolated_validator as judge_module
 from pyboinc.worker.isolated_validator import Validator, call_in_fork
 from pyboinc.worker.slave_faults import make_wrong

@@ -22,10 +22,11 @@ from source import ROOT
 from test_masters_on_windows import PROGRAMS
 from wine import WindowsClient, Wine
 
+from pyboinc import app_versions as versions
 from pyboinc import close_to, codec
-from pyboinc.app import signing, versions
-from pyboinc.app.bundle import pack
-from pyboinc.app.versions import version_xml
+from pyboinc.app_versions import version_xml
+from pyboinc.archive import signing
+from pyboinc.archive.bundle import pack
 
 pytestmark = [wine.needs_wine, pytest.mark.unmeasured]
 

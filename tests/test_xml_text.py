@@ -16,7 +16,7 @@ from pyboinc.backends.boinc.xml_elements import (
     undo_edits,
 )
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.project_xml import encode_text
+from pyboinc.parsing.project_xml import encode_text
 
 ITEM = "<daemon>\n    <cmd>feeder -d 3</cmd>\n</daemon>"
 

@@ -28,11 +28,12 @@ from cryptography.hazmat.primitives.asymmetric import rsa
 from distributions import once
 from measuring import unmeasured
 
+from pyboinc import app_versions as versions
 from pyboinc import codec
-from pyboinc.app import signing, versions
-from pyboinc.app.versions import slave_half
-from pyboinc.app.versions.self_contained import Builder
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.app_versions import slave_half
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.archive import signing
+from pyboinc.archive.zip_writer import uncompressed_zip
 
 COMPILER = "x86_64-w64-mingw32-gcc"
 MISSING = [name for name in ("wine", COMPILER) if shutil.which(name) is None]

@@ -14,7 +14,6 @@ import sys
 from array import array
 
 from pyboinc import disk
-from pyboinc.app.output_rules import OutputValidator
 from pyboinc.backends import Counts, finding
 from pyboinc.backends.local import LocalBackend, uploads
 from pyboinc.backends.local.emulator import Emulator
@@ -25,6 +24,7 @@ from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
 from pyboinc.jobdir.spool import read_calls
 from pyboinc.project import Report
+from pyboinc.validation.output_rules import OutputValidator
 
 AT_A_TIME = 1000
 """Workunits between two commits."""

@@ -17,7 +17,7 @@ from pyboinc.backends import Backend
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
-from pyboinc.typed.spelling import nearest
+from pyboinc.parsing.spelling import nearest
 
 if TYPE_CHECKING:
     from importlib.metadata import EntryPoints

@@ -11,7 +11,7 @@ import math
 from typing import NamedTuple
 
 from pyboinc.backends import Counts
-from pyboinc.printed import pluralize
+from pyboinc.formatting import pluralize
 
 _AVERAGED_SECONDS, _AVERAGED_JOBS = 30.0, 20
 """The averaging window covers at least this many seconds and this many jobs."""

@@ -17,9 +17,9 @@ import click
 from pyboinc import __version__, disk
 from pyboinc.cli.options import INTERRUPTED_EXIT_CODE, echo, repair_dashes
 from pyboinc.errors import PyboincError
+from pyboinc.formatting import shell_quote
 from pyboinc.master import refuse_windows
-from pyboinc.printed import shell_quote
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.spelling import suggest_name
 
 VERBS = (
     "init",

@@ -14,18 +14,19 @@ from pathlib import Path
 
 import click
 
-from pyboinc.app import signing, versions
-from pyboinc.app.versions import system_python
-from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed
-from pyboinc.app.versions.self_contained import Builder
+from pyboinc import app_versions as versions
+from pyboinc.app_versions import system_python
+from pyboinc.app_versions.runtimes import TARGETS, DownloadFailed
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.archive import signing
 from pyboinc.backends.boinc.project import setup_command
 from pyboinc.cli.keygen import PUBLIC_KEY_FILE
 from pyboinc.cli.options import NEW_DIRECTORY, echo
 from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import shell_quote
 from pyboinc.log import say
-from pyboinc.printed import shell_quote
+from pyboinc.parsing.spelling import suggest_name
 from pyboinc.slave.archive import key_id
-from pyboinc.typed.spelling import suggest_name
 
 ALL_PLATFORMS = "all"
 

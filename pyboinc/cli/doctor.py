@@ -26,8 +26,8 @@ from pyboinc.cli.stored_batch import StoredBatch
 from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
 from pyboinc.executor.private_files.private_view import supports_private_files
+from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.jobdir import locks
-from pyboinc.printed import pluralize, shell_quote
 
 NETWORK_FILE_SYSTEMS = (
     *("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs"),

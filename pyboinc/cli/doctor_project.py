@@ -15,8 +15,8 @@ from contextlib import closing
 from functools import cached_property
 from pathlib import Path
 
-from pyboinc.app import signing
-from pyboinc.app.versions import versions_in
+from pyboinc.app_versions import versions_in
+from pyboinc.archive import signing
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
@@ -33,8 +33,8 @@ from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupReques
 from pyboinc.backends.causes import last_line
 from pyboinc.cli.doctor_findings import Finding
 from pyboinc.errors import BackendError, ConfigurationError, PyboincError, RejectedArchive
+from pyboinc.formatting import shell_quote, shorten_list
 from pyboinc.jobdir.run_record import parse_record
-from pyboinc.printed import shell_quote, shorten_list
 from pyboinc.slave import archive as slave_archive
 
 _REQUIRED_DAEMONS = ("feeder", "transitioner", "file_deleter")

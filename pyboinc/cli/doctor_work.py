@@ -10,8 +10,8 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 
-from pyboinc.app import signing
-from pyboinc.app.versions import versions_in
+from pyboinc.app_versions import versions_in
+from pyboinc.archive import signing
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
@@ -22,7 +22,7 @@ from pyboinc.backends.boinc.standstill import diagnose_unsent_jobs, find_unsent_
 from pyboinc.cli.doctor_findings import Finding, Status
 from pyboinc.cli.doctor_project import InspectedProject
 from pyboinc.errors import BackendError, RejectedArchive
-from pyboinc.printed import pluralize, shell_quote
+from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.project.states import ServerState
 from pyboinc.slave.archive import key_id
 

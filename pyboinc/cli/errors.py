@@ -15,11 +15,11 @@ from typing import NamedTuple
 
 import click
 
-from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.app.shown_values import call_keys_in, tracebacks_in
+from pyboinc.archive.bundle import FUNCTION_SUFFIX
 from pyboinc.backends import Attempt, Failure
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
+from pyboinc.formatting import pluralize
 from pyboinc.jobdir import OUTPUT
 from pyboinc.master.failure_advice import advice_after_failures, advice_prefix, suggested_settings
 from pyboinc.master.failures_text import (
@@ -29,8 +29,8 @@ from pyboinc.master.failures_text import (
     group_by_cause,
 )
 from pyboinc.master.next_command import with_settings
-from pyboinc.printed import pluralize
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
+from pyboinc.validation.shown_values import call_keys_in, tracebacks_in
 
 
 class BatchErrors(NamedTuple):

@@ -16,7 +16,7 @@ from pyboinc.config import FILE_NAME
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import SETTINGS, Setting
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import shell_quote
+from pyboinc.formatting import shell_quote
 
 APP_FILES = ("app_types.py", "app_master.py", "app_slave.py")
 TEST_FILE = "test_app.py"

@@ -8,11 +8,11 @@ from pathlib import Path
 import click
 
 from pyboinc import disk
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.cli.options import FILE, NEW_DIRECTORY, echo
 from pyboinc.errors import ConfigurationError
+from pyboinc.parsing.text_files import decode_text
 from pyboinc.slave.archive import key_id
-from pyboinc.typed.text_files import decode_text
 
 PRIVATE_KEY_FILE, PUBLIC_KEY_FILE = "pyboinc_private_key.pem", "pyboinc_public_key"
 

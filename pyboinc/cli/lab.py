@@ -17,17 +17,17 @@ from typing import Any
 import click
 
 from pyboinc import disk
-from pyboinc.app.versions import AppVersion, built_platforms, operating_system_of, versions_in
-from pyboinc.app.versions.runtimes import TARGETS, DownloadFailed, Runtimes
+from pyboinc.app_versions import AppVersion, built_platforms, operating_system_of, versions_in
+from pyboinc.app_versions.runtimes import TARGETS, DownloadFailed, Runtimes
 from pyboinc.backends.boinc.app_versions import VersionId, next_version_text
 from pyboinc.backends.served import check_installed
 from pyboinc.cli.build import MIRROR_VARIABLE, build_versions
 from pyboinc.cli.options import DIRECTORY, FILE, NEW_DIRECTORY, ParsedBy, echo
 from pyboinc.config import readers
 from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.lab.access_keys import OFFICE, AccessKeys
 from pyboinc.log import say
-from pyboinc.printed import pluralize, shell_quote
 
 _APP = "pyboinc"
 _MIRROR_ADVICE = f"set {MIRROR_VARIABLE} to a mirror or a directory that has the Pythons"

@@ -14,8 +14,8 @@ import click
 
 from pyboinc.cli.options import JOB_DIRECTORY, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
+from pyboinc.formatting import pluralize
 from pyboinc.jobdir import OutcomeFile, previous
-from pyboinc.printed import pluralize
 
 
 @click.command(short_help="Run jobs again.")

@@ -23,8 +23,8 @@ from pyboinc.cli.build import build_default_versions
 from pyboinc.cli.options import DIRECTORY, FILE, PROJECT_DIRECTORY, ParsedBy, confirm, echo
 from pyboinc.config.readers import whole_number
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import shell_quote
-from pyboinc.typed.quantities import BYTES
+from pyboinc.formatting import shell_quote
+from pyboinc.parsing.quantities import BYTES
 
 _HOW_TO_START = """\
 Now start the project's daemons, in {root}:

@@ -30,7 +30,7 @@ from pyboinc.cli.progress_bar import progress_bar
 from pyboinc.cli.simulate_program_files import ReportFiles
 from pyboinc.config.table import count_cores
 from pyboinc.errors import PyboincError
-from pyboinc.printed import pluralize
+from pyboinc.formatting import pluralize
 
 _FLAGS_FOR_CHECKS = (
     *("hosts", "seed", "seeds", "master_crashes", "crash_at", "every_crash_point", "processes"),

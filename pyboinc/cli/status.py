@@ -20,10 +20,10 @@ from pyboinc.backends import Counts
 from pyboinc.backends.pace import counts_text, percent_text, rate_text, span_text, time_left
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
+from pyboinc.formatting import excerpt_line, pluralize
 from pyboinc.jobdir import locks
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.progress import Display
-from pyboinc.printed import excerpt_line, pluralize
 
 _RATE_WINDOW_SECONDS = 60.0
 _MIN_OUTCOMES_FOR_RATE = 3

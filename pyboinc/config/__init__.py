@@ -39,8 +39,8 @@ from pyboinc.config.table import BY_NAME, BY_VARIABLE, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, check_probabilities
 from pyboinc.faults.distributions import Latency
-from pyboinc.typed.characters import unquoted
-from pyboinc.typed.spelling import find_misspelt, suggest_name
+from pyboinc.parsing.characters import unquoted
+from pyboinc.parsing.spelling import find_misspelt, suggest_name
 
 __all__ = [
     "FILE_NAME",

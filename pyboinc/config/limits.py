@@ -12,8 +12,8 @@ from math import ceil, floor, log10
 
 from pyboinc.config.readers import Reader, positive_number, whole_number
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.quantities import BYTES, OPERATIONS, SECONDS
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.quantities import BYTES, OPERATIONS, SECONDS
+from pyboinc.parsing.spelling import suggest_name
 
 TEN_YEARS = 10 * 365 * 24 * 60 * 60
 

@@ -20,7 +20,7 @@ from urllib.parse import urlsplit
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, check_probabilities, kind_named, parse_faults
 from pyboinc.faults.distributions import Latency
-from pyboinc.typed.quantities import COUNT, SECONDS, SHARE, Units, parse_number
+from pyboinc.parsing.quantities import COUNT, SECONDS, SHARE, Units, parse_number
 
 Reader = Callable[[object], Any]
 

@@ -12,8 +12,8 @@ from pyboinc.config import limits, readers
 from pyboinc.config.table import BY_NAME, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind
-from pyboinc.typed.spelling import find_misspelt, suggest_name
-from pyboinc.typed.text_files import parse_toml
+from pyboinc.parsing.spelling import find_misspelt, suggest_name
+from pyboinc.parsing.text_files import parse_toml
 
 FILE_NAME = "pyboinc.toml"
 

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.config import limits, readers
 from pyboinc.faults.distributions import Latency
-from pyboinc.typed import quantities
+from pyboinc.parsing import quantities
 
 
 @dataclass(frozen=True, slots=True)

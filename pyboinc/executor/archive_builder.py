@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from pyboinc.app.include_patterns import IncludedFiles
+from pyboinc.analysis.include_patterns import IncludedFiles
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
@@ -30,9 +30,9 @@ from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, Volu
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
+from pyboinc.formatting import Remark, shorten_list
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
-from pyboinc.printed import Remark, shorten_list
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.calls.portable_paths import relative_name

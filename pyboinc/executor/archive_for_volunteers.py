@@ -22,19 +22,19 @@ from typing import Any
 from zipfile import ZipFile
 
 from pyboinc import codec
-from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
-from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
-from pyboinc.app.job_files import check_size
-from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
-from pyboinc.app.versions import slave_half
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.analysis.job_files import check_size
+from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.app_versions import slave_half
+from pyboinc.archive.bundle import FUNCTION_SUFFIX, Bundle
+from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.config.limits import format_size
 from pyboinc.credentials import environment, hide_environment, kind_of_named_value, redact
 from pyboinc.executor.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
+from pyboinc.formatting import Remark, shell_quote, shorten_list
 from pyboinc.master.caller import program_arguments
-from pyboinc.printed import Remark, shell_quote, shorten_list
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name

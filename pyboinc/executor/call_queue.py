@@ -13,8 +13,8 @@ from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
 from typing import cast
 
-from pyboinc.app.bundle import Bundle
-from pyboinc.app.job_files import MAX_ARCHIVE_BYTES
+from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES
+from pyboinc.archive.bundle import Bundle
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_builder import ArchiveBuilder
 from pyboinc.executor.archive_for_volunteers import VolunteerArchive

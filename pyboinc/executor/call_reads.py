@@ -28,7 +28,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.package_versions import is_installed_package
 from pyboinc.reuse.record import EXISTS, ReadKind, Record, States, find_changes, hash_of_end
-from pyboinc.users_files import users_file
+from pyboinc.user_code import users_file
 
 Reads = dict[str, str]
 

@@ -25,7 +25,7 @@ from pathlib import Path, PurePath
 from types import FunctionType, SimpleNamespace
 from typing import Any
 
-from pyboinc.app.file_digests import load_digests, save_digests
+from pyboinc.analysis.file_digests import load_digests, save_digests
 from pyboinc.executor import call_reads
 from pyboinc.executor.call_reads import Reads, name_of_file, state_of
 from pyboinc.executor.file_journal import FileJournal
@@ -41,7 +41,7 @@ from pyboinc.reuse.record import EXISTS, ReadKind
 from pyboinc.reuse.recorder import Recorder, file_signature, may_be_data
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.files_left import LOG_FILE_NAME
-from pyboinc.users_files import is_shared_folder, is_users_file
+from pyboinc.user_code import is_shared_folder, is_users_file
 
 _MAX_PATH_LENGTH = 300  # a longer argument is not taken for a file name
 _GLOB_ESCAPE_PATTERN = re.compile(r"\[([*?[])\]")  # what `glob.escape` makes of *, ? and [

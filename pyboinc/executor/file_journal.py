@@ -37,7 +37,7 @@ from pyboinc.executor.call_reads import (
 )
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.record import EXISTS, quick_state
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _FILE_NAME = ".pyboinc/files"
 

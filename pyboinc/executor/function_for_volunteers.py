@@ -21,7 +21,7 @@ from threading import Lock
 from types import FunctionType, ModuleType
 from typing import Any
 
-from pyboinc.app.credential_guard import CredentialSearch, FoundCredential
+from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
@@ -33,7 +33,7 @@ from pyboinc.reuse.object_keys import is_importable, is_users_module
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
-from pyboinc.users_files import is_users_file, users_file
+from pyboinc.user_code import is_users_file, users_file
 
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 _JOB_DIRECTORY_ENTRIES = ("new", "old", "pyboinc_checkpoint")

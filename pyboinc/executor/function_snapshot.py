@@ -30,9 +30,9 @@ from itertools import chain
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.bundle import Bundle
-from pyboinc.app.file_digests import source_digest
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.analysis.file_digests import source_digest
+from pyboinc.archive.bundle import Bundle
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.executor.call_pickler import CallPickler
 from pyboinc.executor.call_reads import VARIABLE_PREFIX, Reads, reads_of_modules, state_of
 from pyboinc.executor.call_recorder import read_by_program
@@ -49,7 +49,7 @@ from pyboinc.reuse.hashing import digest, text_of
 from pyboinc.reuse.process_settings import MODULES_WITH_SETTINGS
 from pyboinc.slave.calls import EDITION_FILE
 from pyboinc.slave.calls.random_streams import Streams
-from pyboinc.users_files import users_file
+from pyboinc.user_code import users_file
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from pyboinc.app.shown_values import PICKLE_MARK
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.call_reads import APPENDED_MARK, split_writes
 from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_encoded_exception
@@ -19,6 +18,7 @@ from pyboinc.executor.program_calls import CallRecord
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.record import EXISTS
 from pyboinc.slave.calls import CALLS_BUDGET
+from pyboinc.validation.shown_values import PICKLE_MARK
 
 
 class JobOutput(NamedTuple):

@@ -27,12 +27,12 @@ from pyboinc.executor.private_files.collisions import find_collision, forget_col
 from pyboinc.executor.private_files.files_in_place import ChangeApplier
 from pyboinc.executor.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.program_calls import Call, CallRecord
+from pyboinc.formatting import pluralize
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
-from pyboinc.printed import pluralize
 
 _MAX_TIMEOUTS = 3
 """How often a local job with a single call may time out before the call fails."""

@@ -22,12 +22,12 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
 from pyboinc.reuse.object_keys import closure_of
 from pyboinc.reuse.stand_ins import is_shared_memory
 from pyboinc.slave.calls.random_generators import is_generator
+from pyboinc.validation.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.worker.processes import open_file_in_memory
 
 _PROTOCOL = 5

@@ -21,8 +21,8 @@ from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.function_snapshot import FunctionSnapshot, changed_dependencies
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.program_calls import Call
+from pyboinc.formatting import shorten_list
 from pyboinc.jobdir.archive_store import write_if_changed
-from pyboinc.printed import shorten_list
 from pyboinc.reuse.function_keys import display_name
 from pyboinc.reuse.hashing import digest
 

@@ -14,8 +14,8 @@ import time
 from typing import Any
 
 from pyboinc.executor.surroundings import write_surroundings
-from pyboinc.in_slave import IN_SLOT
-from pyboinc.users_files import is_shared_folder, is_users_file
+from pyboinc.slave_detection import IN_SLOT
+from pyboinc.user_code import is_shared_folder, is_users_file
 
 _OPEN_EVENTS = ("open", "os.listdir", "os.scandir")
 _START_TIME = time.time()

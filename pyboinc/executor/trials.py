@@ -15,7 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 from pyboinc import codec
-from pyboinc.app.bundle import Bundle
+from pyboinc.archive.bundle import Bundle
 from pyboinc.backends.local import choose_isolation
 from pyboinc.config import Settings
 from pyboinc.credentials import hide_environment, redact
@@ -26,7 +26,7 @@ from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.local_runner import MAX_TRIAL_SECONDS
 from pyboinc.executor.program_calls import Call, encode_job_input
 from pyboinc.executor.surroundings import PACKAGE_SEPARATOR, read_surroundings
-from pyboinc.printed import excerpt, shorten_list
+from pyboinc.formatting import excerpt, shorten_list
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
 from pyboinc.slave.calls import CALLS_BUDGET

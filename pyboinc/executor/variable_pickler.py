@@ -25,13 +25,13 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.app.credential_guard import is_copy_of_environment
+from pyboinc.archive.credential_guard import is_copy_of_environment
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, closure_of, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.program import names_in
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _MAX_PATH_LENGTH = 1000
 

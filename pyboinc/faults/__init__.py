@@ -19,8 +19,8 @@ from types import MappingProxyType
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.draws import uniform, uniforms, words
-from pyboinc.typed.quantities import SHARE, parse_number
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.quantities import SHARE, parse_number
+from pyboinc.parsing.spelling import suggest_name
 
 
 class FaultKind(StrEnum):

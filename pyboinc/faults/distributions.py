@@ -27,9 +27,9 @@ from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import quantiles
-from pyboinc.printed import pluralize
-from pyboinc.typed.quantities import SECONDS, Units, parse_number
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.formatting import pluralize
+from pyboinc.parsing.quantities import SECONDS, Units, parse_number
+from pyboinc.parsing.spelling import suggest_name
 
 MAX_LATENCY_SECONDS = 1e9  # about 30 years
 _NO_UNITS: Units = {}

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import config, disk
-from pyboinc.app.versions import built_platforms, bundled_modules, versions_in
+from pyboinc.app_versions import built_platforms, bundled_modules, versions_in
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.served.attaching import ProjectAccess

@@ -34,6 +34,7 @@ from pyboinc.backends.served.routes import Audience, Route, add_routes
 from pyboinc.backends.served.transfers import Transfers
 from pyboinc.backends.served.wrong_passwords import WrongPasswords
 from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import locks
 from pyboinc.lab import account_manager
 from pyboinc.lab.access_keys import AccessKeys
@@ -44,7 +45,6 @@ from pyboinc.lab.door import MasterApi
 from pyboinc.lab.overview import StatusPage
 from pyboinc.lab.real_project import RealProject
 from pyboinc.lab.standby import Standby
-from pyboinc.printed import shell_quote
 
 _HOP_BY_HOP_HEADERS = {"connection", "keep-alive", "te", "trailer", "transfer-encoding", "upgrade"}
 _DROPPED_HEADERS = _HOP_BY_HOP_HEADERS | {"host", "authorization", "cookie"}

@@ -14,8 +14,6 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from pyboinc import disk
-from pyboinc.app.output_rules import OutputValidator, Undecided, UserRules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.backends.lab.door_client import pack
 from pyboinc.codec.agreement import bitwise, close_to
@@ -25,6 +23,8 @@ from pyboinc.codec.rebuilders import Rebuilder
 from pyboinc.codec.registry import Registry, result_rebuilder
 from pyboinc.errors import RejectedResult
 from pyboinc.slave.calls import portable_paths
+from pyboinc.validation.output_rules import OutputValidator, Undecided, UserRules
+from pyboinc.validation.user_classes import UserClasses
 
 _AGREE, _DIFFER = b"agree", b"differ"
 

@@ -20,12 +20,12 @@ from pyboinc.backends.served.pages import MAX_LOGIN_FORM_BYTES, SECURITY_HEADERS
 from pyboinc.backends.served.routes import Audience, Route
 from pyboinc.backends.served.transfers import Transfers
 from pyboinc.backends.served.wrong_passwords import WrongPasswords
+from pyboinc.formatting import pluralize, printable_line
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
 from pyboinc.lab.assignment import ComputerAssigner
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.fair_share import LabComputer
 from pyboinc.lab.lab_batch import LabBatch
-from pyboinc.printed import pluralize, printable_line
 
 _COOKIE = "pyboinc_lab"
 _REFRESH = '<meta http-equiv="refresh" content="10">\n'

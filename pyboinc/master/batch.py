@@ -23,12 +23,13 @@ from traceback import format_exception_only
 from typing import Any, Protocol
 
 from pyboinc import config
-from pyboinc.app.credential_guard import CredentialGuard
+from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.disk import crash_point
 from pyboinc.errors import Interrupted
+from pyboinc.formatting import Remark, exit_on_broken_pipe, printable_line
 from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
@@ -44,7 +45,6 @@ from pyboinc.master.progress import Display
 from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
-from pyboinc.printed import Remark, exit_on_broken_pipe, printable_line
 
 OUTCOMES_PER_COMMIT = 64
 WAIT_SECONDS = 0.2

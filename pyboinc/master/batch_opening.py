@@ -12,13 +12,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc import __version__
-from pyboinc.app.include_patterns import IncludedFiles
+from pyboinc.analysis.include_patterns import IncludedFiles
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import BUILT_IN_LAB, backend_name, find_backend
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, PyboincError
 from pyboinc.faults.draws import new_seed
+from pyboinc.formatting import pluralize
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import say
@@ -34,7 +35,6 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.master.progress import Display
-from pyboinc.printed import pluralize
 
 
 @dataclass(frozen=True, slots=True)

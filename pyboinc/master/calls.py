@@ -13,14 +13,14 @@ from contextlib import contextmanager, suppress
 from hashlib import sha256
 from typing import Any, NamedTuple
 
-from pyboinc.app.bundle import FUNCTION_SUFFIX, Bundle
-from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch
-from pyboinc.app.user_classes import UserClasses
+from pyboinc.archive.bundle import FUNCTION_SUFFIX, Bundle
+from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch
 from pyboinc.config.limits import read_limits
 from pyboinc.errors import RejectedResult, ReplayMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.slave_archives import SlaveArchives
 from pyboinc.reuse.known_jobs import KnownJobs
+from pyboinc.validation.user_classes import UserClasses
 
 _receivers: list[Calls] = []
 """A stack whose top receives the program's calls."""
@@ -199,7 +199,7 @@ class CallReplay:
         return None
 
     def _input_difference(self, old: bytes, new: bytes) -> str:
-        from pyboinc.app.differences import describe_difference  # most runs never need it
+        from pyboinc.validation.differences import describe_difference  # most runs never need it
 
         decode = self._classes.decode
         with suppress(RejectedResult):  # the classes have changed

@@ -22,7 +22,7 @@ from pyboinc.disk import job_directory_error
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.log import say
-from pyboinc.users_files import is_stdlib_file
+from pyboinc.user_code import is_stdlib_file
 
 _PACKAGE_DIRECTORY = Path(pyboinc.__file__).parent
 _FUTURES_MODULE = str(Path("concurrent", "futures", "_base.py"))

@@ -13,7 +13,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.app.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.backends import Failure
 from pyboinc.config.table import BY_NAME
 from pyboinc.jobdir import JobDirectory

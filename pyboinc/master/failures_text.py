@@ -23,7 +23,7 @@ from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.attempts import INCONCLUSIVE
 from pyboinc.backends.causes import LIMIT_REACHED, ErrorKinds
 from pyboinc.credentials import redact
-from pyboinc.printed import excerpt, excerpt_line, pluralize, shorten_list
+from pyboinc.formatting import excerpt, excerpt_line, pluralize, shorten_list
 
 _MAX_LINES_SHOWN = 30
 _MAX_JOBS_SHOWN = 12

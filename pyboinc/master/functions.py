@@ -9,7 +9,6 @@ from contextlib import closing
 from pathlib import Path
 from typing import Any, Unpack
 
-from pyboinc.app.slave_modules import check_master_may_start
 from pyboinc.backends import Failure
 from pyboinc.config.keywords import LimitKeywords, SettingKeywords
 from pyboinc.errors import ConfigurationError, JobsFailed
@@ -20,6 +19,7 @@ from pyboinc.master.master import Master
 from pyboinc.master.outcome_handling import Handler, check_functions
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.validation.slave_modules import check_master_may_start
 
 _masters: dict[Path, Master] = {}
 """The master of each job directory, kept between calls of pyboinc_master."""

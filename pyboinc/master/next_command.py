@@ -13,13 +13,14 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.app.program_modules import package_name_of
+from pyboinc.analysis.program_modules import package_name_of
 from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits
 from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.invocation import Invocation, write_invocation
 from pyboinc.jobdir.run_record import RunRecord
@@ -31,7 +32,6 @@ from pyboinc.master.caller import (
     relative_program_name,
 )
 from pyboinc.master.program_runner import needs_public_names
-from pyboinc.printed import shell_quote
 
 RUN_CELL_AGAIN = "run the cell again"  # in a notebook or at the interactive prompt
 MASTERS_COMMAND = "the master's command"  # for a program from standard input or -c

@@ -7,16 +7,16 @@ import re
 from collections.abc import Iterable, Iterator
 from zipfile import ZipFile
 
-from pyboinc.app.argument_readers import environment_variables_read, reads_arguments
-from pyboinc.app.bundle import Bundle
-from pyboinc.app.output_rules import load_user_rules
-from pyboinc.app.versions import operating_system_of
+from pyboinc.analysis.argument_readers import environment_variables_read, reads_arguments
+from pyboinc.app_versions import operating_system_of
+from pyboinc.archive.bundle import Bundle
 from pyboinc.backends import Backend
 from pyboinc.codec.agreement import bitwise
+from pyboinc.formatting import Remark
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
-from pyboinc.printed import Remark
+from pyboinc.validation.output_rules import load_user_rules
 
 _INVALID_NAME_PATTERN = re.compile(
     r'.*[<>:"|?*\x00-\x1f].*|.*[. ]|(con|nul|aux|prn|com[1-9]|lpt[1-9])(\..*)?',

@@ -13,13 +13,13 @@ from contextlib import suppress
 from typing import Any, NamedTuple
 
 from pyboinc import codec
-from pyboinc.app.output_rules import UserRules, load_user_rules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
 from pyboinc.jobdir import ERROR, OutcomeFile
 from pyboinc.master.submitter import Submitter
+from pyboinc.validation.output_rules import UserRules, load_user_rules
+from pyboinc.validation.user_classes import UserClasses
 
 _MISSING_CLASS_PATTERN = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
 

@@ -18,12 +18,12 @@ from typing import NoReturn
 
 import pyboinc
 from pyboinc import config
-from pyboinc.app.imports import imports_in
-from pyboinc.app.job_files import spelt_as_on_disk
-from pyboinc.app.program_modules import package_name_of
-from pyboinc.app.syntax import parse
+from pyboinc.analysis.imports import imports_in
+from pyboinc.analysis.job_files import spelt_as_on_disk
+from pyboinc.analysis.program_modules import package_name_of
+from pyboinc.analysis.syntax import parse
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.spelling import nearest
+from pyboinc.parsing.spelling import nearest
 
 _LAUNCHER_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
 """File name prefixes of the frames that launch a program, which its tracebacks omit."""

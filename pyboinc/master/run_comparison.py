@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import asdict, dataclass
 from pathlib import Path
 
-from pyboinc.app.bundle import FUNCTION_SUFFIX
+from pyboinc.archive.bundle import FUNCTION_SUFFIX
 from pyboinc.config import Settings
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.compact import CallJobMap

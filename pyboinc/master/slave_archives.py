@@ -12,12 +12,12 @@ import sys
 from collections.abc import Iterable, Iterator
 from zipfile import ZipFile
 
-from pyboinc.app.bundle import Bundle, pack
-from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
-from pyboinc.app.output_rules import load_user_rules
-from pyboinc.app.user_classes import UserClasses
+from pyboinc.archive.bundle import Bundle, pack
+from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.package_versions import installed_versions
+from pyboinc.validation.output_rules import load_user_rules
+from pyboinc.validation.user_classes import UserClasses
 
 _DECODERS = {"numpy": "numpy", "pandas": "pyboinc.codec.tables"}
 """Maps a package to the module whose name appears in an encoded input that needs the package."""

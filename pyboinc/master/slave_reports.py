@@ -16,12 +16,12 @@ from contextlib import suppress
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app.bundle import Bundle
+from pyboinc.archive.bundle import Bundle
 from pyboinc.errors import RejectedResult
+from pyboinc.formatting import shorten_list
 from pyboinc.jobdir import JobDirectory
-from pyboinc.printed import shorten_list
 from pyboinc.slave.module_variables import plain_variables
-from pyboinc.users_files import users_file
+from pyboinc.user_code import users_file
 from pyboinc.worker.import_probe import variables_in_slave
 
 _MAX_VARIABLES_SHOWN = 3

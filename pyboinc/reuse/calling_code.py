@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import ast
 
-from pyboinc.app.file_digests import tree_digest
-from pyboinc.app.syntax import FUNCTION_NODES, last_name, names_used_by
+from pyboinc.analysis.file_digests import tree_digest
+from pyboinc.analysis.syntax import FUNCTION_NODES, last_name, names_used_by
 
 _MAX_CALL_DEPTH = 10  # deeper chains of calls are taken for recursion
 _NAME_LOOKUP_FUNCTIONS = frozenset({"globals", "locals", "vars", "getattr", "eval", "exec"})

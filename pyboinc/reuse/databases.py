@@ -11,7 +11,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from pyboinc.app.file_digests import find_open_descriptor
+from pyboinc.analysis.file_digests import find_open_descriptor
 from pyboinc.reuse.recorder import file_signature
 
 _FILE_SUFFIXES = ("", "-wal", "-journal")

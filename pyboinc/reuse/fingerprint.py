@@ -15,7 +15,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
-from pyboinc.app.file_digests import load_digests, save_digests, source_digest
+from pyboinc.analysis.file_digests import load_digests, save_digests, source_digest
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.calling_code import hash_of_calling_code
 from pyboinc.reuse.handler_log import HandlerLog
@@ -23,7 +23,7 @@ from pyboinc.reuse.os_hooks import STANDARD_INPUT, short_digest, variable_digest
 from pyboinc.reuse.package_versions import imported_packages, installed_versions
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind, State, States, find_changes
-from pyboinc.users_files import users_file
+from pyboinc.user_code import users_file
 
 _DATA_KINDS = (
     ReadKind.CONTENT,

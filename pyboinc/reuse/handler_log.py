@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.file_digests import wait_for_clock_tick
+from pyboinc.analysis.file_digests import wait_for_clock_tick
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
 from pyboinc.reuse.listener import LISTENER, absolute
 from pyboinc.reuse.program_reads import PROGRAM_READS

@@ -17,12 +17,12 @@ from types import FunctionType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool import SpooledCall, checksum
 from pyboinc.reuse.hashing import HashingFile
 from pyboinc.reuse.slave_versions import SlaveVersions
+from pyboinc.validation.user_classes import UserClasses
 
 _Limits = frozenset[tuple[str, Any]] | None
 """The limits that a call needs in order to match an earlier job; None if any will do."""

@@ -25,7 +25,7 @@ from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.reuse.record import ReadKind
 from pyboinc.reuse.recorder import Recorder, is_hidden, may_be_data
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 
 STREAMS = (os_hooks.STANDARD_INPUT, "/dev/fd/", "/proc/self/fd/")

@@ -34,7 +34,7 @@ from pyboinc.reuse.package_versions import hash_of_package
 from pyboinc.reuse.reachable_variables import attributes_of
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.calls.random_generators import is_generator, library_class
-from pyboinc.users_files import users_file
+from pyboinc.user_code import users_file
 
 AUTOMATIC_ATTRIBUTES = frozenset({"__dict__", "__weakref__", "__doc__", "__module__", "_abc_impl"})
 _IGNORED_CLASS_ATTRIBUTES = AUTOMATIC_ATTRIBUTES | {

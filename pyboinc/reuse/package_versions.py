@@ -19,7 +19,7 @@ from importlib.util import find_spec
 from pathlib import Path
 
 from pyboinc.reuse.hashing import digest
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _USED_BY_PYBOINC = frozenset(
     ["pyboinc", "pyboinc_simulator", "click", "rich", "markdown_it", "mdurl", "pygments"]

@@ -14,7 +14,7 @@ from functools import cache
 from glob import escape
 from typing import Any
 
-from pyboinc.app.file_digests import file_fingerprint
+from pyboinc.analysis.file_digests import file_fingerprint
 from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.reuse.databases import OpenedDatabases
 from pyboinc.reuse.listener import LISTENER

@@ -24,7 +24,7 @@ from typing import Any, NamedTuple
 from pyboinc.codec.class_checks import slots_of
 from pyboinc.slave.calls import PLAIN_TYPES
 from pyboinc.slave.program import names_in
-from pyboinc.users_files import is_users_file, users_file
+from pyboinc.user_code import is_users_file, users_file
 
 _FUNCTION_WRAPPERS: dict[type, tuple[str, ...]] = {
     MethodType: ("__func__",),

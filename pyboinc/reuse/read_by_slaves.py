@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.app.file_digests import file_fingerprint, load_digests
+from pyboinc.analysis.file_digests import file_fingerprint, load_digests
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.fingerprint import files_written_by_program
 from pyboinc.reuse.program_reads import PROGRAM_READS

@@ -25,7 +25,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.file_digests import file_fingerprint, find_open_descriptor
+from pyboinc.analysis.file_digests import file_fingerprint, find_open_descriptor
 from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES, is_byproduct_of_run
 from pyboinc.reuse.hashing import digest
 from pyboinc.reuse.os_hooks import ALL_VARIABLES, short_digest, variable_digest

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 from pyboinc.jobdir.ownership import is_byproduct_of_run
 from pyboinc.reuse.record import ReadKind
-from pyboinc.users_files import is_users_file, users_file
+from pyboinc.user_code import is_users_file, users_file
 
 
 class Recorder:

@@ -15,9 +15,9 @@ from functools import cache
 from io import BytesIO
 from zipfile import BadZipFile, ZipFile
 
-from pyboinc.app.file_digests import source_digest
-from pyboinc.app.path_expressions import paths_looked_for
-from pyboinc.app.path_patterns import may_refer_to
+from pyboinc.analysis.file_digests import source_digest
+from pyboinc.analysis.path_expressions import paths_looked_for
+from pyboinc.analysis.path_patterns import may_refer_to
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.record import DependencyChange

@@ -27,8 +27,8 @@ from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.rebuilders import Rebuilder, RefusingRebuilder
 from pyboinc.codec.registry import is_trusted, new_rebuilder, result_rebuilder
 from pyboinc.errors import RejectedResult, SlaveError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
+from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` is too slow an import for a slave

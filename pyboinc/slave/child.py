@@ -17,8 +17,8 @@ import sys
 from importlib.machinery import ModuleSpec
 
 from pyboinc import slave
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.program import SlaveProgram
+from pyboinc.slave_detection import IN_SLOT
 
 __path__: list[str] = []  # makes this module a package, so that Python looks for submodules
 

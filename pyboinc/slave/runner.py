@@ -21,11 +21,11 @@ from types import TracebackType
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import stdout
 from pyboinc.slave.files import unpack
 from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
+from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this

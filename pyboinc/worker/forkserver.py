@@ -19,11 +19,11 @@ from functools import partial
 from types import ModuleType
 
 from pyboinc import slave
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.emulated_instance import SEED_RECORDS, EmulatedInstance
 from pyboinc.slave.program import SlaveProgram
 from pyboinc.slave.runner import run as run_program
 from pyboinc.slave.stdout import send_to_stderr
+from pyboinc.slave_detection import IN_SLOT
 from pyboinc.worker import processes, restarts, slave_faults
 from pyboinc.worker.framing import pack
 from pyboinc.worker.processes import LIFELINE

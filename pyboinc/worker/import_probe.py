@@ -19,12 +19,12 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from pyboinc.errors import BackendError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import FILES_DIRECTORY
 from pyboinc.slave.emulated_instance import VARIABLE_RECORDS
 from pyboinc.slave.files import unpack
 from pyboinc.slave.module_variables import variables_record
 from pyboinc.slave.program import SlaveProgram, names_in, place_data
+from pyboinc.slave_detection import IN_SLOT
 from pyboinc.worker import processes
 
 _MAX_SECONDS = 10.0  # the imports delay the first job

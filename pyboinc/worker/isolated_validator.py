@@ -17,11 +17,12 @@ from functools import cached_property
 from pathlib import Path
 from typing import NoReturn
 
-from pyboinc.app.output_rules import OutputValidator, UserRules, load_user_rules
-from pyboinc.app.user_classes import TYPES_FILE, UserClasses
+from pyboinc.analysis.job_files import TYPES_FILE
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say
+from pyboinc.validation.output_rules import OutputValidator, UserRules, load_user_rules
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.processes import empty_stdin, flush_streams
 
 MAX_VERDICT_SECONDS = 60.0

@@ -19,7 +19,7 @@ import sys
 import time
 from hashlib import blake2b
 
-from pyboinc.app.content_key import content_key
+from pyboinc.analysis.content_key import content_key
 from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker

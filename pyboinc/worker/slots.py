@@ -177,7 +177,7 @@ def _remove(path: str) -> None:
         else:
             os.unlink(path)
     except OSError:
-        from pyboinc.removal import remove  # imported late: it is seldom needed
+        from pyboinc.rmtree import remove  # imported late: it is seldom needed
 
         remove(path)
 

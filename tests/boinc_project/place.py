@@ -22,7 +22,7 @@ from project_directory import contents, copy_contents, host, make_project
 from sweep.shared import memory
 
 from boinc_project import mariadb, schema, tools
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
 from pyboinc.backends.boinc.setup.setup_planner import SetupPlanner, SetupRequest

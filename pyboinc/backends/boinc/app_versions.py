@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import (
+from pyboinc.app_versions import (
     Version,
     bundled_modules,
     has_current_slave_half,
@@ -20,8 +20,8 @@ from pyboinc.app.versions import (
 )
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import Project
+from pyboinc.formatting import shell_quote
 from pyboinc.log import say
-from pyboinc.printed import shell_quote
 
 
 class VersionId(NamedTuple):

@@ -14,8 +14,8 @@ from pyboinc.backends.boinc.daemon_config import missing_feeder_flags
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.project import Project, requires_distinct_hosts
 from pyboinc.backends.boinc.stuck_jobs import NEW_HOST_WAIT_SECONDS
+from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.log import say
-from pyboinc.printed import pluralize, shell_quote
 from pyboinc.project.states import AssimilateState, ServerState
 
 _OFFERED_AFTER_SECONDS = 15

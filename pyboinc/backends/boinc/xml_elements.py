@@ -15,7 +15,7 @@ from typing import NamedTuple
 from xml.parsers import expat
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.project_xml import (
+from pyboinc.parsing.project_xml import (
     BYTE_ENCODING,
     BYTE_ORDER_MARK,
     check_bytes,

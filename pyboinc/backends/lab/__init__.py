@@ -17,8 +17,6 @@ from pathlib import Path
 from typing import Any, TypedDict, cast
 
 from pyboinc import disk
-from pyboinc.app.output_rules import load_user_rules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
 from pyboinc.backends.lab.membership import load_membership
@@ -29,6 +27,8 @@ from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.jobdir.spool import Spool, checksum
 from pyboinc.log import say
+from pyboinc.validation.output_rules import load_user_rules
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.isolated_validator import Validator
 
 PROTOCOL = 1

@@ -240,7 +240,7 @@ class LocalBackend(Backend):
         """Return the platforms with an app version, and False: a job never mixes platforms here."""
         if self._settings.serve is None and not self._discovery.has_shared_server():
             return [], False  # no BOINC client can connect
-        from pyboinc.app.versions import built_platforms
+        from pyboinc.app_versions import built_platforms
 
         return built_platforms(self._directory.path, self._settings.app), False
 

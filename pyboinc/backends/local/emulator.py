@@ -18,7 +18,6 @@ from functools import partial
 from typing import Any
 
 from pyboinc import project as rules
-from pyboinc.app.output_rules import Undecided, ValidatorProtocol
 from pyboinc.backends import GIVEN_UP, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.causes import FirstErrors
@@ -41,6 +40,7 @@ from pyboinc.disk import crash_point
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import Outcome, Output, Report, Result, Results, ServerState, Workunit, policy
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
+from pyboinc.validation.output_rules import Undecided, ValidatorProtocol
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A monotonic clock that keeps running while the computer is suspended.

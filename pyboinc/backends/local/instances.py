@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from pyboinc import disk, removal
+from pyboinc import disk, rmtree
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION, EmulatedHosts, InstancePlan
 from pyboinc.backends.local.records import InstanceExecution, StoredJob
@@ -235,7 +235,7 @@ class InstanceRunner:
         slots = set(disk.listing_if_any(Path(self._slots_directory)))
         for slot in slots.difference(map(str, self._used_slots)):
             with suppress(OSError):
-                removal.remove(f"{self._slots_directory}/{slot}")
+                rmtree.remove(f"{self._slots_directory}/{slot}")
 
 
 def _time_limit(job: StoredJob, plan: InstancePlan) -> float:

@@ -9,11 +9,11 @@ from __future__ import annotations
 
 from hashlib import sha256
 
-from pyboinc.app.output_rules import ValidatorProtocol
-from pyboinc.app.shown_values import are_same_local_results
 from pyboinc.backends.local.records import StoredJob
 from pyboinc.backends.local.uploads import Uploads
 from pyboinc.project import Output
+from pyboinc.validation.output_rules import ValidatorProtocol
+from pyboinc.validation.shown_values import are_same_local_results
 from pyboinc.worker.keeper import PROGRAM_SLAVE_ENDING
 
 

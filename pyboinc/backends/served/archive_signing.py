@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyboinc import disk
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.errors import RejectedArchive, RejectedResult
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.archive_store import read_signed
-from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import FORMAT, key_id, signed_part
 
 if TYPE_CHECKING:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from pyboinc.app.versions import operating_system_of
+from pyboinc.app_versions import operating_system_of
 from pyboinc.backends.local.records import InstanceExecution, JobResult, StoredJob
 from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.activity import (

@@ -16,8 +16,8 @@ import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
-from pyboinc.app.versions import Version, slave_half, trusted_key_id, versions_in
-from pyboinc.app.zip_writer import uncompressed_zip
+from pyboinc.app_versions import Version, slave_half, trusted_key_id, versions_in
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
 from pyboinc.errors import ConfigurationError
 

@@ -21,8 +21,6 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.placeholders import MAX_VALUE_BYTES
-from pyboinc.app.shown_values import JobTexts, program_name, texts_of_job
 from pyboinc.backends import Attempt
 from pyboinc.backends.local import running_progress, trickles
 from pyboinc.backends.local.attempts_from_rows import (
@@ -35,9 +33,11 @@ from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import IS_UNFINISHED, Store
 from pyboinc.credentials import redact
 from pyboinc.errors import RejectedResult
+from pyboinc.formatting import printable_line
 from pyboinc.jobdir import OUTPUT, read_outcome
 from pyboinc.jobdir.ownership import MAX_RECORD_BYTES
-from pyboinc.printed import printable_line
+from pyboinc.validation.placeholders import MAX_VALUE_BYTES
+from pyboinc.validation.shown_values import JobTexts, program_name, texts_of_job
 
 Json = dict[str, Any]
 

@@ -38,11 +38,11 @@ from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError, DirectoryBusy, PyboincError
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.jobdir.locks import directory_moved_error
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import log, start_log
-from pyboinc.printed import shell_quote
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.executor.private_files.own_files import content_hash
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _FILE_NAME = "collision"
 

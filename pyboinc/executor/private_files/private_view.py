@@ -29,8 +29,8 @@ from pyboinc.executor.inherited_files import LogCapture, replace_descriptor
 from pyboinc.executor.private_files import overlays, unfinished_jobs
 from pyboinc.executor.private_files.file_use import FileUses
 from pyboinc.executor.private_files.own_files import Change, ChangeCollector
-from pyboinc.removal import remove
-from pyboinc.users_files import is_users_file
+from pyboinc.rmtree import remove
+from pyboinc.user_code import is_users_file
 from pyboinc.worker.directory_watcher import DirectoryWatcher
 from pyboinc.worker.processes import LINUX
 

@@ -22,10 +22,10 @@ from typing import Any, Callable, Mapping, Sequence, Tuple, Union
 from pyboinc import slave
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import SlaveError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import ModuleRegistry
 from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.files_left import files_in, report_new_files
+from pyboinc.slave_detection import IN_SLOT
 
 from . import (
     CALLS_BUDGET,

@@ -19,8 +19,8 @@ from typing import Any
 
 import numpy as np
 
-from pyboinc.app.placeholders import attributes_of, decode_for_display
 from pyboinc.errors import RejectedResult
+from pyboinc.validation.placeholders import attributes_of, decode_for_display
 
 MAX_UNPACKED_BYTES = 64 << 20
 

@@ -16,7 +16,7 @@ from mimetypes import guess_type
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.printed import excerpt_line
+from pyboinc.formatting import excerpt_line
 from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile

@@ -20,10 +20,10 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from pyboinc import removal
-from pyboinc.app.user_classes import UserClasses
+from pyboinc import rmtree
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
@@ -232,7 +232,7 @@ class Campaign:
             if is_baseline and copy.exists():
                 copy.rename(self._directory / "baseline")
             for path in filter(Path.exists, (copy, temporary)):
-                removal.remove(str(path))
+                rmtree.remove(str(path))
 
     def _keep_copy(self, directory: Path, title: str) -> None:
         """Copy *directory* into a new one in ``keep``, if that is set."""

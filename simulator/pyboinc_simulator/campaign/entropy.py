@@ -11,7 +11,7 @@ import sys
 from importlib import import_module
 from typing import Any
 
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _STATE_BITS = 624 * 32
 """As many as the system gives, so that PyBOINC does not take the seed for the program's choice."""

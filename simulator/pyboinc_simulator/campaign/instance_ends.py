@@ -17,7 +17,7 @@ from pyboinc.backends.causes import FirstErrors, last_line
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
 from pyboinc.faults import ACCOMPANYING_KINDS, FaultKind, FaultPlan
 from pyboinc.faults.garbage import choose_variant
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.spelling import suggest_name
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
 from pyboinc_simulator.campaign.altered_outputs import alter, far_off, not_a_number, numbers_in

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import pyboinc
 from pyboinc.errors import PyboincError
 from pyboinc.executor.exceptions import SlaveTraceback
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
 _MAX_FILES = 1000

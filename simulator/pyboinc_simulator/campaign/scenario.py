@@ -14,7 +14,7 @@ from enum import Enum
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import ACCOMPANYING_KINDS, ENDING_KINDS
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.spelling import suggest_name
 from pyboinc_simulator.probes.probe import Interruption, Probe, Step, Trait
 
 

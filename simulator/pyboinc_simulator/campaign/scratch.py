@@ -13,7 +13,7 @@ import tempfile
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc import removal
+from pyboinc import rmtree
 from pyboinc.disk import close
 from pyboinc.errors import ConfigurationError, JobDirectoryError
 from pyboinc.jobdir.locks import take_lock
@@ -50,7 +50,7 @@ class ScratchDirectory:
         renamed_path = self.path.with_name(f"{self.path.name}.removing")
         with suppress(OSError):
             self.path.rename(renamed_path)
-            removal.remove(str(renamed_path))
+            rmtree.remove(str(renamed_path))
         close(self._lock)
 
 
@@ -80,6 +80,6 @@ def remove_abandoned(parent: Path) -> None:
             if (path / _LOCK_NAME).is_file():
                 lock = take_lock(path / _LOCK_NAME)
                 try:
-                    removal.remove(str(path))
+                    rmtree.remove(str(path))
                 finally:
                     close(lock)

@@ -23,8 +23,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.app.bundle import FUNCTION_SUFFIX
-from pyboinc.app.user_classes import UserClasses
+from pyboinc.archive.bundle import FUNCTION_SUFFIX
 from pyboinc.backends import Failure, failure_to_bytes
 from pyboinc.backends.local.attempts_from_rows import attempts_of, failure_of
 from pyboinc.backends.local.hosts import check_quorum
@@ -35,6 +34,7 @@ from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.draws import uniforms
 from pyboinc.jobdir import ownership
 from pyboinc.jobdir.spool import SpooledCall, read_calls, read_input
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.campaign.delivery_order import DeliveryOrder

@@ -21,7 +21,7 @@ from itertools import count
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc import disk, removal
+from pyboinc import disk, rmtree
 from pyboinc.backends.local.end_report import exit_status, stderr_to_store
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.jobdir import check_archive
@@ -207,7 +207,7 @@ class Slaves:
                 self._probes[job, probe] = probed.run(probe, directory)
                 self.on_probe(directory)
             finally:
-                removal.remove(str(directory))
+                rmtree.remove(str(directory))
             self.watchdog.on_poll()
         return self._probes[job, probe]
 
@@ -353,7 +353,7 @@ class Slaves:
     def close(self) -> None:
         self._close_workers()
         for path in (self._directory / "slots").iterdir():
-            removal.remove(str(path))
+            rmtree.remove(str(path))
 
 
 def _fraction_done(slot: str) -> float:

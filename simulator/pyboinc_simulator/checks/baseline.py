@@ -6,8 +6,8 @@ from contextlib import suppress
 from dataclasses import replace
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import pluralize, shorten_list
 from pyboinc.master.slave_reports import note_on_seeds
-from pyboinc.printed import pluralize, shorten_list
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import compare
 from pyboinc_simulator.answers.lines import ChangeKind

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 
-from pyboinc.printed import pluralize, shorten_list
+from pyboinc.formatting import pluralize, shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime

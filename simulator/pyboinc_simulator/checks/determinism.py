@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from pyboinc.printed import pluralize
+from pyboinc.formatting import pluralize
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, OutOfTime
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity

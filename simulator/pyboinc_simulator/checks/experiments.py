@@ -13,8 +13,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 
 from pyboinc.errors import PyboincError
-from pyboinc.printed import excerpt
-from pyboinc.users_files import is_users_file
+from pyboinc.formatting import excerpt
+from pyboinc.user_code import is_users_file
 from pyboinc_simulator.answers.compare import Comparison, compare
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.campaign import Campaign

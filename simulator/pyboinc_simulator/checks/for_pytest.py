@@ -12,7 +12,7 @@ from pyboinc import config
 from pyboinc.config.readers import MAX_COUNT, Reader, whole_number
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.spelling import suggest_name
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.simulated_run import Run

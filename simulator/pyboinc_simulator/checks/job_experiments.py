@@ -7,9 +7,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from pyboinc.app.shown_values import texts_of_job, tracebacks_in
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import excerpt_line
+from pyboinc.formatting import excerpt_line
+from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines

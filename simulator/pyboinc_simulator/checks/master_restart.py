@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from pyboinc.printed import shorten_list
+from pyboinc.formatting import shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.master_report import FileUse
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario

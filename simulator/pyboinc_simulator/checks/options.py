@@ -12,8 +12,8 @@ from pyboinc.config import Settings
 from pyboinc.config.limits import LIMIT_READERS
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind
+from pyboinc.formatting import shell_quote
 from pyboinc.master.program_runner import read_source
-from pyboinc.printed import shell_quote
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.scenario import Scenario

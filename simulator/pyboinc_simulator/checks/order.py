@@ -6,7 +6,7 @@ from collections import Counter
 from contextlib import suppress
 
 from pyboinc.backends.simulated import JOBS_OF_A_POOL
-from pyboinc.printed import pluralize
+from pyboinc.formatting import pluralize
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run

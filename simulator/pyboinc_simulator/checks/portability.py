@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from pyboinc.printed import pluralize
+from pyboinc.formatting import pluralize
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments

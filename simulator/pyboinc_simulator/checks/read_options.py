@@ -12,7 +12,7 @@ from pyboinc.config.limits import TEN_YEARS
 from pyboinc.config.settings_file import simulate_table
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.draws import new_seed
-from pyboinc.typed.quantities import SECONDS
+from pyboinc.parsing.quantities import SECONDS
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.volunteers import Volunteers
 from pyboinc_simulator.checks.options import Options

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.spelling import suggest_name
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.checks import (
     baseline,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from pyboinc.printed import excerpt_line, pluralize, printable_line
+from pyboinc.formatting import excerpt_line, pluralize, printable_line
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.session import Report
 

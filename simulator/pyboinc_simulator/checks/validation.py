@@ -10,9 +10,9 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
-from pyboinc.app.user_classes import TYPES_FILE
+from pyboinc.analysis.job_files import TYPES_FILE
 from pyboinc.errors import EncodeError, RejectedResult
-from pyboinc.printed import pluralize
+from pyboinc.formatting import pluralize
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.altered_outputs import (

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from itertools import product
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.quantities import DAYS, SHARE, Units, parse_number
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.quantities import DAYS, SHARE, Units, parse_number
+from pyboinc.parsing.spelling import suggest_name
 
 #: The metrics of a run, with the explanations shown to users.
 METRICS: dict[str, str] = {

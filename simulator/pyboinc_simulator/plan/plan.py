@@ -19,9 +19,9 @@ import numpy as np
 from pyboinc.backends.pace import span_text
 from pyboinc.config.limits import Limits
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import pluralize
-from pyboinc.typed.quantities import BYTES, COUNT, DAYS, OPERATIONS, Units, parse_number
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.formatting import pluralize
+from pyboinc.parsing.quantities import BYTES, COUNT, DAYS, OPERATIONS, Units, parse_number
+from pyboinc.parsing.spelling import suggest_name
 from pyboinc_simulator.plan.metrics import SweepValues
 from pyboinc_simulator.volunteers import draws
 from pyboinc_simulator.volunteers.availability import DAY

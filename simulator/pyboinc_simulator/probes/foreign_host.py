@@ -20,7 +20,7 @@ from itertools import count
 from typing import Any
 
 from pyboinc.slave.files import copy_or_link
-from pyboinc.users_files import is_shared_folder, is_users_file
+from pyboinc.user_code import is_shared_folder, is_users_file
 from pyboinc_simulator.probes.observer import Observer, path_of
 from pyboinc_simulator.probes.probe import Step, Trait
 

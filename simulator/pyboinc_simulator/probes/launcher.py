@@ -13,9 +13,9 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.errors import RejectedResult
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT
 from pyboinc.slave.files import unpack
+from pyboinc.slave_detection import IN_SLOT
 from pyboinc.worker import processes
 from pyboinc.worker.slots import STDERR
 from pyboinc_simulator.probes.probe import Interruption, Observation, Probe, ProbeOrder, Step, Trait

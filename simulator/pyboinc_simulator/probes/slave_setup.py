@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 from typing import Any
 
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import INPUT
+from pyboinc.slave_detection import IN_SLOT
 from pyboinc_simulator.probes import debugger
 from pyboinc_simulator.probes.write_guard import WriteGuard
 

@@ -11,12 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import config
-from pyboinc.app.bundle import pack
-from pyboinc.app.user_classes import UserClasses
+from pyboinc.archive.bundle import pack
 from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.formatting import pluralize
 from pyboinc.master.program_runner import read_source
-from pyboinc.printed import pluralize
 from pyboinc.slave import FILES_DIRECTORY
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker import processes
 from pyboinc_simulator.campaign.watchdog import DEFAULT_TIMEOUT
 from pyboinc_simulator.checks.experiments import exit_text

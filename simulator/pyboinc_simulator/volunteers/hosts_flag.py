@@ -32,8 +32,8 @@ from typing import Any
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.distributions import Distribution, constant, parse
-from pyboinc.typed.characters import plain_characters
-from pyboinc.typed.quantities import (
+from pyboinc.parsing.characters import plain_characters
+from pyboinc.parsing.quantities import (
     BYTES_PER_SECOND,
     COUNT,
     DAYS,
@@ -43,8 +43,8 @@ from pyboinc.typed.quantities import (
     Units,
     parse_number,
 )
-from pyboinc.typed.spelling import suggest_name
-from pyboinc.typed.text_files import find_spelling_on_disk, parse_toml
+from pyboinc.parsing.spelling import suggest_name
+from pyboinc.parsing.text_files import find_spelling_on_disk, parse_toml
 from pyboinc_simulator.volunteers import presets
 from pyboinc_simulator.volunteers.availability import (
     DAY,

@@ -30,9 +30,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.characters import plain_characters
-from pyboinc.typed.quantities import parse_number
-from pyboinc.typed.text_files import decode_text, find_spelling_on_disk
+from pyboinc.parsing.characters import plain_characters
+from pyboinc.parsing.quantities import parse_number
+from pyboinc.parsing.text_files import decode_text, find_spelling_on_disk
 from pyboinc_simulator.volunteers.availability import DAY, FOREVER, HOUR, HostTrace, HostTraces
 
 _UNITS = {"": 1.0, "_seconds": 1.0, "_minutes": 60.0, "_hours": HOUR, "_days": DAY}

@@ -10,11 +10,11 @@ from hashlib import md5
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database, as_text
 from pyboinc.backends.boinc.project import Project
 from pyboinc.errors import BackendError, ConfigurationError
-from pyboinc.printed import shell_quote
+from pyboinc.formatting import shell_quote
 from pyboinc.slave.archive import key_id
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc import disk
-from pyboinc.app.versions import Version
+from pyboinc.app_versions import Version
 from pyboinc.backends.boinc.app_versions import VersionId, VersionRow, query_versions
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import DatabaseLogin, Project

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.backends.boinc.app_versions import next_version_text
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.change_list import SetupPlan

@@ -13,8 +13,8 @@ import stat
 from dataclasses import dataclass
 from pathlib import Path
 
-from pyboinc.app import signing
-from pyboinc.app.versions import versions_in
+from pyboinc.app_versions import versions_in
+from pyboinc.archive import signing
 from pyboinc.backends.boinc import daemon_config, scripts
 from pyboinc.backends.boinc.project import (
     CONFIG_XML,

@@ -14,7 +14,7 @@ from typing import Protocol
 
 from pyboinc import disk
 from pyboinc.errors import BackendError
-from pyboinc.printed import shell_quote
+from pyboinc.formatting import shell_quote
 
 _DIRECTORY_MODE, _FILE_MODE, _PROGRAM_MODE = 0o2775, 0o664, 0o775
 """Group-writable modes for PyBOINC's files; the project's group includes the web server's user."""

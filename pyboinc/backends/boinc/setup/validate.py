@@ -34,12 +34,12 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.app.output_rules import OutputValidator
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.errors import BackendError, PyboincError, RejectedResult
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir.run_record import RunRecord, parse_record
 from pyboinc.log import say
-from pyboinc.printed import shell_quote
+from pyboinc.validation.output_rules import OutputValidator
 from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
 ACCEPT, RETRY_LATER, PROJECT_BROKEN, REJECT = 0, 3, 4, 20

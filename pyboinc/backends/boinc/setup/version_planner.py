@@ -10,7 +10,7 @@ from __future__ import annotations
 import stat
 from pathlib import Path
 
-from pyboinc.app.versions import Version, versions_in
+from pyboinc.app_versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.setup import registration
@@ -23,7 +23,7 @@ from pyboinc.backends.boinc.setup.registration import (
 )
 from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import shell_quote
+from pyboinc.formatting import shell_quote
 from pyboinc.slave.archive import key_id
 
 _PLATFORM_TITLES = {

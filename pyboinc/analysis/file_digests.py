@@ -1,0 +1,168 @@
+"""Fingerprints the user's files to detect changes, without hashing an unchanged file twice.
+
+A program may read a large data set to prepare its jobs, and hashing it on every run would be slow.
+Digests are therefore cached, and trusted as long as the file's inode, size and timestamps match.
+Source files have a second digest, which stays the same when only comments or formatting change.
+"""
+
+from __future__ import annotations
+
+import ast
+import json
+import os
+import time
+from contextlib import suppress
+from functools import lru_cache
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+
+from pyboinc import disk
+from pyboinc.analysis.content_key import content_key, hash_file
+
+_MIN_BYTES_SAVED = 16_000_000
+"""Digests of smaller files are quick to compute, and are not saved between runs."""
+
+_RECENT_NANOSECONDS = 2_000_000_000
+"""A newer file could change without getting new timestamps, on the coarsest file systems."""
+
+_TICK_SECONDS = 0.01
+"""The coarsest resolution of the clock that Linux uses for timestamps on its own file systems."""
+
+_CACHE_FILE = "large_files.json"
+
+
+# By path: the file's inode, size, modification time, change time and digest.
+_used: dict[str, tuple[int, int, int, int, str]] = {}  # in this run
+_saved: dict[str, tuple[int, int, int, int, str]] = {}
+
+_FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores"})
+
+
+def _cached_digest(path: str) -> str:
+    status = os.stat(path)
+    metadata = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+    # Decide this first: hashing may take so long that a recent change no longer looks recent.
+    age = time.time_ns() - max(status.st_mtime_ns, status.st_ctime_ns)
+    is_recent = age <= _RECENT_NANOSECONDS
+    entry = _used.get(path) or _saved.get(path)
+    if entry is None or entry[:-1] != metadata:
+        entry = (*metadata, _compute_digest(path, status))
+    if not is_recent:
+        _used[path] = entry
+    return entry[-1]
+
+
+def load_digests(directory: Path) -> None:
+    """Load the digests that an earlier run saved in *directory*, if they are readable."""
+    if not _saved:
+        with suppress(OSError, ValueError, TypeError, AttributeError):
+            stored = json.loads((directory / _CACHE_FILE).read_bytes())
+            _saved.update({path: tuple(entry) for path, entry in stored.items()})
+
+
+def save_digests(directory: Path) -> None:
+    """Save in *directory* the digests of the large files that this run has used."""
+    large = {path: entry for path, entry in _used.items() if entry[1] >= _MIN_BYTES_SAVED}
+    if large and large != _saved:
+        disk.publish(directory / _CACHE_FILE, json.dumps(large).encode())
+        _saved.clear()
+        _saved.update(large)
+
+
+def file_fingerprint(path: str) -> str | None:
+    """Return a text that changes with the content of a file; None if the file can't be read."""
+    try:
+        if not os.path.isfile(path):
+            return None  # reading a pipe or a device could consume its data, or block forever
+        return content_key(path, _cached_digest)
+    except OSError:
+        return None
+
+
+def _compute_digest(path: str, status: os.stat_result) -> str:
+    descriptor = find_open_descriptor(status)
+    if descriptor is None:
+        return hash_file(path)
+    digest, offset = sha256(), 0
+    while data := os.pread(descriptor, 1 << 20, offset):
+        digest.update(data)
+        offset += len(data)
+    return digest.hexdigest()
+
+
+def find_open_descriptor(status: os.stat_result) -> int | None:
+    """Return a readable descriptor that this process already has for the file with *status*.
+
+    Opening and closing a second descriptor would release the program's POSIX locks on the file.
+    """
+    for descriptor in map(int, os.listdir("/dev/fd")):
+        with suppress(OSError):  # the listing includes listdir's own descriptor, now closed
+            if os.path.samestat(os.fstat(descriptor), status):
+                os.pread(descriptor, 1, 0)  # fails if it is open only for writing
+                return descriptor
+    return None
+
+
+def wait_for_clock_tick(*paths: str) -> None:
+    """Wait until a change to any of *paths* would alter its modification time.
+
+    A caller that compares timestamps before and after some code needs this, if the file is new.
+    """
+    for path in paths:
+        with suppress(OSError):
+            seconds_left = os.stat(path).st_mtime + _TICK_SECONDS - time.time()
+            if 0 < seconds_left <= _TICK_SECONDS:  # otherwise the timestamp is old or in the future
+                time.sleep(seconds_left)
+
+
+@lru_cache(maxsize=512)
+def source_digest(name: str, data: bytes) -> str:
+    """Return a digest of the file *name*, whose content is *data*.
+
+    Python files are hashed by syntax tree, which ignores comments and, unless the source mentions
+    ``__doc__``, docstrings.  Other files are hashed by their bytes.
+    """
+    if name.endswith(".py"):
+        try:
+            return tree_digest(ast.parse(data), b"__doc__" in data)
+        except (SyntaxError, ValueError, RecursionError, MemoryError):
+            pass  # not valid in this version of Python, so fall back to the bytes
+    return "bytes " + sha256(data).hexdigest()
+
+
+def tree_digest(tree: ast.AST, keeps_docstrings: bool) -> str:
+    """Return a digest of a syntax tree that is stable across Python versions.
+
+    The tree is flattened into words, such as ``Name id= x )``: a node ends with ")" and a list with
+    "]".  Empty fields are skipped, because newer versions add fields to the nodes.  The walk is
+    iterative, because generated code can be nested deeper than Python's recursion limit.
+    """
+    words: list[str] = []
+    pending: list[Any] = [tree]  # a stack of nodes, lists of nodes, field values and finished words
+    while pending:
+        node = pending.pop()
+        node_type = type(node)
+        if node_type is str:
+            words.append(node)
+        elif node_type is ast.Constant:  # its value may be None, and 1, "1" and 1.0 must differ
+            words += ["Constant", "value=", f"{type(node.value).__name__} {node.value!r}", ")"]
+        elif node_type is list:
+            pending += ["]", *reversed(node)]
+        elif isinstance(node, ast.AST):
+            words.append(node_type.__name__)
+            pending.append(")")
+            for name in reversed(node._fields):
+                value: Any = getattr(node, name, None)
+                if name == "body" and not keeps_docstrings and _has_docstring(node):
+                    value = value[1:]
+                if value is not None and value != [] and name not in _FIELDS_WITHOUT_EFFECT:
+                    pending += [value, f"{name}="]
+        else:
+            words.append(repr(node))
+    return "code " + sha256("\0".join(words).encode("utf-8", "surrogatepass")).hexdigest()
+
+
+def _has_docstring(node: ast.AST) -> bool:
+    scopes = ast.Module, ast.ClassDef, ast.FunctionDef, ast.AsyncFunctionDef
+    return isinstance(node, scopes) and ast.get_docstring(node, clean=False) is not None

@@ -1,0 +1,131 @@
+"""Resolves the ``include`` setting: extra files, directories or patterns to send to hosts."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Container, Sequence
+from itertools import takewhile
+from pathlib import Path
+from unicodedata import normalize
+
+from pyboinc.analysis.job_files import spelt_as_on_disk
+from pyboinc.analysis.program_modules import is_master
+from pyboinc.analysis.send_policy import (
+    PRIVATE_KEY_REASON,
+    RequestedBy,
+    has_control_characters,
+    is_pyboinc_file,
+    reason_not_to_send,
+)
+from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import printable_line, shorten_list
+
+_WILDCARD_PATTERN = re.compile(r"[*?\[]")
+
+
+class IncludedFiles:
+    """The files in the job directory *root* that match *patterns*, split into sent and withheld."""
+
+    def __init__(self, root: Path, patterns: Sequence[str]) -> None:
+        #: the files to send, as an ordered set that follows the order of *patterns*
+        self.files: dict[Path, None] = {}
+        #: the files that match but are not sent, each with the reason
+        self.files_left_out: dict[Path, str] = {}
+        self._root = root
+        for pattern in patterns:
+            self._add_matches(pattern)
+
+    def _add_matches(self, pattern: str) -> None:
+        relative_pattern = _path_from_root(self._root, pattern)
+        paths = _matching_files(self._root, relative_pattern)
+        if not paths:
+            raise ConfigurationError(
+                f"include {pattern!r} matches no file in the job directory {self._root}; correct "
+                "or remove it"
+            )
+        for path in paths:
+            name = path.relative_to(self._root).as_posix()
+            if normalize("NFC", name) == normalize("NFC", relative_pattern):
+                if reason := reason_not_to_send(name, path, RequestedBy.NAME):
+                    raise ConfigurationError(
+                        f"include {pattern!r} cannot be sent: {reason}, and whoever attaches a"
+                        " computer to the project could read it"
+                    )
+            else:
+                prefix = _literal_prefix(relative_pattern)
+                reason = reason_not_to_send(name, path, RequestedBy.PATTERN, prefix)
+                if not reason and has_control_characters(path.name):  # such as a Mac's "Icon\r"
+                    reason = "its name has a control character"
+                if not reason and is_master(self._root, path):
+                    reason = "it is a master"
+            if reason:
+                self.files_left_out[path] = reason
+            else:
+                self.files[path] = None
+
+    def note_on_files_left_out(self, sent: Container[str]) -> str | None:
+        """Return a one-line warning about files that match but are not sent, or None.
+
+        *sent* names the files that are sent anyway for another reason, and need no warning.
+        """
+        private_keys, others = {}, {}
+        for path, reason in self.files_left_out.items():
+            name = path.relative_to(self._root).as_posix()
+            if path in self.files or name in sent:
+                continue
+            if reason == PRIVATE_KEY_REASON:
+                private_keys[name] = reason
+            else:
+                # Report the thousands of files in a directory such as "a/.git/" only once.
+                hidden_directory = re.match(r"(.*?/)??\.[^/]*/", name, re.DOTALL)
+                others[hidden_directory[0] if hidden_directory else name] = reason
+        # Private keys come first, so that shortening the list does not hide them.
+        entries = sorted(private_keys.items()) + sorted(others.items())
+        if not entries:
+            return None
+        texts = [f"{printable_line(name)} ({reason})" for name, reason in entries]
+        advice = "; if hosts need such a file, include it by its full name" if others else ""
+        return f"not sent: {shorten_list(texts, max_shown=3)}{advice}"
+
+
+def _matching_files(root: Path, pattern: str) -> list[Path]:
+    """Return the sorted files that match *pattern*, or that are in directories that match it."""
+    try:
+        matches = [spelt_as_on_disk(root / pattern)]
+        if not matches[0].exists():
+            # The disk may store accents in either Unicode normal form.
+            spellings = {pattern, normalize("NFC", pattern), normalize("NFD", pattern)}
+            matches = [path for spelling in spellings for path in root.glob(spelling)]
+    except (ValueError, NotImplementedError) as error:
+        raise ConfigurationError(f"include {pattern!r} is not a pattern: {error}") from None
+    files = set()
+    for match in matches:
+        paths = match.rglob("*") if match.is_dir() else [match]
+        for path in paths:
+            if path.is_file() and not is_pyboinc_file(path.relative_to(root).as_posix()):
+                files.add(path)
+    return sorted(files)
+
+
+def _path_from_root(root: Path, pattern: str) -> str:
+    if not pattern.strip():
+        raise ConfigurationError("include has an empty entry; remove it")
+    relative_pattern = os.path.normpath(pattern.replace("\\", "/"))
+    if os.path.isabs(relative_pattern):
+        relative_pattern = os.path.relpath(relative_pattern, root)
+    if relative_pattern.split("/")[0] == "..":
+        raise ConfigurationError(
+            f"include {pattern!r} leads out of the job directory {root}, and only files in it "
+            "can be sent"
+        )
+    return relative_pattern
+
+
+def _literal_prefix(relative_pattern: str) -> str:
+    """Return the parts of a pattern before its first wildcard, each followed by a slash."""
+    if relative_pattern == ".":
+        return ""
+    parts = relative_pattern.split("/")
+    literal_parts = takewhile(lambda part: not _WILDCARD_PATTERN.search(part), parts)
+    return "".join(f"{part}/" for part in literal_parts)

@@ -1,0 +1,145 @@
+"""Reads the user's files for sending, refusing any outside the job directory, or too many.
+
+These files are sent to strangers' computers, and every host has to download them.  The job
+directory is that of the program that submits jobs, and a slave is a program that computes one.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from unicodedata import normalize
+
+from pyboinc.errors import ConfigurationError
+from pyboinc.parsing.spelling import suggest_name
+
+#: The conventional home of input and output classes; it is sent with every slave.
+TYPES_FILE = "app_types.py"
+
+#: The maximum size of an archive, not counting the small overhead of the zip format.
+MAX_ARCHIVE_BYTES = 64_000_000
+
+#: The maximum number of entries (files and directories) in a zip file that every system can read.
+MAX_MEMBERS = 65_534
+
+
+def program_path(root: Path, program: str) -> Path:
+    """Return the path of *program*; raise unless it is a file in the resolved directory *root*."""
+    if not isinstance(program, str | os.PathLike):
+        raise ConfigurationError(
+            f"{program!r:.80} is not the file name of a slave; write a program that gets its input"
+            ' by pyboinc_get_input(), and name it: pyboinc_call("app_slave.py", input)'
+        )
+    path = spelt_as_on_disk(Path(os.path.normpath(root / program)))
+    if not path.is_relative_to(root):  # an absolute path may lead there through a link
+        path = Path(os.path.realpath(path))
+    if not path.is_relative_to(root):
+        raise ConfigurationError(
+            f"{program} is outside the job directory {root}; move it there, because only"
+            " files in the job directory are sent"
+        )
+    if not path.is_file():
+        problem = "is not a file" if path.exists() else "does not exist"
+        files = {*root.glob("*.py"), *path.parent.glob("*.py")}
+        other_programs = sorted(file.relative_to(root).as_posix() for file in files)
+        hint = f"; {suggest_name(program, other_programs)}" if other_programs else ""
+        raise ConfigurationError(f"{program} {problem} in the job directory {root}{hint}")
+    return path
+
+
+def spelt_as_on_disk(path: Path) -> Path:
+    """Return *path* with its accents in the Unicode form that the names on disk have.
+
+    Files from a Mac often have each accent as a character of its own, unlike the text of a program.
+    """
+    if str(path).isascii() or os.path.lexists(path):
+        return path
+    parent, name = spelt_as_on_disk(path.parent), normalize("NFC", path.name)
+    with suppress(OSError):  # the caller reports that the path does not exist
+        for entry in sorted(os.listdir(parent), key=lambda entry: (entry != path.name, entry)):
+            if normalize("NFC", entry) == name:
+                return parent / entry
+    return parent / path.name
+
+
+def read_inside(root: Path, path: Path) -> bytes:
+    """Return the content of a file in *root*; raise if it is a link to a file elsewhere."""
+    real = Path(os.path.realpath(path))  # Path.resolve() raises an error for a loop of links
+    if not real.is_relative_to(root):
+        raise ConfigurationError(
+            f"{path} is a link that leads out of the job directory, to {real}; put a copy there"
+        )
+    try:
+        return path.read_bytes()
+    except OSError as error:
+        raise unreadable_file_error(path, error) from None
+
+
+def unreadable_file_error(path: Path, error: OSError) -> ConfigurationError:
+    """Return the error for a file or directory that is needed, but can't be read."""
+    cause = error.strerror
+    return ConfigurationError(f"{path} cannot be read: {cause}; fix that and run the command again")
+
+
+class FileSet:
+    """Files of the job directory *root*, by their relative paths; *program* is for messages."""
+
+    def __init__(self, root: Path, program: Path) -> None:
+        self.root = root
+        self.program_name = self.name_of(program)
+        self.contents: dict[str, bytes] = {}
+        self.executable: set[str] = set()
+        self._total_bytes = 0
+
+    def name_of(self, path: Path) -> str:
+        """Return *path* relative to the job directory, with forward slashes."""
+        return path.relative_to(self.root).as_posix()
+
+    def add(self, path: Path, name: str | None = None) -> bytes:
+        """Read *path*, add it (under *name*, if given) and return its content."""
+        name = name or self.name_of(path)
+        size = os.stat(path).st_size if os.path.isfile(path) else 0
+        self._total_bytes += size  # check this before reading, as the file may be huge
+        if self._total_bytes > MAX_ARCHIVE_BYTES:
+            check_size(self.program_name, {**self.sizes(), name: size})
+        data = self.contents[name] = read_inside(self.root, path)
+        # File systems such as FAT mark every file as executable, so a module also needs a shebang.
+        if path.stat().st_mode & stat.S_IXUSR and (path.suffix != ".py" or data.startswith(b"#!")):
+            self.executable.add(name)
+        return data
+
+    def rename(self, name: str, new_name: str) -> None:
+        self.contents[new_name] = self.contents.pop(name)
+        if name in self.executable:
+            self.executable.remove(name)
+            self.executable.add(new_name)
+
+    def sizes(self) -> dict[str, int]:
+        return {name: len(data) for name, data in self.contents.items()}
+
+
+class ArchiveTooLarge(ConfigurationError):
+    """A program's files are too large or too numerous to send to every host."""
+
+
+def check_size(program: str, sizes: Mapping[str, int]) -> None:
+    """Raise :class:`ArchiveTooLarge` if the *sizes* of *program*'s files add up to too much."""
+    if sum(sizes.values()) > MAX_ARCHIVE_BYTES:
+        largest = max(sizes, key=lambda name: sizes[name])
+        raise ArchiveTooLarge(
+            f"the files of {program} are too large to send to every host: "
+            f"{MAX_ARCHIVE_BYTES:,} bytes at most; the largest is {largest} with "
+            f"{sizes[largest]:,}. Pass each job its share of large data as input"
+        )
+
+
+def check_member_count(members: int) -> None:
+    """Raise :class:`ArchiveTooLarge` if *members* is more entries than an archive can hold."""
+    if members > MAX_MEMBERS:
+        raise ArchiveTooLarge(
+            f"{members:,} files and directories are too many to send to every host, "
+            f"{MAX_MEMBERS:,} at most: put small files together into one, such as a zip file"
+        )

@@ -1,0 +1,206 @@
+"""Collects the files to send to hosts with a program, and notes about them for the user.
+
+The program is normally a *slave*, which computes a job; a *master* is a program that submits jobs.
+A slave gets its modules, the files in the ``include`` setting, and the *referenced* files: data,
+scripts and other programs whose paths appear in its source.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Container, Iterable, Mapping, Sequence
+from hashlib import sha256
+from pathlib import Path
+
+from pyboinc.analysis.data_files import DataFiles
+from pyboinc.analysis.include_patterns import IncludedFiles
+from pyboinc.analysis.job_files import TYPES_FILE, ArchiveTooLarge, check_member_count
+from pyboinc.analysis.master_outputs import add_master_outputs
+from pyboinc.analysis.path_expressions import files_only_written
+from pyboinc.analysis.program_modules import ProgramModules, is_master
+from pyboinc.analysis.send_policy import (
+    PRIVATE_KEY_REASON,
+    RequestedBy,
+    is_pyboinc_file,
+    problem_with_name,
+    reason_not_to_send,
+)
+from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import Remark, pluralize, printable_line, shorten_list
+from pyboinc.slave.files_left import STAYS_THERE
+
+_SHELL_SHEBANG_PATTERN = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
+
+_MAX_UNSENT_SHOWN = 5
+
+
+def find_program_files(
+    job_directory: Path, program: str, include: Sequence[str] = ()
+) -> ProgramFiles:
+    """Find all files that *program* needs, plus the files matched by *include*."""
+    modules = ProgramModules(Path(job_directory), program)
+    found = ProgramFiles(modules)
+    if (modules.root / TYPES_FILE).is_file():  # the input's class is needed even if never imported
+        found.include(modules.root / TYPES_FILE)
+    included = IncludedFiles(modules.root, include)
+    check_member_count(len(included.files))
+    for path in included.files:
+        found.include(path)
+    modules.detect_root_package()  # may add __init__.py, the last of the modules
+
+    # What the slave reads, less what masters write, is its data.
+    found.scan_modules()
+    add_master_outputs(found.data, modules.root, modules.slave_modules)
+    found.add_referenced_files(withheld_matches=included.files_left_out)
+
+    for name in found.files.contents:
+        if problem := problem_with_name(name):
+            raise ConfigurationError(f"{printable_line(name)} cannot be sent to hosts: {problem}")
+    if note := included.note_on_files_left_out(found.files.contents):
+        found.notes.append(note)
+    main = modules.parsed[0]
+    if not main.belongs_to_master and (lost_files := files_only_written(main.tree)):
+        found.notes.append(f"{found.name} writes {_format_names(lost_files)}, {STAYS_THERE}")
+    return found
+
+
+class ProgramFiles:
+    """Adds a program's other files to the file set that was begun by its *modules*."""
+
+    def __init__(self, modules: ProgramModules) -> None:
+        self.modules = modules
+        self.files = modules.files
+        self.name = modules.files.program_name
+        #: what the modules and scripts read and write
+        self.data = DataFiles(modules.root, modules.search.working_directories)
+        #: the files that are sent only because the source refers to them
+        self.referenced_files: list[str] = []
+        #: messages to show the user before the first job is created
+        self.notes: list[str] = []
+        #: the modules of the program, and of the other Python programs that it starts
+        self._programs = [modules]
+        self._scanned_modules: set[Path] = set()
+
+    def include(self, path: Path) -> None:
+        """Add a file of the job directory and, if it is a module, everything that it imports."""
+        if self.files.name_of(path) in self.files.contents:
+            return
+        # A master is added as data, because importing it would submit its jobs again.
+        if is_master(self.files.root, path) or not self.modules.try_add_file(path):
+            self._add_data_or_script(path)
+
+    def scan_modules(self) -> None:
+        """Record in :attr:`data` the paths in all modules that were added since the last call."""
+        for program in self._programs:
+            for module in program.slave_modules:
+                if module.path not in self._scanned_modules:
+                    self._scanned_modules.add(module.path)
+                    self.data.add_module(module.tree, module.path)
+
+    def add_referenced_files(self, withheld_matches: Container[Path] = ()) -> None:
+        """Add the files that the source refers to, and notes on which are sent and which are not.
+
+        *withheld_matches*, such as hidden files, matched an ``include`` pattern but were left out.
+        Together with a reference in the source, that is enough to send them.
+        """
+        if self.modules.is_master_only:
+            return
+        seen_names: set[str] = set()
+        unsent: dict[str, str] = {}  # name -> reason
+        while new_files := self._scan_for_new_files(seen_names):  # scripts refer to further files
+            check_member_count(len(self.files.contents) + len(new_files))
+            seen_names.update(new_files)
+            for name, path in new_files.items():
+                requested_by = RequestedBy.SOURCE
+                if path in withheld_matches:
+                    requested_by |= RequestedBy.PATTERN
+                try:
+                    if reason := self._try_add_referenced(name, path, requested_by):
+                        unsent[name] = reason
+                except ArchiveTooLarge:
+                    raise
+                except ConfigurationError as error:  # it is unreadable, or not valid Python
+                    unsent[name] = str(error)
+        self._add_notes(unsent)
+
+    def _scan_for_new_files(self, seen: Container[str]) -> dict[str, Path]:
+        self.scan_modules()
+        return {name: path for name, path in self.data.files_read().items() if name not in seen}
+
+    def _try_add_referenced(self, name: str, path: Path, requested_by: RequestedBy) -> str | None:
+        """Add the file that the source calls *name*, or return a reason to tell the user."""
+        name_on_disk = self.files.name_of(path)
+        if name_on_disk in self.files.contents:
+            if name != name_on_disk and path.suffix != ".py":  # accents can be spelt in two ways
+                self.files.rename(name_on_disk, name)
+            return None
+        if name in self.files.contents or is_pyboinc_file(name):
+            return None
+        reason = reason_not_to_send(name, path, requested_by)
+        if reason and reason != PRIVATE_KEY_REASON:
+            reason += f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
+        if problem := reason or problem_with_name(name):
+            return problem
+        if path.suffix == ".py":  # a program that the slave starts, with modules of its own
+            program = ProgramModules(self.files.root, name_on_disk)
+            if program.contains_master:
+                return "it is a master"
+            self._programs.append(program)
+            for file, content in program.files.contents.items():
+                self.files.contents.setdefault(file, content)
+            self.files.executable |= program.files.executable
+        else:
+            self._add_data_or_script(path, name)
+        self.referenced_files.append(name)
+        return None
+
+    def _add_data_or_script(self, path: Path, name: str | None = None) -> None:
+        content = self.files.add(path, name)
+        if path.suffix == ".sh" or _SHELL_SHEBANG_PATTERN.match(content):
+            self.data.add_script(content.decode(errors="replace"), path)
+
+    def _add_notes(self, unsent: dict[str, str]) -> None:
+        for name, reason in list(unsent.items())[:_MAX_UNSENT_SHOWN]:
+            note = f"{self.name} names {name}, which is not sent: {reason}"
+            self.notes.append(printable_line(note))
+        if len(unsent) > _MAX_UNSENT_SHOWN:
+            more_files = pluralize(len(unsent) - _MAX_UNSENT_SHOWN, "more unsent file")
+            self.notes.append(f"{self.name} names {more_files}")
+        if self.referenced_files:
+            size = sum(len(self.files.contents[name]) for name in self.referenced_files)
+            names = _format_names(self.referenced_files)
+            self.notes.append(Remark(f"{self.name} is sent with {names} ({size:,} bytes)"))
+
+
+def _format_names(names: Iterable[str]) -> str:
+    return shorten_list([printable_line(name) for name in names], max_shown=3)
+
+
+def describe_changes_since(
+    recorded: Mapping[str, str],
+    job_directory: Path,
+    programs: Iterable[str],
+    include: Sequence[str] = (),
+) -> list[str]:
+    """Describe each file of *programs* that differs from the SHA-256 digests in *recorded*.
+
+    A newly found data file is not a change, because earlier jobs either failed without it or did
+    not need it.  Neither is a file that still exists but is no longer sent.
+    """
+    current: dict[str, str] = {}
+    data_files: set[str] = set()
+    for program in programs:
+        found = find_program_files(job_directory, program, include)
+        current |= {name: sha256(data).hexdigest() for name, data in found.files.contents.items()}
+        data_files.update(found.referenced_files)
+    changes = []
+    for name in sorted(recorded.keys() | current.keys()):
+        if name not in recorded:
+            if name not in data_files:
+                changes.append(f"{name} is new")
+        elif name not in current:
+            if not (job_directory / name).exists():
+                changes.append(f"{name} is gone")
+        elif recorded[name] != current[name]:
+            changes.append(f"{name} changed")
+    return changes

@@ -1,0 +1,219 @@
+"""Builds app versions: the per-platform programs that BOINC clients download and run.
+
+The files are laid out as a BOINC server expects them:
+
+    apps/pyboinc/1.0/x86_64-pc-linux-gnu/
+        pyboinc_1.0_x86_64-pc-linux-gnu        the main program
+        version.xml                            the role of each file
+
+Every app version contains the "slave half" of PyBOINC, the part that runs the user's code on a
+volunteer's computer.  There are two forms, both of which can be built on any computer:
+
+* self-contained, with its own Python and packages (:mod:`pyboinc.app_versions.self_contained`);
+* one 300 kB file that needs the volunteer's own Python (:mod:`pyboinc.app_versions.system_python`).
+
+Published files are immutable: a client never downloads the same name twice, and
+``bin/update_versions`` rejects a changed file.  Each name therefore includes app, version and
+platform, and a rebuild must either produce the same bytes or use a new version number.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc import disk
+from pyboinc.app_versions import slave_half
+from pyboinc.errors import ConfigurationError
+from pyboinc.slave.archive import key_id, modulus_of
+
+PLATFORMS = (
+    "windows_x86_64",
+    "x86_64-pc-linux-gnu",
+    "aarch64-unknown-linux-gnu",
+    "arm-unknown-linux-gnueabihf",
+    "i686-pc-linux-gnu",
+    "arm64-apple-darwin",
+    "x86_64-apple-darwin",
+)
+"""BOINC's names of the platforms on which the slave half runs."""
+
+WINDOWS = "windows_x86_64"
+
+_APP_PATTERN = re.compile(r"[A-Za-z][A-Za-z0-9_]{0,39}")
+_VERSION_PATTERN = re.compile(r"(0|[1-9][0-9]{0,3})\.[0-9]{1,2}")
+_VERSION_DIRECTORY_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
+
+# BOINC's version.xml has no room for our own data, so comments carry this label and the statement
+# of the key.  They are in files that were published long ago, and their wording must not change.
+_MODULES_LABEL = "Modules of packages in it: "
+_NO_MODULES = "-"
+_SLAVE_HALF_LABEL = "PyBOINC in it: "
+
+#: Clients only offer shared memory to apps that declare API version 6.0 or later.
+_API_VERSION = "7.0.0"
+
+
+@dataclass(frozen=True, slots=True)
+class AppVersion:
+    """An app version to build for one platform, with the public key that it will trust."""
+
+    app: str
+    version: str
+    platform: str
+    public_key: str
+
+    def __post_init__(self) -> None:
+        if not _APP_PATTERN.fullmatch(self.app):
+            raise ConfigurationError(
+                f"an app's name is a word of letters, digits and underscores, not {self.app!r}"
+            )
+        if not _VERSION_PATTERN.fullmatch(self.version):
+            raise ConfigurationError(
+                f"BOINC's versions are two numbers, as in 1.0 or 2.15, not {self.version!r}"
+            )
+        if self.platform not in PLATFORMS:
+            raise ConfigurationError(
+                f"there is no platform {self.platform!r}; choose from {', '.join(PLATFORMS)}"
+            )
+        modulus_of(self.public_key)  # raises if the key is invalid
+
+    @property
+    def name(self) -> str:
+        """The common prefix of the physical names of its files."""
+        return f"{self.app}_{self.version}_{self.platform}"
+
+    @property
+    def key_statement(self) -> str:
+        """The sentence that names the key, in ``version.xml`` and in the main program."""
+        return f"It runs what the key {key_id(self.public_key)} has signed, and nothing else."
+
+    def directory(self, output: Path) -> Path:
+        """Return its directory below *output*, following the layout of a BOINC project."""
+        return output / "apps" / self.app / self.version / self.platform
+
+
+class Version(NamedTuple):
+    """Identifies an existing app version, either a directory in apps/APP or a database row."""
+
+    version: str
+    platform: str
+
+    @property
+    def number(self) -> int:
+        """The version's number in the database: 100 for 1.0."""
+        major, _, minor = self.version.partition(".")
+        return 100 * int(major) + int(minor or 0)
+
+    def __str__(self) -> str:
+        return f"{self.version}/{self.platform}"
+
+
+def versions_in(directory: Path) -> list[Version]:
+    """Return the app versions in *directory*, as VERSION/PLATFORM subdirectories, oldest first."""
+    if not directory.is_dir():
+        return []
+    versions = [
+        Version(numbered.name, platform.name)
+        for numbered in directory.iterdir()
+        if _VERSION_DIRECTORY_PATTERN.fullmatch(numbered.name) and numbered.is_dir()
+        for platform in numbered.iterdir()
+        if platform.is_dir() and not platform.name.startswith(".")
+    ]
+    return sorted(versions, key=lambda version: (version.number, version))
+
+
+def operating_system_of(platform: str) -> str:
+    """Return the usual name of the operating system of BOINC's *platform*."""
+    names = {"windows": "Windows", "android": "Android", "linux": "Linux", "darwin": "macOS"}
+    return next((name for part, name in names.items() if part in platform), platform)
+
+
+def built_platforms(directory: Path, app: str) -> list[str]:
+    """Return the platforms for which *directory*/apps contains a version of *app*."""
+    return sorted({version.platform for version in versions_in(directory / "apps" / app)})
+
+
+def write_version(app_version: AppVersion, output: Path, files: Mapping[str, bytes]) -> bool:
+    """Write *files* (name -> content) of an app version below *output*.
+
+    Return False if identical files already exist.  Raise ``ConfigurationError`` if different files
+    exist, because volunteers who have downloaded those would never fetch the new ones.
+    """
+    directory = app_version.directory(output)
+    if directory.exists():
+        existing = {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}
+        if existing == files:
+            return False
+        raise ConfigurationError(
+            f"{directory} already exists, with other files; volunteers who have those would "
+            "never fetch the new ones: give the next --version"
+        )
+    disk.make_directory(directory.parent)
+    temporary = directory.with_name(f".{directory.name}.{os.getpid()}.tmp")
+    disk.make_directory(temporary)
+    for name, data in files.items():
+        disk.publish(temporary / name, data)
+        os.chmod(temporary / name, 0o644 if name == "version.xml" else 0o755)
+    os.rename(temporary, directory)
+    disk.sync_directory(directory.parent)
+    return True
+
+
+def version_xml(
+    app_version: AppVersion,
+    main: str,
+    others: Collection[str] = (),
+    package_files: Iterable[str] = (),
+) -> bytes:
+    """Return the version.xml for the program *main* and the additional files *others*.
+
+    Files that contain an interpreter are marked for gzip transfer, which cuts them to a third of
+    their size.  *package_files* lists the files in site-packages.
+    """
+    importable = (path for path in package_files if path.endswith((".py", ".pyc", ".pyd", ".so")))
+    names = {path.partition("/" if "/" in path else ".")[0] for path in importable}
+    public_names = sorted(name for name in names if name.isidentifier() and name[0] != "_")
+    modules = " ".join(public_names) or _NO_MODULES
+    lines = [
+        "<version>",
+        f"    <!-- {app_version.key_statement} -->",
+        f"    <!-- {_MODULES_LABEL}{modules} -->",
+        f"    <!-- {_SLAVE_HALF_LABEL}{slave_half.digest()} -->",
+    ]
+    for name in [main, *others]:
+        lines += ["    <file>", f"        <physical_name>{name}</physical_name>"]
+        if name == main:
+            lines.append("        <main_program/>")
+        if name in others or name.endswith(".exe"):
+            lines.append("        <gzip/>")
+        lines.append("    </file>")
+    lines += [f"    <api_version>{_API_VERSION}</api_version>", "</version>\n"]
+    return "\n".join(lines).encode()
+
+
+def bundled_modules(text: bytes) -> frozenset[str] | None:
+    """Return the third-party modules in an app version, given the *text* of its ``version.xml``.
+
+    Return None if it was built by an earlier PyBOINC that did not record them.
+    """
+    match = re.search(rb"<!-- " + _MODULES_LABEL.encode() + rb"([^<>]*) -->", text)
+    if match is None:
+        uses_system_python = b"_python3</physical_name>" in text  # so it bundles nothing
+        return frozenset() if uses_system_python else None
+    return frozenset(match[1].decode().split()) - {_NO_MODULES}
+
+
+def has_current_slave_half(text: bytes) -> bool:
+    """Return whether a ``version.xml`` describes a version with the installed PyBOINC's code."""
+    return f"{_SLAVE_HALF_LABEL}{slave_half.digest()}".encode() in text
+
+
+def trusted_key_id(text: bytes) -> str:
+    """Return the id of the key that a ``version.xml`` or main program trusts; empty if none."""
+    match = re.search(rb"the key ([0-9a-f]{16}) has signed", text)
+    return match[1].decode() if match else ""

@@ -1,0 +1,43 @@
+"""Builds app versions that bundle their own Python and packages, for any target platform."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from pathlib import Path
+
+from pyboinc.app_versions import WINDOWS, AppVersion, unix, version_xml, windows_exe
+from pyboinc.app_versions.bytecode import add_pycache
+from pyboinc.app_versions.runtimes import Runtimes
+from pyboinc.app_versions.wheels import Wheels
+
+
+class Builder:
+    """Builds app versions with a CPython and the user's *packages*, fetched into *scratch*."""
+
+    def __init__(self, scratch: Path, packages: Sequence[str] = (), mirror: str = "") -> None:
+        self._runtimes = Runtimes(mirror)
+        self._wheels = Wheels(packages, scratch)
+
+    def fetch(self, platforms: Iterable[str]) -> None:
+        """Download Python and the packages for *platforms*."""
+        pythons = {platform: self._runtimes.find_archive(platform) for platform in platforms}
+        for archive in pythons.values():
+            self._runtimes.fetch(archive)
+        self._wheels.fetch(pythons)
+
+    def build(self, version: AppVersion) -> tuple[dict[str, bytes], str]:
+        """Return the files of a fetched *version* by name, and a summary of what they bundle."""
+        archive = self._runtimes.find_archive(version.platform)
+        python = self._runtimes.read_files(archive)
+        modules = add_pycache(self._wheels.files(version.platform))
+        if version.platform == WINDOWS:
+            name = f"{version.name}.exe"
+            program = windows_exe.build_exe(python, modules, version.public_key)
+            files = {name: program, "version.xml": version_xml(version, name, (), modules)}
+        else:
+            files = unix.build(version, python, modules)
+        contents = [f"Python {archive.version}"]
+        contents += map(" ".join, self._wheels.versions(version.platform).items())
+        oldest_system = self._wheels.oldest_system(version.platform)
+        needs = f"; needs {oldest_system} or newer" if oldest_system else ""
+        return files, f"with {', '.join(contents)}{needs}"

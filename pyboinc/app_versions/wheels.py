@@ -1,0 +1,232 @@
+"""Uses pip to download the wheels that are bundled for volunteers, for each BOINC platform.
+
+Every platform gets the same version of a package, because hosts with different versions may compute
+different results.  The locally installed version is preferred.  pip verifies the downloads against
+the digests in the package index.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import shutil
+import subprocess
+import sys
+import zipfile
+from collections.abc import Iterator, Mapping, Sequence
+from importlib.metadata import distributions, packages_distributions
+from pathlib import Path
+from typing import NamedTuple
+
+from pyboinc.app_versions.runtimes import PYTHON_VERSION, Archive
+from pyboinc.errors import ConfigurationError
+
+
+class _Target(NamedTuple):
+    """A platform, as Python's packaging tools see it."""
+
+    os_name: str
+    sys_platform: str
+    system: str
+    machine: str
+    #: the tags of the wheels that run on it, from the oldest system to the newest
+    tags: list[str]
+
+
+def _linux(machine: str) -> _Target:
+    tags = [f"manylinux_2_{minor}_{machine}" for minor in range(17, 40)]
+    tags.insert(1, f"manylinux2014_{machine}")  # an older name of the first
+    return _Target("posix", "linux", "Linux", machine, tags)
+
+
+def _macos(machine: str, *versions: str) -> _Target:
+    tags = [f"macosx_{version}_{machine}" for version in versions]
+    return _Target("posix", "darwin", "Darwin", machine, tags)
+
+
+_TARGETS = {
+    "windows_x86_64": _Target("nt", "win32", "Windows", "AMD64", ["win_amd64"]),
+    "x86_64-pc-linux-gnu": _linux("x86_64"),
+    "aarch64-unknown-linux-gnu": _linux("aarch64"),
+    "arm64-apple-darwin": _macos("arm64", "11_0", "12_0", "13_0", "14_0"),
+    "x86_64-apple-darwin": _macos("x86_64", "10_15", "11_0", "12_0", "13_0", "14_0"),
+}
+
+# pip can select wheels for another platform, but it always evaluates dependency markers, such as
+# "colorama; sys_platform == 'win32'", for the local one.  No option changes that, so this script
+# patches pip's marker environment before running pip.
+_PIP_SCRIPT = """\
+import json, sys
+from pip._vendor.packaging import markers
+target = json.loads(sys.argv.pop(1))
+markers.default_environment = lambda: dict(target)
+from pip._internal.cli.main import main
+sys.exit(main())
+"""
+
+_WHEEL_NAME_PATTERN = re.compile(
+    r"([^-]+)-([^-+]+)(?:\+[^-]+)?(?:-[0-9][^-]*)?-[^-]+-[^-]+-([^-]+)\.whl"
+)
+"""Captures the name, version and platform tags in a wheel's file name."""
+
+_VERSION_PATTERN = re.compile(r"[0-9]+(\.[0-9]+)*((a|b|rc|\.post|\.dev)[0-9]+)*", re.ASCII)
+_REQUIREMENT_PATTERN = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
+
+_BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
+"""Suffixes of build-time files, which are dropped.  Any other file may be read at run time: astropy
+imports its tests, and scikit-image reads its ``.pyi`` files."""
+
+
+class _WheelFile(NamedTuple):
+    path: Path
+    name: str
+    version: str
+    tags: str
+
+
+class _PipFailed(ConfigurationError):
+    """pip reached the package index, but found no suitable wheels."""
+
+
+class Wheels:
+    """Fetches the packages *names*, and those that they need, into the directory *scratch*."""
+
+    def __init__(self, names: Sequence[str], scratch: Path) -> None:
+        self._requirements = [_requirement(name) for name in names]
+        self._scratch = scratch
+
+    def fetch(self, runtimes: Mapping[str, Archive]) -> None:
+        """Fetch the packages for the platforms of *runtimes*, in the same versions for all.
+
+        Each download lowers the upper bounds to the versions that it got.  A platform that got a
+        newer version than a later one is fetched again, until all agree.
+        """
+        upper_bounds = _installed_versions()
+        fetched: dict[str, dict[str, str]] = {}  # the versions of each platform
+        pending = list(runtimes) if self._requirements else []
+        while pending:
+            platform = pending.pop(0)
+            try:
+                self._download(platform, runtimes[platform], upper_bounds)
+            except _PipFailed:
+                if fetched:
+                    raise
+                upper_bounds = {}  # the installed versions may predate all suitable wheels
+                self._download(platform, runtimes[platform], upper_bounds)
+            fetched[platform] = self.versions(platform)
+            upper_bounds |= fetched[platform]
+            pending = pending or [
+                platform
+                for platform, versions in fetched.items()
+                if not versions.items() <= upper_bounds.items()
+            ]
+
+    def versions(self, platform: str) -> dict[str, str]:
+        """Return the version of each distribution that was fetched for *platform*."""
+        return {wheel.name: wheel.version for wheel in self._downloaded(platform)}
+
+    def files(self, platform: str) -> dict[str, bytes]:
+        """Return the contents of their files, by path in site-packages."""
+        wheels = self._downloaded(platform)
+        return {path: data for wheel in wheels for path, data in _unpacked(wheel.path)}
+
+    def oldest_system(self, platform: str) -> str | None:
+        """Return the oldest system that they all run on, such as "glibc 2.17"; None for Windows."""
+        tags_by_age = _TARGETS[platform].tags
+        required_index = 0
+        for wheel in self._downloaded(platform):
+            tags = [tag for tag in wheel.tags.split(".") if tag in tags_by_age]
+            required_index = max(required_index, min(map(tags_by_age.index, tags), default=0))
+        required_tag = tags_by_age[required_index].replace("manylinux2014", "manylinux_2_17")
+        if required_tag.startswith("win"):
+            return None
+        system, major, minor, *_ = required_tag.split("_")
+        name = "glibc" if system == "manylinux" else "macOS"
+        return f"{name} {major}.{minor}".removesuffix(".0")
+
+    def _downloaded(self, platform: str) -> list[_WheelFile]:
+        return [
+            _WheelFile(path, *match.groups())
+            for path in sorted((self._scratch / platform).glob("*.whl"))
+            if (match := _WHEEL_NAME_PATTERN.fullmatch(path.name))
+        ]
+
+    def _download(self, platform: str, python: Archive, upper_bounds: Mapping[str, str]) -> None:
+        directory = self._scratch / platform
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir()
+        constraints = directory / "constraints.txt"
+        constraints.write_text("".join(f"{name}<={upper_bounds[name]}\n" for name in upper_bounds))
+        markers = json.dumps(_marker_environment(platform, python))
+        command = [sys.executable, "-P", "-c", _PIP_SCRIPT, markers, "download"]
+        command += [*self._requirements, "--dest", str(directory), "--constraint", str(constraints)]
+        command += ["--only-binary=:all:", "--retries=2", "--quiet", "--disable-pip-version-check"]
+        command += ["--implementation", "cp", "--python-version", python.version]
+        command += [word for tag in _TARGETS[platform].tags for word in ("--platform", tag)]
+        pip = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False)
+        if pip.returncode != 0:
+            raise self._pip_error(platform, pip.stderr)
+
+    def _pip_error(self, platform: str, stderr: str) -> ConfigurationError:
+        option = f"--with {' '.join(self._requirements)}"
+        if "connection broken by" in stderr:  # pip's exit status does not tell
+            return ConfigurationError(
+                f"{option}: the package index cannot be reached; check the network and pip's "
+                "settings"
+            )
+        lines = stderr.strip().splitlines() or ["pip failed"]
+        cause = next((line for line in lines if line.startswith("ERROR: ")), lines[-1])
+        return _PipFailed(
+            f"{option}: pip finds no wheels for {platform} and Python {PYTHON_VERSION}: {cause}. "
+            "All platforms need the same version; name another one (--with numpy==2.2.0), or "
+            "choose fewer platforms with --platform"
+        )
+
+
+def _requirement(name: str) -> str:
+    """Return the pip requirement for *name*, translating an import name to its distribution."""
+    match = _REQUIREMENT_PATTERN.fullmatch(name.strip())
+    if match is None:
+        raise ConfigurationError(
+            f"--with {name}: expected the name of a package, as in --with numpy"
+        )
+    package, rest = match.groups()
+    return packages_distributions().get(package, [package])[0] + rest
+
+
+def _installed_versions() -> dict[str, str]:
+    """Return the locally installed versions, which the user's code was tested with."""
+    # The first on sys.path wins.  An interrupted pip leaves distributions without a version.
+    headers = [package.metadata for package in reversed([*distributions()])]
+    versions = {each["Name"]: each["Version"] for each in headers if each and "Version" in each}
+    public = {name: version.partition("+")[0] for name, version in versions.items()}  # no "+cpu"
+    return {name: number for name, number in public.items() if _VERSION_PATTERN.fullmatch(number)}
+
+
+def _marker_environment(platform: str, python: Archive) -> dict[str, str]:
+    """Return the values of the dependency markers (PEP 508) for *platform*."""
+    target = _TARGETS[platform]
+    return {
+        "implementation_name": "cpython",
+        "implementation_version": python.version,
+        "os_name": target.os_name,
+        "platform_machine": target.machine,
+        "platform_python_implementation": "CPython",
+        "platform_release": "",
+        "platform_system": target.system,
+        "platform_version": "",
+        "python_full_version": python.version,
+        "python_version": PYTHON_VERSION,
+        "sys_platform": target.sys_platform,
+    }
+
+
+def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
+    """Yield the site-packages path and content of each file in *wheel* that a job may need."""
+    with zipfile.ZipFile(wheel) as files:
+        for member in files.namelist():
+            # NAME.data holds files for other locations, such as scripts; keep only its libraries.
+            path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
+            is_library = not path.partition("/")[0].endswith(".data")
+            if is_library and not path.endswith(("/", *_BUILD_SUFFIXES)):
+                yield path, files.read(member)

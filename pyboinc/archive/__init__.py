@@ -1,0 +1,1 @@
+"""Packs a slave and its files into an archive without credentials, and signs it."""

@@ -1,0 +1,83 @@
+"""Packs a slave (the program that runs on hosts) and the files it needs into one zip archive.
+
+The archive's bytes depend only on the files' names, contents and executable bits, so its digest
+identifies the version of the slave.  Besides the user's files, it holds a few generated ones: how
+to import the modules, and the digests of files that the slave uses from elsewhere.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from hashlib import sha256
+from pathlib import Path
+
+from pyboinc.analysis.job_files import check_size
+from pyboinc.analysis.outside_files import find_outside_files
+from pyboinc.analysis.program_files import find_program_files
+from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
+
+#: Ends the name of a slave that ``pyboinc.Executor`` generates to call one of the user's functions.
+FUNCTION_SUFFIX = ".call.py"
+
+
+@dataclass(frozen=True, slots=True)
+class Bundle:
+    """A slave's archive, with a description of its contents."""
+
+    #: the SHA-256 of *data*, in hexadecimal
+    digest: str
+    data: bytes
+    #: the path of the slave, relative to both the job directory and the archive
+    slave: str
+    #: the paths of the user's files in the archive, sorted
+    members: tuple[str, ...]
+    #: the user's modules in import order, then any extra directories to find them in, as "src/";
+    #: this is the form in which a job directory stores them
+    modules: tuple[str, ...]
+    #: the top-level names of the installed packages that the slave imports
+    external: tuple[str, ...]
+    #: the modules that a parent process can import before the slave starts, in order
+    preload: tuple[str, ...]
+    #: the members that are neither the slave nor its modules
+    data_files: tuple[str, ...]
+    #: one-line warnings to show the user before the first job is created
+    notes: tuple[str, ...] = ()
+    #: for a generated slave, the names of the large arguments that are stored in the archive
+    parts: frozenset[str] = frozenset()
+
+
+def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle:
+    """Pack *slave*, the modules and data that it uses, and the files matched by *include*.
+
+    *slave* is a path in *job_directory*.  *include* lists files, whole directories or glob patterns
+    (``**`` is allowed).  Raises ``ConfigurationError`` if a file is missing, is outside the job
+    directory or is not valid Python, or if the total size is too large.
+    """
+    program = find_program_files(job_directory, slave, include)
+    files, modules = program.files, program.modules
+    generated_files, outside_notes = find_outside_files(program)
+    check_size(slave, files.sizes())
+
+    module_names = list(modules.local)
+    if package := modules.root_package:  # each module is importable with and without this prefix
+        generated_files[PACKAGE_FILE] = package.encode()
+        module_names += [package, *(f"{package}.{name}" for name in modules.local)]
+    directories = [f"{files.name_of(path)}/" for path in modules.search.extra_directories]
+    if directories:
+        generated_files[SEARCH_PATH_FILE] = "\n".join(directories).encode()
+
+    data = uncompressed_zip(files.contents | generated_files, files.executable)
+    source_files = {program.name, *map(files.name_of, modules.local.values())}
+    return Bundle(
+        digest=sha256(data).hexdigest(),
+        data=data,
+        slave=program.name,
+        members=tuple(sorted(files.contents)),
+        modules=(*module_names, *directories),
+        external=tuple(modules.external),
+        preload=tuple(modules.preload),
+        data_files=tuple(sorted(files.contents.keys() - source_files)),
+        notes=(*program.notes, *outside_notes),
+    )

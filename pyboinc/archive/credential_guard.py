@@ -1,0 +1,205 @@
+"""Stops a run before it sends a credential to other computers.
+
+:mod:`pyboinc.credentials` says what a credential looks like.  This module searches files and Python
+values for one, and names the place without showing the value.  The setting ``allow_credentials``
+lists the places whose credentials may be sent.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
+from functools import cached_property, partial
+from itertools import islice
+from types import FunctionType, MethodType, ModuleType
+from typing import Any, NamedTuple
+
+from pyboinc.credentials import (
+    credentials_in_environment,
+    environment,
+    find_credentials,
+    kind_of_named_value,
+    redact,
+)
+from pyboinc.errors import ConfigurationError
+from pyboinc.formatting import printable_line, shell_quote, shorten_list
+
+MAX_BYTES_SEARCHED = 1 << 20
+"""How much of a data file or of a single string is searched.  Python files are searched whole."""
+
+MAX_ITEMS_SEARCHED = 10_000
+"""How many items of one collection are searched."""
+
+_MAX_PLACES_SHOWN = 10
+_MAX_SHORT_TEXT = 200
+_NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
+
+
+class FoundCredential(NamedTuple):
+    """A credential that is about to be sent."""
+
+    name: str
+    """The entry of ``allow_credentials`` that allows it."""
+    place: str
+    kind: str
+    secret: str = ""
+
+
+class CredentialSearch:
+    """Searches files and values.  An object is searched once, however often it is referred to."""
+
+    def __init__(self) -> None:
+        self._seen: dict[int, Any] = {}  # holds each object, so that its id stays taken
+
+    @cached_property
+    def _environment(self) -> dict[str, str]:
+        return credentials_in_environment()
+
+    def forget_objects(self) -> None:
+        self._seen.clear()
+
+    def in_file(self, name: str, content: bytes) -> Iterator[FoundCredential]:
+        is_python = name.endswith(".py")
+        text = _decode(content if is_python else content[:MAX_BYTES_SEARCHED])
+        line, position = 1, 0
+        for start, kind, secret in self._in_text(text, is_python):
+            line, position = line + text.count("\n", position, start), start
+            yield FoundCredential(name, f"{name}, line {line}", kind, secret)
+
+    def in_value(
+        self, name: str, place: str, value: Any, label: str = ""
+    ) -> Iterator[FoundCredential]:
+        """Search *value*, which the program calls *label*, and everything that it contains."""
+        pending = [(label, value)]
+        while pending:
+            label, item = pending.pop()
+            if type(item) in _NUMBER_TYPES or id(item) in self._seen:
+                continue
+            is_text = isinstance(item, str | bytes | bytearray)
+            if not is_text or len(item) > _MAX_SHORT_TEXT:  # a short text may have several labels
+                self._seen[id(item)] = item
+            if is_text:
+                start = item[:MAX_BYTES_SEARCHED]
+                text = start if isinstance(start, str) else _decode(start)
+                if label and (kind := kind_of_named_value(label, text)):
+                    yield FoundCredential(name, place, kind, text)
+                else:
+                    for _, kind, secret in self._in_text(text, is_python=False):
+                        yield FoundCredential(name, place, kind, secret)
+            elif is_copy_of_environment(item):
+                yield FoundCredential(name, place, "a copy of the environment")
+            else:
+                with suppress(Exception):  # the user's classes may raise anything
+                    pending += _parts_of(label, item)
+
+    def in_pickle(self, name: str, place: str, data: bytes) -> Iterator[FoundCredential]:
+        """Search the text in *data*, such as the source of a notebook's cell."""
+        for _, kind, secret in self._in_text(_decode(data[:MAX_BYTES_SEARCHED]), is_python=True):
+            yield FoundCredential(name, place, kind, secret)
+
+    def _in_text(self, text: str, is_python: bool) -> list[tuple[int, str, str]]:
+        found = [
+            (start, kind, text[start:end])
+            for start, end, kind in find_credentials(text, is_python=is_python)
+        ]
+        for variable, secret in self._environment.items():
+            if secret in text:
+                found.append((text.index(secret), f"the value of ${variable}", secret))
+        return sorted(found)
+
+
+class CredentialGuard:
+    """Refuses credentials that are not *allowed*; *sends_jobs* tells if jobs leave the computer."""
+
+    def __init__(
+        self, allowed: Sequence[str] = (), sends_jobs: Callable[[], bool] = lambda: False
+    ) -> None:
+        self._allowed = {os.path.normpath(name) for name in allowed}
+        self._sends_jobs = sends_jobs
+        self._is_active: bool | None = None
+
+    @property
+    def is_active(self) -> bool:
+        if self._is_active is None:
+            self._is_active = self._sends_jobs()
+        return self._is_active
+
+    def refresh(self) -> None:
+        """Ask again where jobs go: a server may have been started for the job directory."""
+        self._is_active = None
+
+    def check(self, findings: Iterable[FoundCredential]) -> None:
+        """Raise ``ConfigurationError`` for *findings*; they are not iterated if nothing is sent."""
+        if not self.is_active:
+            return
+        refused: dict[str, FoundCredential] = {}
+        for finding in findings:
+            if os.path.normpath(finding.name) not in self._allowed:
+                refused.setdefault(finding.place, finding)
+        if not refused:
+            return
+        lines = [printable_line(redact(f"{x.place} holds {x.kind}")) for x in refused.values()]
+        places = shorten_list(lines, _MAX_PLACES_SHOWN, "\n  ")
+        names = ",".join(dict.fromkeys(finding.name for finding in refused.values()))
+        raise ConfigurationError(
+            f"a credential is not sent to other computers, where others could read it:\n"
+            f"  {places}\n"
+            "Keep it out of what the jobs get, or allow it with "
+            f"--allow-credentials {shell_quote(names)}"
+        )
+
+
+def is_copy_of_environment(value: Any) -> bool:
+    """Whether *value* is a dictionary with most of the environment, as ``os.environ.copy()`` is."""
+    if type(value) is not dict or len(value) * 2 <= len(os.environ) or "PATH" not in value:
+        return False
+    copied = [
+        name
+        for name, text in environment().items()
+        if isinstance(item := value.get(name), str) and item == text
+    ]
+    return len(copied) * 2 > len(os.environ)
+
+
+def _decode(data: bytes | bytearray) -> str:
+    is_utf_16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    with suppress(UnicodeDecodeError):
+        return data.decode("utf-16" if is_utf_16 else "utf-8-sig")
+    return data.decode("latin-1")
+
+
+def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
+    """Return what is serialized with *value*, each part with the name that the program gives it."""
+    if isinstance(value, ModuleType | type) or value is os.environ:  # these are sent by name
+        return ()
+    if isinstance(value, Mapping):
+        items = list(islice(value.items(), MAX_ITEMS_SEARCHED))
+        keys = [("", key) for key, _ in items if not (isinstance(key, str) and key.isidentifier())]
+        return keys + [(key if isinstance(key, str) else "", item) for key, item in items]
+    if isinstance(value, tuple) and hasattr(value, "_fields"):
+        return zip(value._fields, value, strict=False)
+    if isinstance(value, list | tuple | set | frozenset | deque):
+        items = list(islice(value, MAX_ITEMS_SEARCHED))
+        if _NUMBER_TYPES.issuperset(map(type, items)):
+            return ()
+        if label.lower() == "auth" and len(items) == 2:  # a user and a password, as in httpx
+            label = "password"
+        return [(label, item) for item in items]
+    if isinstance(value, FunctionType):
+        cells = [cell.cell_contents for cell in value.__closure__ or ()]
+        return zip(value.__code__.co_freevars, cells, strict=True)
+    if isinstance(value, MethodType):
+        return [("", value.__self__)]
+    if isinstance(value, partial):
+        return [("", value.func), ("", value.args), ("", value.keywords)]
+    if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
+        if hasattr(value, "columns"):
+            return [(str(name), column) for name, column in value.items()]
+        if value.dtype.kind not in "OSU":
+            return ()
+        array = value.to_numpy() if hasattr(value, "to_numpy") else value
+        return [(label, array.flat[:MAX_ITEMS_SEARCHED].tolist())]
+    return [("", value.__getstate__())]

@@ -1,0 +1,208 @@
+"""Generates and loads the project's RSA keys, and signs the archives that volunteers run.
+
+The private key is a PEM file that only its owner can read, optionally protected by a passphrase.
+Whoever holds it controls what runs on volunteers' computers, so it is best kept offline;
+``pyboinc sign`` needs no network.  The public key is a short text that ``pyboinc build`` embeds in
+the app, where :mod:`pyboinc.slave.archive` uses it to verify signatures.
+
+The ``cryptography`` package is slow to import, so each function imports it on demand.
+"""
+
+from __future__ import annotations
+
+import os
+from io import BytesIO
+from pathlib import Path
+from typing import TYPE_CHECKING
+from unicodedata import normalize
+from zipfile import ZipFile
+
+from pyboinc import disk
+from pyboinc.analysis.send_policy import has_control_characters
+from pyboinc.archive.bundle import FUNCTION_SUFFIX
+from pyboinc.errors import ConfigurationError, RejectedArchive
+from pyboinc.formatting import printable_line
+from pyboinc.parsing.text_files import decode_text
+from pyboinc.slave.archive import MIN_KEY_BITS, modulus_of, public_key_text, seal, signed_part
+from pyboinc.slave.files import EXECUTOR_DIRECTORY
+
+if TYPE_CHECKING:
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+
+DEFAULT_SLAVE = "app_slave.py"
+
+
+def generate() -> RSAPrivateKey:
+    """Generate a new private key."""
+    from cryptography.hazmat.primitives.asymmetric import rsa
+
+    return rsa.generate_private_key(public_exponent=65537, key_size=MIN_KEY_BITS)
+
+
+def save(private_key: RSAPrivateKey, path: Path, passphrase: str = "") -> None:
+    """Write *private_key* to the new file *path*, encrypted if there is a *passphrase*.
+
+    Only the owner can read the file.  An existing file is never overwritten, because that would
+    destroy the old key.
+    """
+    from cryptography.hazmat.primitives import serialization
+
+    protection = (
+        serialization.BestAvailableEncryption(passphrase.encode())
+        if passphrase
+        else serialization.NoEncryption()
+    )
+    text = private_key.private_bytes(
+        serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, protection
+    )
+    try:
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    except FileExistsError:
+        raise ConfigurationError(
+            f"{path} already exists and was not changed; name another file"
+        ) from None
+    except OSError as error:
+        raise disk.job_directory_error("write", path, error) from error
+    with open(descriptor, "wb") as file:
+        file.write(text)
+        file.flush()
+        os.fsync(file.fileno())
+
+
+def load(path: Path, passphrase: str = "") -> RSAPrivateKey:
+    """Load a private key; raise :class:`~pyboinc.errors.ConfigurationError` if it is unusable."""
+    from cryptography.exceptions import UnsupportedAlgorithm
+    from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
+    from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+    pem = _read_key_file(path).encode()
+    for spelling in _passphrases_to_try(passphrase):
+        try:
+            key = load_pem_private_key(pem, spelling.encode() or None)
+        except TypeError:  # this is how the library reports a missing or superfluous passphrase
+            problem = "has no passphrase" if passphrase else "has a passphrase, and none was given"
+            raise ConfigurationError(f"the private key {path} {problem}") from None
+        except (ValueError, UnsupportedAlgorithm):
+            continue
+        if not isinstance(key, RSAPrivateKey):
+            raise ConfigurationError(f"{path} is not an RSA key; pyboinc keygen makes one")
+        modulus_of(public_key(key))  # raises if hosts would not accept this key
+        return key
+    wrong = ", or the passphrase is wrong" if passphrase else ""
+    raise ConfigurationError(
+        f"{path} is damaged or is not a usable private key{wrong}; use a copy of your key "
+        "(pyboinc keygen makes a new one)"
+    )
+
+
+def _read_key_file(path: Path) -> str:
+    """Return the text of a private key file, in whichever encoding an editor saved it."""
+    try:
+        return decode_text(path.read_bytes(), path, or_latin1=True)
+    except OSError as error:
+        raise ConfigurationError(f"the private key cannot be read: {error}") from None
+
+
+def normalized_passphrase(passphrase: str) -> str:
+    """Return a new *passphrase* in a form that is the same from every keyboard and file."""
+    return normalize("NFC", passphrase.strip())
+
+
+def _passphrases_to_try(passphrase: str) -> list[str]:
+    """Return the variants of *passphrase* that a key may have been encrypted with.
+
+    Keyboards and files differ in accents and trailing whitespace, and some keys were created with a
+    file's byte-order mark in front of the passphrase.
+    """
+    if not passphrase:
+        return [""]
+    normalized = normalized_passphrase(passphrase)
+    spellings = [passphrase, normalized, normalize("NFD", normalized), f"\ufeff{passphrase}"]
+    return list(dict.fromkeys(spellings))
+
+
+def is_encrypted(path: Path) -> bool:
+    """Return whether the private key in *path* has a passphrase."""
+    return "ENCRYPTED" in _read_key_file(path)
+
+
+def read_public_key(path: Path) -> str:
+    """Return the public key in *path*, restored to its canonical form.
+
+    That form has three lines: a title of two words, the modulus in hexadecimal, and the exponent.
+    An editor or mail client may have changed whitespace and case, or quoted lines with ``>``.
+    Raises :class:`~pyboinc.errors.RejectedArchive` if the file does not hold a public key.
+    """
+    words = decode_text(path.read_bytes(), path, or_latin1=True).replace(">", " ").split()
+    title, digits, exponent = words[:2], "".join(words[2:-1]), "".join(words[-1:])
+    text = f"{' '.join(title)}\n{digits}\n{exponent}\n".lower()
+    try:
+        modulus_of(text)  # raises unless it is a valid key
+    except RejectedArchive as error:
+        raise RejectedArchive(f"{path}: {error}") from None
+    return text
+
+
+def public_key(private_key: RSAPrivateKey) -> str:
+    """Return the text of the public key that belongs to *private_key*."""
+    return public_key_text(private_key.public_key().public_numbers().n)
+
+
+def sign_archive(zipped: bytes, slave: str, private_key: RSAPrivateKey) -> bytes:
+    """Sign the zip archive *zipped*, with *slave* as its program; the result is reproducible."""
+    from cryptography.hazmat.primitives import hashes
+    from cryptography.hazmat.primitives.asymmetric import padding
+
+    signed = signed_part(zipped, program_in(zipped, slave))
+    signature = private_key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
+    return seal(signed, signature, public_key(private_key))
+
+
+def checked_names(zipped: bytes) -> list[str]:
+    """Return the file names in the zip archive *zipped*; raise if it must not be signed.
+
+    The signer approves the archive from a printed list of these names, so no name may contain
+    control characters that could erase or forge a line of that list.
+    """
+    try:
+        with ZipFile(BytesIO(zipped)) as archive:
+            names = archive.namelist()
+            for member in archive.infolist():
+                archive.read(member)  # raises an error if its checksum is wrong
+    except Exception as error:  # noqa: BLE001  # zipfile raises many types for damaged data
+        raise ConfigurationError(
+            f"the file to sign is not a slave's archive, or is damaged; copy it again ({error!r})"
+        ) from None
+    for name in names:
+        if has_control_characters(name):
+            raise ConfigurationError(
+                f"the archive is not signed: the name {printable_line(name)} in it has a control"
+                " character; rename that file, and pack the slave again"
+            )
+    return names
+
+
+def program_in(zipped: bytes, slave: str = "") -> str:
+    """Return the program to run in *zipped*: *slave*, ``app_slave.py``, or the only candidate."""
+    names = checked_names(zipped)
+    if slave and slave not in names:
+        raise ConfigurationError(
+            f"the archive has no program {slave!r} to run; it contains {', '.join(names)}"
+        )
+    if slave or DEFAULT_SLAVE in names:
+        return slave or DEFAULT_SLAVE
+    sources = [
+        name for name in names if name.endswith(".py") and not name.startswith(EXECUTOR_DIRECTORY)
+    ]
+    with ZipFile(BytesIO(zipped)) as archive:
+        programs = [
+            name
+            for name in sources
+            if name.endswith(FUNCTION_SUFFIX) or b"pyboinc_return_output" in archive.read(name)
+        ]
+    if len(programs) == 1 or len(sources) == 1:
+        return (programs or sources)[0]
+    raise ConfigurationError(
+        "it is not clear which program of the archive is to be run; name it: --slave PROGRAM, one "
+        f"of {', '.join(programs or sources or names)}"
+    )

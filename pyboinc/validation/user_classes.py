@@ -1,0 +1,128 @@
+"""Encodes and decodes the inputs and outputs of jobs, allowing only the user's own classes.
+
+Outputs come from strangers, so the codec rebuilds only the classes in a *registry*.  Ours holds
+those of the slave, the program that computes the jobs.  It starts with the modules that are already
+imported, and grows when a value needs a class from another one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from pathlib import Path
+from typing import Any, TypeVar
+
+from pyboinc import codec
+from pyboinc.analysis.job_files import TYPES_FILE
+from pyboinc.codec.load_context import NotInstalled
+from pyboinc.codec.rebuilders import Rebuilder
+from pyboinc.codec.registry import result_rebuilder
+from pyboinc.errors import EncodeError, RejectedResult
+from pyboinc.slave.calls import portable_paths
+from pyboinc.validation.slave_modules import SlaveModules
+
+_T = TypeVar("_T")
+
+
+class UserClasses:
+    """A codec for values with the classes of the slaves in *job_directory*."""
+
+    def __init__(self, job_directory: Path) -> None:
+        self._job_directory = job_directory
+        self._modules = SlaveModules(job_directory)
+        self._installed_classes: dict[tuple[str, str], type] = {}
+        #: built on demand, and discarded whenever more classes become available
+        self._registry: _Registry | None = None
+        #: why a module or library with needed classes could not be imported, by its name
+        self.import_errors = self._modules.errors
+
+    def add(self, modules: Iterable[str]) -> None:
+        """Allow the classes of the slave's *modules*, given as for :meth:`SlaveModules.add`."""
+        self._modules.add(modules)
+        self._registry = None
+
+    def add_installed(self, classes: Iterable[type]) -> None:
+        """Allow *classes* from installed packages, which the program's own calls use."""
+        self._installed_classes |= {(cls.__module__, cls.__qualname__): cls for cls in classes}
+        self._registry = None
+
+    def import_modules(self) -> None:
+        """Import all modules that define classes, whether a value needs them or not."""
+        self._modules.import_all_with_classes()
+        self._registry = None
+
+    def encode(self, value: Any, description: str) -> bytes:
+        """Encode *value*; raises :class:`EncodeError`, whose message has its *description*."""
+        return self.call_with_registry(lambda registry: codec.encode(value, description, registry))
+
+    def decode(self, data: bytes, budget: codec.Budget = codec.DEFAULT) -> Any:
+        """Return the value that *data* encodes; raises :class:`RejectedResult`."""
+        return self.call_with_registry(lambda registry: codec.decode(data, registry, budget))
+
+    def same(self, a: bytes, b: bytes, budget: codec.Budget = codec.DEFAULT) -> bool:
+        """Return whether *a* and *b* encode equal values of identical types."""
+        return self.call_with_registry(lambda registry: codec.same_value(a, b, registry, budget))
+
+    def call_with_registry(self, action: Callable[[codec.Registry], _T]) -> _T:
+        """Call *action* with a registry of the allowed classes, and return its result.
+
+        If it fails because a class is unknown, import the module that defines the class and retry.
+        """
+        while True:
+            registry = self._current_registry()
+            registry.missed_classes.clear()
+            try:
+                return action(registry)
+            except (RejectedResult, EncodeError) as error:
+                unknown = registry.missed_classes
+                missed = [(module, name) for module, name in unknown if module in self._modules]
+                if not any(self._modules.try_import_for(module, name) for module, name in missed):
+                    self._explain_missing_import(error, missed)
+                    raise
+            self._registry = None
+
+    def _current_registry(self) -> _Registry:
+        if self._registry is None:
+            registry = _Registry.from_modules(self._modules.loaded())
+            assert isinstance(registry, _Registry)
+            registry.extend(self._installed_classes, self._job_directory)
+            self._registry = registry
+        return self._registry
+
+    def _explain_missing_import(self, error: Exception, missed: Iterable[tuple[str, str]]) -> None:
+        """If a failed import caused *error*, record that, or raise an error that says so."""
+        if isinstance(error.__cause__, NotInstalled):
+            self.import_errors[error.__cause__.library] = "it is not installed"
+        for module, name in missed:
+            if isinstance(error, RejectedResult) and module in self.import_errors:
+                raise RejectedResult(
+                    f"class {name} is not known here, because {module} cannot be imported "
+                    f"({self.import_errors[module]}); move the class to {TYPES_FILE}"
+                ) from error
+
+
+class _Registry(codec.Registry):
+    """A registry that remembers the classes that it did not find."""
+
+    def __init__(
+        self, classes: Mapping[tuple[str, str], type], trusted: Iterable[type] = ()
+    ) -> None:
+        super().__init__(classes, trusted)
+        self.missed_classes: set[tuple[str, str]] = set()
+        self._job_directory = ""
+
+    def extend(self, classes: Mapping[tuple[str, str], type], job_directory: Path) -> None:
+        """Also allow *classes*, and paths that are relative to *job_directory*."""
+        self._classes.update(classes)
+        self._job_directory = str(job_directory)
+
+    def persistent_load(self, name: str) -> Any:
+        """Resolve a reference in a result; an encoded path is relative to the job directory."""
+        if portable_paths.is_encoded_path(name):
+            return portable_paths.decode_path(name, self._job_directory)
+        return super().persistent_load(name)
+
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder | None:
+        rebuilder = super().find_rebuilder(module, name) or result_rebuilder(module, name)
+        if rebuilder is None:
+            self.missed_classes.add((module, name))
+        return rebuilder
