@@ -38,7 +38,7 @@ HOOKS = Path(__file__).parent / "crash_hook"
 KEEPERS = Path(__file__).parent / "keepers.py"
 
 WARM = (
-    "app.bundle backends.boinc.backend backends.local.emulator backends.local.server "
+    "archive.bundle backends.boinc.backend backends.local.emulator backends.local.server "
     "backends.local.store cli.cancel cli.clean cli.config cli.doctor cli.errors "
     "cli.init cli.options cli.replay cli.rerun cli.run cli.status master.exits master.terminal_bar "
     "executor.session master.functions master.progress slave.volunteer worker.worker"
