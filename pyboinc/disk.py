@@ -1,10 +1,9 @@
 """Crash-safe file operations: writing, moving, removing and syncing.
 
-The master (the user's program that submits jobs) makes its changes on disk through this module.
-To *publish* a file is to replace it atomically: write it under a temporary name, fsync it, rename
-it, and fsync its directory.  Pillai et al., "All file systems are not created equal" (OSDI 2014),
-show why each step is needed.  A failed fsync is never retried, because the kernel may have dropped
-the data.
+The master makes its changes on disk through this module.  To *publish* a file is to replace it
+atomically: write it under a temporary name, fsync it, rename it, and fsync its directory.  Pillai
+et al., "All file systems are not created equal" (OSDI 2014), show why each step is needed.  A
+failed fsync is never retried, because the kernel may have dropped the data.
 
 Operations call :func:`crash_point` before each step, which normally does nothing.  Tests set
 :data:`before_step` to a function that kills the process or raises an ``OSError`` at that point.

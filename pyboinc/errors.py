@@ -1,6 +1,5 @@
 """PyBOINC's exceptions, each with the exit code that it gives a program that does not catch it.
 
-A *master* is the user's program that submits jobs; a *slave* is the program that computes one.
 All classes derive from :class:`PyboincError`, except :class:`NoMasterHere`.
 
 Each message names the object, the cause and the next step.  Most classes also derive from a

@@ -1,8 +1,8 @@
 """What ``import pyboinc`` does: it provides the public names, and starts to record file reads.
 
 ``pyboinc/__init__.py`` re-exports this module's ``__getattr__``, which imports each name on first
-use.  Eager imports would fail in a *slave* (the program that computes a job), which has only part
-of the package, and would slow down a *master* (the program that submits jobs).
+use.  Eager imports would fail in a slave, which has only part of the package, and would slow down a
+master.
 
 A restarted master reuses its earlier jobs unless a file that it read has changed.  So its reads
 are recorded, from the earliest moment possible: this import.

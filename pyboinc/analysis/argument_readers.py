@@ -1,7 +1,7 @@
 """Detects from source code whether a slave reads command-line arguments or environment variables.
 
-A slave (the program that runs on a host) does not inherit the arguments or the environment of the
-master that submitted its job.  It silently falls back to its defaults, so the user needs a warning.
+A slave does not inherit the arguments or the environment of the master that submitted its job.  It
+silently falls back to its defaults, so the user needs a warning.
 """
 
 from __future__ import annotations

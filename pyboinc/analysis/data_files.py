@@ -1,7 +1,7 @@
 """Finds the data files that a slave's source code refers to, so that they can be sent with it.
 
-The slave is the program that runs on hosts.  A file is its data if a path in the source matches the
-file, and if no program writes to it: an output changes with every run, while the slave does not.
+A file is a slave's data if a path in the source matches the file, and if no program writes to it:
+an output changes with every run, while the slave does not.
 """
 
 from __future__ import annotations

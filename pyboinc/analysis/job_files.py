@@ -1,7 +1,6 @@
 """Reads the user's files for sending, refusing any outside the job directory, or too many.
 
-These files are sent to strangers' computers, and every host has to download them.  The job
-directory is that of the program that submits jobs, and a slave is a program that computes one.
+These files are sent to strangers' computers, and every host has to download them.
 """
 
 from __future__ import annotations

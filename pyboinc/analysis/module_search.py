@@ -1,8 +1,8 @@
 """Finds the file that Python would import for the name of a module, without importing it.
 
-The *job directory* holds the user's programs, and its modules are sent to other computers.  It may
-itself be a package, the *root package*: after ``python -m campaign.master`` its modules import each
-other as ``campaign.model``, so the name "campaign" must be sent with them.
+The job directory's modules are sent to other computers.  The directory may itself be a package, the
+*root package*: after ``python -m campaign.master`` its modules import each other as
+``campaign.model``, so the name "campaign" must be sent with them.
 """
 
 from __future__ import annotations

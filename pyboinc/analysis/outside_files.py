@@ -1,8 +1,8 @@
 """Finds the user's files that a slave uses from outside the job directory, which hosts won't have.
 
-A slave is the program that computes a job.  During local runs these files do exist and affect the
-results, so the slave's archive records their digests to detect changes, but never their contents.
-Digests are recorded for at most ``MAX_FILES_COMPARED`` files; beyond that, for none.
+During local runs these files do exist and affect the results, so the slave's archive records their
+digests to detect changes, but never their contents.  Digests are recorded for at most
+``MAX_FILES_COMPARED`` files; beyond that, for none.
 """
 
 from __future__ import annotations

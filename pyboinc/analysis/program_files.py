@@ -1,8 +1,7 @@
 """Collects the files to send to hosts with a program, and notes about them for the user.
 
-The program is normally a *slave*, which computes a job; a *master* is a program that submits jobs.
-A slave gets its modules, the files in the ``include`` setting, and the *referenced* files: data,
-scripts and other programs whose paths appear in its source.
+The program is normally a slave.  A slave gets its modules, the files in the ``include`` setting,
+and the *referenced* files: data, scripts and other programs whose paths appear in its source.
 """
 
 from __future__ import annotations

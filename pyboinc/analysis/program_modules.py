@@ -1,10 +1,10 @@
 """Finds the modules that a program needs by following its imports, without running it.
 
-The program is usually a *slave*, which computes a job on a host; a *master* is a program that
-submits jobs.  A module is *local* if it is in the job directory, and *external* otherwise.  Local
-modules are read, and their own imports followed in turn.  *by_master* is true below a master, whose
-imports and data hosts don't need.  If the job directory is itself imported as a package, as after
-``python -m campaign.master``, that is the *root package*, and ``campaign.model`` is local too.
+The program is usually a slave.  A module is *local* if it is in the job directory, and *external*
+otherwise.  Local modules are read, and their own imports followed in turn.  *by_master* is true
+below a master, whose imports and data hosts don't need.  If the job directory is itself imported as
+a package, as after ``python -m campaign.master``, that is the *root package*, and
+``campaign.model`` is local too.
 """
 
 from __future__ import annotations

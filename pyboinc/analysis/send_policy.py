@@ -2,7 +2,7 @@
 
 Anyone who attaches a computer to the project can read what is sent, so a riskier file needs a more
 explicit request.  The ``include`` setting can give a file's exact name, or a pattern or directory
-that matches it.  The source of the slave (the program that runs on hosts) can also refer to it.
+that matches it.  The source of the slave can also refer to it.
 
 ===================================  ====  =======  ================  ======
 is it sent if requested by ...       name  pattern  pattern + source  source

@@ -1,7 +1,7 @@
 """Builds app versions for Linux and macOS that bundle their own Python and packages.
 
 Such a version has two files: a short shell script, and a tar archive with CPython.  At the start of
-each job the script unpacks the archive into the slot (the job's working directory) and runs Python.
+each job the script unpacks the archive into the slot and runs Python.
 
 * We ship one archive rather than hundreds of files, because BOINC signs, downloads and tracks each
   file of an app version separately.

@@ -1,8 +1,8 @@
 """Builds a self-contained app version for Windows as a single exe, on any operating system.
 
 The exe is a small launcher (``launcher.c``, compiled to ``launcher.exe``) with a zip file appended.
-The launcher unpacks the zip into the slot (the job's working directory).  It holds CPython, the
-packages, and the part of PyBOINC that runs jobs (the "slave half")::
+The launcher unpacks the zip into the slot.  The zip holds CPython, the packages, and the part of
+PyBOINC that runs jobs (the "slave half")::
 
     _runtime/
         python.exe, python311.dll, vcruntime140.dll

@@ -1,4 +1,4 @@
-"""Packs a slave (the program that runs on hosts) and the files it needs into one zip archive.
+"""Packs a slave and the files it needs into one zip archive.
 
 The archive's bytes depend only on the files' names, contents and executable bits, so its digest
 identifies the version of the slave.  Besides the user's files, it holds a few generated ones: how

@@ -1,8 +1,8 @@
 """Describes the attempts at a job, and decides which of them explains a failure.
 
-An *attempt* is one run of the *slave* (the user's code for a job) on one host.  Hosts are
-unreliable, so the attempts at a failed job often report different errors: one host was switched
-off, another killed the slave, and only the third shows the traceback that the user needs.
+An *attempt* is the record of one instance.  Hosts are unreliable, so the attempts at a failed job
+often report different errors: one host was switched off, another killed the slave, and only the
+third shows the traceback that the user needs.
 """
 
 from __future__ import annotations

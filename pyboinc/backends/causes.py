@@ -1,4 +1,4 @@
-"""Extracts the cause of a failed instance (one attempt at a job), and groups similar errors.
+"""Extracts the cause of a failed instance, and groups similar errors.
 
 A thousand jobs often fail with the same error, in which only a number or a name differs:
 ``KeyError: 'a'`` and ``KeyError: 'b'`` are one *kind*, and users are shown one example of it.

@@ -1,6 +1,6 @@
 """Parses the text in which a BOINC client reports a finished task.
 
-The text holds the stderr of the *slave* (the user's worker program) and a message from the client:
+The text holds the stderr of the slave and a message from the client:
 
     <message>process exited with code 1</message>
     <stderr_txt>ValueError: ...</stderr_txt>

@@ -1,7 +1,7 @@
 """The objects that describe a job to the user's handlers: :class:`Job` and :class:`Failure`.
 
 A failure is also stored as JSON, in the job's ``.error`` file.  Both objects list the job's
-*attempts*: the runs of the *slave* (the user's code for a job) on individual hosts.
+*attempts*: the records of its instances.
 """
 
 from __future__ import annotations

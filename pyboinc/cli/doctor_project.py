@@ -1,8 +1,7 @@
 """Checks of ``pyboinc doctor --project``: a BOINC project's config.xml, database and daemons.
 
 The checks never change the project.  Each common beginner's mistake has its own check and remedy.
-:mod:`~pyboinc.cli.doctor_permissions` checks files and users.  A *master* is a user's program that
-submits jobs, and a *slave* is the code that those jobs run.
+:mod:`~pyboinc.cli.doctor_permissions` checks files and users.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Checks of ``pyboinc doctor --project`` for jobs that are not sent, or would fail on hosts.
 
-An *app version* is the program that a host downloads.  It has two keys: BOINC's signs its files,
-and it runs only jobs whose code is signed with the PyBOINC key that it was built with.
+An app version has two keys: BOINC's signs its files, and it runs only jobs whose code is signed
+with the PyBOINC key that it was built with.
 """
 
 from __future__ import annotations

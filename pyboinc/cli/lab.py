@@ -1,6 +1,6 @@
 """``pyboinc lab``: serves and administers a lab, which runs its users' jobs on office computers.
 
-The computers download an *app version*: for each platform, a Python and packages.  A platform whose
+The computers download an app version with Python and packages for their platform.  A platform whose
 Python cannot be downloaded is skipped, and tried again at the lab's next start.
 """
 

@@ -1,9 +1,9 @@
 """``pyboinc replay JOB``: runs one job in the foreground, with its original input and code.
 
-The *slave* (the user's program for the job) runs from the archive that its host received, in a
-temporary directory (the *slot*) and with a host's clean environment.  There are no limits on time,
-memory or disk.  A job that ran on the emulator gets the hash seed that it had there.  If the fault
-``restart`` struck it, it is killed at the same point and resumed; no other fault is injected.
+The slave runs from the archive that its host received, in a temporary directory (the slot) and with
+a host's clean environment.  There are no limits on time, memory or disk.  A job that ran on the
+emulator gets the hash seed that it had there.  If the fault ``restart`` struck it, it is killed at
+the same point and resumed; no other fault is injected.
 
 An executor's local job has no such program: its calls ran in a fork of the user's program, whose
 variables they need.  So one call is written to the slot, and the user's program is started again.

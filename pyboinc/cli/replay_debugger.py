@@ -1,4 +1,4 @@
-"""Runs a slave (the user's code for a job) and opens pdb if it fails, for ``replay --pdb``.
+"""Runs a slave and opens pdb if it fails, for ``replay --pdb``.
 
 python -m pyboinc.cli.replay_debugger ARCHIVE SLAVE
 """

@@ -1,7 +1,6 @@
 """``pyboinc rerun``: marks jobs to be run again, without starting a new batch.
 
-The jobs are resubmitted the next time the *master* (the user's program) runs.  An *outcome* is the
-file with a job's output or failure report.
+The jobs are resubmitted the next time the master runs.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """``pyboinc sign``: shows the contents of a slave's archive and signs it with the private key.
 
-A *slave* is the user's program for a job.  The *master*, which submits the jobs, packs it into a
-zip archive in the job directory.  Volunteers run an archive only if it is signed.
+The master packs each slave into a zip archive in the job directory.  Volunteers run an archive only
+if it is signed.
 """
 
 from __future__ import annotations

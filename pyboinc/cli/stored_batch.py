@@ -1,9 +1,8 @@
 """Opens the batch in a job directory, for the subcommands that inspect or change it.
 
-The *master* is the user's program.  Each *call* that it makes becomes a *job*, whose *outcome* is
-an output or a failure report.  Users see the call's number; files are named by the job's number,
-its *sequence*.  The two differ after an edit, because the program may reuse earlier jobs or drop
-them.  ``journal.program`` maps between them.
+Users see the call's number; files are named by the job's number, its *sequence*.  The two differ
+after an edit, because the program may reuse earlier jobs or drop them.  ``journal.program`` maps
+between them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Works out, from a job directory, which command runs its *master* (the user's program) again."""
+"""Works out, from a job directory, which command runs its master again."""
 
 from __future__ import annotations
 

@@ -7,8 +7,8 @@ A setting can be given in several places, in this order of precedence::
 An invalid value is an error even if it is overridden, so that a mistake in ``pyboinc.toml`` shows
 up immediately.  An empty environment variable and an argument of None count as unset.
 
-Every master (the user's program that submits jobs) imports this module.  To keep startup fast it
-avoids argparse, and imports a TOML parser only if there is a ``pyboinc.toml``.
+Every master imports this module.  To keep startup fast it avoids argparse, and imports a TOML
+parser only if there is a ``pyboinc.toml``.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Defines the limits of a job (time, memory, disk, retries, redundancy) and their messages.
 
-An *instance* is one attempt at a job on one host.  The names follow BOINC, except that
-``max_errors`` is BOINC's ``max_error_results``; the other two result maxima are derived from it.
+The names follow BOINC, except that ``max_errors`` is BOINC's ``max_error_results``; the other two
+result maxima are derived from it.
 """
 
 from __future__ import annotations

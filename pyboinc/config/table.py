@@ -3,8 +3,7 @@
 The flag (``--seed 7``), the environment variable (PYBOINC_SEED), the key in ``pyboinc.toml`` and
 the tables in the documentation are all derived from :data:`SETTINGS`.
 
-A *master* is the user's program that submits jobs, a *slave* is a program that computes one, and an
-*instance* is one attempt at a job.  By default, jobs run on this computer in an *emulated* project.
+By default, jobs run on this computer in an *emulated* project.
 """
 
 from __future__ import annotations

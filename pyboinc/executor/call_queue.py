@@ -1,8 +1,8 @@
 """Queues the calls of one function until they are grouped into jobs, and picks each job's archive.
 
-For volunteers, the *archive* is a zip file with the program's code and data.  Building and testing
-one is slow, so it serves many jobs, even in later runs.  Another is built only when calls refer to
-a function or class that it lacks, or share a large argument that it lacks.
+For volunteers, the archive holds the program's code and data.  Building and testing one is slow, so
+it serves many jobs, even in later runs.  Another is built only when calls refer to a function or
+class that it lacks, or share a large argument that it lacks.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Repeats a call of an earlier run inside the user's program, for ``pyboinc replay``.
 
-The command writes the call's input to a *slot* (a job's working directory) and runs the program
-with :data:`SLOT_VARIABLE` set.  When the program first submits the requested function, its state
-matches that of the original job, which was forked at this point.  The call is executed in place,
-and the program exits.  Preceding calls receive their stored results, and nothing is written.
+The command writes the call's input to a slot and runs the program with :data:`SLOT_VARIABLE` set.
+When the program first submits the requested function, its state matches that of the original job,
+which was forked at this point.  The call is executed in place, and the program exits.  Preceding
+calls receive their stored results, and nothing is written.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """The kinds of injectable faults, and the seeded choice of which faults occur.
 
 The local emulator injects these faults into real processes, the simulator into virtual ones.  Both
-ask a :class:`FaultPlan` what goes wrong with each *instance* (one attempt at a job), so a failure
-rate means the same in both, and a seed breaks the same instances on every machine.
+ask a :class:`FaultPlan` what goes wrong with each instance, so a failure rate means the same in
+both, and a seed breaks the same instances on every machine.
 
 ``docs/faults.md`` describes each fault and the BOINC outcome it leads to.
 :mod:`pyboinc.faults.draws` describes how the random numbers are derived.

@@ -1,8 +1,8 @@
 """Generates the garbage that a broken or hostile host uploads instead of an output.
 
-One of four variants is drawn for each instance (attempt at a job): truncated, empty, oversized or
-hostile.  Most hostile samples would harm a program that unpickles them; a test checks that
-PyBOINC's safe loader rejects them all.
+One of four variants is drawn for each instance: truncated, empty, oversized or hostile.  Most
+hostile samples would harm a program that unpickles them; a test checks that PyBOINC's safe loader
+rejects them all.
 """
 
 from __future__ import annotations

@@ -1,8 +1,6 @@
 """The job directory: where a master keeps its jobs on disk, so that it can resume after a crash.
 
-A *master* is the user's program that submits jobs, and a *slave* is a program that computes one.
-Each ``pyboinc_call`` is a *call*, each ``pyboinc_master`` a *phase*, and all jobs of a directory
-are its *batch*.  A job's *outcome* is its output or failure report; its *sequence* is its number.
+A job's *sequence* is its number.
 
     pyboinc_checkpoint     text: the batch ID, then `key: value` lines
     new/                   outcomes waiting to be handled: <batch>_<sequence>.out or .error

@@ -1,4 +1,4 @@
-"""Stores the zip archives of slaves, the programs that are sent to hosts to compute jobs.
+"""Stores the zip archives of slaves.
 
 Each version of a slave has up to three files in ``.pyboinc/bundles``, named by its SHA-256:
 

@@ -1,7 +1,4 @@
-"""Removes all that PyBOINC created in a job directory, and none of the user's files.
-
-An *outcome* is a file in new/ or old/ that holds a job's output or failure report.
-"""
+"""Removes all that PyBOINC created in a job directory, and none of the user's files."""
 
 from __future__ import annotations
 

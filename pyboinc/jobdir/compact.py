@@ -1,9 +1,7 @@
 """Compact collections that use only a few bytes per job, because a batch may have a million.
 
-Python tuples and integers would take hundreds of bytes per job, so these use arrays.  A *call* is
-one ``pyboinc_call`` of the user's program, and a *phase* is one ``pyboinc_master``, counted from 1.
-A *job* is the work that answers a call; its *outcome* is an output or a failure report.  Calls and
-jobs are both represented by their numbers, counted from 0.
+Python tuples and integers would take hundreds of bytes per job, so these use arrays.  Phases are
+counted from 1.  Calls and jobs are both represented by their numbers, counted from 0.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 """The journal, ``.pyboinc/journal``: an append-only log of what a master has committed.
 
-A *master* is the user's program that submits jobs.  Each ``pyboinc_call`` in it is a *call*, each
-``pyboinc_master`` a *phase*.  A call exists once a line counts it, and a job's output or failure
-(its *outcome*) is handled once a line names it.  Every line ends with its CRC-32, not shown here:
+A call exists once a line counts it, and an outcome is handled once a line names it.  Every line
+ends with its CRC-32, not shown here:
 
     calls 1 100           phase 1 has submitted its jobs; the program has made 100 calls in all
     handled 17 out 103    the output of job 17 was handled, and then there were 103 calls

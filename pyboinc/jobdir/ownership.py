@@ -1,9 +1,9 @@
 """Distinguishes PyBOINC's files in a job directory from the user's, which it must not touch.
 
-Users may have their own ``new/`` and ``old/``.  PyBOINC's only files in them are the *outcomes*
-(outputs and failure reports) of its recorded batches: ``<batch>_<sequence>.out`` and ``.error``.
-Each directory itself belongs to PyBOINC if the file ``.pyboinc/made`` lists it.  Older versions did
-not write that file, and in their job directories both belong to PyBOINC.
+Users may have their own ``new/`` and ``old/``.  PyBOINC's only files in them are the outcomes of
+its recorded batches: ``<batch>_<sequence>.out`` and ``.error``.  Each directory itself belongs to
+PyBOINC if the file ``.pyboinc/made`` lists it.  Older versions did not write that file, and in
+their job directories both belong to PyBOINC.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """Keeps invalid result files for inspection, up to a limit.
 
-A file that is named like an *outcome* (a job's output or failure report) but is not a valid one
-moves unchanged to ``.pyboinc/quarantine/``, next to a file ``NAME.reason`` that says why.  A host
-could send junk for a job forever, so :data:`MAX_FILES_OF_ONE_NAME` and :data:`MAX_BYTES_KEPT` cap
-what is kept.  Further outcomes are deleted and counted; no other file is ever deleted.
+A file that is named like an outcome but is not a valid one moves unchanged to
+``.pyboinc/quarantine/``, next to a file ``NAME.reason`` that says why.  A host could send junk for
+a job forever, so :data:`MAX_FILES_OF_ONE_NAME` and :data:`MAX_BYTES_KEPT` cap what is kept.
+Further outcomes are deleted and counted; no other file is ever deleted.
 """
 
 from __future__ import annotations

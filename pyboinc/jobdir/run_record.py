@@ -1,8 +1,6 @@
 """Defines the run record, ``.pyboinc/run.json``: what the next run must know to resume a batch.
 
-A *batch* is all jobs of one job directory.  The *master* is the user's program that submits them,
-and a *slave* is a program that computes one.  A slave is sent to hosts as a zip *archive*, whose
-SHA-256 digest identifies its version.  Each ``pyboinc_master`` in the program is a *phase*.  When a
+A slave is sent to hosts as a zip archive, whose SHA-256 digest identifies its version.  When a
 changed program submits its jobs again, it starts a new *edition*; editions count from 0.
 """
 

@@ -1,8 +1,8 @@
 """The spool, ``.pyboinc/spool``: an append-only log of every call that created a job.
 
-A *call* (``pyboinc_call``) names a *slave*, the program that computes the job, and its input.  Its
-position in the spool, from 0, is its *sequence*.  Each call is stored as a header line of JSON that
-ends with its own CRC-32, followed by the raw input and a newline::
+A call names a slave and its input.  Its position in the spool, from 0, is its *sequence*.  Each
+call is stored as a header line of JSON that ends with its own CRC-32, followed by the raw input and
+a newline::
 
     {"call":0,"bytes":5,"crc32":"3610a686","slave":"s.py","bundle":"9f","phase":1,"limits":{}} CRC
     hello

@@ -1,7 +1,7 @@
 """``pyboinc lab``: a server that shares office computers among the members of a research lab.
 
 The server runs on a computer that stays on and keeps its state in a directory, DIR.  Office
-computers run BOINC clients.  *Masters* (users' main programs) submit batches of jobs over HTTP.
+computers run BOINC clients.  Masters submit batches of jobs over HTTP.
 
     lab_server.py         the main process: its web server, and its proxy to the projects
     account_manager.py    the protocol that tells BOINC clients which projects to work for

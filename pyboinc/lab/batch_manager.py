@@ -1,6 +1,6 @@
 """Tracks a lab's batches: resumes them at startup, polls them, and retires the idle ones.
 
-A batch is the set of jobs from one user's program (its *master*), identified by a random token.
+Each master's batch is identified by a random token.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The lab's copy of one batch of jobs, submitted by a user's program (the *master*).
+"""The lab's copy of one batch of jobs, submitted by a master.
 
 The copy is an ordinary job directory, so the lab recovers from a crash the same way a master does.
 While the batch is *open*, the lab holds the directory's lock and a backend runs its jobs.  An idle

@@ -1,8 +1,8 @@
-"""Carries out the requests that a *master* (a user's program) makes for its batch at the lab.
+"""Carries out the requests that a master makes for its batch at the lab.
 
 The master appends *calls* (job inputs) to the batch's *spool*, a file that is a byte-for-byte copy
-of its own.  *Outcomes* (outputs or failure reports) stay in new/ until the master has acknowledged
-them, then move to old/.  Every request can be repeated, since a response may be lost.
+of its own.  Outcomes stay in new/ until the master has acknowledged them, then move to old/.  Every
+request can be repeated, since a response may be lost.
 
 :mod:`pyboinc.lab.door` lists the requests.  Each method blocks, so it runs in the batch's thread.
 """

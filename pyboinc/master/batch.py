@@ -1,8 +1,7 @@
 """Submits the jobs of a batch and handles their outcomes, for master programs and executors.
 
-An *outcome* is a job's output or failure report.  Its file, an *arrival*, appears in new/ and moves
-to old/ once handled.  A *phase* is one call of ``pyboinc_master``.  The process may be killed at
-any moment, because :meth:`MasterBatch.commit` always works in this order:
+An outcome's file, an *arrival*, appears in new/ and moves to old/ once handled.  The process may be
+killed at any moment, because :meth:`MasterBatch.commit` always works in this order:
 
 * sync the spool, the log of the calls that the program and its handlers made;
 * sync the journal, which commits those calls and lists the handled outcomes;

@@ -1,10 +1,10 @@
 """Detects whether a program's slaves were edited since their jobs were created, and acts on it.
 
-A job names its *archive*, a packed version of its slave.  The slave is packed again and compared
-with those archives.  That is done per *phase* (call of ``pyboinc_master``), because the program may
-write a file in between that the next phase's slaves need.  ``SLAVE_CASES`` in
-:mod:`pyboinc.reuse.decisions` then says whether the unfinished jobs switch to the current version:
-they do if no output is at stake or the user accepts the change; otherwise the user is asked.
+A job names its archive, which is one version of its slave.  The slave is packed again and compared
+with those archives.  That is done per phase, because the program may write a file in between that
+the next phase's slaves need.  ``SLAVE_CASES`` in :mod:`pyboinc.reuse.decisions` then says whether
+the unfinished jobs switch to the current version: they do if no output is at stake or the user
+accepts the change; otherwise the user is asked.
 
 A project that runs by itself may finish jobs with the old version until it hears of the switch.  So
 unless the user accepts the change, the jobs are also marked as by ``pyboinc rerun``: once the

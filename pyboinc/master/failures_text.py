@@ -1,7 +1,6 @@
 """Describes failed jobs, once for each distinct cause, as text and as data.
 
-Used by :class:`~pyboinc.errors.JobsFailed`, ``pyboinc errors`` and the progress display.  An
-*attempt* is one execution of a job on a host.
+Used by :class:`~pyboinc.errors.JobsFailed`, ``pyboinc errors`` and the progress display.
 
 Two failures have the same cause if the slave's own code stopped at the same line with the same kind
 of message (:class:`~pyboinc.backends.causes.ErrorKinds`).  Numbers and names are ignored, so "no

@@ -4,7 +4,7 @@ A slave with a typo fails on every host, and each of ten thousand jobs would be 
 The master therefore stops if no job has succeeded and at least :data:`MIN_FAILED_JOBS` have failed
 at the same line with the same kind of message.  The jobs are withdrawn from the project, and the
 next run reissues them with its own slave and limits.  That run does not stop again if the slave is
-unchanged.  An *instance* is one attempt at a job on one host.
+unchanged.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Passes job outcomes (outputs and failure reports) to the handlers of a master program.
+"""Passes job outcomes to the handlers of a master program.
 
 What the handlers read and write is logged, so that the next run does not mistake their files for
-changes by the user.  A *phase* is one call of ``pyboinc_master``.
+changes by the user.
 """
 
 from __future__ import annotations

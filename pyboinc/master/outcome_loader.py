@@ -1,4 +1,4 @@
-"""Loads job outcomes (outputs and failure reports), and reissues jobs if that fails.
+"""Loads job outcomes, and reissues jobs if that fails.
 
 An invalid file is *refused*: it is quarantined along with the reason.  After three refusals the job
 counts as failed.

@@ -1,8 +1,8 @@
 """Provides the calls of each phase: by running ``make_calls``, or from an earlier run's record.
 
-A *phase* is one call of ``pyboinc_master``.  :mod:`pyboinc.reuse.decisions` says whether a changed
-program's calls replace the recorded ones.  If so, the journal starts a new *edition*; until that is
-committed the recorded calls stay in force, so an error or a crash changes nothing.
+:mod:`pyboinc.reuse.decisions` says whether a changed program's calls replace the recorded ones.  If
+so, the journal starts a new *edition*; until that is committed the recorded calls stay in force, so
+an error or a crash changes nothing.
 
 *Later calls*, those of handlers and later phases, can be outdated even if the first ones are not.
 A *tracker* notices which variables a ``make_calls`` sets; without one, their record stays as it is.

@@ -3,8 +3,8 @@
 Its *parameters*, the variables that it only reads, are saved too.  After ``angle = random()`` at
 the top of the program, the next run's handlers must see the angle that the calls were made with.
 
-There is one record per *phase* (call of ``pyboinc_master``) and *edition* (version of the program's
-calls).  It can be megabytes long, so it is a file of its own, and ``run.json`` has only its digest.
+There is one record per phase and *edition* (version of the program's calls).  It can be megabytes
+long, so it is a file of its own, and ``run.json`` has only its digest.
 """
 
 from __future__ import annotations

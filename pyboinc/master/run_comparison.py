@@ -3,8 +3,8 @@
 This module gathers the facts, and the tables in :mod:`pyboinc.reuse.decisions` draw the
 conclusions: whether to call ``make_calls`` again, and if so, whether its new calls replace the
 recorded ones.  A *fingerprint* covers the program's code, arguments and reads, and is stored per
-*edition*, a numbered version of the calls.  A *phase* is one call of ``pyboinc_master``.  A program
-that saves a phase's answer in a file may skip that phase next time, and so begin with another one.
+*edition*, a numbered version of the calls.  A program that saves a phase's answer in a file may
+skip that phase next time, and so begin with another one.
 """
 
 from __future__ import annotations

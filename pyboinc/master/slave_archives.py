@@ -1,7 +1,7 @@
 """Packs each slave that a program calls into an archive, and stores that in the job directory.
 
-A *slave* is the program that hosts run; an executor sends a function instead.  This module also
-lists the modules to *preload*: those that workers import once, before they start any slave.
+An executor sends a function instead of a slave.  This module also lists the modules to *preload*:
+those that workers import once, before they start any slave.
 """
 
 from __future__ import annotations

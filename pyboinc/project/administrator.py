@@ -1,4 +1,4 @@
-"""Administrative operations on a workunit (a job): create, change limits, cancel and reissue.
+"""Administrative operations on a workunit: create, change limits, cancel and reissue.
 
 Each function takes the database rows of a workunit and its results (its instances), and returns
 updated rows.  Creating and cancelling follow BOINC's ``tools/backend_lib.cpp`` (``create_work2()``,

@@ -1,4 +1,4 @@
-"""Runs the four BOINC daemons on a workunit (a job) until none has work left.
+"""Runs the four BOINC daemons on a workunit until none has work left.
 
 On a real server, each daemon wakes every few seconds and processes whatever is ready.  A caller
 that can ignore this latency calls :func:`settle` after each event.  Real daemons may race; here

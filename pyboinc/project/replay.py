@@ -2,10 +2,10 @@
 
     python -m pyboinc.project.replay FILE [FILE...]
 
-Each line of a FILE (``.jsonl`` or ``.jsonl.gz``) is the *history* of one workunit (a job): its
-events and, for each event, the database rows once the server's daemons were idle.  The same events
-are applied to the model, and every field of its rows is compared after each one.
-``tests/data/README.md`` describes the format.
+Each line of a FILE (``.jsonl`` or ``.jsonl.gz``) is the *history* of one workunit: its events and,
+for each event, the database rows once the server's daemons were idle.  The same events are applied
+to the model, and every field of its rows is compared after each one.  ``tests/data/README.md``
+describes the format.
 
 Exit status: 0 all agree, 1 some differ, 2 a file that can not be read.
 """

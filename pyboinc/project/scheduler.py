@@ -1,9 +1,9 @@
 """The scheduler: updates the database rows when a host receives work and when it reports.
 
-A *workunit* is a job, and a *result* is one numbered *instance* of it for one host.  The caller
-chooses which host gets which instance; this module decides whether that is allowed, and how the
-rows change.  No daemon runs here, so call :func:`pyboinc.project.settle` afterwards.  A report is
-always acknowledged, even if it is ignored, because the client would otherwise repeat it forever.
+As in BOINC, an instance is called a *result* here.  The caller chooses which host gets which
+instance; this module decides whether that is allowed, and how the rows change.  No daemon runs
+here, so call :func:`pyboinc.project.settle` afterwards.  A report is always acknowledged, even if
+it is ignored, because the client would otherwise repeat it forever.
 
 The rules follow BOINC's ``sched/sched_send.cpp`` and ``sched/sched_check.cpp`` (sending),
 ``sched/sched_result.cpp``, ``handle_results()`` (reports), and ``sched/handle_request.cpp`` (hosts

@@ -1,4 +1,4 @@
-"""The transitioner: the BOINC daemon that decides what a workunit (a job) needs next.
+"""The transitioner: the BOINC daemon that decides what a workunit needs next.
 
 It counts the workunit's instances (its results, one per attempt) by outcome.  Based on the counts,
 it requests validation, gives up on the workunit, creates instances, releases files, and schedules

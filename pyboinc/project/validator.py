@@ -1,7 +1,7 @@
-"""The validator: the BOINC daemon that compares the outputs of a workunit (a job) and picks one.
+"""The validator: the BOINC daemon that compares the outputs of a workunit and picks one.
 
 Volunteers make errors and some cheat, so a project may send the same job to several hosts.  The
-validator runs when the transitioner has set ``need_validate``.  Once a *quorum* of outputs has
+validator runs when the transitioner has set ``need_validate``.  Once a quorum of outputs has
 arrived, it looks for enough that agree, and makes one of them the *canonical* result.  Later
 outputs are compared with the canonical one.
 

@@ -10,8 +10,8 @@ In each table the first case that applies decides, so a case may assume that tho
 not.  If the new calls are used, each gets the result of an earlier job with the same slave and an
 equal input, or becomes a new job (``known_jobs.py``).
 
-*Recorded* calls are those that the previous run used; *earlier* jobs and results may come from
-any run.  A *phase* is one call of ``pyboinc_master``.
+*Recorded* calls are those that the previous run used; *earlier* jobs and results may come from any
+run.
 
 To add a case, insert its row above those that it overrides.  In ``tests/test_decisions.py`` add a
 program that reaches the row, and run that file with Python to update docs/changes.md.

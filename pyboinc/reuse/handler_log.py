@@ -3,7 +3,7 @@
 In the next run, ``make_calls`` may read a file that a handler changed, to skip finished work.  That
 run must still continue with the same calls, or its answer would lack the earlier results.  A
 handler's change therefore never invalidates the calls.  A change to a file that handlers only read
-invalidates the calls made by handlers and by later *phases* (calls of ``pyboinc_master``).
+invalidates the calls made by handlers and by later phases.
 
 Each line is ``[edition, name, value, kind]``, where the *edition* numbers the versions of the
 program's calls.  The kind is omitted for file contents, and a later line overrides an earlier one::

@@ -1,8 +1,8 @@
 """Records what a master program reads and writes outside its result handlers.
 
-The calls that the program makes may depend on anything that it has read, so the next run checks
-all of it for changes.  Recording starts when the program imports pyboinc, and the process has one
-record: :data:`PROGRAM_READS`.  A *phase* is one call of ``pyboinc_master``.
+The calls that the program makes may depend on anything that it has read, so the next run checks all
+of it for changes.  Recording starts when the program imports pyboinc, and the process has one
+record: :data:`PROGRAM_READS`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Decides whether the results of one version of a slave are valid for another version.
 
-A *slave* is the program that hosts run.  Each version of it is a zip *archive* of its files, named
-by its digest.  Old results are valid for a new version that contains all the old files, apart
-from comments and layout.  An extra file matters only if the old version looked for it in vain.
+Each version of a slave is a zip archive of its files, named by its digest.  Old results are valid
+for a new version that contains all the old files, apart from comments and layout.  An extra file
+matters only if the old version looked for it in vain.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The API of a slave program: input, output, progress and checkpoints.
 
-A *slave* is the user's program that computes one job; the *master* is the program that submits the
-jobs.  An *instance* is one attempt at a job, and runs in a directory of its own, the *slot*:
+Each instance runs in its own slot:
 
     in          the encoded input
     out         the encoded output, written by the slave

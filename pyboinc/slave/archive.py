@@ -7,9 +7,9 @@
     PK...
 
 The first three lines identify the signer.  Everything after them is signed: one line of JSON that
-names the program to run (the *slave*), and the zip made by :mod:`pyboinc.archive.bundle`.  The
-signature is RSA PKCS#1 v1.5 with SHA-256 (RFC 8017).  Verification builds the expected padded block
-and compares it as a whole, because the forgeries of 2006 exploited verifiers that parsed padding.
+names the slave to run, and the zip made by :mod:`pyboinc.archive.bundle`.  The signature is RSA
+PKCS#1 v1.5 with SHA-256 (RFC 8017).  Verification builds the expected padded block and compares it
+as a whole, because the forgeries of 2006 exploited verifiers that parsed padding.
 
 The project's private key (:mod:`pyboinc.archive.signing`) may be kept offline; the runtime on
 volunteers' computers contains the public key.  An attacker who takes over the project's server can

@@ -1,7 +1,7 @@
 """A pure Python equivalent of libboinc_api, through which a task talks to its BOINC client.
 
-A *task* is one job on the client; the *slave* is the user's program that computes it.  The client
-starts a task in a *slot* directory, which contains:
+A *task* is the client's word for an instance.  The client starts a task in a slot directory, which
+contains:
 
 * ``init_data.xml``, with information about the task;
 * a *soft link* for each input and output file, which is a small text file such as

@@ -1,4 +1,4 @@
-"""Sets up the ``multiprocessing`` children of a slave (the user's program that computes a job).
+"""Sets up the ``multiprocessing`` children of a slave.
 
 With the start methods "spawn" and "forkserver", a child is a fresh interpreter.  Of the slave it is
 told only the module name of its main program, which it imports.  That name therefore has to carry

@@ -1,7 +1,7 @@
 """Handles the BOINC client's orders (suspend, resume, quit, abort) while a job is running.
 
 A thread polls for orders ten times a second.  It needs the GIL, so it is blocked while C code in
-the *slave* (the user's program) holds the GIL.
+the slave holds the GIL.
 
 A *suspended* task must not use the CPU at all, even in native threads or subprocesses.  The client
 only sends a message, not SIGSTOP.  The thread therefore stops all of the task's processes, itself

@@ -1,6 +1,5 @@
 """An instance of a job in the local emulator, which records evidence of common mistakes.
 
-The *slave* is the program that computes a job, and the *master* is the program that submits jobs.
 The master warns if all jobs use the same random seed, or if slaves do not see a variable that it
 has assigned.  To find out, the emulator creates the two files named below, two levels above the
 jobs' directories, and the first slaves append to them.  Volunteers' computers record nothing.

@@ -1,7 +1,7 @@
 """Reads, writes, copies and unpacks the files of a job.
 
-A job's code and data arrive in a zip, the *archive*.  The *slave* is the program that computes the
-job.  It may be killed at any moment and restarted, so files appear under their names only complete.
+A job's code and data arrive in an archive.  The slave may be killed at any moment and restarted, so
+files appear under their names only complete.
 """
 
 from __future__ import annotations

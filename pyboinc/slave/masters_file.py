@@ -1,4 +1,4 @@
-"""Lets a slave (the program that computes a job) import the master (the one that submits jobs).
+"""Lets a slave import the master.
 
 The master's file is written to run as a program: it reads its arguments and data files, and calls
 ``pyboinc_master``.  In a slave that call fails, and the reading may fail too.  Such an error skips

@@ -1,8 +1,8 @@
 """Records the plain variables of the user's modules, to detect values that slaves do not get.
 
-A *slave* (the process that computes a job) imports each module from its file, so it does not see
-what the *master* (the submitting program) assigned at run time.  The first slave on the user's own
-computer writes a record, and ``master/slave_reports.py`` compares it with the master's values:
+A slave imports each module from its file, so it does not see what the master assigned at run time.
+The first slave on the user's own computer writes a record, and ``master/slave_reports.py`` compares
+it with the master's values:
 
     {"settings": {"STEPS": "1000", "Model.rate": "0.5"}}
 """

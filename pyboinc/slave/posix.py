@@ -1,7 +1,4 @@
-"""Process control for a BOINC task on Linux and macOS; `windows` has the same interface.
-
-The *slave* is the user's program, and the *slot* is the directory in which the client runs it.
-"""
+"""Process control for a BOINC task on Linux and macOS; `windows` has the same interface."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""Compiles and runs a *slave*, the user's program that computes one job.
+"""Compiles and runs a slave.
 
-The slave and its local modules arrive in a zip, the *archive*, which is unpacked into a directory
-so that ``__file__``, tracebacks and data files work as on the author's computer.  This module runs
-the slave from there.  A process that runs the same program in many forks compiles it only once.
+The slave and its local modules arrive in an archive, which is unpacked into a directory so that
+``__file__``, tracebacks and data files work as on the author's computer.  This module runs the
+slave from there.  A process that runs the same program in many forks compiles it only once.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Suggests fixes for errors that occur only because a program runs as a slave.
 
-A *slave* computes one job away from the author's files, packages and terminal.  The advice is
+A slave computes one job away from the author's files, packages and terminal.  The advice is
 appended to the last line of its traceback:
 
     FileNotFoundError: ... 'data.csv' (a slave has the files that are sent with it: include = ...)

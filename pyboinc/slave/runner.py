@@ -1,8 +1,8 @@
-"""Runs a *slave*, the user's program that computes one job, from a zip archive of its code.
+"""Runs a slave from a zip archive of its code.
 
     python -m pyboinc.slave.runner ARCHIVE SLAVE [MAX_OUTPUT]
 
-The current directory is the job's *slot*, which holds its input and output.  The exit status is 0
+The current directory is the job's slot, which holds its input and output.  The exit status is 0
 only if the slave returned an output and exited without an error.  Otherwise stderr gives the
 reason, and a traceback shows only the slave's own frames.  Threads are joined, ``atexit`` handlers
 run and stdio is flushed, but the interpreter is not torn down, because that would take longer than

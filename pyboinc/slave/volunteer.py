@@ -1,9 +1,9 @@
 """Runs a job on a volunteer's computer, if its code was signed with the project's key.
 
 This is the main program of the app version that ``pyboinc build`` creates.  A BOINC client starts
-it in a *slot* directory with two files: the input ``in``, and ``slave.zip``, the signed archive
-(:mod:`pyboinc.slave.archive`) of the user's program, the *slave*.  It also runs without a client,
-in any directory with these files, and writes ``out`` there:
+it in a slot directory with two files: the input ``in``, and ``slave.zip``, the signed archive
+(:mod:`pyboinc.slave.archive`) of the slave.  It also runs without a client, in any directory with
+these files, and writes ``out`` there:
 
     cd somewhere_with_slave.zip_and_in
     pyboinc_1.0_x86_64-pc-linux-gnu

@@ -1,8 +1,8 @@
 """Process control for a BOINC task on Windows; `posix` has the same interface.
 
-The launcher (``launcher.c``) starts this interpreter and locks the *slot*, the task's directory.
-This process and all subprocesses of the *slave*, the user's program, share one Windows job object.
-The launcher also does the supervising that `posix` does itself, so some functions here do nothing.
+The launcher (``launcher.c``) starts this interpreter and locks the slot.  This process and all
+subprocesses of the slave share one Windows job object.  The launcher also does the supervising that
+`posix` does itself, so some functions here do nothing.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Renders the encoded input and output of a job as text.
 
 A job of ``pyboinc.Executor`` holds several calls of one function, which are rendered one per line.
-Its *slave* (the program that runs on a host) is generated, and named after that function:
-``fit.model.call.py`` calls ``model`` of the module ``fit``.  Such a job is encoded as
+Its slave is generated, and named after that function: ``fit.model.call.py`` calls ``model`` of the
+module ``fit``.  Such a job is encoded as
 
     input    (digests of the calls, calls); a call is its arguments, or an encoded (args, kwargs)
     output   (results, {index of a call: its exception}); the results are a list, an encoded list,

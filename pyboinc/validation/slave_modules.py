@@ -1,4 +1,4 @@
-"""Imports the modules of a slave (the program that computes jobs), but only when necessary.
+"""Imports the modules of a slave, but only when necessary.
 
 The classes of inputs and outputs are defined in these modules.  Importing one can have any side
 effect, and hosts choose which classes their outputs name, so a module's source is checked first.

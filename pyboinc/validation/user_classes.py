@@ -1,8 +1,8 @@
 """Encodes and decodes the inputs and outputs of jobs, allowing only the user's own classes.
 
 Outputs come from strangers, so the codec rebuilds only the classes in a *registry*.  Ours holds
-those of the slave, the program that computes the jobs.  It starts with the modules that are already
-imported, and grows when a value needs a class from another one.
+those of the slave.  It starts with the modules that are already imported, and grows when a value
+needs a class from another one.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@
     python -P boot.py ROOT forkserver ISOLATION PRELOAD
     python -P boot.py ROOT slave SERVER SLOT DIRECTORY NAME MAX_OUTPUT FAULT SALT RESTART_POINT
 
-A *keeper* supervises the jobs of one emulated computer; a *slave* is the process that runs one job.
-ROOT is the directory that contains the ``pyboinc`` package.
+A *keeper* supervises the jobs of one emulated computer.  ROOT is the directory that contains the
+``pyboinc`` package.
 """
 
 from __future__ import annotations

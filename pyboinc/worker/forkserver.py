@@ -1,11 +1,11 @@
-"""The fork server: starts one *slave* (the process that runs a job) per order, and waits for it.
+"""The fork server: starts one slave per order, and waits for it.
 
 The server imports what slaves need once, and caches each program's compiled modules, so a forked
 slave starts almost at once.  Where forking is unsafe, it spawns a new interpreter for each slave
 instead.  Orders come from its parent, the *keeper* (see ``server_pipes.py``).
 
 After a fork, each memory page that either side writes must be copied.  So this process does as
-little as possible, and leaves limits and *slots* (the jobs' working directories) to the keeper.
+little as possible, and leaves limits and slots to the keeper.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The request to run an *instance* (one attempt at a job), passed from process to process."""
+"""The request to run an instance, passed from process to process."""
 
 from __future__ import annotations
 

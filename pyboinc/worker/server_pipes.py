@@ -1,4 +1,4 @@
-"""The protocol between a keeper and a server that forks *slaves*, the processes that run jobs.
+"""The protocol between a keeper and a server that forks slaves.
 
 A *keeper* supervises one worker's jobs.  Its server is either its own fork server or, for an
 ``Executor``'s jobs, a job server forked from a copy of the user's program.  Four pipes join them::

@@ -1,9 +1,9 @@
-"""Manages a *slot*, BOINC's term for the working directory of a running job.
+"""Manages a slot, BOINC's term for the working directory of a running job.
 
-An *instance* is one attempt at a job, and the *slave* is the process that runs it.  Slots are
-reused, and emptied before each instance.  The input file's modification time is set to the time at
-which the project sent the instance, which identifies the slot's owner even if the clock changes.
-An instance that resumes after a restart therefore finds its own files, and never another's.
+Slots are reused, and emptied before each instance.  The input file's modification time is set to
+the time at which the project sent the instance, which identifies the slot's owner even if the clock
+changes.  An instance that resumes after a restart therefore finds its own files, and never
+another's.
 
 The slave's stderr arrives through a pipe and is stored in ``stderr.txt``.  Only its beginning and
 end are kept, so that a slave can't fill the disk.

@@ -1,4 +1,4 @@
-"""Checks the time, memory, disk and output limits of an *instance*, one attempt at a job."""
+"""Checks the time, memory, disk and output limits of an instance."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 """The interface to one emulated computer: starts jobs on it, and reports how they ended.
 
-An *instance* is one attempt at a job, and the *slave* is the process that runs it.  A worker runs
-instances one at a time, with two helper processes: the keeper (:mod:`pyboinc.worker.keeper`)
-supervises and cleans up, and the fork server (:mod:`pyboinc.worker.forkserver`) starts the slaves.
-This module only sends :class:`RunRequest` and receives :class:`EndedInstance`, over one socket.
+A worker runs instances one at a time, with two helper processes: the keeper
+(:mod:`pyboinc.worker.keeper`) supervises and cleans up, and the fork server
+(:mod:`pyboinc.worker.forkserver`) starts the slaves.  This module only sends :class:`RunRequest`
+and receives :class:`EndedInstance`, over one socket.
 """
 
 from __future__ import annotations

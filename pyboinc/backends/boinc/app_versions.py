@@ -1,8 +1,7 @@
 """Finds out which app versions a project sends to volunteers, and which packages they contain.
 
-An app version is the runtime for one platform; it runs the slave, the user's code for a job.  The
-project's database lists the versions, and ``apps/APP/VERSION/PLATFORM/version.xml`` describes the
-contents of each.
+The project's database lists the versions, and ``apps/APP/VERSION/PLATFORM/version.xml`` describes
+the contents of each.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Runs the jobs of one job directory as a batch on a real BOINC project.
 
-The *master* is the user's program, which submits jobs and *handles* their *outcomes* (outputs or
-failure reports) as they arrive in the job directory's ``new/``.  A job's *sequence* is its number
-within the batch.  This module coordinates three helpers, and keeps the batch's row up to date:
-:class:`JobMaker` creates workunits, :class:`Delivery` fetches outcomes, and :class:`BatchWatcher`
-polls the project.  :class:`~pyboinc.backends.Backend` documents the public methods.
+The master handles the outcomes of its jobs as they arrive in the job directory's ``new/``.  A job's
+*sequence* is its number within the batch.  This module coordinates three helpers, and keeps the
+batch's row up to date: :class:`JobMaker` creates workunits, :class:`Delivery` fetches outcomes, and
+:class:`BatchWatcher` polls the project.  :class:`~pyboinc.backends.Backend` documents the public
+methods.
 """
 
 from __future__ import annotations

@@ -3,8 +3,8 @@
 An *input template* tells it about a job's files and limits.  Its defaults have changed over the
 years, so a template sets every limit.  Templates are immutable and named by a hash of their text.
 
-If the master (the user's program) is killed, create_work keeps running.  It holds a lock in the job
-directory until it exits, and the next master waits for that lock.
+If the master is killed, create_work keeps running.  It holds a lock in the job directory until it
+exits, and the next master waits for that lock.
 """
 
 from __future__ import annotations

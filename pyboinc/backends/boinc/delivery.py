@@ -1,9 +1,9 @@
 """Delivers the outcomes that a BOINC project's assimilator can not deliver by itself.
 
-The *master* (the user's program) expects each job's *outcome*, an output or a failure report, as a
-file in the directory new/.  The project's assimilator daemon puts outputs there.  For a failure it
-only appends a line to a log (and not even that on servers older than 2024), so the report is built
-here, from the database.  A job's *sequence* is its number within the batch.
+The master expects each job's outcome as a file in the directory new/.  The project's assimilator
+daemon puts outputs there.  For a failure it only appends a line to a log (and not even that on
+servers older than 2024), so the report is built here, from the database.  A job's *sequence* is its
+number within the batch.
 """
 
 from __future__ import annotations

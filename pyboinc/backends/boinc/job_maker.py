@@ -1,7 +1,7 @@
 """Creates exactly one workunit per job, even if the user's program is killed and restarted.
 
 The job directory's *spool* is a log with a *call* for each job: its input, its limits and the
-*archive* of its code.  A job's *sequence* is its index in the spool.  Submitting compares the spool
+archive of its code.  A job's *sequence* is its index in the spool.  Submitting compares the spool
 with the project's database, creates the workunits that are missing, applies changed limits, and
 replaces the workunits that are *outdated* because the user has edited the code.
 

@@ -1,8 +1,7 @@
 """Reads what hosts have reported about a batch, and converts it into reports for the user.
 
-A *result* is BOINC's row for one attempt at a workunit by one host.  Its name is the workunit's
-name followed by the number of the attempt, such as ``pyb_7_42_0``.  A row becomes an
-:class:`Attempt`: one run of the *slave* (the user's code).
+A *result* is BOINC's row for one instance.  Its name is the workunit's name followed by the number
+of the attempt, such as ``pyb_7_42_0``.  A row becomes an :class:`Attempt`.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Deals with jobs that are stuck because every host has already tried them.
 
-A project can forbid sending two results (attempts) of a job to the same host, or to the same user.
-Once a job has failed on all of them, its next result would wait forever.  Such results also clog
-the *feeder*, the BOINC daemon that picks the results that are offered to hosts.
+A project can forbid sending two instances of a job to the same host, or to the same user.  Once a
+job has failed on all of them, its next result would wait forever.  Such results also clog the
+*feeder*, the BOINC daemon that picks the results that are offered to hosts.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Polls a BOINC project for the progress of one batch, without burdening its database.
 
-While the *master* (the user's program) waits for outcomes, it checks
+While the master waits for outcomes, it checks
 
 * several times a second: the assimilator's log of failures, which is a file;
 * once a second: the batch's row, to see whether it was aborted.  Further queries run only if this

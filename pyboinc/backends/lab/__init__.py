@@ -1,9 +1,9 @@
 """The backend that sends a program's jobs to a lab, a shared server with office computers.
 
-The *master* (the user's program) appends the input of each job to a log, the *spool*.  This backend
-copies the spool to the lab, together with *archives* of the jobs' code, so that work continues
-while the master is offline.  The lab runs a backend of its own, to which commands such as "cancel"
-are forwarded.  Outcomes and job counts come back through a long poll.
+The master appends the input of each job to a log, the *spool*.  This backend copies the spool to
+the lab, together with archives of the jobs' code, so that work continues while the master is
+offline.  The lab runs a backend of its own, to which commands such as "cancel" are forwarded.
+Outcomes and job counts come back through a long poll.
 
 :mod:`pyboinc.lab.door` is the server, and :class:`~pyboinc.backends.Backend` documents the methods.
 """

@@ -1,4 +1,4 @@
-"""The HTTP client with which a user's program talks to a lab (a shared job server).
+"""The HTTP client with which a user's program talks to a lab.
 
 The lab's API is at the path ``door/``, and :mod:`pyboinc.lab.door` lists its requests.  Each body,
 in either direction, is a line of JSON *fields* followed by raw *data*:

@@ -1,4 +1,4 @@
-"""Stores the address of the lab (a shared job server) that this user joined, and the user's key."""
+"""Stores the address of the lab that this user joined, and the user's key."""
 
 from __future__ import annotations
 

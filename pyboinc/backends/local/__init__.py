@@ -1,14 +1,14 @@
 """The local backend: an emulated BOINC project on this computer, which runs jobs in real processes.
 
-:class:`LocalBackend` lives in the *master*, the user's program.  It sends commands to the project's
-server process (:mod:`.server_link`), and answers queries from the server's database directly, so
-they also work while no server runs.  The server consists of
+:class:`LocalBackend` lives in the master.  It sends commands to the project's server process
+(:mod:`.server_link`), and answers queries from the server's database directly, so they also work
+while no server runs.  The server consists of
 
     server.py        its main loop
     emulator.py      its jobs, managed by BOINC's rules in :mod:`pyboinc.project`
     store.py         its database
     hosts.py         its emulated hosts, which fail as often as the user wants
-    instances.py     the start of each *instance* (attempt at a job); reporter.py has the end
+    instances.py     the start of each instance; reporter.py has the end
     worker_pool.py   the processes that run the instances
 
 A server may also hand jobs to real BOINC *clients*: see :mod:`pyboinc.backends.served`.

@@ -1,7 +1,7 @@
 """Converts the emulator's database rows into the public :class:`Attempt` and :class:`Failure`.
 
-One run of a job is an *instance*.  It is stored as a BOINC ``Result`` plus an ``Execution`` (how it
-ran), and shown to users as an ``Attempt``.  A *slot* is the directory in which it runs.
+An instance is stored as a BOINC ``Result`` plus an ``Execution`` (how it ran), and shown to users
+as an ``Attempt``.
 """
 
 from __future__ import annotations

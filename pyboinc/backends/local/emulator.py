@@ -1,10 +1,9 @@
 """The jobs of one batch of the emulated BOINC project, and the events that change them.
 
-BOINC stores a job as a *workunit*, and each *instance* (attempt at the job) as a *result*.  Its
-rules for them are pure functions in :mod:`pyboinc.project`.  For each event, such as a host's
-report, the emulator applies the rule, stages the changed rows, and *settles* the job: it validates
-outputs, queues retries and, once the job is finished, schedules the delivery of its *outcome* (an
-output or a failure report) to the user's program.
+BOINC stores a job as a *workunit*, and each instance as a *result*.  Its rules for them are pure
+functions in :mod:`pyboinc.project`.  For each event, such as a host's report, the emulator applies
+the rule, stages the changed rows, and *settles* the job: it validates outputs, queues retries and,
+once the job is finished, schedules the delivery of its outcome to the user's program.
 
 Nothing is durable or delivered before :meth:`Emulator.commit`.  If the server is killed during a
 commit, :func:`.reruns.recover` cleans up at the next start.

@@ -1,4 +1,4 @@
-"""Builds what an emulated host reports when an instance (attempt at a job) ends.
+"""Builds what an emulated host reports when an instance ends.
 
 That is the exit status and the stderr.  If the instance was stopped at a limit, the stderr gets a
 last line that tells the user how to raise it, such as

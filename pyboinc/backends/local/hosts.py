@@ -1,4 +1,4 @@
-"""Emulated volunteer hosts: chooses the host and the faults for each instance (attempt at a job).
+"""Emulated volunteer hosts: chooses the host and the faults for each instance.
 
 Both are drawn before the instance runs.  They depend on the seed and on the job and instance
 numbers, never on timing.

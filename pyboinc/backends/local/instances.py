@@ -1,9 +1,9 @@
-"""Starts the instances (attempts at jobs) of the emulated hosts on this computer's workers.
+"""Starts the instances of the emulated hosts on this computer's workers.
 
-An emulated *host* is only a name, with faults drawn for it (:mod:`.hosts`).  The real work is done
-by a *worker* process (:mod:`.worker_pool`), which runs the user's code in a numbered working
-directory called a *slot*.  An instance keeps its slot across a restart of the server, so that it
-can resume from its checkpoint.  Ended instances are passed on to :mod:`.reporter`.
+An emulated host is only a name, with faults drawn for it (:mod:`.hosts`).  The real work is done by
+a *worker* process (:mod:`.worker_pool`), which runs the user's code in a numbered slot.  An
+instance keeps its slot across a restart of the server, so that it can resume from its checkpoint.
+Ended instances are passed on to :mod:`.reporter`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Reports ended instances (attempts at jobs) to the emulator, the way their hosts would.
+"""Reports ended instances to the emulator, the way their hosts would.
 
 A healthy host uploads the output and reports after its latency.  Injected faults change that:
 

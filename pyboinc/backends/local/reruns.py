@@ -1,12 +1,12 @@
 """Runs jobs again, because their outcome was lost or rejected, or the user's code has changed.
 
-A rerun keeps the job's earlier instances (attempts), but they must not use up its retries.  So they
-are *disregarded*: the job's stored maxima are the user's limits plus the disregarded counts.  A job
+A rerun keeps the job's earlier instances, but they must not use up its retries.  So they are
+*disregarded*: the job's stored maxima are the user's limits plus the disregarded counts.  A job
 that allows 8 errors and is rerun after 9 has ``max_error_results`` 17.
 
-A finished job's *outcome* is its output or a failure report.  It is written to ``upload/``, then
-recorded in the database, and last delivered to the user's program.  A kill between those steps
-leaves files such as ``1_17_0`` or ``1_17.error`` behind, and a power cut may undo a delivery.
+An outcome is written to ``upload/``, then recorded in the database, and last delivered to the
+user's program.  A kill between those steps leaves files such as ``1_17_0`` or ``1_17.error``
+behind, and a power cut may undo a delivery.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The link from the *master* (the user's program) to the emulated project's server process.
+"""The link from the master to the emulated project's server process.
 
 The server is either *private*, a child that ends with the master, or *shared*, started by the user
 with ``pyboinc serve``.  Either kind may die at any time.  The link then restarts a private server

@@ -1,9 +1,8 @@
-"""Stores trickles: messages that a running instance (attempt at a job) sends to the project.
+"""Stores trickles: messages that a running instance sends to the project.
 
-The user's code, the *slave*, writes a trickle into its working directory, the *slot*
-(:func:`pyboinc.slave.pyboinc_send_trickle_up`).  A BOINC client forwards it at once; an emulated
-host forwards only the last one, when the instance ends.  Requests may be repeated, so trickles are
-deduplicated by instance and timestamp.
+The slave writes a trickle into its slot (:func:`pyboinc.slave.pyboinc_send_trickle_up`).  A BOINC
+client forwards it at once; an emulated host forwards only the last one, when the instance ends.
+Requests may be repeated, so trickles are deduplicated by instance and timestamp.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The queue of unsent instances (attempts at jobs), ordered by priority and then by creation.
+"""The queue of unsent instances, ordered by priority and then by creation.
 
 A retry goes behind all jobs that existed when it was created, so every job is sent once before any
 job is sent again, as on a real BOINC project.  An instance is stored as a BOINC ``Result``.

@@ -1,8 +1,8 @@
 """Holds uploaded outputs until they are delivered to the user's program.
 
-A finished job's *outcome* is its output or a failure report.  Outputs wait in ``upload/``, named
-after their instance (``1_17_0``), until the validator has chosen one and the database says so.  One
-rename then delivers it as ``new/1_17.out``, from where the program moves it to ``old/``.
+Outputs wait in ``upload/``, named after their instance (``1_17_0``), until the validator has chosen
+one and the database says so.  One rename then delivers it as ``new/1_17.out``, from where the
+program moves it to ``old/``.
 """
 
 from __future__ import annotations

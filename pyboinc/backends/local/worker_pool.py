@@ -1,4 +1,4 @@
-"""Distributes instances (attempts at jobs) among workers, so that none waits behind a long one.
+"""Distributes instances among workers, so that none waits behind a long one.
 
 A worker process given one instance at a time would idle while waiting for the next, so each worker
 gets a queue of short instances.  Durations are unknown in advance, though.  If an instance outlasts

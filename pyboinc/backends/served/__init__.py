@@ -1,8 +1,7 @@
 """The served backend: the emulated project, opened to real BOINC clients over HTTP.
 
-:class:`ServedBackend` lives in the *master*, the user's program.  Its server process
-(:mod:`.server`) extends that of the local backend with a web server (:mod:`.web_server`) and a
-BOINC scheduler (:mod:`.scheduler_rpc`).
+:class:`ServedBackend` lives in the master.  Its server process (:mod:`.server`) extends that of the
+local backend with a web server (:mod:`.web_server`) and a BOINC scheduler (:mod:`.scheduler_rpc`).
 """
 
 from __future__ import annotations

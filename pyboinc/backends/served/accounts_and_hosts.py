@@ -1,4 +1,4 @@
-"""The registry of accounts and of the hosts (computers) that run BOINC clients.
+"""The registry of accounts and of the hosts that run BOINC clients.
 
 Both are kept in memory and in the project's database.  There are three kinds of account:
 

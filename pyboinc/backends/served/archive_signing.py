@@ -1,7 +1,7 @@
 """Signs code archives with the key that the app version on the client trusts.
 
-An *archive* is a zip file of the user's code, named by its digest.  An *app version*, the program
-that clients start, runs only archives signed by one key.  That may be
+An archive is named by its digest.  An app version runs only archives signed by one key.  That may
+be
 
 * the project's own key, which is generated on first use;
 * the user's key, from the ``signing_key`` setting;

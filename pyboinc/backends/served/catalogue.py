@@ -1,9 +1,8 @@
 """The files that BOINC clients download: app versions, and signed archives of the user's code.
 
-An *app version* is the program that a client starts for each job, and that runs the archive.  It is
-either made by ``pyboinc build`` for one platform or, if there is none, a generated shell script.
-A client never downloads a file name twice, so a file must never change: generated files have their
-digest in their name, and built files are served from immutable copies.
+An app version is either made by ``pyboinc build`` for one platform or, if there is none, a
+generated shell script.  A client never downloads a file name twice, so a file must never change:
+generated files have their digest in their name, and built files are served from immutable copies.
 """
 
 from __future__ import annotations

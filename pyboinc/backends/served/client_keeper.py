@@ -1,7 +1,7 @@
 """The keeper: a process that starts, supervises and stops local BOINC clients.
 
-The master (the user's program) starts the keeper and holds a pipe to it.  Each client gets its own
-directory, options that make it quick and quiet, and an environment without the user's variables.
+The master starts the keeper and holds a pipe to it.  Each client gets its own directory, options
+that make it quick and quiet, and an environment without the user's variables.
 
 The keeper reads its settings from the pipe as one line of JSON.  They include account keys, so they
 must stay off the command line, which other users can read.  For the same reason, the clients' files

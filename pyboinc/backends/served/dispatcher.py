@@ -1,7 +1,7 @@
 """Decides how much work each BOINC client gets, and which jobs it may be given.
 
-As in BOINC, a *result* is one attempt at a job, and a *host* is a client's computer.  The amounts
-come from :mod:`pyboinc.project.policy`, applied to what :mod:`.activity` knows about the hosts.
+As in BOINC, an instance is called a *result* here.  The amounts come from
+:mod:`pyboinc.project.policy`, applied to what :mod:`.activity` knows about the hosts.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Describes single jobs, and lists of them, for the project's web pages.
 
-A job has a *sequence* number within its batch, and one or more *instances* (attempts on a host).
-The database is opened read-only for each query, so queries never block the server.  The results are
-sent as JSON to ``static/page.js``; an entry in a list looks like this:
+A job has a *sequence* number within its batch, and one or more instances.  The database is opened
+read-only for each query, so queries never block the server.  The results are sent as JSON to
+``static/page.js``; an entry in a list looks like this:
 
     {"index": 17, "name": "1_17", "slave": "app_slave.py", "state": "done", "reason": "",
      "attempts": 1, "host": "host-3", "input": "Input(4)", "output": "Output(16)"}

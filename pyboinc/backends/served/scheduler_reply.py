@@ -1,7 +1,8 @@
 """The data model and serialisation of scheduler replies to BOINC clients.
 
-A reply looks like XML, but clients parse it line by line, so the line breaks matter.  A *result*
-is one attempt at a job.  Source: BOINC ``sched/sched_types.cpp``, ``client/scheduler_op.cpp``.
+A reply looks like XML, but clients parse it line by line, so the line breaks matter.  As in BOINC,
+an instance is called a *result* here.  Source: BOINC ``sched/sched_types.cpp``,
+``client/scheduler_op.cpp``.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Parses the untrusted requests that BOINC clients send to the scheduler.
 
-A *task* is the client's word for one attempt at a job.  A request, much shortened:
+A *task* is the client's word for an instance.  A request, much shortened:
 
     <scheduler_request>
     <authenticator>...</authenticator><hostid>3</hostid><work_req_seconds>60</work_req_seconds>

@@ -1,9 +1,9 @@
 """The BOINC scheduler: answers clients that report finished work and ask for more.
 
-It follows BOINC's ``sched/handle_request.cpp``: identify the account and the *host* (the client's
-computer), record its reports, reconcile its tasks with the database, and send work.  A *task* is
-the client's word for one attempt at a job; the server stores it as a *result*.  Nothing here waits
-for the disk: the caller commits the changes before sending the reply.
+It follows BOINC's ``sched/handle_request.cpp``: identify the account and the host, record its
+reports, reconcile its tasks with the database, and send work.  A *task* is the client's word for an
+instance; the server stores it as a *result*.  Nothing here waits for the disk: the caller commits
+the changes before sending the reply.
 """
 
 from __future__ import annotations

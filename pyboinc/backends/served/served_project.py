@@ -1,9 +1,9 @@
 """The state shared by the scheduler, file transfers and web pages of a project with BOINC clients.
 
-A *result* is one attempt at a job.  The job ``1_17`` (batch 1, call 17) has the input file
-``1_17.in`` and the results ``1_17_0``, ``1_17_1`` and so on.  Clients send such names, so lookups
-here accept any string.  Since the names are easy to guess, each input's URL also contains a secret
-that only the job's hosts learn.
+As in BOINC, an instance is called a *result* here.  The job ``1_17`` (batch 1, call 17) has the
+input file ``1_17.in`` and the results ``1_17_0``, ``1_17_1`` and so on.  Clients send such names,
+so lookups here accept any string.  Since the names are easy to guess, each input's URL also
+contains a secret that only the job's hosts learn.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 """The emulated project's server process, extended with a web server thread for BOINC clients.
 
 The base class (:mod:`pyboinc.backends.local.server`) runs a single-threaded loop that takes the
-commands of the *master*, the user's program, and commits all changes to the database.  The web
-server's thread queues its work for that loop, and answers a client only after the next commit.
-Real clients and emulated hosts thus take jobs from the same queue.
+commands of the master and commits all changes to the database.  The web server's thread queues its
+work for that loop, and answers a client only after the next commit.  Real clients and emulated
+hosts thus take jobs from the same queue.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Implements ``pyboinc serve DIR``: a server that keeps running between *masters* (user programs).
+"""Implements ``pyboinc serve DIR``: a server that keeps running between masters.
 
 This process is only a supervisor.  It holds the lock, the HTTP socket for BOINC clients and the
 Unix socket for masters.  A child, the *project process*, does all the work.  Each master that

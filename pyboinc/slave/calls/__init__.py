@@ -1,8 +1,8 @@
 """Runs the function calls of a ``pyboinc.Executor`` on a volunteer's computer.
 
-The executor sends each function as an *archive*: a signed zip with the user's code and data, and
-with a copy of this package.  A project set up with an older PyBOINC can therefore run these jobs
-too (see ``begin.py``).  The constants below are paths in an archive; stored archives fix them.
+The executor sends each function as an archive: a signed zip with the user's code and data, and with
+a copy of this package.  A project set up with an older PyBOINC can therefore run these jobs too
+(see ``begin.py``).  The constants below are paths in an archive; stored archives fix them.
 """
 
 from pyboinc.codec import Budget

@@ -7,8 +7,8 @@ random numbers.  The calls come in one of two forms:
     (calls, attachments)            otherwise; a call is a tuple of plain arguments, or bytes
 
 *Attachments* are files and large values that the calls refer to by name.  The user's code, and
-large values that many calls share, are in the signed *archive* instead.  `call_results` describes
-the job's output.
+large values that many calls share, are in the signed archive instead.  `call_results` describes the
+job's output.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Runs a user's *master* (the program that submits jobs) in virtual time, again and again.
+"""Runs a user's master in virtual time, again and again.
 
 A :class:`Campaign` is a series of runs of one program.  :meth:`Campaign.run_scenario` uses a
 computer that never fails, and does what a scenario says.  :meth:`Campaign.run` uses simulated

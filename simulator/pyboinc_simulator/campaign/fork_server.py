@@ -1,4 +1,4 @@
-"""A fork server that starts the user's program (the *master*) quickly, again and again.
+"""A fork server that starts the master quickly, again and again.
 
     python -m pyboinc_simulator.campaign.fork_server MODULE ...
 

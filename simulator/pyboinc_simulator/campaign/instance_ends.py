@@ -1,7 +1,7 @@
-"""Decides how each *instance* (one attempt at a job, on one host) ends in a simulation.
+"""Decides how each instance ends in a simulation.
 
 As in the local emulator, the injected faults depend only on the seed and the job and instance
-numbers.  Without a fault, an instance ends as the real run of the job's script (its *slave*) did.
+numbers.  Without a fault, an instance ends as the real run of its slave did.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Chooses, from a seed, where a simulation kills the *master* (the user's program).
+"""Chooses, from a seed, where a simulation kills the master.
 
 A *step* is a point at which the master can be killed, such as a disk write or a job submission.  It
 has a name and a subject, as in ("fsync", ".pyboinc/spool"); ``disk.crash_point()`` announces it.

@@ -1,4 +1,4 @@
-"""Starts the *masters* of a simulation: child processes that run the user's program.
+"""Starts the masters of a simulation: child processes that run the user's program.
 
 Each master runs in a copy of the user's directory, with the user's environment minus PyBOINC's
 settings.  To make restarts fast, masters are forked from a *fork server* that has already imported

@@ -1,7 +1,7 @@
 """The simulated project's records of a user's jobs and of the batches that they belong to.
 
-A job is computed as one or more *instances*.  The simulation engine knows it as a *workunit*, and
-keeps only its state; the details that a user can ask about are kept here.
+The simulation engine knows a job as a *workunit*, and keeps only its state; the details that a user
+can ask about are kept here.
 """
 
 from __future__ import annotations

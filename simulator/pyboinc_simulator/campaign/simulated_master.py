@@ -1,4 +1,4 @@
-"""Runs the user's program (the *master*) in this process, and kills it at a chosen step.
+"""Runs the master in this process, and kills it at a chosen step.
 
 A *step* is an operation that ``disk.crash_point()`` announces, or a call of ``pyboinc_call``.  A
 master that never reaches its kill point is killed just before it exits.  Either way it first sends

@@ -1,4 +1,4 @@
-"""The record of one simulated run of a *master* (the user's program), restarts included."""
+"""The record of one simulated run of a master, restarts included."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Runs and caches a simulation's *slaves*, the user's scripts that compute jobs.
+"""Runs and caches a simulation's slaves.
 
 Jobs with the same slave, input and limits count as one distinct job.  Each distinct job runs once
 in a real process, and its exit is reused for all attempts, seeds and restarts.  The simulated hosts

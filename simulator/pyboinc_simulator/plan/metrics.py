@@ -1,7 +1,7 @@
 """The results of simulating a batch: the metrics of each run, and statistics and limits on them.
 
 A *plan* is the batch and hosts being simulated, and a *sweep* is a set of plans that differ in some
-parameters.  A job is computed as one or more *instances*, each on one host.
+parameters.
 """
 
 from __future__ import annotations

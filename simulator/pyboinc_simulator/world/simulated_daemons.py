@@ -28,7 +28,7 @@ class Counters:
     requests: int = 0
     """Requests of clients to the scheduler."""
 
-    # Instances (attempts at a job).  One that has missed its deadline may still succeed later.
+    # Instances.  One that has missed its deadline may still succeed later.
     sent: int = 0
     successes: int = 0
     errors: int = 0

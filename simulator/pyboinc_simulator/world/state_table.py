@@ -1,10 +1,10 @@
 """A lazily built state machine for jobs, which caches BOINC's rules for the simulator.
 
-BOINC stores a job as database rows: one *workunit*, and one *result* for each instance (attempt) of
-it.  The rules in :mod:`pyboinc.project` turn these rows into new rows, and use the time only to
-detect missed deadlines.  The simulator treats a missed deadline as an explicit event, so times and
-names can be dropped from the rows.  That leaves a few hundred distinct *states*.  The rules run
-once per pair of state and event, and the resulting change is cached.
+BOINC stores a job as database rows: one *workunit*, and one *result* for each instance.  The rules
+in :mod:`pyboinc.project` turn these rows into new rows, and use the time only to detect missed
+deadlines.  The simulator treats a missed deadline as an explicit event, so times and names can be
+dropped from the rows.  That leaves a few hundred distinct *states*.  The rules run once per pair of
+state and event, and the resulting change is cached.
 
 In a state's rows, every time is either NOW (reached) or NEVER.  Outputs are replaced by labels: all
 right outputs are equal, and every wrong output is unique.

@@ -7,10 +7,10 @@
 
 ``bin/pyboinc_validate`` and ``bin/pyboinc_compare`` run this module for each result, passing only
 the paths of the outputs.  An output's name contains its batch number, and the project's file
-``pyboinc/batches/<batch>`` points to the job directory of the *master* (the user's program).  That
-directory holds the *rules*: the user's ``validate`` and ``compare`` functions in ``app_types.py``.
-They run as the user who runs the project's daemons.  Outputs are never unpickled.  (The module is
-in this package because installed scripts call it by this name.)
+``pyboinc/batches/<batch>`` points to the job directory of the master.  That directory holds the
+*rules*: the user's ``validate`` and ``compare`` functions in ``app_types.py``.  They run as the
+user who runs the project's daemons.  Outputs are never unpickled.  (The module is in this package
+because installed scripts call it by this name.)
 
 The exit status is 0 to accept and 20 to reject.  A host is not blamed if validation is impossible:
 
