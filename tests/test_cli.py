@@ -37,14 +37,14 @@ def test_the_module_is_the_command(tmp_path: Path) -> None:
 def test_help_names_every_verb_and_exit_code() -> None:
     """Help: all verbs in the order of use, each explained, and what the exit codes mean."""
     text = verb("--help").stdout
-    places = [text.index(f"\n  {name} ") for name in cli.VERBS]
+    places = [text.index(f"\n  {name} ") for name in cli.COMMANDS]
     assert places == sorted(places)
     assert "..." not in text.partition("Commands:")[2], "a short help does not fit"
     for code in ("0 ", "1 ", "2 ", "3 ", "4 ", "130 "):
         assert f"\n    {code}" in text
 
 
-@pytest.mark.parametrize("name", cli.VERBS)
+@pytest.mark.parametrize("name", cli.COMMANDS)
 def test_each_verb_explains_itself(name: str) -> None:
     """Help: ``pyboinc VERB --help`` works for each, and each flag is explained."""
     result = verb(name, "--help")
@@ -277,7 +277,7 @@ def test_the_library_is_not_slower_for_the_command(tmp_path: Path) -> None:
 # The document
 
 
-@pytest.mark.parametrize("name", cli.VERBS)
+@pytest.mark.parametrize("name", cli.COMMANDS)
 def test_every_verb_and_flag_is_described(name: str) -> None:
     """docs/command_line.md has a line for each verb, and ``--help`` one for each of its flags."""
     text = (Path(__file__).parent.parent / "docs" / "command_line.md").read_text("utf-8")

@@ -1,7 +1,7 @@
-"""The command line: ``pyboinc VERB``, with one module per verb (subcommand).
+"""The command line: ``pyboinc COMMAND``, with one module per command.
 
-Verb modules are imported lazily, so that ``pyboinc run`` does not pay for the imports of ``pyboinc
-doctor``.  If a verb raises a :class:`PyboincError`, its message goes to stderr and the command
+These modules are imported lazily, so that ``pyboinc run`` does not pay for the imports of ``pyboinc
+doctor``.  If a command raises a :class:`PyboincError`, its message goes to stderr and the process
 exits with the error's exit code, so user mistakes never produce a traceback.
 """
 
@@ -21,7 +21,7 @@ from pyboinc.formatting import shell_quote
 from pyboinc.master import refuse_windows
 from pyboinc.parsing.spelling import suggest_name
 
-VERBS = (
+COMMANDS = (
     "init",
     "run",
     "serve",
@@ -42,7 +42,7 @@ VERBS = (
     "build",
     "setup",
 )
-"""The verbs, in the order in which users need them.  Each module defines a ``command``."""
+"""The commands, in the order in which users need them.  Each module defines a ``command``."""
 
 EXIT_CODES = """\b
 Exit codes:
@@ -54,14 +54,14 @@ Exit codes:
   130  interrupted with ^C"""
 
 
-class Verbs(click.Group):
-    """A click group that imports each verb's module on first use."""
+class LazyGroup(click.Group):
+    """A click group that imports each command's module on first use."""
 
     def list_commands(self, ctx: click.Context) -> list[str]:
-        return list(VERBS)
+        return list(COMMANDS)
 
     def get_command(self, ctx: click.Context, cmd_name: str) -> click.Command | None:
-        if cmd_name not in VERBS:
+        if cmd_name not in COMMANDS:
             return None
         refuse_windows()
         command: click.Command = import_module(f"{__name__}.{cmd_name}").command
@@ -70,23 +70,23 @@ class Verbs(click.Group):
     def resolve_command(
         self, ctx: click.Context, args: list[str]
     ) -> tuple[str | None, click.Command | None, list[str]]:
-        """Split *args* into the verb and its arguments; suggest a similar verb after a typo."""
+        """Split *args* into the command and its arguments; suggest a similar one after a typo."""
         name = args[0].lower()
-        if name not in VERBS and not name.startswith("-"):
-            hint = suggest_name(name, VERBS)
+        if name not in COMMANDS and not name.startswith("-"):
+            hint = suggest_name(name, COMMANDS)
             if name.endswith(".py"):
                 hint = f"to run a program: {shell_quote('pyboinc', 'run', args[0])}"
             ctx.fail(f"there is no command {name!r}; {hint}")
-        verb, command, words = super().resolve_command(ctx, args)
+        command_name, command, words = super().resolve_command(ctx, args)
         if command is not None:
             words = repair_dashes(command, words)
-        return verb, command, words
+        return command_name, command, words
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         return super().parse_args(ctx, repair_dashes(self, args))
 
     def invoke(self, ctx: click.Context) -> Any:
-        """Run the verb, turning expected errors into a message and an exit code."""
+        """Run the command, turning expected errors into a message and an exit code."""
         if isinstance(sys.stdout, io.TextIOWrapper):
             sys.stdout.reconfigure(errors="backslashreplace")  # as stderr does
         try:
@@ -104,7 +104,7 @@ class Verbs(click.Group):
 
 
 @click.group(
-    cls=Verbs,
+    cls=LazyGroup,
     subcommand_metavar="COMMAND [ARGS]...",
     epilog=EXIT_CODES,
     context_settings={

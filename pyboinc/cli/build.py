@@ -14,7 +14,7 @@ from pathlib import Path
 
 import click
 
-from pyboinc import app_versions as versions
+from pyboinc import app_versions
 from pyboinc.app_versions import system_python
 from pyboinc.app_versions.runtimes import TARGETS, DownloadFailed
 from pyboinc.app_versions.self_contained import Builder
@@ -114,19 +114,19 @@ def command(
         )
     public_key = signing.read_public_key(key_file)
     names = _platforms_to_build(platforms, small, must_bundle)
-    app_versions = [versions.AppVersion(app, version, name, public_key) for name in names]
+    versions = [app_versions.AppVersion(app, version, name, public_key) for name in names]
     try:
         if small:
-            _build_small(app_versions, output)
+            _build_small(versions, output)
         else:
-            build_versions(app_versions, output, packages, mirror)
+            build_versions(versions, output, packages, mirror)
     except DownloadFailed as error:
         # Small versions will do, unless the user has explicitly asked for more than they offer.
-        if must_bundle or ALL_PLATFORMS in platforms or versions.WINDOWS in platforms:
+        if must_bundle or ALL_PLATFORMS in platforms or app_versions.WINDOWS in platforms:
             raise ConfigurationError(
                 f"{error}: {_MIRROR_ADVICE}, or build small versions (--python3)"
             ) from None
-        _build_small(app_versions, output)
+        _build_small(versions, output)
         _explain_small_versions(error)
     echo(f"They run only code signed with the key {key_id(public_key)}.")
     setup = f"{setup_command(Path('PROJECT_DIR'), app)} --apps {shell_quote(output)}"
@@ -135,14 +135,14 @@ def command(
 
 def build_default_versions(app: str, version: str, public_key: str, output: Path) -> None:
     """Build what ``pyboinc build`` does without flags, but don't list the files."""
-    app_versions = [
-        versions.AppVersion(app, version, platform, public_key) for platform in versions.PLATFORMS
+    versions = [
+        app_versions.AppVersion(app, version, platform, public_key) for platform in app_versions.PLATFORMS
     ]
     with redirect_stdout(StringIO()):
         try:
-            build_versions(app_versions, output, (), os.environ.get(MIRROR_VARIABLE, ""))
+            build_versions(versions, output, (), os.environ.get(MIRROR_VARIABLE, ""))
         except DownloadFailed as error:
-            _build_small(app_versions, output)
+            _build_small(versions, output)
             _explain_small_versions(error)
 
 
@@ -156,16 +156,16 @@ def _explain_small_versions(error: DownloadFailed) -> None:
 
 def _platforms_to_build(requested: Sequence[str], small: bool, must_bundle: bool) -> list[str]:
     """Validate the *requested* platforms; default to all that support this kind of version."""
-    supported = list(versions.PLATFORMS)
+    supported = list(app_versions.PLATFORMS)
     if small:
-        supported.remove(versions.WINDOWS)
+        supported.remove(app_versions.WINDOWS)
     elif must_bundle:
         supported = [platform for platform in supported if platform in TARGETS]
     if not requested or ALL_PLATFORMS in requested:
         return supported
     for platform in requested:
-        if platform not in versions.PLATFORMS:
-            hint = suggest_name(platform, [*versions.PLATFORMS, ALL_PLATFORMS])
+        if platform not in app_versions.PLATFORMS:
+            hint = suggest_name(platform, [*app_versions.PLATFORMS, ALL_PLATFORMS])
             raise ConfigurationError(f"there is no platform {platform}: {hint}")
         if platform not in supported:
             raise ConfigurationError(
@@ -177,33 +177,33 @@ def _platforms_to_build(requested: Sequence[str], small: bool, must_bundle: bool
 
 
 def build_versions(
-    app_versions: Sequence[versions.AppVersion], output: Path, packages: Sequence[str], mirror: str
+    versions: Sequence[app_versions.AppVersion], output: Path, packages: Sequence[str], mirror: str
 ) -> None:
-    """Build *app_versions* under *output*, bundling Python wherever the platform has a build.
+    """Build *versions* under *output*, bundling Python wherever the platform has a build.
 
     If a download fails, :class:`DownloadFailed` is raised before anything is written.
     """
     with tempfile.TemporaryDirectory(prefix="pyboinc-build-") as scratch:
         builder = Builder(Path(scratch), packages, mirror)
-        builder.fetch(version.platform for version in app_versions if version.platform in TARGETS)
-        for app_version in app_versions:
+        builder.fetch(version.platform for version in versions if version.platform in TARGETS)
+        for app_version in versions:
             if app_version.platform in TARGETS:
                 _write_and_list(app_version, output, *builder.build(app_version))
             else:
                 _build_small([app_version], output)
 
 
-def _build_small(app_versions: Sequence[versions.AppVersion], output: Path) -> None:
-    for app_version in app_versions:
-        if app_version.platform != versions.WINDOWS:  # Windows has no python3
+def _build_small(versions: Sequence[app_versions.AppVersion], output: Path) -> None:
+    for app_version in versions:
+        if app_version.platform != app_versions.WINDOWS:  # Windows has no python3
             files = system_python.build(app_version)
             _write_and_list(app_version, output, files, "run by the volunteer's python3")
 
 
 def _write_and_list(
-    app_version: versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
+    app_version: app_versions.AppVersion, output: Path, files: Mapping[str, bytes], description: str
 ) -> None:
-    is_new = versions.write_version(app_version, output, files)
+    is_new = app_versions.write_version(app_version, output, files)
     echo(f"{app_version.directory(output)} {description}{'' if is_new else ' (unchanged)'}")
     for name, data in files.items():
         echo(f"  {len(data):>11,} {name}")

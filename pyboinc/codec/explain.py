@@ -210,7 +210,7 @@ class _Checker:
         except Refusal as error:
             raise _Unsendable(str(error)) from None
         if cls.__module__ == "__main__" or why_not_users_class(cls) is None:
-            return  # the user's own class: the search goes on into its attributes
+            return  # the user's own class: the search continues into its attributes
         # The user cannot change the internals of a library's object, so it is blamed as a whole.
         for name, value in attributes.items():
             is_internal = name.startswith("_") or is_scipy_bunch(cls)

@@ -83,7 +83,7 @@ def reduce_scipy_bunch(item: Any) -> tuple[Any, ...]:
 
 
 def reduce_object(item: Any) -> Any:
-    """Return the reduce value that `pickle` would use for *item*, less what does not travel."""
+    """Return the reduce value that `pickle` would use for *item*, less what is not sent."""
     registered_reducer = copyreg.dispatch_table.get(type(item))
     reduced = (
         item.__reduce_ex__(PROTOCOL) if registered_reducer is None else registered_reducer(item)

@@ -48,7 +48,7 @@ class _State:
         #: for each job that earlier editions handled, its position in their order
         self.earlier_order: dict[int, int] = {}
 
-    def apply_anew(self, program: CallJobMap) -> None:
+    def apply_new_edition(self, program: CallJobMap) -> None:
         """Replace all calls with those of *program*; the jobs remain."""
         handled_jobs = dict.fromkeys(chain(self.handled.jobs, self.earlier_order))
         self.earlier_order = {job: position for position, job in enumerate(handled_jobs)}
@@ -84,7 +84,7 @@ class _Replay:
 
     def __init__(self, state: _State) -> None:
         self._state = state
-        self._holds_anew = False
+        self._holds_new_edition = False
         self._held_uses: list[CallRange] = []
         self._forgotten_jobs: set[int] = set()
 
@@ -103,7 +103,7 @@ class _Replay:
             case [b"forget", job]:
                 self._forgotten_jobs.add(int(job))
             case [b"anew"]:
-                self._holds_anew = True
+                self._holds_new_edition = True
                 return False
             case [b"use", phase, job, length]:
                 self._held_uses.append(CallRange(int(phase), int(job), int(length)))
@@ -115,10 +115,10 @@ class _Replay:
         return True
 
     def _apply_held_back(self) -> None:
-        if self._holds_anew:
-            self._holds_anew = False
+        if self._holds_new_edition:
+            self._holds_new_edition = False
             self.drop_forgotten()
-            self._state.apply_anew(CallJobMap())
+            self._state.apply_new_edition(CallJobMap())
         for calls in self._held_uses:
             self._state.program.add(calls.first_job, calls.phase, calls.length)
         self._held_uses.clear()
@@ -181,7 +181,7 @@ class Journal(_State):
     def begin_edition(self, program: CallJobMap) -> None:
         """Record that *program* replaces the calls so far; :meth:`commit_calls` must follow."""
         self._append(b"anew")
-        self.apply_anew(program)
+        self.apply_new_edition(program)
 
     def commit_calls(self, phase: int, call_count: int) -> None:
         """Record durably that *phase* has submitted its jobs, making *call_count* calls in all."""

@@ -120,11 +120,11 @@ class Calls:
             self._known_jobs = KnownJobs(self._directory, self.classes, renamed)
         return self._known_jobs
 
-    def commit(self, anew: bool = False) -> None:
-        """Make the calls so far durable.  With *anew*, they atomically replace all earlier ones."""
+    def commit(self, replace: bool = False) -> None:
+        """Make the calls so far durable.  With *replace*, they atomically supersede all others."""
         directory, journal = self._directory, self._directory.journal
         directory.spool.sync()
-        if anew:
+        if replace:
             journal.begin_edition(directory.program)
         journal.commit_calls(self._phase, self.position)
 

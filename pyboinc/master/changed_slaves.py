@@ -6,7 +6,7 @@ the next phase's slaves need.  ``SLAVE_CASES`` in :mod:`pyboinc.reuse.decisions`
 the unfinished jobs switch to the current version: they do if no output is at stake or the user
 accepts the change; otherwise the user is asked.
 
-A project that runs by itself may finish jobs with the old version until it hears of the switch.  So
+A project that runs by itself may finish jobs with the old version until it is told to switch.  So
 unless the user accepts the change, the jobs are also marked as by ``pyboinc rerun``: once the
 project has the new version, those that are finished are done again.
 """
@@ -170,7 +170,7 @@ def _mark_as_outdated(directory: JobDirectory, archives: Set[str]) -> None:
 
 
 def _restart_jobs(directory: JobDirectory, keep_outcomes: bool) -> None:
-    """Have jobs begin anew after a change to a file that some slave has read outside its archive.
+    """Restart jobs after a change to a file that some slave has read outside its archive.
 
     The backend sees no new archive then, and would resume them from their checkpoints.  So they
     are also withdrawn before they are reissued.

@@ -168,7 +168,7 @@ class PhaseCalls:
 
     def _commit_new_edition(self, tracker: MaybeTracker, skipped_make_calls: bool = False) -> None:
         self._save_dependencies(self._directory.journal.edition + 1, tracker, skipped_make_calls)
-        self._batch.calls.commit(anew=True)
+        self._batch.calls.commit(replace=True)
 
     def _save_dependencies(
         self, edition: int, tracker: MaybeTracker, skipped_make_calls: bool = False

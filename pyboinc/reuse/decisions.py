@@ -124,7 +124,7 @@ class ProgramFacts:
     asks_for_new_calls: bool
     """The user passed ``--keep-results``: run the new calls, and keep old results in reserve."""
     asks_for_recorded_calls: bool
-    """The user passed ``--accept-changes``: go on with the recorded calls despite the changes."""
+    """The user passed ``--accept-changes``: keep the recorded calls despite the changes."""
     has_accepted_before: bool
     """An earlier run kept the recorded calls over different ones because of that flag."""
     program_changed: bool

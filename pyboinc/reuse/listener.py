@@ -151,7 +151,7 @@ class Listener:
         if request.attributed_to == Requester.NOBODY:
             return
         if request.attributed_to == Requester.PACKAGE and os.path.isfile(path):
-            recorder.on_read(ReadKind.CONTENT, path)  # the package may go on to read it in C
+            recorder.on_read(ReadKind.CONTENT, path)  # the package may then read it in C
         elif os.path.isdir(path) or request.is_existence_test:
             recorder.on_read(ReadKind.MATCHES, escape(path))
         else:

@@ -67,7 +67,7 @@ def main(directory: str) -> None:
         "limits": list(LIMIT_READERS),
         "settings": {setting.name: describe_setting(setting) for setting in SETTINGS},
         "faults": [kind.value for kind in FaultKind],
-        "verbs": {verb: describe_verb(verb) for verb in cli.VERBS},
+        "verbs": {verb: describe_verb(verb) for verb in cli.main.list_commands(None)},
         "modules": {name: import_module(name).__all__ for name in MODULES},
         "members": {kind.__name__: members(kind) for kind in OBJECTS},
         "job_directory": used_by_backends(),

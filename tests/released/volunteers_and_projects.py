@@ -16,9 +16,12 @@ SIGN = """
 import sys
 from pathlib import Path
 try:
-    from pyboinc.app import bundle, signing
-except ImportError:  # the places that they had at 320ff60
-    from pyboinc import bundle, signing
+    from pyboinc.archive import bundle, signing
+except ImportError:
+    try:  # the places that they had at 0b6a8a18
+        from pyboinc.app import bundle, signing
+    except ImportError:  # and at 320ff60
+        from pyboinc import bundle, signing
 make_zip = getattr(bundle, "uncompressed_zip", None) or bundle.stored_zip  # its earlier name
 place = Path(sys.argv[1])
 files = {name: (place / name).read_bytes() for name in ("app_slave.py", "app_types.py")}

@@ -37,7 +37,7 @@ _INTRODUCTION_KEYS = ("master", "place", "options", "given")
 
 _POLL_SECONDS = 0.1  # while a shared server is starting up or shutting down
 
-_say_once = cache(say)  # a master connects anew for each phase, and twice more for --fresh
+_say_once = cache(say)  # a master reconnects for each phase, and twice more for --fresh
 
 
 class Introduction(NamedTuple):

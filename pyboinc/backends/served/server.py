@@ -152,7 +152,7 @@ class ServedServer(EmulatorServer):
 
 
 class SupervisedServer(ServedServer):
-    """A server started by ``pyboinc serve``, which goes on working when its master has ended.
+    """A server started by ``pyboinc serve``, which keeps working when its master has ended.
 
     It ends when its supervisor closes the *lifeline* connection.
     """

@@ -132,7 +132,7 @@ def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | N
         return None
     job = min(baseline.failures) if job is None else job
     failure = baseline.failures[job]
-    # The master may have stopped before it heard of all.
+    # The master may have stopped before all of them were reported.
     count = max(len(baseline.failures), len(jobs.calls) - len(jobs.succeeded()))
     evidence = end_of_stderr(failure.stderr or failure.cause)
     fix = "Fix the slave for this input, or give it what it lacks; else do not submit the job"

@@ -165,7 +165,7 @@ class _Simulation:
 
     def _metrics(self, end: float) -> dict[str, float]:
         counters, jobs, done = self._world.counters, self._plan.jobs, self._world.counters.jobs_done
-        # Work stops at *end*, but hosts go on contacting the server until the last sample.  An
+        # Work stops at *end*, but hosts keep contacting the server until the last sample.  An
         # instant run counts as one second, because rates are divided by these times.
         days, simulated_seconds = (end or 1.0) / DAY, max(self._world.now, 1.0)
         world = self._world
