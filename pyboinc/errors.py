@@ -69,7 +69,7 @@ class NoMasterHere(BaseException):
 
     This happens when a slave imports a function from the master's file, whose last lines call
     ``pyboinc_master``.  The error stops the import with everything above the call defined.  It is
-    not an ``Exception``, because a program with ``except Exception`` would carry on without results.
+    not an ``Exception``, because a program with ``except Exception`` would run on without results.
     """
 
 

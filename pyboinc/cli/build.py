@@ -136,7 +136,8 @@ def command(
 def build_default_versions(app: str, version: str, public_key: str, output: Path) -> None:
     """Build what ``pyboinc build`` does without flags, but don't list the files."""
     versions = [
-        app_versions.AppVersion(app, version, platform, public_key) for platform in app_versions.PLATFORMS
+        app_versions.AppVersion(app, version, platform, public_key)
+        for platform in app_versions.PLATFORMS
     ]
     with redirect_stdout(StringIO()):
         try:
