@@ -1,6 +1,5 @@
 """PyBOINC's exceptions, each with the exit code that it gives a program that does not catch it.
 
-A *master* is the user's program that submits jobs; a *slave* is the program that computes one.
 All classes derive from :class:`PyboincError`, except :class:`NoMasterHere`.
 
 Each message names the object, the cause and the next step.  Most classes also derive from a
@@ -70,7 +69,7 @@ class NoMasterHere(BaseException):
 
     This happens when a slave imports a function from the master's file, whose last lines call
     ``pyboinc_master``.  The error stops the import with everything above the call defined.  It is
-    not an ``Exception``, because a program with ``except Exception`` would go on without results.
+    not an ``Exception``, because a program with ``except Exception`` would run on without results.
     """
 
 

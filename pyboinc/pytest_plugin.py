@@ -106,7 +106,7 @@ class EmulatedProject:
         *program* is relative to the directory of the test, the one where pytest was started, or
         pytest's ``rootdir``.
         """
-        from pyboinc_simulator.campaign.copied_program import Program
+        from pyboinc_simulator.campaign.copied_program import MasterProgram
 
         from pyboinc.master.program_runner import read_source
 
@@ -114,7 +114,7 @@ class EmulatedProject:
         path = _find_program(self._request, program)
         with _errors_as_failures():
             read_source(path)  # raises if it can't be run, before its whole directory is copied
-        Program(path).copy_directory(self.path)
+        MasterProgram(path).copy_directory(self.path)
         self._original = path
         return self.path / path.name
 
@@ -315,7 +315,7 @@ def _seed_lines(item: pytest.Item) -> list[str]:
     seed = getattr(item, "funcargs", {}).get(_SEED_FIXTURE)
     if seed is None:
         return []
-    from pyboinc.printed import shell_quote
+    from pyboinc.formatting import shell_quote
 
     mark = item.get_closest_marker(_SEEDS_MARK)
     first_seed = seed if mark is None else item.config.getoption("--pyboinc-seed")

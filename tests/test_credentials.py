@@ -22,16 +22,16 @@ from masters import Place, Run
 from served_pools import run, said
 
 from pyboinc import codec
-from pyboinc.app.credential_guard import (
+from pyboinc.archive.credential_guard import (
     MAX_BYTES_SEARCHED,
     CredentialGuard,
     CredentialSearch,
-    Finding,
+    FoundCredential,
 )
-from pyboinc.app.differences import describe_difference
-from pyboinc.app.shown_values import texts_of_job
 from pyboinc.credentials import find_credentials, hide_environment, redact
 from pyboinc.errors import ConfigurationError
+from pyboinc.validation.differences import describe_difference
+from pyboinc.validation.shown_values import texts_of_job
 
 SECRET = "made-up-word-123"
 RANDOM = "aB3dE6gH9jK2mN5pQ8sT1vW4yZ7cF0hL3nR6"
@@ -205,7 +205,7 @@ def test_files_are_searched_up_to_a_limit_but_python_whole() -> None:
 
 
 def test_allowing_one_place_allows_no_other() -> None:
-    findings = [Finding(name, name, "a password") for name in ("a.py", "b.py")]
+    findings = [FoundCredential(name, name, "a password") for name in ("a.py", "b.py")]
     with pytest.raises(ConfigurationError, match=r"--allow-credentials b.py$"):
         CredentialGuard(["./a.py"], lambda: True).check(findings)
 

@@ -1,7 +1,6 @@
 """``pyboinc rerun``: marks jobs to be run again, without starting a new batch.
 
-The jobs are resubmitted the next time the *master* (the user's program) runs.  An *outcome* is the
-file with a job's output or failure report.
+The jobs are resubmitted the next time the master runs.
 """
 
 from __future__ import annotations
@@ -14,8 +13,8 @@ import click
 
 from pyboinc.cli.options import JOB_DIRECTORY, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
+from pyboinc.formatting import pluralize
 from pyboinc.jobdir import OutcomeFile, previous
-from pyboinc.printed import pluralize
 
 
 @click.command(short_help="Run jobs again.")

@@ -7,8 +7,8 @@ A setting can be given in several places, in this order of precedence::
 An invalid value is an error even if it is overridden, so that a mistake in ``pyboinc.toml`` shows
 up immediately.  An empty environment variable and an argument of None count as unset.
 
-Every master (the user's program that submits jobs) imports this module.  To keep startup fast it
-avoids argparse, and imports a TOML parser only if there is a ``pyboinc.toml``.
+Every master imports this module.  To keep startup fast it avoids argparse, and imports a TOML
+parser only if there is a ``pyboinc.toml``.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ from pyboinc.config.table import BY_NAME, BY_VARIABLE, SETTINGS, GivenValue
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, check_probabilities
 from pyboinc.faults.distributions import Latency
-from pyboinc.typed.characters import unquoted
-from pyboinc.typed.spelling import find_misspelt, suggest_name
+from pyboinc.parsing.characters import unquoted
+from pyboinc.parsing.spelling import find_misspelt, suggest_name
 
 __all__ = [
     "FILE_NAME",

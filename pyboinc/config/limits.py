@@ -1,7 +1,7 @@
 """Defines the limits of a job (time, memory, disk, retries, redundancy) and their messages.
 
-An *instance* is one attempt at a job on one host.  The names follow BOINC, except that
-``max_errors`` is BOINC's ``max_error_results``; the other two result maxima are derived from it.
+The names follow BOINC, except that ``max_errors`` is BOINC's ``max_error_results``; the other two
+result maxima are derived from it.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from math import ceil, floor, log10
 
 from pyboinc.config.readers import Reader, positive_number, whole_number
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.quantities import BYTES, OPERATIONS, SECONDS
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.quantities import BYTES, OPERATIONS, SECONDS
+from pyboinc.parsing.spelling import suggest_name
 
 TEN_YEARS = 10 * 365 * 24 * 60 * 60
 

@@ -3,8 +3,7 @@
 The flag (``--seed 7``), the environment variable (PYBOINC_SEED), the key in ``pyboinc.toml`` and
 the tables in the documentation are all derived from :data:`SETTINGS`.
 
-A *master* is the user's program that submits jobs, a *slave* is a program that computes one, and an
-*instance* is one attempt at a job.  By default, jobs run on this computer in an *emulated* project.
+By default, jobs run on this computer in an *emulated* project.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.config import limits, readers
 from pyboinc.faults.distributions import Latency
-from pyboinc.typed import quantities
+from pyboinc.parsing import quantities
 
 
 @dataclass(frozen=True, slots=True)

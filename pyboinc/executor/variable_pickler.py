@@ -25,13 +25,13 @@ from types import CodeType, FunctionType, MemberDescriptorType, ModuleType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.app.credential_guard import is_copy_of_environment
+from pyboinc.archive.credential_guard import is_copy_of_environment
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, closure_of, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.program import names_in
-from pyboinc.users_files import is_users_file
+from pyboinc.user_code import is_users_file
 
 _MAX_PATH_LENGTH = 1000
 
@@ -65,7 +65,7 @@ def pickle_with_variables(
 
     def dumps(item: Any) -> bytes:
         file = io.BytesIO()
-        _Pickler(file, dependencies.generators, job_directory).dump(item)
+        _VariablePickler(file, dependencies.generators, job_directory).dump(item)
         return file.getvalue()
 
     def can_pickle(item: Any) -> bool:
@@ -100,7 +100,7 @@ def names_in_pickle(data: bytes) -> set[str]:
     return {name.decode() for name in _SHORT_STRING_PATTERN.findall(data)}
 
 
-class _Pickler(pickle.Pickler):
+class _VariablePickler(pickle.Pickler):
     """A pickler that also handles modules, paths, locks, code, and unnamed functions and classes.
 
     A random generator is pickled as its name in *generators*, without its state, because each call

@@ -1,8 +1,6 @@
 """The job directory: where a master keeps its jobs on disk, so that it can resume after a crash.
 
-A *master* is the user's program that submits jobs, and a *slave* is a program that computes one.
-Each ``pyboinc_call`` is a *call*, each ``pyboinc_master`` a *phase*, and all jobs of a directory
-are its *batch*.  A job's *outcome* is its output or failure report; its *sequence* is its number.
+A job's *sequence* is its number.
 
     pyboinc_checkpoint     text: the batch ID, then `key: value` lines
     new/                   outcomes waiting to be handled: <batch>_<sequence>.out or .error
@@ -33,6 +31,7 @@ from typing import Any
 
 from pyboinc import disk
 from pyboinc.errors import DirectoryDamaged, JobDirectoryError, RejectedResult
+from pyboinc.formatting import printable
 from pyboinc.jobdir import ownership, previous
 from pyboinc.jobdir.archive_store import ArchiveStore, check_archive
 from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
@@ -42,7 +41,6 @@ from pyboinc.jobdir.outcomes import ERROR, OUTPUT, OutcomeDirectories, OutcomeFi
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
-from pyboinc.printed import printable
 
 __all__ = [
     "ERROR",

@@ -1,6 +1,6 @@
 """Tracks a lab's batches: resumes them at startup, polls them, and retires the idle ones.
 
-A batch is the set of jobs from one user's program (its *master*), identified by a random token.
+Each master's batch is identified by a random token.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import config, disk
-from pyboinc.app.versions import built_platforms, bundled_modules, versions_in
+from pyboinc.app_versions import built_platforms, bundled_modules, versions_in
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.served.attaching import ProjectAccess

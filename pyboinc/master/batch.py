@@ -1,8 +1,7 @@
 """Submits the jobs of a batch and handles their outcomes, for master programs and executors.
 
-An *outcome* is a job's output or failure report.  Its file, an *arrival*, appears in new/ and moves
-to old/ once handled.  A *phase* is one call of ``pyboinc_master``.  The process may be killed at
-any moment, because :meth:`Batch.commit` always works in this order:
+An outcome's file, an *arrival*, appears in new/ and moves to old/ once handled.  The process may be
+killed at any moment, because :meth:`MasterBatch.commit` always works in this order:
 
 * sync the spool, the log of the calls that the program and its handlers made;
 * sync the journal, which commits those calls and lists the handled outcomes;
@@ -23,12 +22,13 @@ from traceback import format_exception_only
 from typing import Any, Protocol
 
 from pyboinc import config
-from pyboinc.app.credential_guard import CredentialGuard
+from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
 from pyboinc.backends.local.server_discovery import ServerDiscovery
 from pyboinc.disk import crash_point
 from pyboinc.errors import Interrupted
+from pyboinc.formatting import Remark, exit_on_broken_pipe, printable_line
 from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.log import log, start_log
@@ -44,7 +44,6 @@ from pyboinc.master.progress import Display
 from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
-from pyboinc.printed import Remark, exit_on_broken_pipe, printable_line
 
 OUTCOMES_PER_COMMIT = 64
 WAIT_SECONDS = 0.2
@@ -68,7 +67,7 @@ class BatchOwner(Protocol):
         """Update the progress display."""
 
 
-class Batch:
+class MasterBatch:
     """The jobs in the job directory *path*; *arguments* are the settings that *caller* passed.
 
     Its *owner* runs each phase inside :meth:`next_phase`.  It calls :meth:`open` (in the first

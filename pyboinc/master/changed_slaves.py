@@ -1,12 +1,12 @@
 """Detects whether a program's slaves were edited since their jobs were created, and acts on it.
 
-A job names its *archive*, a packed version of its slave.  The slave is packed again and compared
-with those archives.  That is done per *phase* (call of ``pyboinc_master``), because the program may
-write a file in between that the next phase's slaves need.  ``SLAVE_CASES`` in
-:mod:`pyboinc.reuse.decisions` then says whether the unfinished jobs switch to the current version:
-they do if no output is at stake or the user accepts the change; otherwise the user is asked.
+A job names its archive, which is one version of its slave.  The slave is packed again and compared
+with those archives.  That is done per phase, because the program may write a file in between that
+the next phase's slaves need.  ``SLAVE_CASES`` in :mod:`pyboinc.reuse.decisions` then says whether
+the unfinished jobs switch to the current version: they do if no output is at stake or the user
+accepts the change; otherwise the user is asked.
 
-A project that runs by itself may finish jobs with the old version until it hears of the switch.  So
+A project that runs by itself may finish jobs with the old version until it is told to switch.  So
 unless the user accepts the change, the jobs are also marked as by ``pyboinc rerun``: once the
 project has the new version, those that are finished are done again.
 """
@@ -18,9 +18,10 @@ from collections.abc import Container, Set
 from itertools import chain
 from pathlib import Path
 
-from pyboinc.app.bundle import FUNCTION_SUFFIX, pack
-from pyboinc.app.program_files import describe_changes_since
+from pyboinc.analysis.program_files import describe_changes_since
+from pyboinc.archive.bundle import FUNCTION_SUFFIX, pack
 from pyboinc.errors import CheckpointMismatch
+from pyboinc.formatting import pluralize, shorten_list
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
 from pyboinc.jobdir.compact import as_ranges, jobs_in
 from pyboinc.jobdir.run_record import OUTDATED
@@ -33,7 +34,6 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.master.slave_archives import SlaveArchives
-from pyboinc.printed import pluralize, shorten_list
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
 from pyboinc.reuse.fingerprint import (
     files_written_by_program,
@@ -43,7 +43,7 @@ from pyboinc.reuse.fingerprint import (
 from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
-from pyboinc.reuse.record import Change, ReadKind, find_changes
+from pyboinc.reuse.record import DependencyChange, ReadKind, find_changes
 from pyboinc.reuse.slave_versions import SlaveVersions
 
 ArchivesByPhase = dict[int, set[str]]
@@ -170,7 +170,7 @@ def _mark_as_outdated(directory: JobDirectory, archives: Set[str]) -> None:
 
 
 def _restart_jobs(directory: JobDirectory, keep_outcomes: bool) -> None:
-    """Have jobs begin anew after a change to a file that some slave has read outside its archive.
+    """Restart jobs after a change to a file that some slave has read outside its archive.
 
     The backend sees no new archive then, and would resume them from their checkpoints.  So they
     are also withdrawn before they are reissued.
@@ -236,7 +236,7 @@ def find_slave_changes(
             continue
         name = versions.current_name(slave, by_phase[max(by_phase)])  # it may have been renamed
         if name is None:
-            changes.append(Change(slave, "is gone"))
+            changes.append(DependencyChange(slave, "is gone"))
             continue
         packed = pack(directory.path, name, record.include)
         if record.packages:
@@ -259,9 +259,9 @@ def _describe_upgrades(recorded: dict[str, str], installed: dict[str, str]) -> s
 
 def _compare_with_phases(
     versions: SlaveVersions, by_phase: ArchivesByPhase, current: str, renames: dict[str, str]
-) -> list[Change]:
+) -> list[DependencyChange]:
     """Return nothing if the *current* archive matches any phase; else how the last one differs."""
-    changes: list[Change] = []
+    changes: list[DependencyChange] = []
     for _, archives in sorted(by_phase.items()):
         changes = [change for old in archives for change in versions.changes(old, current, renames)]
         if not changes:

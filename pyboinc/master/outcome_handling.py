@@ -1,7 +1,7 @@
-"""Passes job outcomes (outputs and failure reports) to the handlers of a master program.
+"""Passes job outcomes to the handlers of a master program.
 
 What the handlers read and write is logged, so that the next run does not mistake their files for
-changes by the user.  A *phase* is one call of ``pyboinc_master``.
+changes by the user.
 """
 
 from __future__ import annotations
@@ -13,11 +13,11 @@ from typing import Any
 
 from pyboinc.backends import Failure, Job
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
+from pyboinc.formatting import pluralize
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
-from pyboinc.master.batch import Batch
+from pyboinc.master.batch import MasterBatch
 from pyboinc.master.doubled_results import DoubledResultsCheck
-from pyboinc.printed import pluralize
 from pyboinc.reuse.handler_log import HandlerRecorder
 
 Handler = Callable[..., object]
@@ -27,7 +27,7 @@ Handler = Callable[..., object]
 class OutcomeHandling:
     """Calls the handlers of the current phase of *batch*."""
 
-    batch: Batch
+    batch: MasterBatch
     handle_result: Handler
     handle_error: Handler | None
     recorder: HandlerRecorder

@@ -1,8 +1,8 @@
 """Provides the calls of each phase: by running ``make_calls``, or from an earlier run's record.
 
-A *phase* is one call of ``pyboinc_master``.  :mod:`pyboinc.reuse.decisions` says whether a changed
-program's calls replace the recorded ones.  If so, the journal starts a new *edition*; until that is
-committed the recorded calls stay in force, so an error or a crash changes nothing.
+:mod:`pyboinc.reuse.decisions` says whether a changed program's calls replace the recorded ones.  If
+so, the journal starts a new *edition*; until that is committed the recorded calls stay in force, so
+an error or a crash changes nothing.
 
 *Later calls*, those of handlers and later phases, can be outdated even if the first ones are not.
 A *tracker* notices which variables a ``make_calls`` sets; without one, their record stays as it is.
@@ -15,7 +15,7 @@ from contextlib import contextmanager
 
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir.compact import CallJobMap
-from pyboinc.master.batch import Batch
+from pyboinc.master.batch import MasterBatch
 from pyboinc.master.program_variables import ProgramVariables
 from pyboinc.master.run_comparison import HANDLERS_CHANGED, Fingerprinter, RunComparison
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, Decision, decide
@@ -31,7 +31,10 @@ class PhaseCalls:
     """Fills *batch* with calls.  *record_calls* runs a ``make_calls`` and receives its calls."""
 
     def __init__(
-        self, batch: Batch, fingerprinter: Fingerprinter, record_calls: Callable[[MakeCalls], None]
+        self,
+        batch: MasterBatch,
+        fingerprinter: Fingerprinter,
+        record_calls: Callable[[MakeCalls], None],
     ) -> None:
         self._batch = batch
         self._directory = batch.directory
@@ -165,7 +168,7 @@ class PhaseCalls:
 
     def _commit_new_edition(self, tracker: MaybeTracker, skipped_make_calls: bool = False) -> None:
         self._save_dependencies(self._directory.journal.edition + 1, tracker, skipped_make_calls)
-        self._batch.calls.commit(anew=True)
+        self._batch.calls.commit(replace=True)
 
     def _save_dependencies(
         self, edition: int, tracker: MaybeTracker, skipped_make_calls: bool = False

@@ -1,7 +1,7 @@
 """Packs each slave that a program calls into an archive, and stores that in the job directory.
 
-A *slave* is the program that hosts run; an executor sends a function instead.  This module also
-lists the modules to *preload*: those that workers import once, before they start any slave.
+An executor sends a function instead of a slave.  This module also lists the modules to *preload*:
+those that workers import once, before they start any slave.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ import sys
 from collections.abc import Iterable, Iterator
 from zipfile import ZipFile
 
-from pyboinc.app.bundle import Bundle, pack
-from pyboinc.app.credential_guard import CredentialGuard, CredentialSearch, Finding
-from pyboinc.app.output_rules import load_user_rules
-from pyboinc.app.user_classes import UserClasses
+from pyboinc.archive.bundle import Bundle, pack
+from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.package_versions import installed_versions
+from pyboinc.validation.output_rules import load_user_rules
+from pyboinc.validation.user_classes import UserClasses
 
 _DECODERS = {"numpy": "numpy", "pandas": "pyboinc.codec.tables"}
 """Maps a package to the module whose name appears in an encoded input that needs the package."""
@@ -114,7 +114,7 @@ class SlaveArchives:
         self._directory.save(record)
 
 
-def _credentials_in(archive: Bundle) -> Iterator[Finding]:
+def _credentials_in(archive: Bundle) -> Iterator[FoundCredential]:
     search = CredentialSearch()
     with ZipFile(io.BytesIO(archive.data)) as files:
         for name in archive.members:

@@ -2,10 +2,10 @@
 
     python -m pyboinc.project.replay FILE [FILE...]
 
-Each line of a FILE (``.jsonl`` or ``.jsonl.gz``) is the *history* of one workunit (a job): its
-events and, for each event, the database rows once the server's daemons were idle.  The same events
-are applied to the model, and every field of its rows is compared after each one.
-``tests/data/README.md`` describes the format.
+Each line of a FILE (``.jsonl`` or ``.jsonl.gz``) is the *history* of one workunit: its events and,
+for each event, the database rows once the server's daemons were idle.  The same events are applied
+to the model, and every field of its rows is compared after each one.  ``tests/data/README.md``
+describes the format.
 
 Exit status: 0 all agree, 1 some differ, 2 a file that can not be read.
 """
@@ -23,7 +23,7 @@ from pathlib import Path
 from typing import Any, NamedTuple, TypeAlias
 
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.printed import exit_on_broken_pipe
+from pyboinc.formatting import exit_on_broken_pipe
 from pyboinc.project.administrator import cancel, create_workunit, expire
 from pyboinc.project.daemons import Daemon, settle
 from pyboinc.project.scheduler import Report, detach, report, send

@@ -10,8 +10,8 @@ In each table the first case that applies decides, so a case may assume that tho
 not.  If the new calls are used, each gets the result of an earlier job with the same slave and an
 equal input, or becomes a new job (``known_jobs.py``).
 
-*Recorded* calls are those that the previous run used; *earlier* jobs and results may come from
-any run.  A *phase* is one call of ``pyboinc_master``.
+*Recorded* calls are those that the previous run used; *earlier* jobs and results may come from any
+run.
 
 To add a case, insert its row above those that it overrides.  In ``tests/reuse/test_decisions.py``
 add a program that reaches the row, and run that file with Python to update docs/changes.md.
@@ -124,7 +124,7 @@ class ProgramFacts:
     asks_for_new_calls: bool
     """The user passed ``--keep-results``: run the new calls, and keep old results in reserve."""
     asks_for_recorded_calls: bool
-    """The user passed ``--accept-changes``: go on with the recorded calls despite the changes."""
+    """The user passed ``--accept-changes``: keep the recorded calls despite the changes."""
     has_accepted_before: bool
     """An earlier run kept the recorded calls over different ones because of that flag."""
     program_changed: bool

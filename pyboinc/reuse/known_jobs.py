@@ -17,12 +17,12 @@ from types import FunctionType
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import OUTPUT, JobDirectory
 from pyboinc.jobdir.spool import SpooledCall, checksum
 from pyboinc.reuse.hashing import HashingFile
 from pyboinc.reuse.slave_versions import SlaveVersions
+from pyboinc.validation.user_classes import UserClasses
 
 _Limits = frozenset[tuple[str, Any]] | None
 """The limits that a call needs in order to match an earlier job; None if any will do."""
@@ -128,7 +128,7 @@ def key_of_value(value: Any) -> bytes | None:
     """
     for is_fast in (True, False):
         file = HashingFile()
-        pickler = _Pickler(file, HIGHEST_PROTOCOL)
+        pickler = _InputPickler(file, HIGHEST_PROTOCOL)
         pickler.fast = is_fast  # fast mode has no memo, so object identity is ignored
         try:
             pickler.dump(value)
@@ -138,7 +138,7 @@ def key_of_value(value: Any) -> bytes | None:
     return None
 
 
-class _Pickler(Pickler):
+class _InputPickler(Pickler):
     fast: bool
 
     def persistent_id(self, value: Any) -> Any:

@@ -1,7 +1,6 @@
 """The API of a slave program: input, output, progress and checkpoints.
 
-A *slave* is the user's program that computes one job; the *master* is the program that submits the
-jobs.  An *instance* is one attempt at a job, and runs in a directory of its own, the *slot*:
+Each instance runs in its own slot:
 
     in          the encoded input
     out         the encoded output, written by the slave
@@ -27,8 +26,8 @@ from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.rebuilders import Rebuilder, RefusingRebuilder
 from pyboinc.codec.registry import is_trusted, new_rebuilder, result_rebuilder
 from pyboinc.errors import RejectedResult, SlaveError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
+from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` is too slow an import for a slave

@@ -1,4 +1,4 @@
-"""Sets up the ``multiprocessing`` children of a slave (the user's program that computes a job).
+"""Sets up the ``multiprocessing`` children of a slave.
 
 With the start methods "spawn" and "forkserver", a child is a fresh interpreter.  Of the slave it is
 told only the module name of its main program, which it imports.  That name therefore has to carry
@@ -17,8 +17,8 @@ import sys
 from importlib.machinery import ModuleSpec
 
 from pyboinc import slave
-from pyboinc.in_slave import IN_SLOT
-from pyboinc.slave.program import Program
+from pyboinc.slave.program import SlaveProgram
+from pyboinc.slave_detection import IN_SLOT
 
 __path__: list[str] = []  # makes this module a package, so that Python looks for submodules
 
@@ -33,7 +33,7 @@ class _Finder:
         if package != __name__:
             return None
         directory, _, slave_name = os.fsdecode(bytes.fromhex(encoded_path)).rpartition("//")
-        program = Program(directory, slave_name)
+        program = SlaveProgram(directory, slave_name)
         sys.meta_path.insert(0, program)
         slot, task = os.environ[IN_SLOT], None
         if os.path.exists(slot + "/init_data.xml"):

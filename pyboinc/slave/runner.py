@@ -1,8 +1,8 @@
-"""Runs a *slave*, the user's program that computes one job, from a zip archive of its code.
+"""Runs a slave from a zip archive of its code.
 
     python -m pyboinc.slave.runner ARCHIVE SLAVE [MAX_OUTPUT]
 
-The current directory is the job's *slot*, which holds its input and output.  The exit status is 0
+The current directory is the job's slot, which holds its input and output.  The exit status is 0
 only if the slave returned an output and exited without an error.  Otherwise stderr gives the
 reason, and a traceback shows only the slave's own frames.  Threads are joined, ``atexit`` handlers
 run and stdio is flushed, but the interpreter is not torn down, because that would take longer than
@@ -21,11 +21,11 @@ from types import TracebackType
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import stdout
 from pyboinc.slave.files import unpack
-from pyboinc.slave.program import Program, place_data
+from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
+from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -36,7 +36,7 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
 PROGRAM_DIRECTORY = "program"  # in a slot; the archive is unpacked there
 
 
-def run(program: Program) -> int:
+def run(program: SlaveProgram) -> int:
     """Run the installed *program* in its slot; return its exit status (0..255).
 
     0 means that it returned an output without error.  Any BOINC client has then been notified.
@@ -145,7 +145,7 @@ def main(arguments: Sequence[str]) -> int:
 def run_unpacked(slot: str, name: str, task: Task | None, max_output: int | None = None) -> int:
     """Run the slave *name* of the archive that was unpacked in *slot*; return the exit status."""
     os.environ[IN_SLOT] = slot
-    program = Program(os.path.join(slot, PROGRAM_DIRECTORY), name)
+    program = SlaveProgram(os.path.join(slot, PROGRAM_DIRECTORY), name)
     program.install()
     instance = slave.create_instance(slot, program.classes, task)
     if max_output is not None:

@@ -1,4 +1,4 @@
-"""The protocol between a keeper and a server that forks *slaves*, the processes that run jobs.
+"""The protocol between a keeper and a server that forks slaves.
 
 A *keeper* supervises one worker's jobs.  Its server is either its own fork server or, for an
 ``Executor``'s jobs, a job server forked from a copy of the user's program.  Four pipes join them::
@@ -23,7 +23,7 @@ PipeEnds = namedtuple("PipeEnds", ["orders", "pids", "statuses", "stderr"])
 """One side's descriptors of the four pipes."""
 
 
-class Server:
+class ServerHandle:
     """A keeper's handle on the server process *pid*.
 
     Each slave shares *shared_memory* bytes with the server, which do not count towards its limit.

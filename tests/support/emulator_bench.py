@@ -7,8 +7,6 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import codec
-from pyboinc.app.output_rules import OutputValidator, UserRules
-from pyboinc.app.user_classes import UserClasses
 from pyboinc.backends.local import reruns
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.records import InstanceExecution, StoredJob
@@ -17,6 +15,8 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import Report
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
 
 MAX_OUTPUT = 10_000
 

@@ -22,7 +22,7 @@ FLOORS = floors()
 SLAVE_HALF = {
     "pyboinc",
     "pyboinc.public_names",
-    "pyboinc.in_slave",
+    "pyboinc.slave_detection",
     "pyboinc.slave",
     "pyboinc.codec",
     "pyboinc.errors",

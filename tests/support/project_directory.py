@@ -16,8 +16,8 @@ from pathlib import Path
 
 from source import ROOT
 
-from pyboinc.app import signing
-from pyboinc.app.signing import generate
+from pyboinc.archive import signing
+from pyboinc.archive.signing import generate
 
 SCRIPTS = ROOT / "pyboinc" / "backends" / "boinc" / "bin"
 

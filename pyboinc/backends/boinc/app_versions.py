@@ -1,8 +1,7 @@
 """Finds out which app versions a project sends to volunteers, and which packages they contain.
 
-An app version is the runtime for one platform; it runs the slave, the user's code for a job.  The
-project's database lists the versions, and ``apps/APP/VERSION/PLATFORM/version.xml`` describes the
-contents of each.
+The project's database lists the versions, and ``apps/APP/VERSION/PLATFORM/version.xml`` describes
+the contents of each.
 """
 
 from __future__ import annotations
@@ -11,7 +10,7 @@ from collections.abc import Collection, Iterable
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app.versions import (
+from pyboinc.app_versions import (
     Version,
     bundled_modules,
     has_current_slave_half,
@@ -20,8 +19,8 @@ from pyboinc.app.versions import (
 )
 from pyboinc.backends.boinc.database import Database, as_text
 from pyboinc.backends.boinc.project import Project
+from pyboinc.formatting import shell_quote
 from pyboinc.log import say
-from pyboinc.printed import shell_quote
 
 
 class VersionId(NamedTuple):

@@ -1,9 +1,9 @@
 """Delivers the outcomes that a BOINC project's assimilator can not deliver by itself.
 
-The *master* (the user's program) expects each job's *outcome*, an output or a failure report, as a
-file in the directory new/.  The project's assimilator daemon puts outputs there.  For a failure it
-only appends a line to a log (and not even that on servers older than 2024), so the report is built
-here, from the database.  A job's *sequence* is its number within the batch.
+The master expects each job's outcome as a file in the directory new/.  The project's assimilator
+daemon puts outputs there.  For a failure it only appends a line to a log (and not even that on
+servers older than 2024), so the report is built here, from the database.  A job's *sequence* is its
+number within the batch.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from pyboinc.backends import GIVEN_UP, Attempt, Failure, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.boinc import results
 from pyboinc.backends.boinc.batch_files import BatchFiles
-from pyboinc.backends.boinc.batch_rows import Batch, Workunit, WorkunitName, parse_workunit_name
+from pyboinc.backends.boinc.batch_rows import BatchRows, Workunit, WorkunitName, parse_workunit_name
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.causes import FirstErrors, cause_of_end
 from pyboinc.errors import RejectedResult
@@ -38,7 +38,7 @@ class Delivery:
     """Delivers one batch's outcomes to *directory*, and adds errors to the display's *errors*."""
 
     def __init__(
-        self, directory: JobDirectory, project: Project, batch: Batch, errors: FirstErrors
+        self, directory: JobDirectory, project: Project, batch: BatchRows, errors: FirstErrors
     ) -> None:
         self._directory = directory
         self._project = project

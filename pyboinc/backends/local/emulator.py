@@ -1,10 +1,9 @@
 """The jobs of one batch of the emulated BOINC project, and the events that change them.
 
-BOINC stores a job as a *workunit*, and each *instance* (attempt at the job) as a *result*.  Its
-rules for them are pure functions in :mod:`pyboinc.project`.  For each event, such as a host's
-report, the emulator applies the rule, stages the changed rows, and *settles* the job: it validates
-outputs, queues retries and, once the job is finished, schedules the delivery of its *outcome* (an
-output or a failure report) to the user's program.
+BOINC stores a job as a *workunit*, and each instance as a *result*.  Its rules for them are pure
+functions in :mod:`pyboinc.project`.  For each event, such as a host's report, the emulator applies
+the rule, stages the changed rows, and *settles* the job: it validates outputs, queues retries and,
+once the job is finished, schedules the delivery of its outcome to the user's program.
 
 Nothing is durable or delivered before :meth:`Emulator.commit`.  If the server is killed during a
 commit, :func:`.reruns.recover` cleans up at the next start.
@@ -18,7 +17,6 @@ from functools import partial
 from typing import Any
 
 from pyboinc import project as rules
-from pyboinc.app.output_rules import Undecided, ValidatorProtocol
 from pyboinc.backends import GIVEN_UP, failure_to_bytes
 from pyboinc.backends.attempts import OUTPUTS_DIFFER, outputs_differ
 from pyboinc.backends.causes import FirstErrors
@@ -41,6 +39,7 @@ from pyboinc.disk import crash_point
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import Outcome, Output, Report, Result, Results, ServerState, Workunit, policy
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
+from pyboinc.validation.output_rules import Undecided, ValidatorProtocol
 
 _CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """A monotonic clock that keeps running while the computer is suspended.

@@ -1,9 +1,9 @@
-"""Starts the instances (attempts at jobs) of the emulated hosts on this computer's workers.
+"""Starts the instances of the emulated hosts on this computer's workers.
 
-An emulated *host* is only a name, with faults drawn for it (:mod:`.hosts`).  The real work is done
-by a *worker* process (:mod:`.worker_pool`), which runs the user's code in a numbered working
-directory called a *slot*.  An instance keeps its slot across a restart of the server, so that it
-can resume from its checkpoint.  Ended instances are passed on to :mod:`.reporter`.
+An emulated host is only a name, with faults drawn for it (:mod:`.hosts`).  The real work is done by
+a *worker* process (:mod:`.worker_pool`), which runs the user's code in a numbered slot.  An
+instance keeps its slot across a restart of the server, so that it can resume from its checkpoint.
+Ended instances are passed on to :mod:`.reporter`.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
-from pyboinc import disk, removal
+from pyboinc import disk, rmtree
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.hosts import PLATFORM_NAME, PYTHON_VERSION, EmulatedHosts, InstancePlan
 from pyboinc.backends.local.records import InstanceExecution, StoredJob
@@ -235,7 +235,7 @@ class InstanceRunner:
         slots = set(disk.listing_if_any(Path(self._slots_directory)))
         for slot in slots.difference(map(str, self._used_slots)):
             with suppress(OSError):
-                removal.remove(f"{self._slots_directory}/{slot}")
+                rmtree.remove(f"{self._slots_directory}/{slot}")
 
 
 def _time_limit(job: StoredJob, plan: InstancePlan) -> float:

@@ -1,4 +1,4 @@
-"""The link from the *master* (the user's program) to the emulated project's server process.
+"""The link from the master to the emulated project's server process.
 
 The server is either *private*, a child that ends with the master, or *shared*, started by the user
 with ``pyboinc serve``.  Either kind may die at any time.  The link then restarts a private server
@@ -37,7 +37,7 @@ _INTRODUCTION_KEYS = ("master", "place", "options", "given")
 
 _POLL_SECONDS = 0.1  # while a shared server is starting up or shutting down
 
-_say_once = cache(say)  # a master connects anew for each phase, and twice more for --fresh
+_say_once = cache(say)  # a master reconnects for each phase, and twice more for --fresh
 
 
 class Introduction(NamedTuple):

@@ -1,7 +1,7 @@
 """Signs code archives with the key that the app version on the client trusts.
 
-An *archive* is a zip file of the user's code, named by its digest.  An *app version*, the program
-that clients start, runs only archives signed by one key.  That may be
+An archive is named by its digest.  An app version runs only archives signed by one key.  That may
+be
 
 * the project's own key, which is generated on first use;
 * the user's key, from the ``signing_key`` setting;
@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyboinc import disk
-from pyboinc.app import signing
+from pyboinc.archive import signing
 from pyboinc.errors import RejectedArchive, RejectedResult
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.archive_store import read_signed
-from pyboinc.printed import shell_quote
 from pyboinc.slave.archive import FORMAT, key_id, signed_part
 
 if TYPE_CHECKING:

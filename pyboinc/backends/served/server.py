@@ -1,9 +1,9 @@
 """The emulated project's server process, extended with a web server thread for BOINC clients.
 
 The base class (:mod:`pyboinc.backends.local.server`) runs a single-threaded loop that takes the
-commands of the *master*, the user's program, and commits all changes to the database.  The web
-server's thread queues its work for that loop, and answers a client only after the next commit.
-Real clients and emulated hosts thus take jobs from the same queue.
+commands of the master and commits all changes to the database.  The web server's thread queues its
+work for that loop, and answers a client only after the next commit.  Real clients and emulated
+hosts thus take jobs from the same queue.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.local.server import Server, run_server
+from pyboinc.backends.local.server import EmulatorServer, run_server
 from pyboinc.backends.served import ServedOptions
 from pyboinc.backends.served.addresses import Address, listen_for_clients
 from pyboinc.backends.served.attaching import SNAPSHOT, ProjectAccess
@@ -30,7 +30,7 @@ from pyboinc.project import Result
 from pyboinc.worker.channel import Channel
 
 
-class ServedServer(Server):
+class ServedServer(EmulatorServer):
     """A server that belongs to one master, and also answers BOINC clients."""
 
     _request_seconds: float | None = None  # between a client's requests; None to adapt it
@@ -152,7 +152,7 @@ class ServedServer(Server):
 
 
 class SupervisedServer(ServedServer):
-    """A server started by ``pyboinc serve``, which goes on working when its master has ended.
+    """A server started by ``pyboinc serve``, which keeps working when its master has ended.
 
     It ends when its supervisor closes the *lifeline* connection.
     """

@@ -7,8 +7,8 @@ random numbers.  The calls come in one of two forms:
     (calls, attachments)            otherwise; a call is a tuple of plain arguments, or bytes
 
 *Attachments* are files and large values that the calls refer to by name.  The user's code, and
-large values that many calls share, are in the signed *archive* instead.  `call_results` describes
-the job's output.
+large values that many calls share, are in the signed archive instead.  `call_results` describes the
+job's output.
 """
 
 from __future__ import annotations
@@ -22,10 +22,10 @@ from typing import Any, Callable, Mapping, Sequence, Tuple, Union
 from pyboinc import slave
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import SlaveError
-from pyboinc.in_slave import IN_SLOT
 from pyboinc.slave import ModuleRegistry
 from pyboinc.slave.files import read_bytes, write_atomically
 from pyboinc.slave.files_left import files_in, report_new_files
+from pyboinc.slave_detection import IN_SLOT
 
 from . import (
     CALLS_BUDGET,

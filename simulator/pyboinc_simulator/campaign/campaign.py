@@ -1,4 +1,4 @@
-"""Runs a user's *master* (the program that submits jobs) in virtual time, again and again.
+"""Runs a user's master in virtual time, again and again.
 
 A :class:`Campaign` is a series of runs of one program.  :meth:`Campaign.run_scenario` uses a
 computer that never fails, and does what a scenario says.  :meth:`Campaign.run` uses simulated
@@ -20,15 +20,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 
-from pyboinc import removal
-from pyboinc.app.user_classes import UserClasses
+from pyboinc import rmtree
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults import FaultKind, FaultPlan, format_faults
+from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.answers.files_written import WrittenFile, files_written, read_stamps
-from pyboinc_simulator.campaign.copied_program import Program, copy_tree
+from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
 from pyboinc_simulator.campaign.master_report import FileUse
@@ -56,7 +56,7 @@ class Campaign:
     """
 
     def __init__(
-        self, program: Program, workers: int, isolation: Isolation, max_output: int
+        self, program: MasterProgram, workers: int, isolation: Isolation, max_output: int
     ) -> None:
         self.program = program
         self.keep: Path | None = None
@@ -232,7 +232,7 @@ class Campaign:
             if is_baseline and copy.exists():
                 copy.rename(self._directory / "baseline")
             for path in filter(Path.exists, (copy, temporary)):
-                removal.remove(str(path))
+                rmtree.remove(str(path))
 
     def _keep_copy(self, directory: Path, title: str) -> None:
         """Copy *directory* into a new one in ``keep``, if that is set."""

@@ -1,4 +1,4 @@
-"""Starts the *masters* of a simulation: child processes that run the user's program.
+"""Starts the masters of a simulation: child processes that run the user's program.
 
 Each master runs in a copy of the user's directory, with the user's environment minus PyBOINC's
 settings.  To make restarts fast, masters are forked from a *fork server* that has already imported
@@ -23,7 +23,7 @@ from pyboinc.config.table import BY_VARIABLE
 from pyboinc.errors import BackendError
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
-from pyboinc_simulator.campaign.copied_program import Program
+from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.master_report import MasterReport
 from pyboinc_simulator.campaign.simulated_master import STACK_SIGNAL, Start, StartRequest
 from pyboinc_simulator.campaign.simulated_run import MasterExit
@@ -102,7 +102,7 @@ class Master:
 
     def __init__(
         self,
-        program: Program,
+        program: MasterProgram,
         server: ForkServer,
         directory: Path,
         start: Start,

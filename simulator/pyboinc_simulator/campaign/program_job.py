@@ -1,7 +1,7 @@
 """The simulated project's records of a user's jobs and of the batches that they belong to.
 
-A job is computed as one or more *instances*.  The simulation engine knows it as a *workunit*, and
-keeps only its state; the details that a user can ask about are kept here.
+The simulation engine knows a job as a *workunit*, and keeps only its state; the details that a user
+can ask about are kept here.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class SentInstance:
 
 
 @dataclass
-class Batch:
+class SimulatedBatch:
     """The jobs that one run of ``pyboinc_master`` has submitted, by their number in the batch."""
 
     number: int
@@ -62,7 +62,7 @@ class Batch:
 class ProgramJob:
     """The job for one *call* of the user's program, and what has happened to it so far."""
 
-    batch: Batch
+    batch: SimulatedBatch
     call: SpooledCall
     distinct_job: DistinctJob
     limits: Limits

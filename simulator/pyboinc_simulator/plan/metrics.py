@@ -1,7 +1,7 @@
 """The results of simulating a batch: the metrics of each run, and statistics and limits on them.
 
 A *plan* is the batch and hosts being simulated, and a *sweep* is a set of plans that differ in some
-parameters.  A job is computed as one or more *instances*, each on one host.
+parameters.
 """
 
 from __future__ import annotations
@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 from itertools import product
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.typed.quantities import DAYS, SHARE, Units, parse_number
-from pyboinc.typed.spelling import suggest_name
+from pyboinc.parsing.quantities import DAYS, SHARE, Units, parse_number
+from pyboinc.parsing.spelling import suggest_name
 
 #: The metrics of a run, with the explanations shown to users.
 METRICS: dict[str, str] = {
@@ -88,11 +88,11 @@ class JobCounts:
 
 
 HOST_ON = "on"
-"""The :class:`HostActivity` kind for a period in which the host is switched on."""
+"""The :class:`HostPeriod` kind for a period in which the host is switched on."""
 
 
 @dataclass(frozen=True)
-class HostActivity:
+class HostPeriod:
     """A period (in seconds) in which a host is switched on or holds a job instance.
 
     ``kind`` is HOST_ON or how the instance ended.  ``description`` is its tooltip.
@@ -116,7 +116,7 @@ class Run:
     samples: tuple[JobCounts, ...] = field(repr=False)
     """The progress of the batch, at regular intervals."""
     events: int = 0
-    host_activities: Mapping[int, Sequence[HostActivity]] = field(default_factory=dict, repr=False)
+    host_activities: Mapping[int, Sequence[HostPeriod]] = field(default_factory=dict, repr=False)
     """The activities of a sample of hosts, by host number."""
 
 

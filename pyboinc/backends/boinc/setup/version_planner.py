@@ -10,11 +10,11 @@ from __future__ import annotations
 import stat
 from pathlib import Path
 
-from pyboinc.app.versions import Version, versions_in
+from pyboinc.app_versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
 from pyboinc.backends.boinc.app_versions import VersionContents, VersionId
 from pyboinc.backends.boinc.setup import registration
-from pyboinc.backends.boinc.setup.change_list import Plan
+from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.registration import (
     ForgetRetiredVersions,
@@ -23,7 +23,7 @@ from pyboinc.backends.boinc.setup.registration import (
 )
 from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
-from pyboinc.printed import shell_quote
+from pyboinc.formatting import shell_quote
 from pyboinc.slave.archive import key_id
 
 _PLATFORM_TITLES = {
@@ -43,7 +43,7 @@ _PLATFORM_TITLES = {
 class VersionPlanner:
     """Adds steps to *plan*.  *force* permits a version that has another key or fewer packages."""
 
-    def __init__(self, project: OwnedProject, plan: Plan, force: bool) -> None:
+    def __init__(self, project: OwnedProject, plan: SetupPlan, force: bool) -> None:
         self._project = project
         self._plan = plan
         self._force = force

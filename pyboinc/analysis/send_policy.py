@@ -1,0 +1,140 @@
+"""Decides which of the user's files may be sent to volunteers.
+
+Anyone who attaches a computer to the project can read what is sent, so a riskier file needs a more
+explicit request.  The ``include`` setting can give a file's exact name, or a pattern or directory
+that matches it.  The source of the slave can also refer to it.
+
+===================================  ====  =======  ================  ======
+is it sent if requested by ...       name  pattern  pattern + source  source
+===================================  ====  =======  ================  ======
+PyBOINC's own, or a private key      no    no       no                no
+named like a password, or in .git    yes   no       no                no
+hidden                               yes   no       yes               no
+perhaps private (*.log), very large  yes   yes      yes               no
+any other file                       yes   yes      yes               yes
+===================================  ====  =======  ================  ======
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from enum import Flag, auto
+from pathlib import Path, PurePosixPath
+
+from pyboinc.jobdir.ownership import is_byproduct_of_run
+
+#: The size limit for a file that is sent only because the slave's source refers to it.
+MAX_AUTOMATIC_BYTES = 16_000_000
+
+_SECRET_DIRECTORIES = frozenset({".git", ".ssh", ".gnupg", ".aws"})
+_SECRET_NAME_PATTERN = re.compile(
+    r"\.(env|netrc|pgpass|npmrc|pypirc|htpasswd)([._ -].*)?"
+    r"|id_(rsa|dsa|ecdsa|ed25519)|.*\.(p12|pfx|kdbx|ppk)"
+    r"|(.*[._ -])?(secrets?|credentials?|passw(or)?ds?|passphrase|api_?keys?)([._ -].*)?",
+    re.IGNORECASE,
+)
+
+#: Names used for secrets, but just as often for data such as certificates or vocabularies.
+_POSSIBLY_SECRET_PATTERN = re.compile(
+    r".*\.(pem|key|log)|(.*[._ -])?tokens?([._ -].*)?", re.IGNORECASE
+)
+
+_PRIVATE_KEY_PATTERN = re.compile(
+    rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----(\s|\\[nr]|[A-Za-z-]+: .*)*[A-Za-z0-9+/]{40}"
+    rb"|PuTTY-User-Key-File-"
+)
+
+#: How much of a file is searched for a private key, which may follow a chain of certificates.
+_BYTES_SEARCHED = 1 << 16
+
+PRIVATE_KEY_REASON = "it is a private key"
+
+
+class RequestedBy(Flag):
+    """How a file is requested: by a name or a pattern in ``include``, or by the slave's source."""
+
+    NAME = auto()
+    PATTERN = auto()
+    SOURCE = auto()
+
+
+def reason_not_to_send(
+    name: str, path: Path, requested_by: RequestedBy, prefix: str = ""
+) -> str | None:
+    """Return why the file *path* must not be sent, or None if it may be.
+
+    *name* is its path in the job directory.  *prefix* is the start of *name* that ``include``
+    spells out; hidden directories in it don't make the file hidden.
+    """
+    if is_pyboinc_file(name):
+        return "it is PyBOINC's own"
+    if RequestedBy.NAME not in requested_by:
+        if _has_secret_name(name):
+            return "it may hold a secret"
+        is_requested_twice = requested_by == RequestedBy.PATTERN | RequestedBy.SOURCE
+        if is_hidden(name.removeprefix(prefix)) and not is_requested_twice:
+            return "it is hidden"
+    if has_private_key(path):
+        return PRIVATE_KEY_REASON
+    if requested_by == RequestedBy.SOURCE:
+        if _POSSIBLY_SECRET_PATTERN.fullmatch(path.name):
+            return "it may be private"
+        if path.stat().st_size > MAX_AUTOMATIC_BYTES:
+            return f"it has {path.stat().st_size:,} bytes"
+    return None
+
+
+def is_pyboinc_file(name: str) -> bool:
+    """Return whether a file of the job directory is PyBOINC's own, or Python's cache."""
+    return is_byproduct_of_run(name) or name == "pyboinc.toml" or name.startswith(".venv/")
+
+
+def is_secret(path: Path) -> bool:
+    """Return whether a file holds a private key, or is named like a key, a password or a log."""
+    return (
+        _has_secret_name(path.as_posix())
+        or _POSSIBLY_SECRET_PATTERN.fullmatch(path.name) is not None
+        or has_private_key(path)
+    )
+
+
+def _has_secret_name(name: str) -> bool:
+    parts = PurePosixPath(name).parts
+    is_in_secret_directory = any(part in _SECRET_DIRECTORIES for part in parts)
+    return is_in_secret_directory or _SECRET_NAME_PATTERN.fullmatch(parts[-1]) is not None
+
+
+def is_hidden(name: str) -> bool:
+    """Return whether *name* is a hidden file such as ``.env``, or is in a hidden directory."""
+    return any(part.startswith(".") for part in PurePosixPath(name).parts)
+
+
+def has_private_key(path: Path) -> bool:
+    """Return whether a readable file holds a private key, in any encoding that we can sign with."""
+    try:
+        with path.open("rb") as file:
+            start = file.read(_BYTES_SEARCHED)
+    except OSError:
+        return False
+    as_ascii = start.replace(b"\0", b"")  # UTF-16 and UTF-32 pad ASCII with zero bytes
+    return _PRIVATE_KEY_PATTERN.search(as_ascii) is not None
+
+
+def problem_with_name(name: str) -> str | None:
+    """Return why *name* is not a portable file name and how to fix it, or None if it is."""
+    try:
+        name.encode()
+    except UnicodeEncodeError:
+        better = os.fsencode(name).decode("cp1252", "replace")
+        return f"its name is not in UTF-8, as happens with old ZIP files; rename it to {better!r}"
+    if "\\" in name:
+        return "its name has a backslash, which separates directories on Windows; rename it"
+    if has_control_characters(name):
+        return "its name has a control character; rename it"
+    return None
+
+
+def has_control_characters(name: str) -> bool:
+    """Return whether *name* could look like another name, or like two lines, on a terminal."""
+    return re.search("[\0-\x1f\x7f-\x9f\u2028\u2029]", name) is not None
