@@ -34,8 +34,6 @@ from pyboinc.faults.distributions import Latency
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import ClientState, Outcome, Report, ServerState, ValidateState
 from pyboinc.project.states import EXIT_ABORTED_VIA_GUI
-from pyboinc.validation.output_rules import OutputValidator, UserRules
-from pyboinc.validation.user_classes import UserClasses
 
 
 @pytest.fixture
