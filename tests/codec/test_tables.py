@@ -290,7 +290,7 @@ REFUSED = {
     "subclass": (
         MyTable({"a": [1]}),
         (
-            "input: test_codec_tables.MyTable is a subclass of pandas.DataFrame: "
+            "input: test_tables.MyTable is a subclass of pandas.DataFrame: "
             "send pandas.DataFrame(value)"
         ),
     ),
