@@ -398,6 +398,7 @@ def test_counts_keep_the_list_of_the_last_release() -> None:
     counts = Counts(9, 1, 2, 3, 3, retries=1, backups=2, capacity=0.5)
     message = counts.to_message()
     assert message["counts"] == [9, 1, 2, 3, 3, 1, 0.0, 0.0, 0]
+    message["named_counts"]["of_a_later_release"] = 1
     assert Counts.from_message(message) == counts
     assert Counts.from_message({"counts": message["counts"]}) == Counts(9, 1, 2, 3, 3, 1)
     assert counts_text(counts, 6).endswith("1 retry, 2 backups")

@@ -22,7 +22,7 @@ to get defaults for the optional methods.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import astuple, dataclass, field, replace
+from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -43,6 +43,10 @@ __all__ = [
 ]
 
 
+_LISTED_COUNTS = 9
+"""How many fields of :class:`Counts` earlier releases take as a list; they accept no more."""
+
+
 @dataclass(frozen=True, slots=True)
 class Counts:
     """The progress of a batch: the number of jobs in each state.
@@ -53,6 +57,8 @@ class Counts:
     that have finished at the project but are not delivered yet.  ``backups`` counts the extra
     attempts at jobs whose hosts were slow or off; they are not retries.  ``capacity`` is the
     jobs per second that the hosts which are on could do; None if unknown.
+
+    Add a field at the end, with a default: it is then sent between processes by its name.
     """
 
     total: int = 0
@@ -68,14 +74,17 @@ class Counts:
     backups: int = 0
 
     def to_message(self) -> dict[str, Any]:
-        """Serialize the counts.  Earlier releases accept no further item in the list."""
-        *counts, capacity, backups = astuple(self)
-        return {"counts": counts, "capacity": capacity, "backups": backups}
+        """Serialize the counts by name, and as the list that earlier releases read."""
+        named = asdict(self)
+        return {"named_counts": named, "counts": list(named.values())[:_LISTED_COUNTS]}
 
     @classmethod
     def from_message(cls, message: Mapping[str, Any]) -> Counts:
-        counts = cls(*message["counts"], capacity=message.get("capacity"))
-        return replace(counts, backups=message.get("backups", 0))
+        """Read the counts of any release; those that this one does not know are ignored."""
+        named = message.get("named_counts")
+        if named is None:
+            return cls(*message["counts"])
+        return cls(**{name: named[name] for name in named.keys() & cls.__dataclass_fields__})
 
     def expected_rate(self, recent_rate: float | None) -> float | None:
         """Return the jobs per second from now on: hosts that are off add to *recent_rate* only."""

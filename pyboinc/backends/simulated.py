@@ -6,7 +6,7 @@ master.  This backend forwards each request over a socket and waits for the answ
 master waits, the simulator advances virtual time until an outcome arrives in new/.
 
     request:  ["withdraw", [17]]
-    reply:    {"answer": null, "counts": [...], "errors": [...]}
+    reply:    {"answer": null, "named_counts": {...}, "errors": [...]}
     or:       {"kind": "BackendError", "refused": "the error's message"}
 """
 

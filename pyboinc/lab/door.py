@@ -159,7 +159,7 @@ class MasterApi:
                 return pack({"answer": await call(session.execute, *command)})
             case "look-up":
                 answer = await call(session.look_up, fields["what"], fields["arguments"])
-                return pack({"answer": answer, "backups": batch.counts.backups})
+                return pack({"answer": answer, **batch.counts.to_message()})
             case "news":
                 deadline = time.monotonic() + min(fields["seconds"], _MAX_LONG_POLL_SECONDS)
                 await call(session.acknowledge, fields["received"], fields.get("answers", {}))

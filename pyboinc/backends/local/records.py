@@ -112,14 +112,14 @@ class DisregardedCounts(NamedTuple):
 
 @dataclass(slots=True)
 class Tally:
-    """The numbers of all, successful and failed jobs of a batch, its retries and backups."""
+    """The fields of a batch's ``Counts`` that the database knows, under the same names."""
 
     total: int = 0
     done: int = 0
     failed: int = 0
     retries: int = 0
     backups: int = 0
-    capacity: float | None = None  # see Counts
+    capacity: float | None = None
 
     @property
     def unfinished(self) -> int:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterable
+from dataclasses import asdict
 from typing import NamedTuple
 
 from pyboinc import disk
@@ -93,14 +94,9 @@ def counts_of(tally: Tally, instances: Iterable[SentInstance], unlisted_count: i
     job_ids = {instance.job_id for instance in running}
     running_count = min(len(job_ids) + unlisted_count, tally.unfinished)
     return Counts(
-        total=tally.total,
+        **asdict(tally),
         queued=tally.unfinished - running_count,
         running=running_count,
-        done=tally.done,
-        failed=tally.failed,
-        retries=tally.retries,
-        backups=tally.backups,
-        capacity=tally.capacity,
         partial=sum(fractions),
         pace=mean_rate * len(running),  # instances without a rate count as average
     )

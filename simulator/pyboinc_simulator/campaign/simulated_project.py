@@ -8,7 +8,7 @@ delivered as a file in the master's new/ directory.  A job's *sequence* is its n
 The master's end of the conversation is ``pyboinc/backends/simulated.py``.  Each request names a
 handler and gives its arguments::
 
-    ["describe", "1_7"]  ->  {"answer": [...], "counts": [...], "errors": [...]}
+    ["describe", "1_7"]  ->  {"answer": [...], "named_counts": {...}, "errors": [...]}
 """
 
 from __future__ import annotations
