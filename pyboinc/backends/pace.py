@@ -8,6 +8,7 @@ measurement is worse than no value.
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from typing import NamedTuple
 
 from pyboinc.backends import Counts
@@ -15,6 +16,8 @@ from pyboinc.formatting import pluralize
 
 _AVERAGED_SECONDS, _AVERAGED_JOBS = 30.0, 20
 """The averaging window covers at least this many seconds and this many jobs."""
+
+RECENT_SECONDS = 60.0
 
 
 class RateEstimator:
@@ -47,6 +50,15 @@ class RateEstimator:
         if self._seconds < 1 or self._jobs < 3:
             return None
         return self._weighted_jobs / self._weighted_seconds
+
+
+def recent_rate(finish_times: Iterable[float], started: float, now: float) -> float | None:
+    """Estimate jobs per second after the fact: over the last minute, or since work *started*."""
+    since = min(now, max(started, now - RECENT_SECONDS))
+    estimator = RateEstimator()
+    estimator.observe(since, 0)
+    estimator.observe(now, sum(since <= finished <= now for finished in finish_times))
+    return estimator.value
 
 
 class BatchProgress(NamedTuple):

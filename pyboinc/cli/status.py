@@ -17,16 +17,20 @@ import click
 
 from pyboinc import disk
 from pyboinc.backends import Counts
-from pyboinc.backends.pace import counts_text, percent_text, rate_text, span_text, time_left
+from pyboinc.backends.pace import (
+    counts_text,
+    percent_text,
+    rate_text,
+    recent_rate,
+    span_text,
+    time_left,
+)
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.formatting import excerpt_line, pluralize
 from pyboinc.jobdir import locks
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.progress import Display
-
-_RATE_WINDOW_SECONDS = 60.0
-_MIN_OUTCOMES_FOR_RATE = 3
 
 _LONG_JOB_SECONDS = 60.0
 """The longest-running job is mentioned once it has run this long."""
@@ -121,26 +125,14 @@ def status_of(batch: StoredBatch, now: float) -> Status:
     start_time = _time_written(state_directory / "lock") or now  # written when it is taken
     rate = None
     if status.handled < status.jobs.total:  # prefer our measurement to the project's estimate
-        rate = _jobs_per_second(batch, start_time, now) or status.jobs.pace or None
+        # Moving a file preserves its time, so replayed results do not inflate the rate.
+        outcomes = batch.directory.outcomes().items()
+        times = (_time_written(directory / outcome.file) for outcome, directory in outcomes)
+        rate = recent_rate(times, start_time, now) or status.jobs.pace or None
     if longest := batch.ask_project(lambda backend: backend.longest_running()):
         sequence, sent_time = longest
         status = replace(status, longest_running=(batch.display_name(sequence), sent_time))
     return replace(status, elapsed=max(0.0, now - start_time), rate=rate)
-
-
-def _jobs_per_second(batch: StoredBatch, started: float, now: float) -> float | None:
-    """Return the recent rate of outcomes, or None if there is too little data.
-
-    The rate comes from the modification times of the outcome files.  Moving a file preserves its
-    time, so handling earlier results again does not inflate the rate.
-    """
-    window = min(_RATE_WINDOW_SECONDS, now - started)
-    outcomes = batch.directory.outcomes().items()
-    times = [_time_written(directory / outcome.file) for outcome, directory in outcomes]
-    recent_count = sum(now - window <= written <= now for written in times)
-    if window < 1.0 or recent_count < _MIN_OUTCOMES_FOR_RATE:
-        return None
-    return recent_count / window
 
 
 def _time_written(path: Path) -> float:

@@ -14,15 +14,13 @@ from pyboinc.backends.local import running_progress
 from pyboinc.backends.local.hosts import is_emulated
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import Store
-from pyboinc.backends.pace import time_left
+from pyboinc.backends.pace import RECENT_SECONDS, recent_rate, time_left
 from pyboinc.backends.served.accounts_and_hosts import HOST_PREFIX
 from pyboinc.backends.served.page_jobs import JobQueries, JobState, Json
 from pyboinc.credentials import redact
 from pyboinc.project import Outcome, ServerState
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
-_RATE_WINDOW_SECONDS = 60.0
-_MIN_JOBS_FOR_RATE = 3
 _HISTOGRAM_BARS = 48
 _MAX_LISTED_JOBS = 24
 _MAX_LISTED_HOSTS = 200
@@ -107,15 +105,12 @@ class Overview:
 
 
 def _recent_rate(store: Store, batch: int, now: float) -> float | None:
-    """Return the jobs per second in the last minute, or since the first instance was sent."""
-    ((first_sent, recently_done),) = store.execute(
-        f"select min(r.sent_time), sum({_IS_ACCEPTED} and r.received_time > ?) {_FROM_INSTANCES}",
-        (now - _RATE_WINDOW_SECONDS, batch),
+    ((first_sent,),) = store.execute(f"select min(r.sent_time) {_FROM_INSTANCES}", (batch,))
+    rows = store.execute(
+        f"select r.received_time {_FROM_INSTANCES} and {_IS_ACCEPTED} and r.received_time > ?",
+        (batch, now - RECENT_SECONDS),
     )
-    if recently_done is None or recently_done < _MIN_JOBS_FOR_RATE or first_sent is None:
-        return None
-    window = min(_RATE_WINDOW_SECONDS, now - first_sent)
-    return recently_done / window if window >= 1.0 else None
+    return recent_rate((received for (received,) in rows), first_sent or 0.0, now)
 
 
 def _histogram(store: Store, batch: int, now: float, is_finished: bool) -> Json:
