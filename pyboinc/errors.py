@@ -31,13 +31,13 @@ class ConfigurationError(PyboincError, ValueError):
 
 
 class EncodeError(PyboincError, TypeError):
-    """A value that cannot be sent to or from a slave; ``path`` names the offending attribute."""
+    """A value that cannot be sent to or from a slave; ``path`` says where, and ``reason`` why."""
 
     exit_code = 2
 
-    def __init__(self, message: str, path: str = "") -> None:
+    def __init__(self, message: str, path: str = "", reason: str = "") -> None:
         super().__init__(message)
-        self.path = path
+        self.path, self.reason = path, reason
 
 
 class RejectedResult(PyboincError, ValueError):

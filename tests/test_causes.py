@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from pyboinc.backends import Attempt, Failure
-from pyboinc.backends.causes import INJECTED_ERROR_START, ErrorKinds
+from pyboinc.backends.causes import ErrorKinds, parse_stderr
 from pyboinc.master.failures_text import cause_as_data, describe_cause, group_by_cause
 from pyboinc.worker import slave_faults
 
@@ -68,7 +68,7 @@ def test_an_exit_status_is_told_where_the_last_line_may_not_explain_it() -> None
 
 def test_what_is_injected_is_known_by_its_words() -> None:
     """Cause: the emulator's word for an error that it has asked for begins as expected."""
-    assert slave_faults.INJECTED_ERROR_MESSAGE.startswith(INJECTED_ERROR_START)
+    assert parse_stderr(slave_faults.INJECTED_ERROR_MESSAGE).is_injected
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from pyboinc.backends.causes import LIMIT_REACHED
+from pyboinc.backends.causes import parse_stderr
 from pyboinc.config.limits import Limits, limit_message
 
 SAID = {
@@ -42,4 +42,4 @@ def test_what_is_told_to_be_given_is_more(name: str, limit: float, used: float) 
     line = limit_message(name, limit, used)
     typed = re.findall(r"give --[a-z-]+ (\S+)$", line)[0]
     assert getattr(Limits().replace(**{name: typed}), name) > max(limit, used)
-    assert LIMIT_REACHED.match(line)
+    assert parse_stderr(line).reached_limit

@@ -7,28 +7,12 @@ third shows the traceback that the user needs.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from pyboinc.backends.causes import (
-    INJECTED_ERROR_START,
-    LIMIT_REACHED,
-    PROGRAM_EXIT_STATUSES,
-    TRACEBACK_START,
-    last_line,
-    without_numbers,
-)
-
-_RETURNED_NOTHING = "without an output: it must call pyboinc_return_output"
-"""Part of the error from :mod:`pyboinc.slave.runner` when a slave ends without an output."""
-
-_VALIDATE_FAILED_PATTERN = re.compile(
-    r"^its output is not valid: validate in \S+ (?:raised|returned) ", re.M
-)
-"""Matches the message when the user's ``validate`` failed to give a verdict."""
+from pyboinc.backends.causes import PROGRAM_EXIT_STATUSES, last_line, parse_stderr, without_numbers
 
 
 class _Evidence(IntEnum):
@@ -46,7 +30,8 @@ class _Evidence(IntEnum):
 WITHDRAWN = "withdrawn"
 """The outcome of an attempt that the project took back from its host; not an error."""
 
-SUCCESS, CLIENT_ERROR, VALIDATE_ERROR = "success", "client error", "validate error"
+SUCCESS, NO_REPLY = "success", "no reply"
+CLIENT_ERROR, VALIDATE_ERROR = "client error", "validate error"
 """Values of ``Attempt.outcome``.  They are plain strings, which programs compare and store."""
 
 INCONCLUSIVE = "inconclusive"
@@ -129,25 +114,15 @@ def mark_uncompared_as_success(attempts: Sequence[Attempt], quorum: int) -> tupl
 
 
 def _evidence_of(attempt: Attempt) -> _Evidence:
-    """Rank an attempt.  Hosts report only text, so its stderr is searched for known messages."""
-    stderr = attempt.stderr
-    if not stderr.strip():
+    if not attempt.stderr.strip():
         return _Evidence.NONE
-    if _reports_own_error(attempt):
+    facts = parse_stderr(attempt.stderr)
+    if facts.reached_limit or (attempt.outcome == VALIDATE_ERROR and facts.validate_failed):
         return _Evidence.OWN_ERROR
-    if INJECTED_ERROR_START in stderr or attempt.outcome not in (CLIENT_ERROR, VALIDATE_ERROR):
+    if facts.is_injected or attempt.outcome not in (CLIENT_ERROR, VALIDATE_ERROR):
         return _Evidence.FAULT_OF_HOST
+    if attempt.outcome == CLIENT_ERROR and (facts.has_traceback or facts.returned_nothing):
+        return _Evidence.OWN_ERROR
     if attempt.exit_status in PROGRAM_EXIT_STATUSES and not attempt.signal:
         return _Evidence.EXIT_STATUS
     return _Evidence.UNEXPLAINED
-
-
-def _reports_own_error(attempt: Attempt) -> bool:
-    stderr = attempt.stderr
-    if LIMIT_REACHED.search(stderr):
-        return True
-    if attempt.outcome == VALIDATE_ERROR:
-        return _VALIDATE_FAILED_PATTERN.search(stderr) is not None
-    has_python_error = TRACEBACK_START in stderr or _RETURNED_NOTHING in stderr
-    is_injected = INJECTED_ERROR_START in stderr
-    return attempt.outcome == CLIENT_ERROR and has_python_error and not is_injected

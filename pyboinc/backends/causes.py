@@ -8,15 +8,14 @@ from __future__ import annotations
 
 import re
 from collections.abc import Hashable
+from typing import NamedTuple
 
-INJECTED_ERROR_START = "injected error (the emulator told"
-"""The start of the message of a failure that the user asked to have simulated, as a test."""
-
-LIMIT_REACHED = re.compile(
+_LIMIT_PATTERN = re.compile(
     r"^(?:memory|disk|time|output) limit .* reached|^deadline .* missed", re.M
 )
-
-TRACEBACK_START = "Traceback (most recent call last)"
+_VALIDATE_FAILED_PATTERN = re.compile(
+    r"^its output is not valid: validate in \S+ (?:raised|returned) ", re.M
+)
 
 PROGRAM_EXIT_STATUSES = range(1, 190)
 """Exit statuses chosen by a program, as opposed to a BOINC client that aborts it."""
@@ -35,6 +34,30 @@ _MAX_SHOWN_ERRORS = 20
 _MAX_SHOWN_LENGTH = 1000
 
 
+class StderrFacts(NamedTuple):
+    """What an instance's stderr reports."""
+
+    reached_limit: bool
+    has_traceback: bool
+    returned_nothing: bool
+    validate_failed: bool  # the user's `validate` gave no verdict
+    is_injected: bool  # the user asked to have this failure simulated
+
+
+def parse_stderr(stderr: str) -> StderrFacts:
+    """Recognize PyBOINC's own lines in *stderr*, which is all that a BOINC server stores.
+
+    Hosts and stored failures may be of an earlier release, so these lines are a fixed format.
+    """
+    return StderrFacts(
+        reached_limit=_LIMIT_PATTERN.search(stderr) is not None,
+        has_traceback="Traceback (most recent call last)" in stderr,
+        returned_nothing="without an output: it must call pyboinc_return_output" in stderr,
+        validate_failed=_VALIDATE_FAILED_PATTERN.search(stderr) is not None,
+        is_injected="injected error (the emulator told" in stderr,
+    )
+
+
 def last_line(text: str) -> str:
     """Return the last line of *text* that is not blank; "" if there is none."""
     lines = text.rstrip().splitlines()
@@ -48,8 +71,8 @@ def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
     is omitted because Python exits with it after any exception.  With *by_signal*, *exit_status* is
     the signal number, which the line already names.
     """
-    line = last_line(stderr)
-    is_explained = by_signal or TRACEBACK_START in stderr or LIMIT_REACHED.search(stderr)
+    line, facts = last_line(stderr), parse_stderr(stderr)
+    is_explained = by_signal or facts.has_traceback or facts.reached_limit
     is_informative = exit_status in PROGRAM_EXIT_STATUSES and exit_status != 1
     if line and is_informative and not is_explained:
         return f"{line} (exit status {exit_status})"

@@ -10,7 +10,7 @@ from __future__ import annotations
 import sys
 from types import MethodType
 
-from pyboinc.codec.load_context import LoadContext, Refusal, safe_text
+from pyboinc.codec.load_context import LoadContext, Refusal, UnknownClass
 from pyboinc.codec.rebuilders import METHOD_REBUILDER, EnumRebuilder, Rebuilder, RefusingRebuilder
 from pyboinc.codec.standard_types import CONSTRUCTORS, Constructor, make_zone_info
 
@@ -52,7 +52,7 @@ def _allow_class(context: LoadContext, module: str, name: str) -> Any:
                 "a pandas object written by pickle cannot be read: return it with "
                 "pyboinc_return_output, or write the bytes of pyboinc.codec.encode"
             )
-        raise Refusal(f"{safe_text(module)}.{safe_text(name)} is not a class of this job")
+        raise UnknownClass(module, name)
     if type(rebuilder) is not RefusingRebuilder:
         context.rebuilders[rebuilder.cls] = rebuilder
     return rebuilder

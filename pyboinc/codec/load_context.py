@@ -44,6 +44,14 @@ class NotInstalled(Refusal):
         self.library = library
 
 
+class UnknownClass(Refusal):
+    """A pickle names a class that the registry does not have."""
+
+    def __init__(self, module: str, name: str) -> None:
+        self.module, self.name = safe_text(module), safe_text(name)
+        super().__init__(f"{self.module}.{self.name} is not a class of this job")
+
+
 def safe_repr(value: Any) -> str:
     """Return a short ASCII description of *value* for a log, without calling user code."""
     if type(value) in SCALARS or value is None:

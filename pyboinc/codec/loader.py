@@ -16,7 +16,13 @@ import gc
 import sys
 
 from pyboinc.codec.inspection import validate_value
-from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal, describe_error
+from pyboinc.codec.load_context import (
+    LoadContext,
+    NotInstalled,
+    Refusal,
+    UnknownClass,
+    describe_error,
+)
 from pyboinc.codec.opcodes import OPCODES, STOP
 from pyboinc.errors import RejectedResult
 
@@ -42,7 +48,7 @@ def load(context: LoadContext) -> Any:
         raise RejectedResult("an opcode that needs more than is there", offset) from None
     except Exception as error:  # noqa: BLE001 - whatever hostile bytes can lead to
         _free_what_was_built(context, error)
-        cause = error if type(error) is NotInstalled else None
+        cause = error if type(error) in (NotInstalled, UnknownClass) else None
         raise RejectedResult(describe_error(error), context.opcode_offset) from cause
     try:
         validate_value(context.stack[0], context.rebuilders, context.budget, context.known_contents)

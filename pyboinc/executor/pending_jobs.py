@@ -14,8 +14,8 @@ from typing import Any, cast
 
 from pyboinc import disk
 from pyboinc.backends import Failure, Job, failure_to_bytes
+from pyboinc.backends.attempts import NO_REPLY
 from pyboinc.backends.local import LocalBackend
-from pyboinc.config.limits import limit_message
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
@@ -294,15 +294,13 @@ class PendingJobs:
     def cancel_timed_out_jobs(self) -> None:
         """Cancel local jobs that keep reaching their time limit, as further retries would too."""
         backend = cast(LocalBackend, self._batch.backend)
-        # The emulator records a timeout only in the instance's stderr.
-        message = limit_message("delay_bound", self._batch.settings.delay_bound)
-        timeout_text = message.partition(" reached")[0]
+        limit = self._batch.settings.delay_bound  # timeouts under a lower limit don't count
         for name, attempts in backend.retried():
             sequence = int(name.rpartition("_")[2])  # jobs are named BATCH_SEQUENCE
             job, index = self._jobs.get(sequence), self._directory.program.call_of(sequence)
             if job is None or index is None or job.timeout_failure:
                 continue
-            timeouts = sum(timeout_text in attempt.stderr for attempt in attempts)
+            timeouts = sum(each.outcome == NO_REPLY and each.elapsed >= limit for each in attempts)
             max_timeouts = _MAX_TIMEOUTS if len(job.calls) == 1 else 1  # split a larger job now
             if timeouts >= max_timeouts:
                 reason = f"its time limit was reached {timeouts} times"

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.backends import WITHDRAWN, Attempt, Failure
 from pyboinc.backends.attempts import INCONCLUSIVE
-from pyboinc.backends.causes import LIMIT_REACHED, ErrorKinds
+from pyboinc.backends.causes import ErrorKinds, parse_stderr
 from pyboinc.credentials import redact
 from pyboinc.formatting import excerpt, excerpt_line, pluralize, shorten_list
 
@@ -70,7 +70,7 @@ class Cause(NamedTuple):
         For jobs that exceeded a limit, only the first message is listed, because the rest differ
         only in the amount.
         """
-        if LIMIT_REACHED.match(self.text):
+        if parse_stderr(self.text).reached_limit:
             return [self.text]
         return list(dict.fromkeys(excerpt_line(_summary(failure)) for failure in self.failures))
 

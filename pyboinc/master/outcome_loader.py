@@ -6,7 +6,6 @@ counts as failed.
 
 from __future__ import annotations
 
-import re
 from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
@@ -14,14 +13,13 @@ from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.backends import Failure, failure_from_bytes, failure_to_bytes
+from pyboinc.codec.load_context import UnknownClass
 from pyboinc.disk import crash_point
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
 from pyboinc.jobdir import ERROR, OutcomeFile
 from pyboinc.master.submitter import Submitter
 from pyboinc.validation.output_rules import UserRules, load_user_rules
 from pyboinc.validation.user_classes import UserClasses
-
-_MISSING_CLASS_PATTERN = re.compile(r"([\w.]+)\.(\w+) is not a class of this job\b")
 
 MAX_REFUSALS = 3
 
@@ -72,20 +70,20 @@ class OutcomeLoader:
                 raise RejectedResult(refusal)
             return LoadedOutcome(self.unpack(output))
         except RejectedResult as refusal:
-            self._raise_if_class_is_gone(arrival, str(refusal))
+            if isinstance(refusal.__cause__, UnknownClass):
+                self._raise_if_class_is_gone(arrival, refusal.__cause__)
             self._refuse(arrival, str(refusal))
             return None
 
-    def _raise_if_class_is_gone(self, arrival: OutcomeFile, reason: str) -> None:
+    def _raise_if_class_is_gone(self, arrival: OutcomeFile, unknown: UnknownClass) -> None:
         """Raise if a previously handled outcome uses a class that the program no longer defines.
 
         Redoing the job would not help: the new output would use the same class, and so might the
         input.
         """
-        missing_class = _MISSING_CLASS_PATTERN.match(reason)
         journal, job = self._directory.journal, arrival.sequence
-        if missing_class and (job in journal.earlier_order or job in journal.handled.jobs):
-            module, name = missing_class.groups()
+        if job in journal.earlier_order or job in journal.handled.jobs:
+            module, name = unknown.module, unknown.name
             raise CheckpointMismatch(
                 f"earlier results have objects of the class {module}.{name}, which is gone. If you "
                 f"renamed it, add this line to {module.replace('.', '/')}.py: {name} = NEW_NAME. "

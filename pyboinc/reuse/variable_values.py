@@ -58,8 +58,8 @@ def _unencodable(values: Mapping[str, Any], registry: codec.Registry) -> dict[st
     for name, value in values.items():
         try:
             codec.encode(value, name, registry, _BUDGET)
-        except EncodeError as error:  # its message is "subject: reason; advice for slaves"
-            reasons[name] = str(error).partition(": ")[2].partition("; ")[0]
+        except EncodeError as error:
+            reasons[name] = error.reason.partition("; ")[0]  # any further clause advises slaves
     return reasons
 
 
