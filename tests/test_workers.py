@@ -401,8 +401,8 @@ def test_a_slot_that_can_not_be_made_is_told(computer: Computer) -> None:
     (computer.directory / "file").write_text("in the way")
     ended = computer.run(slot=computer.directory / "file" / "slot")
     assert ended.exit_status == 1
-    assert ended.reason is not None
-    assert ended.reason.startswith("no slot: Not a directory")
+    assert ended.reason == "no slot"
+    assert ended.slot_error.startswith("Not a directory")
     assert computer.answer("pyboinc_return_output(1)") == 1
 
 

@@ -172,7 +172,7 @@ class TrialLauncher:
             return Trial(JobOutput(), {}, ended.elapsed, "")
         stderr = redact(read_stderr(slot).rstrip())
         if ended.exit_status:
-            cause = f"{ended.reason} reached" if ended.reason else stderr
+            cause = ended.slot_error or (f"{ended.reason} reached" if ended.reason else stderr)
             raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
         raw_output = codec.decode(Path(slot, OUTPUT).read_bytes(), codec.Registry({}), CALLS_BUDGET)
         return Trial(self.unpack(raw_output), read_surroundings(slot), ended.elapsed, stderr)

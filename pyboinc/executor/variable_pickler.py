@@ -116,9 +116,9 @@ class _VariablePickler(pickle.Pickler):
         self._job_directory = job_directory
 
     def persistent_id(self, value: Any) -> Any:
-        """Return ``(name,)`` for a module, a string for a path, a longer tuple for a generator."""
+        """Identify a module, path or generator.  Stored archives and older labs fix the format."""
         if isinstance(value, ModuleType):
-            return (value.__name__,)
+            return tuple(by_value.ModuleId(value.__name__))
         if self._job_directory and (path := encode_path(value, self._job_directory, is_users_path)):
             return path
         if not random_generators.is_generator(value):
@@ -126,13 +126,14 @@ class _VariablePickler(pickle.Pickler):
         name = random_generators.module_of_generator(value) or self._generators.get(id(value), "")
         if not name:
             return None
+        generator = by_value.GeneratorId(name, *random_generators.generator_class_names(value))
         if type(value) is random_generators.library_class(value):
-            return name, *random_generators.generator_class_names(value)
+            return generator.as_tuple()
         # Only the first reference has the attributes, which may lead back to the generator.
         attributes = {} if name in self._described else dict(getattr(value, "__dict__", {}))
         attributes.pop("gauss_next", None)  # part of the state of a random.Random
         self._described.add(name)
-        return name, *random_generators.generator_class_names(value), type(value), attributes
+        return generator._replace(subclass=type(value), attributes=attributes).as_tuple()
 
     def reducer_override(self, value: Any) -> Any:
         if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):

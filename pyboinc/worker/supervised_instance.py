@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import time
 
 from pyboinc.slave.posix import memory_used
@@ -18,10 +17,11 @@ _PAUSE_TO_SAMPLE_RATIO = 20
 
 _MAXRSS_UNIT = 1024 if LINUX else 1  # ru_maxrss is in KiB on Linux, else in bytes
 _NO_OUTPUT = b"the slave's process ended without an output (os._exit, or another program?)\n"
+_FAILED_START = {"exit_status": 1, "signal": False, "elapsed": 0.0}
 
 
 class SupervisedInstance:
-    """A waiting or running instance; its reports are the fields of an ``EndedInstance``."""
+    """A waiting or running instance; its reports are fields of an ``EndedInstance``, by name."""
 
     def __init__(self, request: RunRequest) -> None:
         self.request = request
@@ -47,7 +47,7 @@ class SupervisedInstance:
         self._next_sample = end + max(_SAMPLE_SECONDS, _PAUSE_TO_SAMPLE_RATIO * (end - start))
         return exceeded
 
-    def report_exit(self, wait_status: int, max_rss: int, shared_memory: int) -> tuple[object, ...]:
+    def report_exit(self, wait_status: int, max_rss: int, shared_memory: int) -> dict[str, object]:
         """Check the limits one last time, and report how the instance ended."""
         elapsed = self.run_time()
         by_signal = os.WIFSIGNALED(wait_status)
@@ -64,13 +64,12 @@ class SupervisedInstance:
             elif output_size is not None and output_size > self.request.max_output:
                 self._blame_output(output_size)
         self.slot.stderr.close()
-        return self.request.name, status, by_signal, self.reason, elapsed, self._bytes_used, peak
+        usage = {"elapsed": elapsed, "used": self._bytes_used, "peak_memory": peak}
+        return self.report(self.reason, exit_status=status, signal=by_signal, **usage)
 
-    def report_cancellation(self, reason: str) -> tuple[object, ...]:
-        return self.request.name, int(signal.SIGKILL), True, reason, 0.0
-
-    def report_failed_start(self, reason: str | None) -> tuple[object, ...]:
-        return self.request.name, 1, False, reason, 0.0
+    def report(self, reason: str | None, **fields: object) -> dict[str, object]:
+        """Report the end; unless *fields* say otherwise, as that of a failed start."""
+        return {"name": self.request.name, "reason": reason, **_FAILED_START, **fields}
 
     def _check_usage(self, memory: int) -> str | None:
         if memory > self.request.memory:

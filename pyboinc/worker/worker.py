@@ -25,6 +25,8 @@ from pyboinc.worker.channel import open_channel
 from pyboinc.worker.run_request import RunRequest
 
 Isolation = Literal["fork", "spawn"]
+_LimitReason = Literal["time limit", "memory limit", "disk limit", "output too big", "stderr flood"]
+_StopReason = Literal["killed", "worker died", "taken back", "no slot"]
 
 _BOOT_SCRIPT = Path(__file__).with_name("boot.py")
 _PACKAGE_PARENT = Path(pyboinc.__file__).parents[1]
@@ -35,19 +37,19 @@ class EndedInstance:
     """How an instance ended, after ``elapsed`` seconds.
 
     If a signal killed it, ``signal`` is true and ``exit_status`` is the signal number.  If the
-    worker ended it, ``reason`` is "time limit", "memory limit", "disk limit", "output too big",
-    "stderr flood", "killed" or "worker died"; "taken back" means that it never started.  If it
-    exceeded a memory or disk limit, ``used`` is the number of bytes it used.  ``peak_memory``
-    is in bytes too.
+    worker ended it, ``reason`` says why; "taken back" means that it never started, and "no slot"
+    that its directory could not be prepared, because of ``slot_error``.  If it exceeded a memory or
+    disk limit, ``used`` is the number of bytes it used.  ``peak_memory`` is in bytes too.
     """
 
     name: str
     exit_status: int
     signal: bool
-    reason: str | None
+    reason: _LimitReason | _StopReason | None
     elapsed: float
     used: int = 0
     peak_memory: int = 0
+    slot_error: str = ""
 
 
 class Worker:
@@ -125,7 +127,7 @@ class Worker:
         ended = []
         for kind, content in messages:
             if kind == "ended":
-                instance = EndedInstance(*content)
+                instance = EndedInstance(**content)
                 if self._unfinished.pop(instance.name, None) is not None:
                     ended.append(instance)
             elif kind == "ready":
@@ -140,7 +142,7 @@ class Worker:
         self.close()
         ended = []
         for index, name in enumerate(self._unfinished):
-            reason = "worker died" if index == 0 else "taken back"
+            reason: _StopReason = "worker died" if index == 0 else "taken back"
             ended.append(EndedInstance(name, int(signal.SIGKILL), True, reason, 0.0))
         self._unfinished.clear()
         return ended

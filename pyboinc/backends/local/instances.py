@@ -222,11 +222,10 @@ class InstanceRunner:
     def _check_disk(self, failed: EndedInstance) -> None:
         """Raise if a disk problem may have caused the failure, so that the job is not blamed."""
         disk.check_space(self._slots_directory)
-        kind, _, cause = (failed.reason or "").partition(": ")
-        if kind == "no slot":  # the worker could not prepare it
+        if failed.reason == "no slot":
             raise BackendError(
-                f"cannot create a working directory for a job: {cause}; fix that and run the same "
-                "command"
+                f"cannot create a working directory for a job: {failed.slot_error}; fix that and "
+                "run the same command"
             )
 
     def close(self) -> None:

@@ -18,7 +18,7 @@ import pickle
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from types import CellType, CodeType, FunctionType
-from typing import Any
+from typing import Any, NamedTuple
 
 from pyboinc import codec
 from pyboinc.codec.class_checks import imported_attribute
@@ -134,6 +134,25 @@ def decode_array(data: bytes) -> Any:
     return codec.decode(data, codec.Registry({}), SIGNED_BUDGET)
 
 
+class ModuleId(NamedTuple):
+    """The persistent id of a module, pickled as a plain tuple."""
+
+    name: str
+
+
+class GeneratorId(NamedTuple):
+    """The persistent id of a random generator, pickled as a plain tuple without the defaults."""
+
+    name: str
+    class_name: str
+    bit_generator_name: str
+    subclass: Any = None  # if the generator's class is derived from the library's
+    attributes: Any = None
+
+    def as_tuple(self) -> tuple[Any, ...]:
+        return self[:3] if self.subclass is None else tuple(self)
+
+
 class VariableReader:
     """Loads pickles from the submitting program, and applies the variable assignments in them.
 
@@ -170,24 +189,19 @@ class VariableReader:
         return streams
 
     def _resolve(self, reference: Any) -> Any:
-        """Return what a persistent id stands for.
-
-        "path data/a.csv"                           a path
-        ("numpy",)                                  a module
-        ("rng", "Generator", "PCG64")               a random generator: its name and classes
-        ("die", "Random", "", Die, {"sides": 6})    one of a subclass, with its attributes
-        """
+        """Return what a persistent id stands for: an encoded path, `ModuleId` or `GeneratorId`."""
         if type(reference) is str:
             return decode_path(reference, self._program_directory)
-        if len(reference) == 1:
-            __import__(reference[0])
-            return sys.modules[reference[0]]
-        name, class_name, bit_generator_name = key = reference[:3]
-        subclass, attributes = reference[3:] if len(reference) == 5 else (None, {})
+        if len(reference) == len(ModuleId._fields):
+            name = ModuleId(*reference).name
+            __import__(name)
+            return sys.modules[name]
+        generator = GeneratorId(*reference)
+        key = generator.name, generator.class_name, generator.bit_generator_name
         if key not in self._generators:
-            self._generators[key] = new_generator(name, class_name, bit_generator_name, subclass)
-        if attributes:
-            vars(self._generators[key]).update(attributes)
+            self._generators[key] = new_generator(*key, generator.subclass)
+        if generator.attributes:
+            vars(self._generators[key]).update(generator.attributes)
         return self._generators[key]
 
 

@@ -308,8 +308,8 @@ class Slaves:
     def _slave_exit(self, request: RunRequest, report: EndedInstance) -> SlaveExit:
         disk.check_space(self._directory)
         reason = report.reason
-        if reason is not None and reason.startswith("no slot"):
-            raise BackendError(f"cannot create a working directory for slaves: {reason}")
+        if reason == "no slot":
+            raise BackendError(f"cannot create a working directory for slaves: {report.slot_error}")
         stderr = stderr_to_store(request, report)
         if reason == "output too big":
             return SlaveExit(None, 0, output_too_big=True, reached_limit=True, stderr=stderr)
