@@ -1,9 +1,9 @@
-"""The interface between the master (the user's program) and whatever runs its jobs.
+"""The interface between the master and whatever runs its jobs.
 
 The master appends each ``pyboinc_call`` to a log, the *spool*, under a *sequence* number.  A
-backend turns each call into a job, has hosts run the *slave* (the user's code for a job), and
-delivers the *outcome* (an output or a failure report) into ``new/`` in the job directory.  One run
-of a job on one host is an *attempt*.  A run of the master looks like this::
+backend turns each call into a job, has hosts run the slave, and delivers the outcome into ``new/``
+in the job directory.  One run of a job on one host is an *attempt*.  A run of the master looks like
+this::
 
     backend.use_archives(...)           # only if the user has edited the slave since the last run
     batch = backend.begin_batch(token)
@@ -153,7 +153,7 @@ class Backend(Protocol):
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
         """Run these jobs again, because their outcomes are lost, rejected or outdated.
 
-        Unfinished jobs just go on.  The earlier outcomes of the others must not arrive afterwards.
+        Unfinished jobs continue.  The earlier outcomes of the others must not arrive afterwards.
         With *unless_there*, skip jobs whose outcome has meanwhile appeared in the job directory:
         the project may have noticed the loss before the master did.
         """

@@ -1,9 +1,9 @@
 """The backend used under ``pyboinc simulate``: a proxy for a BOINC project in virtual time.
 
-``pyboinc simulate`` runs the master (the user's program) as a child process and holds the project's
-state itself (``pyboinc_simulator.campaign.simulated_project``), so the state survives a killed
-master.  This backend forwards each request over a socket and waits for the answer.  While the
-master waits, the simulator advances virtual time until an outcome arrives in new/.
+``pyboinc simulate`` runs the master as a child process and holds the project's state itself
+(``pyboinc_simulator.campaign.simulated_project``), so the state survives a killed master.  This
+backend forwards each request over a socket and waits for the answer.  While the master waits, the
+simulator advances virtual time until an outcome arrives in new/.
 
     request:  ["withdraw", [17]]
     reply:    {"answer": null, "named_counts": {...}, "errors": [...]}

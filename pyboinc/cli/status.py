@@ -1,7 +1,6 @@
 """``pyboinc status``: shows a batch's progress, whether or not its master is running.
 
-The *master* is the user's program.  A job is *handled* once the master has processed its *outcome*,
-which is an output or a failure report.
+A job is *handled* once the master has processed its outcome.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The lab's HTTP API for *masters*, the users' programs that submit jobs.  Its path is ``door/``.
+"""The lab's HTTP API for masters.  Its path is ``door/``.
 
     POST door/                      check the key; list the packages available to jobs
     POST door/TOKEN/begin           begin or resume the batch identified by TOKEN

@@ -1,7 +1,7 @@
 """Finds out which jobs are running and how far along they are, for progress displays.
 
-Each *instance* (attempt at a job) runs in a working directory called a *slot*.  When the user's
-code calls ``pyboinc_fraction_done``, a file there gets the fraction and its growth per second:
+Each instance runs in a slot.  When the user's code calls ``pyboinc_fraction_done``, a file there
+gets the fraction and its growth per second:
 
     0.250000 0.001000000
 """

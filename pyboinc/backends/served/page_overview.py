@@ -1,7 +1,7 @@
 """Computes the overview on the project's main web page: progress, hosts and errors of a batch.
 
 The result is sent as JSON to ``static/page.js``.  In the queries, ``w`` is a job (BOINC's
-workunit), and ``r`` one of its *instances*, or attempts on a host (BOINC's result).
+workunit), and ``r`` one of its instances (BOINC's result).
 """
 
 from __future__ import annotations

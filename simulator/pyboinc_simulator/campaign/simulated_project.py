@@ -1,9 +1,9 @@
-"""The simulated BOINC project: accepts jobs from a *master* (the user's program), returns outcomes.
+"""The simulated BOINC project: accepts jobs from a master, returns outcomes.
 
 The project runs in the simulator's main process, so it survives when a master is killed.  Hosts
-compute *instances* (attempts at a job) in virtual time (:mod:`pyboinc_simulator.world`), and
-``instance_ends.py`` decides how each ends.  An *outcome* is a job's output or failure report; it is
-delivered as a file in the master's new/ directory.  A job's *sequence* is its number in its batch.
+compute instances in virtual time (:mod:`pyboinc_simulator.world`), and ``instance_ends.py`` decides
+how each ends.  An outcome is delivered as a file in the master's new/ directory.  A job's
+*sequence* is its number in its batch.
 
 The master's end of the conversation is ``pyboinc/backends/simulated.py``.  Each request names a
 handler and gives its arguments::
