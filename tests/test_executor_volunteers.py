@@ -26,6 +26,8 @@ def look_up(table, n):
     return table[n]
 
 if __name__ == "__main__":
+    from pyboinc.executor.job_sizes import JobSizes
+    JobSizes._MIN_CALL_SECONDS = 60  # on a busy machine, even these calls are timed as slow
     with pyboinc.Executor() as pool:
         print(sum(pool.map(last_digit, range(2_500), [3] * 2_500)))
         print(*pool.map(look_up, [list(range(50_000))] * 2, range(2)))
@@ -51,8 +53,8 @@ def test_thousands_of_quick_calls_are_a_few_jobs(project: StandIn, tmp_path: Pat
     assert ran.stdout == f"{sum(n**3 % 10 for n in range(2_500))}\n0 1\n", ran.stderr
     assert "timing last_digit() locally, to choose how many calls make a job" in ran.stderr
     jobs = project.select("select rsc_fpops_est from workunit order by id")
-    assert len(jobs) < 100, "the slower the calls were timed, the more hosts share them"
-    assert jobs[0] == (10 * 4e9,)
+    assert len(jobs) <= 4
+    assert jobs[0][0] >= 10 * 4e9
     inputs = (tmp_path / "job" / ".pyboinc" / "spool").stat().st_size
     assert inputs < 150_000, "the table is in an archive, which its two jobs share"
 

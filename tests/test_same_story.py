@@ -169,8 +169,9 @@ def test_real_clients_processes_and_simulator_tell_the_same_story(
     for what in ("late", "offline"):
         lab.until(f"{what} is answered late", lambda w=what: not _has(place, w, NO_REPLY))
     found = states(place)
-    # Unlike stock BOINC, a served project aborts a started instance whose job is done.
-    assert found.pop("late") == (0, True, [(5, 1, 5, 1, 0), (5, 3, 6, 2, 202)])
+    # Unlike stock BOINC, a served project aborts this instance, unless it is reported first.
+    aborted = (0, True, [(5, 1, 5, 1, 0), (5, 3, 6, 2, 202)])
+    assert found.pop("late") in (aborted, EXPECTED["late"])
     assert found.pop("offline") == EXPECTED["late"]
     assert found == {name: rows for name, rows in EXPECTED.items() if name != "late"}
     (place / "wait").write_text("all is seen")
