@@ -522,7 +522,7 @@ def test_a_program_that_is_not_there(place: Place) -> None:
     """Bad input: no program of this name, a directory, none at all."""
     stops(verb("simulate", str(place / "app_mister.py")), 2, "did you mean app_master.py?")
     (place / "app_master.py").unlink()
-    stops(verb("simulate", str(place.path)), 2, "app_master.py")
+    stops(verb("simulate", str(place.path)), 2, "is a directory")
 
 
 def test_a_program_that_never_calls_pyboinc_master(place: Place) -> None:
