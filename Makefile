@@ -1,19 +1,27 @@
-# `make demo` shows it at work, `make test` proves it.  Both need only Python 3.11 or
-# newer, make and a package index; everything else goes into .venv.
+# `make demo` and `make test` need only Python 3.11 or newer, make and a package index, and install
+# into .venv and .tox.  `make test-all` also installs the programs that the system tests need.
 
 RECENT = import ensurepip, sys; sys.exit(sys.version_info < (3, 11))
 PYTHON ?= $(shell for python in python3 python3.13 python3.12 python3.11 python; do \
 	$$python -c '$(RECENT)' 2>/dev/null && echo $$python && break; done)
 
+# Its argument is the command that gets Debian's package of venv, where that is missing.
 NEW_VENV = $(if $(PYTHON),,echo "PyBOINC needs Python 3.11 or newer, with its venv" && \
-	tests/install.sh python3-venv &&) $(or $(PYTHON),python3) -m venv --clear .venv
+	$(1) python3-venv &&) $(or $(PYTHON),python3) -m venv --clear .venv
 
 # uv, which makes the environments of the tests, does not read which index pip is to use, nor
 # whose certificates: those that the system trusts will do.
 INDEX = $(shell .venv/bin/python -m pip config list 2>/dev/null | sed -n "s/^[^=]*\.index-url='\(.*\)'/\1/p" | tail -n 1)
 
+TOX = UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") .venv/bin/python -m tox
+
+# What the second tier takes from conda-forge, each into a directory of its own.
+CONDA = .tox/.conda
+FROM_CONDA ?= python-3.14 actionlint-1.7
+
 # pyenv keeps its interpreters out of PATH.  What is missing altogether, tox skips, and says so.
-PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(or $(PYENV_ROOT),$(HOME)/.pyenv)/versions/3.*/bin))
+PYTHONS = $(shell printf ':%s' /usr/bin $(wildcard $(or $(PYENV_ROOT),$(HOME)/.pyenv)/versions/3.*/bin) \
+	$(FROM_CONDA:%="$(CURDIR)"/$(CONDA)/%/bin))
 
 # What some tests need beside Python: a program, and Debian's package that has it.  Where it can
 # not be installed, these tests are left out, and say so; under CI that fails the run.  Debian's own
@@ -23,30 +31,46 @@ NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:
 	chromedriver:chromium-driver /usr/bin/python3:python3 git:git \
 	zsh:zsh wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
-.PHONY: demo test quick docs needed compiled sweep flakes mutants clean
+.PHONY: demo test test-all test-rest quick docs needed compiled sweep flakes mutants clean
 
 demo: .venv/installed                  ## sum of squares on emulated volunteers, three instances in ten failing
 	@rm -rf .venv/demo && cp -R examples/sum_of_squares .venv/demo
 	.venv/bin/python .venv/demo/app_master.py --seed 7 --failure-rate 0.3 --latency exponential:1
 
+test: .venv/bin/tox                    ## lint, types and the first tier of tests.  COVERAGE=1 measures
+	@mkdir -p .venv/tmp # uv leaves lock files in TMPDIR
+	TMPDIR="$(CURDIR)/.venv/tmp" $(TOX) run-parallel --parallel-live -e lint,types,fast$(if $(COVERAGE),-cov)
+
 # Root installs what is missing; the tests themselves run as an ordinary user.
+test-all: needed                       ## `make test`, then `make test-rest`
 ifeq ($(shell id -u),0)
-test: needed                           ## lint, types, docs, all tests, a part of them on each Python.  COVERAGE=1 measures
-	tests/as_a_user.sh make test
+	tests/as_a_user.sh make test-all
 else
-test: .venv/bin/tox needed
+	$(MAKE) test COVERAGE=1
+	$(MAKE) test-rest
+endif
+
+test-rest: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## after `make test COVERAGE=1`: the second tier, other Pythons, docs, coverage
 	@# tox stumbles over what it has left of an environment whose Python was missing.
 	@for each in .tox/*; do test -e $$each/bin/python || rm -rf $$each; done
-	PATH="$$PATH$(PYTHONS)" UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") \
-		.venv/bin/python -m tox run-parallel --parallel-live --skip-env $(if $(COVERAGE),suite,coverage)
+	export PATH="$$PATH$(PYTHONS)"; \
+		$(TOX) run-parallel --parallel-live --skip-env 'lint|types|fast-cov$(if $(WITHOUT_CONDA),|workflow)'
+
+# Without micromamba, what it would install is left out; under CI that fails the run.
+WITHOUT_CONDA = $(if $(CI)$(shell command -v micromamba),,yes)
+$(CONDA)/%:
+ifeq ($(WITHOUT_CONDA),)
+	micromamba create --quiet --yes --root-prefix "$(CURDIR)/$(CONDA)" --prefix "$(CURDIR)/$@" \
+		--override-channels --channel conda-forge $(subst -,=,$*) || { rm -rf $@; exit 1; }
+else
+	@echo "micromamba is missing: $* is not installed"
 endif
 
 quick: .venv/bin/tox                   ## lint, types, and a minute of the tests that belong to what has changed
-	UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") \
-		.venv/bin/python -m tox run-parallel --parallel-no-spinner -e lint,types,quick
+	$(TOX) run-parallel --parallel-no-spinner -e lint,types,quick
 
 docs: .venv/bin/tox                    ## the documentation site
-	UV_SYSTEM_CERTS=true $(INDEX:%=UV_DEFAULT_INDEX="%") .venv/bin/python -m tox run -e docs
+	$(TOX) run -e docs
 	@echo "Open build/docs/index.html"
 
 needed:                                ## what tests need beside Python, if it may be installed
@@ -70,14 +94,14 @@ mutants: .venv/installed               ## does a test notice a change?  Hours.  
 	PYTHONPATH=tests .venv/bin/python -m mutants --record $(SAMPLE:%=--sample %) $(SEED:%=--seed %) $(ONLY)
 
 .venv/installed: pyproject.toml
-	@$(NEW_VENV)
+	@$(call NEW_VENV,tests/install.sh)
 	.venv/bin/python -m pip install --quiet --editable .
 	touch $@
 
 # tox installs PyBOINC by itself, once for each part of the tests.
 .venv/bin/tox:
 	@# One that was interrupted while it was made has no pip.
-	@.venv/bin/python -c "import pip" 2> /dev/null || { $(NEW_VENV); }
+	@.venv/bin/python -c "import pip" 2> /dev/null || { $(call NEW_VENV,! echo "as root: apt-get install"); }
 	.venv/bin/python -m pip install --quiet "tox>=4.64" "tox-uv>=1.39"
 
 clean:                                 ## what the other targets made

@@ -136,6 +136,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     items.sort(key=lambda item: (rank[item.path], order[id(item)]))
 
 
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Put the system tests into the second tier."""
+    if item.path.is_relative_to(Path(__file__).with_name("system")):
+        item.add_marker("slow")
+
+
 def pytest_collection_finish() -> None:
     """Look for garbage again, in what the tests make."""
     gc.freeze()

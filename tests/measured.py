@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 COVERAGE = os.environ["COVERAGE_TRACER"]
 FOUND = os.environ["COVERAGE_FOUND"]
 SOURCE = os.environ["COVERAGE_SOURCE"]
+SIMULATOR = os.environ["COVERAGE_SIMULATOR"]
 SENT = "/library/pyboinc/"
 """Where jobs at volunteers have the package: a copy of it travels with the program."""
 
@@ -84,7 +85,7 @@ class Measured:
             path = SOURCE + path.partition(SENT)[2]
         found = self._disposition()
         found.original_filename = found.canonical_filename = found.source_filename = path or name
-        found.trace = path.startswith(SOURCE)
+        found.trace = path.startswith((SOURCE, SIMULATOR))
         found.reason = ""
         found.file_tracer, found.has_dynamic_filename = None, False
         return found

@@ -20,6 +20,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import coverage
+import pyboinc_simulator
 
 import pyboinc
 
@@ -34,6 +35,7 @@ Not for pip, which runs nothing of ours, and would take twice as long.
 
 INSTALLED = Path(pyboinc.__file__).parent
 """The package that is tested."""
+SIMULATOR = Path(pyboinc_simulator.__file__).parent
 
 _BITS = 28
 """How long a line's number is in what the tracer packs; above two of them are their signs."""
@@ -46,6 +48,7 @@ def environment(found: Path) -> dict[str, str]:
         "COVERAGE_TRACER": str(Path(coverage.__file__).parent),
         "COVERAGE_FOUND": str(found),
         "COVERAGE_SOURCE": os.path.join(os.path.realpath(INSTALLED), ""),
+        "COVERAGE_SIMULATOR": os.path.join(os.path.realpath(SIMULATOR), ""),
     }
 
 

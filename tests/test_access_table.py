@@ -206,6 +206,7 @@ def server(
         yield running
 
 
+@pytest.mark.slow
 def test_every_route_has_a_row(server: Server) -> None:
     recorded = server.routes_file.read_text().replace(server.values["project"], "P/")
     routes = set(recorded.replace("HEAD ", "GET ").splitlines())
@@ -232,6 +233,7 @@ SPELLINGS = [
 ] + ["", "/", "./", "%2f", "?/../", "download#/../"]
 
 
+@pytest.mark.slow
 def test_no_spelling_of_a_path_shows_a_job(server: Server) -> None:
     project = server.values["project"]
     (readers,) = (keys for row, keys in server.rows if row.route == "GET P/api/jobs/{sequence}")
@@ -246,6 +248,7 @@ def test_no_spelling_of_a_path_shows_a_job(server: Server) -> None:
     assert shown_to == readers
 
 
+@pytest.mark.slow
 def test_oversized_body_is_refused_before_it_is_sent(server: Server) -> None:
     """Only the headers are sent, so a server that waited for the body would never answer."""
     for row, allowed in server.rows:
@@ -264,6 +267,7 @@ def test_chunked_body_is_refused_at_the_limit(server: Server) -> None:
             assert _send_unfinished(server, row, who, row.limit + 1) == 413, row
 
 
+@pytest.mark.slow
 def test_large_body_without_a_key_is_refused_early(server: Server) -> None:
     for row, _ in server.rows:
         if row.limit > 10**5:  # an upload's protocol reports a wrong certificate with status 200

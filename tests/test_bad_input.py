@@ -73,6 +73,7 @@ def goes_on(place: Place, *flags: str, answer: int = 14) -> None:
 # ---------------------------------------------------------------- slaves that misbehave
 
 
+@pytest.mark.slow
 def test_a_slave_with_a_syntax_error(place: Place) -> None:
     """Bad input: a slave that is not Python is named with its line, before any job is made."""
     slave = place / "app_slave.py"
@@ -128,6 +129,7 @@ else:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "what",
     swept_except(
@@ -162,6 +164,7 @@ def test_a_slave_that_misbehaves(tmp_path: Path, what: str) -> None:
     place.check()
 
 
+@pytest.mark.slow
 def test_a_failed_job_is_done_again_when_its_slave_is_mended(tmp_path: Path) -> None:
     """Bad input: it stays failed until it is mended and rerun; no good job is done twice."""
     bad = MISBEHAVING.replace("WHAT", "raise ValueError(number)")
@@ -308,6 +311,7 @@ def test_a_directory_that_can_not_be_written(place: Place) -> None:
     assert place.names(".") == {"app_master.py", "app_slave.py", "app_types.py", "crashed"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["sync uploads", "write rows", "deliver"])
 def test_the_disk_fails_for_the_project(place: Place, step: str) -> None:
     """Bad input: a full disk under the emulated project is one message, and no job has failed."""
@@ -339,6 +343,7 @@ def test_a_read_only_file_system(place: Place) -> None:
     goes_on(place)
 
 
+@pytest.mark.slow
 def test_a_full_disk(tmp_path: Path) -> None:
     """Bad input: on a disk that is really full the master stops, and goes on when there is room."""
     types = "from typing import Any, NamedTuple\n" + "".join(
@@ -373,6 +378,7 @@ program
     assert (run.stdout, run.code) == ("The answer is 2400000\n", 0), run
 
 
+@pytest.mark.slow
 def test_a_directory_in_the_place_of_a_file(place: Place) -> None:
     """Bad input: a file where new/ should be is named, and nothing is begun."""
     (place / "new").write_text("")
@@ -403,6 +409,7 @@ STRANGE: dict[str, Callable[[Path], object]] = {
 """What becomes of the outcome of job 1 between its arrival and its handling."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("what", swept_except(STRANGE, "torn", "pipe"))
 def test_a_strange_file_instead_of_an_outcome(place: Place, what: str) -> None:
     """Bad input: it is set aside with its reason, and the job is done again."""
@@ -532,6 +539,7 @@ DAMAGES: dict[str, tuple[Callable[[Place], object], str]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "what",
     swept_except(
@@ -562,6 +570,7 @@ def contents(place: Place) -> dict[str, bytes]:
     }
 
 
+@pytest.mark.slow
 def test_damaged_input(place: Place) -> None:
     """Bad input: an input that is not as it was called is never given to a slave."""
     assert place.run(environ=crash("make jobs")).killed
@@ -599,6 +608,7 @@ def test_a_checkpoint_of_a_newer_version(half_done: Place, name: str) -> None:
 # ---------------------------------------------------------------- the program
 
 
+@pytest.mark.slow
 def test_a_changed_program(half_done: Place) -> None:
     """Bad input: a slave that was changed on resume names the files and three choices."""
     for name in ("app_slave.py", "app_types.py"):
@@ -611,6 +621,7 @@ def test_a_changed_program(half_done: Place) -> None:
     assert half_done.run().code == 0
 
 
+@pytest.mark.slow
 def test_another_program_in_the_directory(half_done: Place) -> None:
     """Bad input: another master beside it takes the results of its own calls, and says so."""
     squares = (half_done / "app_master.py").read_text()
@@ -623,6 +634,7 @@ def test_another_program_in_the_directory(half_done: Place) -> None:
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
 
 
+@pytest.mark.slow
 def test_a_program_that_was_refused(place: Place) -> None:
     """Bad input: what is to be typed next is still the command of the batch's own program."""
     assert place.run(environ=crash("handle")).killed
@@ -696,6 +708,7 @@ print("The answer is", total)
 """
 
 
+@pytest.mark.slow
 def test_a_master_that_replays_differently(tmp_path: Path) -> None:
     """Bad input: an unchanged program that makes other calls is stopped, and the call is named."""
     place = Place(tmp_path / "job", {"app_master.py": REPLAYED})
@@ -786,6 +799,7 @@ def test_a_project_that_is_none(place: Place) -> None:
     assert not (place / ".pyboinc/run.json").exists()
 
 
+@pytest.mark.slow
 def test_a_project_that_is_none_for_a_fresh_start(half_done: Place) -> None:
     """Bad input: --fresh sets no result aside for a batch that is refused."""
     for flag, why in (
@@ -806,6 +820,7 @@ def test_the_simulated_backend_alone(place: Place) -> None:
     stops(lost, 3, "the socket to pyboinc simulate is closed")
 
 
+@pytest.mark.slow
 def test_another_backend_on_resume(half_done: Place) -> None:
     """Bad input: a batch goes on where it was begun, and says so if it is asked otherwise."""
     run_json = half_done / ".pyboinc/run.json"
@@ -879,6 +894,7 @@ def test_interrupted_once(place: Place) -> None:
     goes_on(place)
 
 
+@pytest.mark.slow
 def test_interrupted_twice(place: Place) -> None:
     """^C: pressed twice, it stops now; what was at hand will be handled by the next run."""
     run = place.run(environ=crash("handle", what="interrupt twice"))
@@ -889,6 +905,7 @@ def test_interrupted_twice(place: Place) -> None:
     goes_on(place)
 
 
+@pytest.mark.slow
 def test_interrupted_by_a_terminal(tmp_path: Path) -> None:
     """^C: a terminal sends it to the whole group, and the slaves are not hurt by it."""
     slave = """
@@ -919,6 +936,7 @@ STREAMS = ("<&- >&- 2>&-", "2>&-", "2>/dev/full", "2>&1 >answer | true")
 """What a shell may do to stderr: closed, a full disk, a pipe that nobody reads."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("streams", swept_except(STREAMS, "<&- >&- 2>&-"))
 def test_nobody_reads_stderr(place: Place, streams: str) -> None:
     """Bad input: without a stderr the batch is done as with one, and no file gets its lines."""
@@ -939,6 +957,7 @@ def test_nobody_reads_the_message(place: Place, streams: str) -> None:
     assert (run.code, run.stdout) == (2, ""), run
 
 
+@pytest.mark.slow
 def test_modules_in_the_current_directory(place: Place) -> None:
     """Bad input: a file of the directory that one happens to be in replaces no module."""
     elsewhere = place / "elsewhere"

@@ -90,6 +90,7 @@ def stop_at(monkeypatch: pytest.MonkeyPatch, step: str, about: str = "", number:
 # ---------------------------------------------------------------- the first line
 
 
+@pytest.mark.slow
 def test_the_first_line(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -144,6 +145,7 @@ def test_a_flag_that_is_nearly_one(
 # ---------------------------------------------------------------- seeds
 
 
+@pytest.mark.slow
 def test_the_seed_is_drawn_once(project: Project, directory: Path) -> None:
     """Seed: drawn for a job directory and kept; a given one is recorded and replaces it."""
     run(directory, two_calls, ignore)
@@ -182,6 +184,7 @@ def test_what_a_batch_was_begun_with(project: Project, directory: Path) -> None:
     assert re.fullmatch("[0-9a-f]{32}", found.token)
 
 
+@pytest.mark.slow
 def test_a_limit_that_is_given_later_holds_from_then_on(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -196,6 +199,7 @@ def test_a_limit_that_is_given_later_holds_from_then_on(
     assert {name: record(directory).limits[name] for name in expected} == expected
 
 
+@pytest.mark.slow
 def test_a_file_that_is_sent_along_later_is_no_change_of_the_program(
     project: Project, directory: Path
 ) -> None:
@@ -220,6 +224,7 @@ def packed(directory: Path) -> list[str]:
         return archive.namelist()
 
 
+@pytest.mark.slow
 def test_every_start_is_counted(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -235,6 +240,7 @@ def test_every_start_is_counted(
 # ---------------------------------------------------------------- going on
 
 
+@pytest.mark.slow
 def test_another_backend(project: Project, directory: Path) -> None:
     """Going on: a batch stays where it was begun."""
     run(directory, two_calls, ignore)
@@ -246,6 +252,7 @@ def test_another_backend(project: Project, directory: Path) -> None:
     )
 
 
+@pytest.mark.slow
 def test_a_moved_directory(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -258,6 +265,7 @@ def test_a_moved_directory(
     assert "before" not in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_changed_program(project: Project, directory: Path) -> None:
     """Going on: a changed file stops the master, until it is told what is meant."""
     run(directory, two_calls, ignore)
@@ -291,6 +299,7 @@ def test_a_question_about_a_change_keeps_the_limits_of_the_command(
     assert record(directory).limits["memory"] == 3e9
 
 
+@pytest.mark.slow
 def test_a_slave_that_is_gone(project: Project, directory: Path) -> None:
     """Going on: a file of the program that is missing is named."""
     run(directory, two_calls, ignore)
@@ -301,6 +310,7 @@ def test_a_slave_that_is_gone(project: Project, directory: Path) -> None:
         run(directory, two_calls, ignore, accept_changes=True)
 
 
+@pytest.mark.slow
 def test_another_master_beside_it(
     project: Project,
     directory: Path,
@@ -339,6 +349,7 @@ def test_another_master_beside_it(
 # ---------------------------------------------------------------- --fresh
 
 
+@pytest.mark.slow
 def test_fresh(project: Project, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """--fresh: the earlier batch is cancelled and kept, and a new one begins."""
     run(directory, two_calls, ignore)
@@ -353,6 +364,7 @@ def test_fresh(project: Project, directory: Path, capsys: pytest.CaptureFixture[
     assert names(directory / "old") == ["2_0.out", "2_1.out"]
 
 
+@pytest.mark.slow
 def test_fresh_with_a_file_in_a_linked_directory(project: Project, directory: Path) -> None:
     """--fresh: a file may be named by the real path of a directory that was reached by a link."""
     (directory / "table.csv").touch()
@@ -372,6 +384,7 @@ def test_fresh_where_nothing_was(
     assert names(directory / "old") == ["1_0.out", "1_1.out"]
 
 
+@pytest.mark.slow
 def test_fresh_that_is_cut_short_is_finished(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -392,6 +405,7 @@ def test_fresh_that_is_cut_short_is_finished(
     assert record(directory).abandoned is False
 
 
+@pytest.mark.slow
 def test_fresh_over_what_is_damaged(project: Project, directory: Path) -> None:
     """--fresh: it works on a directory that can not be read any more."""
     run(directory, two_calls, ignore)
@@ -402,6 +416,7 @@ def test_fresh_over_what_is_damaged(project: Project, directory: Path) -> None:
     assert names(directory / "old") == ["2_0.out", "2_1.out"]
 
 
+@pytest.mark.slow
 def test_fresh_when_the_project_is_not_there(
     project: Project,
     directory: Path,
@@ -489,6 +504,7 @@ def test_immutable_backend_gets_the_optional_features(tmp_path: Path, option: st
     assert (backend.first_errors, backend.judged, backend.left_at_clients()) == (["oops"], False, 0)
 
 
+@pytest.mark.slow
 def test_third_party_backend_named_lab_coexists_with_the_lab(
     tmp_path: Path, project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -224,6 +224,7 @@ def test_a_slave_under_a_client(slot: Path, archived: bool) -> None:
     assert told["checkpoint_cpu_time"] > 100.5
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("archived", [False, True], ids=["by itself", "in an archive"])
 def test_a_slave_that_fails_under_a_client(slot: Path, archived: bool) -> None:
     """Volunteers: a slave that fails has not finished; its parent, if it has one, tells why."""

@@ -201,6 +201,7 @@ def test_a_slave_runs_from_its_archive(tmp_path: Path) -> None:
     assert done.stdout == "1 2 3 4\n"
 
 
+@pytest.mark.slow
 @given(st.dictionaries(PATHS, st.binary(max_size=50), max_size=6))
 def test_every_archive_is_a_proper_zip_file(files: dict[str, bytes]) -> None:
     """Any zip tool reads what was packed, whatever the names; the order does not count."""

@@ -11,6 +11,8 @@ from cli_apps import typed
 from masters import MASTER, Place, finish
 from variants import swept_except
 
+pytestmark = pytest.mark.slow
+
 WITH_GUARD = MASTER.format(calls=3).replace(
     'pyboinc_master(make_calls, handle_result)\nprint("The answer is", total)',
     """

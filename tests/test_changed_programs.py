@@ -71,6 +71,7 @@ def squares(numbers: Iterable[int], label: str = "squares") -> str:
     return " ".join([label, *map(str, sorted(number**2 for number in numbers))])
 
 
+@pytest.mark.slow
 def test_a_shorter_list_and_back(tmp_path: Path) -> None:
     """Results that nobody asks for are kept for a program that asks again."""
     study = Study(tmp_path, "range(4)")
@@ -97,6 +98,7 @@ def test_no_list_at_all(tmp_path: Path) -> None:
     assert "make_calls made no calls: there is nothing to do" in said
 
 
+@pytest.mark.slow
 def test_other_arguments(tmp_path: Path) -> None:
     """Arguments of the program's own: calls for them, not yesterday's answer."""
     study = Study(tmp_path, "range(int(sys.argv[-1]))")
@@ -106,6 +108,7 @@ def test_other_arguments(tmp_path: Path) -> None:
     assert "its arguments changed: 2 of 3 calls were made before" in said
 
 
+@pytest.mark.slow
 def test_two_sets_of_inputs_in_turn(tmp_path: Path) -> None:
     """--keep-results: a study with another parameter costs nothing of the first one."""
     study = Study(tmp_path, "range(int(os.environ['FIRST']), int(os.environ['FIRST']) + 2)")
@@ -133,6 +136,7 @@ tables.keep(seen)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "imports",
     [
@@ -184,6 +188,7 @@ print(*sorted(seen), glob.glob("*.png"))
 """
 
 
+@pytest.mark.slow
 def test_a_file_that_a_library_in_c_opens(tmp_path: Path) -> None:
     """polars, HDF5 and netCDF open files without Python; their changes count all the same."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
@@ -210,6 +215,7 @@ def test_a_python_file_that_is_no_module(tmp_path: Path) -> None:
     assert study.go()[:2] == (squares([1, 2, 3], "random"), [3])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "inputs",
     [
@@ -230,6 +236,7 @@ def test_the_users_files_that_are_named_as_outcomes_are(tmp_path: Path, inputs: 
     assert (len(printed.split()), len(computed)) == (3, 1)
 
 
+@pytest.mark.slow
 def test_what_pyboinc_writes_is_no_change(tmp_path: Path) -> None:
     """Also for a program that looks at all files beside it."""
     study = Study(tmp_path, "range(3 * ('app_master.py' in __import__('glob').glob('*')))")
@@ -262,6 +269,7 @@ ASKS_IN = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("between", [swept("another label"), "a job done again"])
 def test_other_files_after_a_run_that_made_no_calls(tmp_path: Path, between: str) -> None:
     """What ``make_calls`` has read counts also after runs that did not have to call it."""
@@ -283,6 +291,7 @@ def test_other_files_after_a_run_that_made_no_calls(tmp_path: Path, between: str
     assert "more changed; data changed" in said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", swept_except(ASKS_IN, "names"))
 def test_whether_a_file_is_there(tmp_path: Path, place: str) -> None:
     """A program that only asks for a file makes its calls again when that comes or goes."""
@@ -302,6 +311,7 @@ def test_whether_a_file_is_there(tmp_path: Path, place: str) -> None:
     assert f"{name} is gone" in run.stderr
 
 
+@pytest.mark.slow
 def test_whether_a_result_is_there(tmp_path: Path) -> None:
     """What a program writes itself is no reason to draw its inputs again."""
     parts = {"imports": "", "before": "old = os.path.exists('report.txt')", "asks": "True"}
@@ -337,6 +347,7 @@ def square(number):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("looks", swept_except(LOOKS, "exists", "glob"))
 def test_a_file_that_a_slave_had_looked_for(tmp_path: Path, looks: str) -> None:
     """Its results don't hold when that file is there, although all others are as they were."""
@@ -359,6 +370,7 @@ def test_a_file_that_a_slave_had_looked_for(tmp_path: Path, looks: str) -> None:
     assert study.run(command=in_pool).stdout == "5 6 9\n"
 
 
+@pytest.mark.slow
 def test_a_table_for_each_input(tmp_path: Path) -> None:
     """One that comes with a new input is no reason to ask: earlier slaves did not look for it."""
     study = Study(tmp_path / "job", "range(2)")
@@ -371,6 +383,7 @@ def test_a_table_for_each_input(tmp_path: Path) -> None:
         assert study.go()[:2] == (squares(range(number + 1)), [number])
 
 
+@pytest.mark.slow
 def test_a_file_that_the_program_makes_once(tmp_path: Path) -> None:
     """The next run only reads it, which is no reason to draw inputs again; an edit is one."""
     before = "cache = Path('cache')\nif not cache.exists(): cache.write_text('5')\n"
@@ -385,6 +398,7 @@ def test_a_file_that_the_program_makes_once(tmp_path: Path) -> None:
     assert (third.code, "cache changed" in third.stderr) == (4, True), third.stderr
 
 
+@pytest.mark.slow
 def test_another_label(tmp_path: Path) -> None:
     """How results are handled is the program's own affair: no question, nothing computed."""
     study = Study(tmp_path, "range(3)")
@@ -395,6 +409,7 @@ def test_another_label(tmp_path: Path) -> None:
     assert "--fresh" not in said
 
 
+@pytest.mark.slow
 def test_equal_calls(tmp_path: Path) -> None:
     """N equal calls are N jobs, also when the program was changed."""
     study = Study(tmp_path, "[1, 1]")
@@ -403,6 +418,7 @@ def test_equal_calls(tmp_path: Path) -> None:
     assert study.go()[:2] == (squares([1, 1, 1]), [1])
 
 
+@pytest.mark.slow
 def test_inputs_drawn_at_random(tmp_path: Path) -> None:
     """They stay what they were; a program that draws them otherwise now is asked."""
     draw = "[__import__('random').randrange(10**9) for _ in range(3)]"
@@ -450,6 +466,7 @@ main()
 """
 
 
+@pytest.mark.slow
 def test_files_for_results_that_arguments_and_settings_name(tmp_path: Path) -> None:
     """They may be there from before: what the program writes into them is no change."""
     slave = "from pyboinc import *\nfrom settings import SCALE\n"
@@ -489,6 +506,7 @@ print(sum(results))
 """
 
 
+@pytest.mark.slow
 def test_a_pool_in_a_directory_of_its_own(tmp_path: Path) -> None:
     """Before a pyboinc_master: its own files are no change, and other results of it are one."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())"
@@ -504,6 +522,7 @@ def test_a_pool_in_a_directory_of_its_own(tmp_path: Path) -> None:
     assert "none of the 2 calls that the program makes now matches" in other.stderr
 
 
+@pytest.mark.slow
 def test_another_slave(tmp_path: Path) -> None:
     """A slave that computes something else: the user decides what happens to the results."""
     study = Study(tmp_path, "range(3)")
@@ -523,6 +542,7 @@ def test_another_slave(tmp_path: Path) -> None:
     assert study.go("--fresh")[:2] == ("squares 0 1 8", [0, 1, 2])
 
 
+@pytest.mark.slow
 def test_classes_that_were_moved(tmp_path: Path) -> None:
     """Results and inputs hold where their classes are imported from another module now."""
     study = Study(tmp_path, "range(3)")
@@ -534,6 +554,7 @@ def test_classes_that_were_moved(tmp_path: Path) -> None:
     assert study.go("--accept-changes")[:2] == (squares(range(4)), [1, 3])
 
 
+@pytest.mark.slow
 def test_a_class_that_was_renamed(tmp_path: Path) -> None:
     """Its objects are in earlier results: these stay, and it is said how they can be read."""
     study = Study(tmp_path, "range(3)")
@@ -566,6 +587,7 @@ def test_a_slave_that_no_job_was_done_by(tmp_path: Path) -> None:
     assert "--accept-changes" in study.go()[2]
 
 
+@pytest.mark.slow
 def test_a_limit_that_was_too_low(tmp_path: Path) -> None:
     """What is advised helps: a call with a higher one is tried with that; results stay."""
     study = Study(tmp_path / "job", "range(3)")
@@ -615,6 +637,7 @@ print("second", *sorted(seen))
 )
 
 
+@pytest.mark.slow
 def test_a_slave_changed_in_the_first_phase_and_after_it(tmp_path: Path) -> None:
     """What took the place of an earlier slave does so for the jobs of that one alone."""
     study = Study(tmp_path, "")
@@ -624,6 +647,7 @@ def test_a_slave_changed_in_the_first_phase_and_after_it(tmp_path: Path) -> None
     assert study.go("--accept-changes")[:2] == ("first 2 3\nsecond 8 27", [2, 2, 3, 3])
 
 
+@pytest.mark.slow
 def test_a_slave_of_a_later_phase(tmp_path: Path) -> None:
     """A changed one does what is not done yet, and the user is asked about it before that."""
     second = MASTER.format(inputs="range(2, 6)", label="second").replace("app_slave", "slave_2")
@@ -642,6 +666,7 @@ def test_a_slave_of_a_later_phase(tmp_path: Path) -> None:
         assert study.go(*flags)[0] == "first 4 9\nsecond 4 27 64 125"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("inputs", ["(2, 3)", "(2, 4)"])
 def test_jobs_of_a_later_phase(tmp_path: Path, inputs: str) -> None:
     """Another label leaves hosts at them; they are withdrawn if the first phase is another one."""
@@ -655,6 +680,7 @@ def test_jobs_of_a_later_phase(tmp_path: Path, inputs: str) -> None:
     assert ("cancelled 2 jobs" in (tmp_path / ".pyboinc/log").read_text()) == is_other
 
 
+@pytest.mark.slow
 def test_a_phase_that_is_put_in_front(tmp_path: Path) -> None:
     """Of the calls of another function none fits: they are new, and those of before keep theirs."""
     study = Study(tmp_path, "(2, 3)")
@@ -680,6 +706,7 @@ def test_a_master_killed_and_changed(tmp_path: Path) -> None:
     assert len(list((tmp_path / "old").iterdir())) == 8
 
 
+@pytest.mark.slow
 def test_jobs_that_nobody_calls_for(tmp_path: Path) -> None:
     """They are withdrawn, counted nowhere, and done after all for a program that wants them."""
     study = Study(tmp_path, "range(6)")
@@ -706,6 +733,7 @@ LocalBackend.withdraw = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
 """
 
 
+@pytest.mark.slow
 def test_a_master_killed_before_it_withdraws_jobs(tmp_path: Path) -> None:
     """The next run does: otherwise the endless ones would hold up those that are called for."""
     study = Study(tmp_path, "range(6)")
@@ -741,6 +769,7 @@ print(*sorted(seen))
 """
 
 
+@pytest.mark.slow
 def test_flags_beside_those_of_a_parser(tmp_path: Path) -> None:
     """What a message tells to type works: the program's own parser never sees PyBOINC's flags."""
     place = Place(tmp_path / "job", {"app_master.py": PARSING})
@@ -779,6 +808,7 @@ print(*sorted(seen))
 """
 
 
+@pytest.mark.slow
 def test_a_file_that_the_program_writes_for_its_slaves(tmp_path: Path) -> None:
     """Equal inputs with another file beside the slave are other calls; back again, known ones."""
     place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": WRITING})
@@ -806,6 +836,7 @@ for _ in range(3):
 """
 
 
+@pytest.mark.slow
 def test_a_file_that_is_another_one_in_each_phase(tmp_path: Path) -> None:
     """A program that goes by its results is killed in its second round, and ends as it should."""
     place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": ROUNDS})
@@ -907,6 +938,7 @@ print(*sorted(last))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("step", [swept("make calls"), "handled"])
 @pytest.mark.parametrize(
     ("program", "answer"),
@@ -928,6 +960,7 @@ def test_a_phase_that_is_skipped_as_its_answer_is_there(
         assert (run.stdout, run.code) == (f"{answer}\n", 0), run
 
 
+@pytest.mark.slow
 def test_a_first_phase_that_was_not_ended_is_not_skipped(tmp_path: Path) -> None:
     """Its inputs were drawn at random: they stay, and nothing is asked."""
     program = "import random" + SKIPS_STAGES.replace("+ number", "+ random.random()")
@@ -937,6 +970,7 @@ def test_a_first_phase_that_was_not_ended_is_not_skipped(tmp_path: Path) -> None
     assert len(place.workunits("1")) == 9
 
 
+@pytest.mark.slow
 def test_a_job_has_one_number(tmp_path: Path) -> None:
     """After a change a call is known by its number of now, in all that people see and type."""
     study = Study(tmp_path, "range(4)")
@@ -980,6 +1014,7 @@ print(*seen)
 """
 
 
+@pytest.mark.slow
 def test_a_handler_that_calls_for_something_else(tmp_path: Path) -> None:
     """Inputs that were drawn stay; what the changed handler calls for is new, or known again."""
     slave = "from pyboinc import *\npyboinc_return_output(2 * pyboinc_get_input())\n"
@@ -996,6 +1031,7 @@ def test_a_handler_that_calls_for_something_else(tmp_path: Path) -> None:
     assert len(place.workunits("1")) == 5
 
 
+@pytest.mark.slow
 def test_a_slave_with_another_name(tmp_path: Path) -> None:
     """The same code in a renamed file is the same slave, also where a handler calls it."""
     program = MASTER.replace("lambda output: seen.append(output.value)", "handle").replace(
@@ -1075,6 +1111,7 @@ pyboinc_return_output(pyboinc_get_input() * {factor})
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("args", "factor", "is_told"),
     [
@@ -1165,6 +1202,7 @@ done = [number for number, in database.execute("select * from done")]
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_file", [swept(False), True])
 @pytest.mark.parametrize("parts", [TO_A_TABLE, TO_A_DATABASE], ids=["table", "database"])
 def test_a_file_that_is_open_all_the_time(
@@ -1400,6 +1438,7 @@ pyboinc_return_output(sum(pyboinc_get_input()))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("again", "failed", "answers"),
     [
@@ -1478,6 +1517,7 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read", "after"),
     [

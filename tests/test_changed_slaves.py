@@ -12,7 +12,7 @@ import pytest
 from masters import Place, finish
 from served_masters import pause, serve, stop
 
-pytestmark = pytest.mark.unmeasured
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
 ALONE = (sys.executable, "app_master.py")
 

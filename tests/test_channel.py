@@ -17,6 +17,7 @@ from pyboinc.worker.framing import Receiver, pack
 FIELDS = st.one_of(st.text(), st.binary(max_size=300), st.integers(), st.none(), st.booleans())
 
 
+@pytest.mark.slow
 @given(
     st.lists(st.lists(FIELDS, max_size=4).map(tuple), max_size=5),
     st.lists(st.integers(1, 40), max_size=30),
@@ -32,6 +33,7 @@ def test_messages_are_put_together(messages: list[tuple[object, ...]], cuts: lis
     assert received == messages
 
 
+@pytest.mark.slow
 def test_a_long_message_is_gathered_once() -> None:
     """Channels: a message of many megabytes is not copied with each of its pieces."""
     data = pack((b"x" * 50_000_000,))

@@ -220,6 +220,7 @@ def test_an_output_above_the_usual_limit(tmp_path: Path) -> None:
     assert typed("replay", 0, cwd=app).returncode == 0
 
 
+@pytest.mark.slow
 def test_a_replay_with_a_small_limit_of_outputs(tmp_path: Path) -> None:
     """replay: it goes by the limit that the run was given."""
     app = make_app(tmp_path / "small", master=SMALL)
@@ -242,6 +243,7 @@ def test_a_long_output_is_cut(app: Path) -> None:
 # rerun
 
 
+@pytest.mark.slow
 def test_rerun_of_failed_jobs_after_a_repair(app: Path) -> None:
     """rerun --failed: the mended slave does them, and the answer is whole."""
     first_line = python("app_master.py", cwd=app).stderr.splitlines()[0]
@@ -354,6 +356,7 @@ print(*squares)
 """
 
 
+@pytest.mark.slow
 def test_rerun_of_a_job_whose_handler_made_calls(tmp_path: Path) -> None:
     """rerun: the calls are made anew, for what the mended slave returns."""
     slave = GOOD_SLAVE.replace("** 2", "** {}")
@@ -379,6 +382,7 @@ def test_rerun_of_a_job_that_does_not_exist(app: Path) -> None:
 # cancel
 
 
+@pytest.mark.slow
 def test_cancelled_jobs_are_failures_that_can_be_undone(tmp_path: Path) -> None:
     """cancel: what was not done is failed, says why, and rerun brings it back."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
@@ -402,6 +406,7 @@ def test_cancelled_jobs_are_failures_that_can_be_undone(tmp_path: Path) -> None:
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
 
 
+@pytest.mark.slow
 def test_the_command_after_cancel_and_status_knows_of_a_changed_slave(tmp_path: Path) -> None:
     """cancel, status, rerun: each names the same command, which goes on and asks nothing."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)

@@ -133,6 +133,7 @@ def test_status_of_a_batch_without_jobs(half: Path) -> None:
     assert "  0 of 0 handled" in result.stdout
 
 
+@pytest.mark.slow
 def test_status_of_a_finished_batch_without_jobs(tmp_path: Path) -> None:
     """status: when make_calls has made no calls, all is done; its exit code is the master's, 0."""
     app = make_app(tmp_path / "app", master=MASTER.replace("range(8)", "range(0)"))
@@ -181,6 +182,7 @@ def test_a_file_that_is_moved_while_we_look_counts_as_old(tmp_path: Path) -> Non
     assert module._time_written(tmp_path / "gone") == 0.0
 
 
+@pytest.mark.slow
 def test_status_and_errors_beside_a_real_master(tmp_path: Path) -> None:
     """Beside a master: status and errors read; what would change is refused and says who."""
     app = make_app(tmp_path / "app")
@@ -256,6 +258,7 @@ def test_watch_as_json_is_a_line_a_look(done: Path, passing_time: list[float]) -
     assert [look["finished"] for look in looks] == [False] * 10 + [True]
 
 
+@pytest.mark.slow
 def test_watch_on_a_terminal_is_live(half: Path) -> None:
     """status --watch: on a terminal a live display, and ^C ends it with 130, silently."""
     terminal, end = pty.openpty()
@@ -352,6 +355,7 @@ def test_without_failures_there_is_nothing_to_show(
     assert verb("errors", app).stdout == "No job has failed.\n"
 
 
+@pytest.mark.slow
 def test_errors_of_a_batch_that_never_failed(tmp_path: Path) -> None:
     """errors --all: says so when not even a retry was needed."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)

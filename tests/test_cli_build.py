@@ -227,6 +227,7 @@ def test_names_in_use_keep_their_bytes(typed: Path, folder: Path, pair: Path) ->
     assert again.exit_code == 0, again.output
 
 
+@pytest.mark.slow
 def test_builds_are_the_same_wherever_they_are_made(typed: Path, folder: Path) -> None:
     """build: neither folder, umask, time, names' order nor the seed of hashes is in the bytes."""
     code = "import os, sys; os.umask(int(sys.argv.pop(1), 8)); from pyboinc.cli import main; main()"
@@ -292,6 +293,7 @@ TAGS = {
 }
 
 
+@pytest.mark.slow
 def test_packages_are_those_of_each_platform(
     typed: Path, folder: Path, index: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -321,6 +323,7 @@ def test_packages_are_those_of_each_platform(
     assert len([name for name in names if name.endswith(".pyc")]) == 3
 
 
+@pytest.mark.slow
 def test_a_package_that_a_platform_lacks_is_told(typed: Path, folder: Path, index: Path) -> None:
     """Bad input: no wheels at all for a platform: which package and platform, and what to do."""
     wheel(index, "waves-1.0", "win_amd64")
@@ -334,6 +337,7 @@ def test_a_package_that_a_platform_lacks_is_told(typed: Path, folder: Path, inde
     assert (refused.exit_code, "satisfies the requirement waves" in refused.output) == (2, True)
 
 
+@pytest.mark.slow
 def test_a_package_index_that_is_away_is_told(
     typed: Path, folder: Path, index: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -29,6 +29,7 @@ def notes(found: Iterable[Finding]) -> list[Finding]:
     return [one for one in found if one.status is Status.NOTE]
 
 
+@pytest.mark.slow
 def test_doctor_finds_this_computer_and_a_new_app_well(tmp_path: Path) -> None:
     """doctor: exit code 0, every line OK or a note, a real trial run among them."""
     assert verb("init", tmp_path / "app").exit_code == 0
@@ -76,6 +77,7 @@ def test_limits_that_are_too_low_are_named_with_the_command(
     ]
 
 
+@pytest.mark.slow
 def test_a_trial_that_fails_says_with_what_words(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

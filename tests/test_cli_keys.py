@@ -70,6 +70,7 @@ def test_a_passphrase_is_taken_from_a_file(tmp_path: Path) -> None:
     assert (wrong.exit_code, "passphrase is wrong" in wrong.output) == (2, True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "saved",
     [
@@ -266,6 +267,7 @@ def test_the_program_of_an_archive_is_found(pair: Path, tmp_path: Path) -> None:
             assert signed.output.endswith("name it: --slave PROGRAM, one of a.py, b.py\n")
 
 
+@pytest.mark.slow
 def test_a_job_directory_knows_what_waits(
     pair: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -48,6 +48,7 @@ def test_init_here_tells_not_to_change_directory(
     assert names == {*init.APP_FILES, init.TEST_FILE, "pyboinc.toml", ".gitignore"}
 
 
+@pytest.mark.slow
 def test_git_sees_the_program_alone(tmp_path: Path) -> None:
     """init: nothing that a run leaves is new to git."""
     init_small_app(tmp_path)
@@ -59,6 +60,7 @@ def test_git_sees_the_program_alone(tmp_path: Path) -> None:
     assert names == {*init.APP_FILES, init.TEST_FILE, "pyboinc.toml", ".gitignore"}
 
 
+@pytest.mark.slow
 def test_init_leaves_a_gitignore_as_it_is(tmp_path: Path) -> None:
     """init: in a repository of the user's it adds the program alone."""
     (tmp_path / ".gitignore").write_text("*.csv\n")
@@ -121,6 +123,7 @@ print(app_types.Input.__name__)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("where", [".", "../.."])
 def test_a_program_finds_the_world_as_under_python(where: str, tmp_path: Path) -> None:
     """run: sys.argv, sys.path[0], __name__ and __file__ are what python would give it."""
@@ -134,6 +137,7 @@ def test_a_program_finds_the_world_as_under_python(where: str, tmp_path: Path) -
     assert (found.returncode, found.stdout, found.stderr) == (0, expected.stdout, "")
 
 
+@pytest.mark.slow
 def test_a_program_by_way_of_a_link_finds_the_files_beside_the_real_one(tmp_path: Path) -> None:
     """run: sys.path[0] is where the link leads to, as under python."""
     make_app(tmp_path / "app", master=PROBE)
@@ -264,6 +268,7 @@ print(parser.parse_args())
 """
 
 
+@pytest.mark.slow
 def test_a_program_keeps_the_flags_that_it_has_itself(tmp_path: Path) -> None:
     """run: its own argparse reads them, also where they are called as ours are."""
     init_small_app(tmp_path)
@@ -349,6 +354,7 @@ def test_a_program_that_imports_pyboinc_gets_nothing_else(tmp_path: Path) -> Non
     assert typed("run", "own.py", cwd=tmp_path).stdout == "True\n"
 
 
+@pytest.mark.slow
 def test_in_safe_path_mode_the_programs_directory_is_first(tmp_path: Path) -> None:
     """run: ``python -P`` has no place of its own in sys.path, so none is taken away."""
     make_app(tmp_path, master="import pyboinc, app_types, json\nprint(app_types.Input.__name__)\n")
@@ -356,6 +362,7 @@ def test_in_safe_path_mode_the_programs_directory_is_first(tmp_path: Path) -> No
     assert (run.returncode, run.stdout) == (0, "Input\n"), run.stderr
 
 
+@pytest.mark.slow
 def test_one_interrupt_stops_a_master_and_says_how_to_go_on(tmp_path: Path) -> None:
     """run: ^C ends with 130, and the same command then gives the answer of an undisturbed run.
 
@@ -397,6 +404,7 @@ def test_an_interrupted_server_is_started_again(
     assert f"run pyboinc run app_master.py{flags} to start" in run.stderr
 
 
+@pytest.mark.slow
 def test_templates_are_not_executable_nor_odd(tmp_path: Path) -> None:
     """init: plain files with ordinary modes, under the user's umask."""
     subprocess.run(
@@ -412,6 +420,7 @@ sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))
 """
 
 
+@pytest.mark.slow
 def test_an_interrupt_on_a_terminal_takes_the_live_display_away(tmp_path: Path) -> None:
     """run: ^C typed at a terminal, as people do; the last line stands below a clean screen."""
     verb("init", tmp_path / "app")

@@ -82,6 +82,7 @@ def alike(a: Any, b: Any) -> bool:
     return bool(a == b)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 def test_every_kind_of_value_travels(name: str) -> None:
     """Round trip: an encoded value comes back equal and of the same types, whoever checks."""

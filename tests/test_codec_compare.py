@@ -43,12 +43,14 @@ VALUES = {
 }
 
 
+@pytest.mark.slow
 def test_a_value_is_the_same_as_itself() -> None:
     """Same: any value, read from two different encodings of it."""
     for name, value in VALUES.items():
         assert same(value, value), name
 
 
+@pytest.mark.slow
 def test_a_value_that_is_written_in_order_is_the_same() -> None:
     """Exact: only the order of sets may change."""
     for name, value in VALUES.items():
@@ -56,6 +58,7 @@ def test_a_value_that_is_written_in_order_is_the_same() -> None:
         assert same_value(in_order, encode([value, {"a"}]), CLASSES), name
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 def test_all_different_values_differ() -> None:
     """Exact: no two of all the kinds of values are taken for one."""
@@ -145,6 +148,7 @@ def test_what_can_not_be_read_is_rejected() -> None:
         same_value(encode(1), b"anything", CLASSES)
 
 
+@pytest.mark.slow
 def test_another_hash_seed_makes_no_difference() -> None:
     """Replay: a master's next run has another hash seed, and its inputs are recognised."""
     first, second = written_by_two_processes("encode(value)")

@@ -37,6 +37,7 @@ fields = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(fields, st.sampled_from([(3,), (1, 2), ()]), st.booleans(), st.integers(0, 1))
 def test_any_named_fields_travel(parts: Any, shape: Any, align: bool, byte: int) -> None:

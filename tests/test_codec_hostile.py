@@ -83,6 +83,7 @@ def test_there_are_enough_payloads() -> None:
     assert len(PAYLOADS) > 1_500 and len(GROUPS) == 9
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("group", GROUPS)
 def test_nothing_runs_and_nothing_changes(group: str) -> None:
@@ -125,6 +126,7 @@ def test_the_payloads_are_real() -> None:
 SMALL = [label for label, data in PAYLOADS.items() if len(data) < 2_000]
 
 
+@pytest.mark.slow
 def test_few_bytes_never_ask_for_much_memory() -> None:
     """Memory: less than 2 kB of input may not make the loader take more than 1 MB."""
     for label in SMALL:
@@ -250,6 +252,7 @@ def test_a_rejected_result_tells_where() -> None:
     assert caught.value.reason == "os.system is not a class of this job"
 
 
+@pytest.mark.slow
 def test_every_first_byte_is_accounted_for() -> None:
     """Opcodes: whatever byte comes first, and whatever follows it, nothing else is raised."""
     heads = (b"", b"N", b"](", b"}N", b"\x8c\x02os\x8c\x06system")
@@ -329,6 +332,7 @@ def test_nothing_of_a_benign_pickle_runs_either() -> None:
     assert object.__getattribute__(copy[0], "__dict__") == state
 
 
+@pytest.mark.slow
 def test_a_deep_rejected_value_is_freed_safely() -> None:
     """Crash: what was built before a refusal is freed without overflowing the C stack."""
     program = (

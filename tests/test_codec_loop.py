@@ -77,6 +77,7 @@ def test_frames_may_end_anywhere_between_opcodes() -> None:
             assert alike(load(data, opcodes=10**6), value)
 
 
+@pytest.mark.slow
 def test_no_argument_crosses_a_frame() -> None:
     """Frames: one that ends within an opcode's argument is refused."""
     for value in VALUES.values():

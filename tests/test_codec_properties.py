@@ -20,6 +20,8 @@ from hypothesis import strategies as st
 
 from pyboinc.codec import Registry, RejectedResult, decode, encode, same_value
 
+pytestmark = pytest.mark.slow
+
 CLASSES = Registry.from_modules([codec_types])
 
 QUICK = settings(max_examples=80, deadline=None)

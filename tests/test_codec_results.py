@@ -118,6 +118,7 @@ def all_classes() -> list[type]:
     return list({id(each): each for each in found if isinstance(each, type)}.values())
 
 
+@pytest.mark.slow
 def test_no_class_of_results_runs_anything() -> None:
     """Hostile bytes: none of these classes has code that is called when it is rebuilt."""
     classes = ModuleRegistry([])

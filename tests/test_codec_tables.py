@@ -62,6 +62,7 @@ def test_every_kind_travels(name: str) -> None:
     assert close_to()(value, back)
 
 
+@pytest.mark.slow
 def test_a_value_is_the_same_as_itself() -> None:
     """Same: two encodings of one value are one value, with one key."""
     values = list(VALUES.values())
@@ -134,6 +135,7 @@ FRAMES = st.lists(st.sampled_from(COLUMNS), unique_by=lambda each: each.name).fl
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(FRAMES)
 def test_any_table_travels(table: Any) -> None:
@@ -224,6 +226,7 @@ def encoded(value: Any) -> bytes:
     return picklers.dumps(value)
 
 
+@pytest.mark.slow
 def test_changed_tables_are_a_value_or_a_refusal(seed: int) -> None:
     """Mutation: opcodes and bytes of tables changed; nothing but RejectedResult is raised."""
     draw = random.Random(seed)
@@ -350,6 +353,7 @@ def test_a_computer_without_pandas_says_so(monkeypatch: pytest.MonkeyPatch) -> N
     assert decode(encode(Plain([1, np.arange(3)])), CLASSES).value[0] == 1
 
 
+@pytest.mark.slow
 def test_pandas_is_loaded_by_its_values_alone() -> None:
     """Start-up: who sends no table never waits for pandas; and each process writes the same."""
     program = (

@@ -26,6 +26,7 @@ def test_there_are_enough_techniques() -> None:
     assert len({each.data for each in TECHNIQUES.values()}) == len(TECHNIQUES)
 
 
+@pytest.mark.slow
 def test_the_techniques_bite(seed: int) -> None:
     """The corpus is real: in processes that may die of it, `pickle` does what each one wants."""
     quick = [name for name, each in TECHNIQUES.items() if not set(SLOW) & set(each.sees.split("|"))]
@@ -52,6 +53,7 @@ def test_what_is_said_to_be_inert_is_a_technique() -> None:
     assert INERT.keys() <= TECHNIQUES.keys()
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 def test_fuzzed_files_are_values_or_refusals(seed: int) -> None:
     """Fuzzing: nothing runs, nothing else is raised, and honest values are those of `pickle`."""

@@ -19,6 +19,7 @@ def test_what_is_compressed_is_expanded() -> None:
     assert gunzip_if_compressed(b"", 10) == b""
 
 
+@pytest.mark.slow
 def test_a_bomb_is_refused_before_it_goes_off() -> None:
     """Outputs: much in little is refused, and no more than the limit is ever made of it."""
     bomb = gzip.compress(bytes(50_000_000))

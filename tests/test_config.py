@@ -125,6 +125,7 @@ def test_cores_are_counted_where_affinity_is_not_told(monkeypatch: pytest.Monkey
     assert table.count_cores() == 3
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(st.data())
 def test_the_first_place_that_gives_a_setting_counts(
@@ -161,6 +162,7 @@ def test_the_first_place_that_gives_a_setting_counts(
         assert getattr(found.limits, setting.name) == getattr(found, setting.name)
 
 
+@pytest.mark.slow
 @settings(max_examples=15)
 @given(st.fixed_dictionaries(VALUES))
 def test_settings_survive_the_way_through_a_command_line(values: dict[str, Any]) -> None:
@@ -825,6 +827,7 @@ def test_settings_make_the_plan_of_faults() -> None:
     assert (plan.failure_rate, plan.probabilities, plan.seed) == (0.5, {FaultKind.LATE: 0.25}, 3)
 
 
+@pytest.mark.slow
 def test_reading_settings_loads_nothing_slow(tmp_path: Path) -> None:
     """Every master reads settings at its start: no argparse, tomllib, statistics or numpy."""
     program = (

@@ -151,6 +151,7 @@ def test_another_path_to_a_disk_with_another_number(project: Project, directory:
     assert names(directory / "old") == ["1_0.out", "1_1.out"]
 
 
+@pytest.mark.slow
 def test_a_restored_backup_goes_on(project: Project, directory: Path) -> None:
     """Backups: restored where it was, a directory goes on, older than the project or not."""
     half_done(directory)
@@ -201,6 +202,7 @@ def pyboinc(place: Place, *words: str) -> Run:
     return place.run(command=[sys.executable, "-m", "pyboinc", *words], environ=ITSELF)
 
 
+@pytest.mark.slow
 def test_the_verbs_leave_the_batch_of_an_original_alone(prepared: Place, tmp_path: Path) -> None:
     """Copies: what changes a batch is refused, what looks at it is not, and clean is local."""
     place = copied(prepared, tmp_path / "copy")
@@ -217,6 +219,7 @@ def test_the_verbs_leave_the_batch_of_an_original_alone(prepared: Place, tmp_pat
     assert not (place / ".pyboinc").exists()
 
 
+@pytest.mark.slow
 def test_a_real_copy(prepared: Place, tmp_path: Path) -> None:
     """Copies: exit code 4 and the choices; accepted, it ends with the right answer."""
     place = copied(prepared, tmp_path / "copy")
@@ -241,6 +244,7 @@ pyboinc_return_output(Output(number ** 2))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("replaced", [False, True])
 def test_a_directory_is_moved_under_a_running_master(tmp_path: Path, replaced: bool) -> None:
     """Moves: the master at work ends with one message, no job suffers, and it goes on there.
@@ -298,6 +302,7 @@ def test_a_directory_is_moved_in_the_midst_of_a_step(
     assert names(directory.with_name("moved") / "old") == ["1_0.out", "1_1.out"]
 
 
+@pytest.mark.slow
 def test_the_lock_is_removed_under_a_running_master(tmp_path: Path) -> None:
     """Lock: without its file it would keep nobody out, so the master at work stops."""
     place = Place(tmp_path / "job", {"app_slave.py": SLOW.replace("PLACE", str(tmp_path / "job"))})

@@ -250,6 +250,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_pool_sends_no_credential_unless_allowed(tmp_path: Path) -> None:
     place = Place(tmp_path, {"fit.py": EVERYWHERE, "db.ini": f"[db]\nurl = {URL}\n"})
     command, names = ("fit.py", f"--password={SECRET}"), "db.ini,fit.py,key,MY_API_TOKEN,argv"
@@ -311,6 +312,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_subprocess_gets_only_variables_that_are_read_or_named(tmp_path: Path) -> None:
     place = Place(tmp_path, {"fit.py": SUBPROCESS})
     environ = {"RATE": "5", "SOLVER_MODE": "implicit", "UNRELATED": SECRET}
@@ -339,6 +341,7 @@ pyboinc_return_output(len(pyboinc_get_input()))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "word", "where"),
     [(f"URL = {URL!r}", "", "app_slave.py, line 1"), ("", URL, "the input of call 0")],

@@ -142,6 +142,7 @@ BY_FIRST_RELEASE = {
 CASES = {case.name: case for case in (*SLAVE_CASES, *PROGRAM_CASES, *CALL_CASES)}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in CASES if name not in ON_THE_WAY.values()])
 def test_each_case_is_reached(tmp_path: Path, name: str) -> None:
     """Changed programs: the log names the row that has decided, and the user reads its message."""
@@ -192,6 +193,7 @@ def test_the_page_has_the_table() -> None:
     assert _TABLE.search(text)
 
 
+@pytest.mark.slow
 def test_what_may_be_discarded_can_be_undone() -> None:
     """Decisions: variables are saved before make_calls wherever a row may discard its calls."""
     names = [field.name for field in fields(CallFacts)]

@@ -529,6 +529,7 @@ def test_a_directory_that_can_not_be_listed_is_named(
         ProgramModules(directory, "app_slave.py")
 
 
+@pytest.mark.slow
 def test_chain_of_imports_may_exceed_the_recursion_limit(job: Job) -> None:
     """Imports inside functions never nest when they run, so Python accepts any number."""
     names = [f"step{number}" for number in range(sys.getrecursionlimit())]

@@ -84,6 +84,7 @@ def test_an_example_can_be_killed_half_way_and_run_again(example: Path) -> None:
     assert (run.stdout, run.returncode) == (expected(example), 0), run.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", ["sum_of_squares"], indirect=True)
 def test_a_kill_while_results_are_on_their_way_mixes_nothing_up(example: Path) -> None:
     """Recovery: instances that ended but are not reported yet run again, each in a slot of its own.
@@ -98,6 +99,7 @@ def test_a_kill_while_results_are_on_their_way_mixes_nothing_up(example: Path) -
     assert (run.stdout, run.returncode) == (expected(example), 0), run.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("example", ["design_document"], indirect=True)
 def test_the_program_of_the_design_document_runs_as_printed(example: Path) -> None:
     """Design document: its program, with nothing imported but app_types, gives the answer."""
@@ -105,6 +107,7 @@ def test_the_program_of_the_design_document_runs_as_printed(example: Path) -> No
     assert (run.stdout, run.returncode) == (expected(example), 0), run.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("example", "program"),
     [

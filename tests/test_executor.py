@@ -283,6 +283,7 @@ class Script(Place):
         return self.run(command=command, environ={**LOCAL, **environ})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("runs", [1, pytest.param(2, marks=pytest.mark.sweep)])
 def test_prints_what_a_pool_of_processes_prints(tmp_path: Path, runs: int) -> None:
     """Each kind of function, argument and result, in one script under both executors."""
@@ -325,6 +326,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_changed", [pytest.param(False, marks=pytest.mark.sweep), True])
 def test_a_killed_script_goes_on_in_its_second_step(tmp_path: Path, is_changed: bool) -> None:
     """Pool: also if another function was edited meanwhile."""
@@ -380,6 +382,7 @@ class Counted(Script):
         (self / "fit.py").write_text(text.replace(old, new))
 
 
+@pytest.mark.slow
 def test_only_what_is_missing_is_computed(tmp_path: Path) -> None:
     """Killed, run again with more, with another label, a comment, and at last another function.
 
@@ -466,6 +469,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_class_counts_for_the_calls_that_hold_it(tmp_path: Path) -> None:
     """Whenever the pool has come to know it, and whether it was edited, or is gone.
 
@@ -536,6 +540,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_says_which_value_differs_in_each_run(tmp_path: Path) -> None:
     """Nothing can be used again then, and the user can't guess why."""
     script = Script(tmp_path, ALWAYS_OTHERS)
@@ -652,6 +657,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
     """Without a seed they are others in each job directory, and the same in the next run of one."""
     one, other = (Script(tmp_path / name, OF_NUMPY) for name in ("one", "other"))
@@ -664,6 +670,7 @@ def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
     assert seeded[0].startswith("6 ")
 
 
+@pytest.mark.slow
 def test_equal_calls_are_calls_of_their_own(tmp_path: Path) -> None:
     """Draws at random differ, also in a second pool; run again, each is the same as before.
 
@@ -723,6 +730,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_says_what_can_not_be_called_and_goes_on(tmp_path: Path) -> None:
     """Any function that this computer can call is called; what can't be copied fails alone."""
     ran = Script(tmp_path, ODD).go()
@@ -773,6 +781,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_verbs_show_results_and_exceptions(tmp_path: Path) -> None:
     """``replay`` and ``errors`` show what a person reads, not how it travels."""
     script = Script(tmp_path, SHOWN)
@@ -813,6 +822,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_call_that_never_ends_is_given_up(tmp_path: Path) -> None:
     """After a few tries, of itself alone; the message and ``pyboinc errors`` name the limit."""
     script = Script(tmp_path, ENDLESS)
@@ -851,6 +861,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_lines_for_people_count_the_calls_of_this_pool(tmp_path: Path) -> None:
     """Not the jobs that they share, nor what an earlier pool or run has called or tried again."""
     script = Script(tmp_path / "job", SLOW_CALLS)
@@ -880,12 +891,14 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_calls_without_a_result_are_not_counted_as_done(tmp_path: Path) -> None:
     """One has raised an exception, and one was cancelled before it began."""
     ran = Script(tmp_path, SOME_WITHOUT_RESULT).go()
     assert "4 of 4 handled: 3 done, 1 failed, 0 retries" in ran.stderr
 
 
+@pytest.mark.slow
 def test_a_crash_between_two_steps_loses_nothing(tmp_path: Path) -> None:
     """Killed when jobs are made and when results are handled, it goes on from there."""
     script = Counted(tmp_path)
@@ -909,6 +922,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_two_scripts_in_a_folder_at_a_time(tmp_path: Path) -> None:
     """The second one says what to do, which helps, and the first one goes on."""
     script, path = Script(tmp_path / "job", HELD), str(tmp_path / "gate")
@@ -982,6 +996,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_cancels_and_ends_as_a_pool_of_processes(tmp_path: Path) -> None:
     """What Python's own tests can't show here: see ``test_executor_standard.py``."""
     os.mkfifo(tmp_path / "gate")
@@ -999,6 +1014,7 @@ def test_cancels_and_ends_as_a_pool_of_processes(tmp_path: Path) -> None:
     ], ran.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.unmeasured
 def test_thousands_of_quick_calls_are_few_jobs(tmp_path: Path) -> None:
     """Small calls share a job, whose number follows from the time that they take."""
@@ -1032,6 +1048,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_chunk_is_a_job(tmp_path: Path) -> None:
     """Also the last one: calls of a chunk may share what takes long to load."""
     assert Script(tmp_path, CHUNKS).go().stdout == "[5, 5, 2]\n"
@@ -1068,6 +1085,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_calls_whose_results_are_too_much_for_an_output_get_more_jobs(tmp_path: Path) -> None:
     """A job ends when its output is full.  The next run makes none of the calls again."""
     script = Script(tmp_path, LARGE)
@@ -1095,6 +1113,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_objects_with_sets_agree_in_a_quorum(tmp_path: Path) -> None:
     """Validators compare their bytes, and each host has another order of texts in a set."""
     ran = Script(tmp_path, SETS).go()
@@ -1126,6 +1145,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_variables_and_arguments_are_as_they_were_when_called(tmp_path: Path) -> None:
     """A new pool reads variables anew, and what one call changes is as before in the others."""
     ran = Script(tmp_path, CHANGING).go()
@@ -1147,6 +1167,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_file_that_an_argument_names(tmp_path: Path) -> None:
     """What has failed is tried again, and a changed file is read again."""
     script = Script(tmp_path, READS)
@@ -1197,6 +1218,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_folder_that_an_argument_names(tmp_path: Path) -> None:
     """A file that has changed, come or gone there counts; what calls have written comes back."""
     script = Script(tmp_path / "job", FOLDERS)
@@ -1291,6 +1313,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_files_that_a_function_does_not_read(tmp_path: Path) -> None:
     """Those that it writes, or that only the script uses, are no reason to compute anew.
 
@@ -1321,6 +1344,7 @@ with pyboinc.Executor(1) as pool:
 """
 
 
+@pytest.mark.slow
 def test_ends_where_no_call_is_taken(tmp_path: Path) -> None:
     """A script that goes on after the error does not wait for calls that nobody will do."""
     script = Script(tmp_path, DAMAGED)
@@ -1410,6 +1434,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_python_that_was_built_for_old_systems(tmp_path: Path) -> None:
     """That of conda has no ``os.pidfd_open`` and no ``os.memfd_create``."""
     assert Script(tmp_path, WITHOUT_NEWER_CALLS).go().stdout == "0 1 4\n"

@@ -5,7 +5,10 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
 from masters import Place, crash
+
+pytestmark = pytest.mark.slow
 
 SLAVE = """
 from pyboinc import pyboinc_get_input, pyboinc_return_output

@@ -247,6 +247,7 @@ def test_garbage_is_what_its_variant_says(sequence: int, attempt: int, output: b
             assert drawn == b""
 
 
+@pytest.mark.slow
 def test_no_garbage_is_ever_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The safe loader refuses every piece of garbage, and none of it is run."""
     monkeypatch.chdir(tmp_path)

@@ -59,6 +59,7 @@ SEEN = {
 GOOD = (Outcome.SUCCESS, ClientState.FILES_UPLOADED, ValidateState.VALID)
 
 
+@pytest.mark.slow
 def test_an_instance_is_struck_as_drawn(place: Place) -> None:
     """Faults: what the seed draws is what happens, to each instance, and the answer is right."""
     probabilities = dict.fromkeys(SEEN, 0.08)
@@ -80,6 +81,7 @@ def first_faults(plan: FaultPlan) -> set[FaultKind]:
     return {kind for job in range(JOBS) for kind in plan.draw(job, 0)}
 
 
+@pytest.mark.slow
 def test_faults_that_only_take_time(place: Place, seed: int) -> None:
     """Faults: a late answer, a second report, a busy host or server cost nothing but time."""
     faults = "late=0.4,duplicate=0.5,suspend=0.5,server_outage=0.3"
@@ -90,6 +92,7 @@ def test_faults_that_only_take_time(place: Place, seed: int) -> None:
             assert any(FaultKind.LATE in plan.draw(job, number) for number in range(instance + 1))
 
 
+@pytest.mark.slow
 def test_all_faults_together(place: Place, seed: int) -> None:
     """Faults: the mix, and every fault on the way, with slaves that are spawned."""
     ends_well(
@@ -101,6 +104,7 @@ def test_all_faults_together(place: Place, seed: int) -> None:
     )
 
 
+@pytest.mark.slow
 def test_wrong_values_are_outvoted(place: Place) -> None:
     """Faults: with a quorum, a wrong value is found out; the rows say which host sent it."""
     quorum = 2
@@ -154,6 +158,7 @@ pyboinc_return_output(Output(total))
 """
 
 
+@pytest.mark.slow
 def test_a_restarted_host_goes_on_from_the_checkpoint(tmp_path: Path) -> None:
     """Faults: a restart loses no more than the step at hand, and the job is not sent again."""
     place = Place(tmp_path / "job", calls=3)
@@ -174,6 +179,7 @@ def test_a_restarted_host_goes_on_from_the_checkpoint(tmp_path: Path) -> None:
         assert steps.total() <= STEPS + 1
 
 
+@pytest.mark.slow
 def test_a_slave_goes_on_from_its_checkpoint_when_the_master_was_killed(tmp_path: Path) -> None:
     """Recovery: kill -9 in the middle of a job loses no more than the step at hand."""
     place = Place(tmp_path / "job", calls=2)
@@ -217,6 +223,7 @@ def test_the_same_seed_strikes_the_same(tmp_path: Path, seed: int) -> None:
     assert rows[0] == rows[1]
 
 
+@pytest.mark.slow
 def test_latency(place: Place) -> None:
     """Faults: an answer takes as long as the distribution says, at least."""
     ends_well(place, "--latency=uniform:0.2,0.4")
@@ -225,6 +232,7 @@ def test_latency(place: Place) -> None:
     assert all(float(str(span)) >= 0.2 for (span,) in spans.values())
 
 
+@pytest.mark.slow
 def test_a_job_that_always_fails_is_a_failure(place: Place) -> None:
     """Faults: when every instance fails the retries end, and JobsFailed tells what happened."""
     run = place.run("--fault=error=1", "--max-errors=1", "--seed=3")
@@ -236,6 +244,7 @@ def test_a_job_that_always_fails_is_a_failure(place: Place) -> None:
     place.check()
 
 
+@pytest.mark.slow
 def test_a_master_that_is_killed_again_and_again(tmp_path: Path, seed: int) -> None:
     """Faults: master_killed strikes at steps as drawn; the same command goes on until the end."""
     place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
@@ -251,6 +260,7 @@ def test_a_master_that_is_killed_again_and_again(tmp_path: Path, seed: int) -> N
     print(f"killed {killed} times")
 
 
+@pytest.mark.slow
 def test_a_disk_that_is_full_again_and_again(tmp_path: Path, seed: int) -> None:
     """Faults: disk_full gives the message of a full disk each time, and nothing is lost."""
     place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})

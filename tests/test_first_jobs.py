@@ -24,6 +24,7 @@ def stopped(run: Run) -> bool:
     return "jobs all failed alike" in run.stderr
 
 
+@pytest.mark.slow
 def test_typed_again_it_tries_every_job(tmp_path: Path) -> None:
     """First jobs: who types the command again, with the same slave, wants every job tried.
 
@@ -84,6 +85,7 @@ print(sum(values))
 """
 
 
+@pytest.mark.slow
 def test_a_master_killed_while_it_stops(tmp_path: Path) -> None:
     """First jobs: with journal and record half-way written, a mended slave does all jobs."""
     # Those that fail are tried again before the others, so that some are given up by then.
@@ -119,6 +121,7 @@ def test_a_slave_that_prints_its_answer(tmp_path: Path) -> None:
     assert stopped(run) and "it must call pyboinc_return_output(output) once" in run.stderr
 
 
+@pytest.mark.slow
 def test_a_validate_that_is_wrong_itself(tmp_path: Path) -> None:
     """First jobs: a forgotten return or an error in ``validate`` stops the batch; mended, all pass.
 
@@ -166,6 +169,7 @@ def test_a_program_that_handles_errors(tmp_path: Path) -> None:
     assert sorted(run.stdout.split()[:10], key=int) == [str(index) for index in range(10)]
 
 
+@pytest.mark.slow
 def test_outputs_that_never_agree(tmp_path: Path) -> None:
     """First jobs: random numbers without a seed stop a batch with a quorum; with one, all pass."""
     output = "Output(random.getrandbits(60))"
@@ -182,6 +186,7 @@ def test_outputs_that_never_agree(tmp_path: Path) -> None:
     assert (run.code, run.stdout) == (0, "The answer is 55\n"), run
 
 
+@pytest.mark.slow
 def test_a_limit_that_all_hit(tmp_path: Path) -> None:
     """First jobs: a limit is named with its number and its flag; given a larger one, it goes on."""
     slave = "memory = bytearray(120_000_000); import time; time.sleep(0.3)"

@@ -49,6 +49,7 @@ def test_init_suggests_faults_with_fresh(tmp_path: Path) -> None:
     assert "--fresh --failure-rate 0.2" in python(tmp_path, "-m", "pyboinc", "init", ".").stdout
 
 
+@pytest.mark.slow
 def test_faults_after_a_finished_run_suggest_fresh(tmp_path: Path) -> None:
     write_app(tmp_path)
     flags = "--failure-rate", "0.01", "--seed", "1"
@@ -57,6 +58,7 @@ def test_faults_after_a_finished_run_suggest_fresh(tmp_path: Path) -> None:
     assert "--fresh" not in python(tmp_path, "app_master.py").stderr
 
 
+@pytest.mark.slow
 def test_flag_with_underscore_exits_before_any_job(tmp_path: Path) -> None:
     write_app(tmp_path)
     run = python(tmp_path, "app_master.py", "--failure_rate", "0.2")
@@ -64,6 +66,7 @@ def test_flag_with_underscore_exits_before_any_job(tmp_path: Path) -> None:
     assert "did you mean --failure-rate?" in run.stderr
 
 
+@pytest.mark.slow
 def test_flag_with_underscore_that_a_parser_defines_is_kept(tmp_path: Path) -> None:
     prelude = (
         "import argparse; parser = argparse.ArgumentParser()\n"
@@ -75,6 +78,7 @@ def test_flag_with_underscore_that_a_parser_defines_is_kept(tmp_path: Path) -> N
     assert (run.returncode, run.stdout) == (0, "0.2\n7\n")
 
 
+@pytest.mark.slow
 def test_simulate_accepts_a_job_directory(tmp_path: Path) -> None:
     write_app(tmp_path)
     run = python(tmp_path, "-m", "pyboinc", "simulate", ".", "--select", "baseline")
@@ -87,6 +91,7 @@ def test_directory_as_program_suggests_its_master(tmp_path: Path) -> None:
         read_source(tmp_path)
 
 
+@pytest.mark.slow
 def test_interrupted_map_counts_every_call(tmp_path: Path) -> None:
     (tmp_path / "scan.py").write_text(INTERRUPTED_POOL)
     run = python(tmp_path, "scan.py")

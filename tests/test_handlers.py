@@ -46,6 +46,7 @@ def place(path: Path, rest: str) -> Place:
     return Place(path / "job", {"app_master.py": PROGRAM + rest, "app_slave.py": SLAVE})
 
 
+@pytest.mark.slow
 def test_a_handler_is_told_of_its_job(tmp_path: Path) -> None:
     """Handlers: handle_result(output, job) has index, input, attempts, host and times."""
     there = place(
@@ -71,6 +72,7 @@ pyboinc_master(make_calls, handle_result, lambda failure: None)
     assert {"0 0", "2 4", "4 16"} == set(lines)
 
 
+@pytest.mark.slow
 def test_a_handler_of_failures(tmp_path: Path) -> None:
     """Handlers: with handle_error(failure) the program ends well, and knows what went wrong."""
     there = place(
@@ -97,6 +99,7 @@ print(sorted(output.value for output in results))
     there.check()
 
 
+@pytest.mark.slow
 def test_what_jobs_failed_says(tmp_path: Path) -> None:
     """Failures: each distinct cause once, the slave's own frames first, hosts, and what to type."""
     there = place(tmp_path, "pyboinc_master(make_calls, lambda output: None)\n")
@@ -133,6 +136,7 @@ print(len(open("results.csv").readlines()))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "lines"),
     [
@@ -152,6 +156,7 @@ def test_a_handler_that_appends_to_a_file(tmp_path: Path, program: str, lines: i
     assert "log.txt" not in again.stderr
 
 
+@pytest.mark.slow
 def test_a_handler_that_appends_to_many_files(tmp_path: Path) -> None:
     """Handlers: some of the files that have results twice are named, not hundreds."""
     handler = (
@@ -206,6 +211,7 @@ print(json.loads(Path("sum.json").read_text())["sum"])
 """
 
 
+@pytest.mark.slow
 def test_a_handler_that_keeps_a_sum_in_a_file(tmp_path: Path) -> None:
     """Handlers: if a sum has the earlier results twice, a line names its file, and no others."""
     there = place(tmp_path, KEEPS)
@@ -238,6 +244,7 @@ print(*database.execute("select total from sums").fetchone())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "first", "total"),
     [
@@ -273,6 +280,7 @@ print(*database.execute("select count(*) from results").fetchone())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pragma", "key", "verb", "commit", "rows"),
     [
@@ -298,6 +306,7 @@ def test_the_rows_tell_whether_a_database_has_results_twice(
         assert (more.stdout, "twice" in more.stderr) == ("5\n", False), more
 
 
+@pytest.mark.slow
 def test_notes_on_a_slave_of_several_phases(tmp_path: Path) -> None:
     """Notes: which files a slave is sent with is said once, not in each phase."""
     phases = "for _ in range(3):\n    pyboinc_master(make_calls, print, lambda failure: None)\n"
@@ -309,6 +318,7 @@ def test_notes_on_a_slave_of_several_phases(tmp_path: Path) -> None:
     assert run.stderr.count("app_slave.py is sent with words.txt (3 bytes)") == 1
 
 
+@pytest.mark.slow
 def test_slaves_that_only_handlers_call(tmp_path: Path) -> None:
     """Calls in handlers: a second slave with classes of a module of its own is known in time."""
     there = place(
@@ -401,6 +411,7 @@ def test_a_full_disk(
     assert "the disk is full for step 'write' (--fault disk_full)" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_mishaps_come_from_the_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seam: list[tuple[str, str]]
 ) -> None:

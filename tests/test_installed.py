@@ -44,7 +44,7 @@ def is_editable() -> bool:
 
 
 pytestmark = pytest.mark.skipif(
-    is_editable(), reason="installed as editable; `tox -e coverage` tests the wheel"
+    is_editable(), reason="installed as editable; `tox -e suite` tests the wheel"
 )
 
 

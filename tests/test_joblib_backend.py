@@ -27,6 +27,7 @@ print(found.tolist())
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("given", ["found", "found[:]"])
 def test_an_array_that_is_a_file_in_memory(tmp_path: Path, given: str) -> None:
     """Calls write into it, as joblib's own processes do; a part of it can't be written to."""
@@ -72,6 +73,7 @@ with Parallel(2, PyboincBackend()) as parallel:
 """
 
 
+@pytest.mark.slow
 def test_reused_parallel_submits_all_calls_with_current_variables(tmp_path: Path) -> None:
     """``GridSearchCV`` also calls one ``Parallel`` inside a ``with`` statement."""
     place = Place(tmp_path, {"app.py": REUSED_PARALLEL})

@@ -75,6 +75,7 @@ def kill(master: Process) -> None:
     master.communicate()
 
 
+@pytest.mark.slow
 def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> None:
     """Together: nobody touches a computer again, and each program gets its results.
 
@@ -104,6 +105,7 @@ def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> Non
     assert sum(computer.done.total() for computer in computers) == 16
 
 
+@pytest.mark.slow
 def test_a_proxy_with_a_path_of_its_own(tmp_path: Path) -> None:
     """Proxy: it may remove its path or pass it on; no link, cookie or redirect leads outside."""
     port = free_port()
@@ -139,6 +141,7 @@ def test_a_proxy_with_a_path_of_its_own(tmp_path: Path) -> None:
         lab.kill(signal.SIGTERM)
 
 
+@pytest.mark.slow
 def test_a_laptop_that_is_away(shared_lab: LabSite, tmp_path: Path) -> None:
     """Away: the computers go on without it; all results are there when it comes back.
 
@@ -165,6 +168,7 @@ def test_a_laptop_that_is_away(shared_lab: LabSite, tmp_path: Path) -> None:
     assert "in the real run" in plan.stdout
 
 
+@pytest.mark.slow
 def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
     """Killed: masters and computers go on by themselves, and no job is done twice.
 
@@ -211,6 +215,7 @@ def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
         locks.close(lock)
 
 
+@pytest.mark.slow
 def test_a_computer_that_has_lost_its_jobs(shared_lab: LabSite, tmp_path: Path) -> None:
     """Computer: a project that was removed there comes back, and its jobs are done again."""
     place = program(tmp_path / "job", 2)
@@ -282,6 +287,7 @@ def _check_overview(lab: LabSite) -> None:
     assert b"ann" not in lab.address.get("", {"Cookie": f"pyboinc_lab={lab.word}"})[1]
 
 
+@pytest.mark.slow
 def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Bad input: one line each, and the next step."""
     ann, place = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}, program(tmp_path / "job", 4)

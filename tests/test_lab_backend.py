@@ -69,6 +69,7 @@ def test_any_error_page_of_a_proxy_is_an_outage(
     assert "does not answer (HTTP status 502)" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_poll_over_tls_returns_before_the_lab_answers(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -196,6 +196,7 @@ _ARRAYS = st.sampled_from([np.ones(2), np.ones(2, np.float32), np.full(2, SLIGHT
 _VALUES = st.recursive(_KEYS | st.tuples(_ARRAYS, _ARRAYS), _nested_values, max_leaves=4)
 
 
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(_VALUES, st.sampled_from([b"\x80\x04", b"\x80\x05"]))
 def test_lab_and_emulator_reach_the_same_verdict(values: tuple[Any, Any], header: bytes) -> None:

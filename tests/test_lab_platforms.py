@@ -5,6 +5,7 @@ from __future__ import annotations
 import signal
 from pathlib import Path
 
+import pytest
 import pythons
 from lab_site import LabSite, OfficeComputer, begin, program
 from masters import Run, finish
@@ -49,6 +50,7 @@ def check_downloads(lab: LabSite, job: Path, version: str) -> None:
         master.communicate()
 
 
+@pytest.mark.slow
 def test_each_platform_gets_its_version(tmp_path: Path) -> None:
     """Platforms: each start builds for those that have a Python, and names the others."""
     archive = pythons.mirror(tmp_path / "mirror", runs=False) / pythons.name_of(WINDOWS)

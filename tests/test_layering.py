@@ -94,6 +94,7 @@ def test_every_module_has_a_room() -> None:
     assert {name for name in names if room_of(name) not in FLOORS} == set()
 
 
+@pytest.mark.slow
 def test_imports_point_downward() -> None:
     """Layout: a room imports only what is on a lower floor of the picture in CONTRIBUTING.md."""
     wrong = [

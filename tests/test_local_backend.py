@@ -130,6 +130,7 @@ def make(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[.
 Make = Callable[..., Project]
 
 
+@pytest.mark.slow
 def test_a_slave_that_kills_its_worker_fails_alone(make: Make) -> None:
     """Emulator: the instances that wait behind it at the worker have done nothing, and go on."""
     project = make([0, *range(1, 9)], slave=KILLER)
@@ -139,6 +140,7 @@ def test_a_slave_that_kills_its_worker_fails_alone(make: Make) -> None:
     assert len(project.backend.describe("1_0")) == 2
 
 
+@pytest.mark.slow
 def test_workers_that_end_before_they_begin(
     make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -236,6 +238,7 @@ def test_short_jobs_do_not_wait_behind_a_long_one(make: Make) -> None:
     assert project.counts() == (13, 13, 0, 0)
 
 
+@pytest.mark.slow
 def test_no_worker_waits_for_a_commit(make: Make) -> None:
     """Emulator: when a result is stored, the worker that computed it has its next job."""
     slow = "import time\nfrom pyboinc import pyboinc_get_input, pyboinc_return_output\n"
@@ -249,6 +252,7 @@ def test_no_worker_waits_for_a_commit(make: Make) -> None:
     assert following is not None and following.results[0].host, "it was sent before the commit"
 
 
+@pytest.mark.slow
 def test_what_runs_goes_on_with_limits_that_are_given_later(make: Make) -> None:
     """Limits: an instance that ran when its master was stopped is computed on."""
     waiting = "import os, time\nfrom pyboinc import pyboinc_return_output\n"
@@ -267,6 +271,7 @@ def test_what_runs_goes_on_with_limits_that_are_given_later(make: Make) -> None:
     assert project.counts() == (1, 1, 0, 0)
 
 
+@pytest.mark.slow
 def test_what_runs_gets_the_limits_that_are_given_later(make: Make) -> None:
     """Limits: an instance that never ends is ended by a delay bound that its author gives now."""
     waiting = "import os, time\nfrom pyboinc import pyboinc_return_output\n"

@@ -28,6 +28,7 @@ def _as_before() -> Iterator[None]:
     log.handlers[:], log.level = before
 
 
+@pytest.mark.slow
 def test_a_run_is_told_in_few_lines(tmp_path: Path) -> None:
     """Log: master and project say what they did; jobs are there only when they are asked for."""
     place = Place(tmp_path / "job", calls=9)

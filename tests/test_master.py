@@ -726,6 +726,7 @@ def test_an_outcome_that_grows_too_big(project: Project, directory: Path) -> Non
     assert "1001 bytes; the limit is 1000" in failures[0].reason
 
 
+@pytest.mark.slow
 def test_an_output_larger_than_usual(project: Project, directory: Path) -> None:
     """Refusals: max_output allows outputs of more than the codec takes without being asked."""
     project.answer = lambda sequence, value: (

@@ -16,6 +16,7 @@ PROGRAMS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
 def test_a_line_says_what_to_do(program: str) -> None:
     """Windows: no traceback, whatever a program imports first, or somebody types."""

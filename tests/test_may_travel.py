@@ -170,6 +170,7 @@ NAMES = st.lists(PARTS, min_size=1, max_size=3).map("/".join)
 PATTERNS = st.one_of(NAMES, st.sampled_from(["*", "**/*", ".", "a/*", "*/*", ".*", "a", "*.csv"]))
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(
     st.dictionaries(NAMES, st.sampled_from(["data", KEY]), min_size=1, max_size=8),

@@ -60,6 +60,7 @@ def run(path: Path, environ: Mapping[str, str]) -> None:
     assert done.returncode == 3
 
 
+@pytest.mark.slow
 def test_every_branch_is_seen_that_coverage_sees(tmp_path: Path) -> None:
     """Measuring: the same branches of the same files, in threads and in forked processes, too."""
     (tmp_path / "coveragerc").write_text(CONFIGURATION)
@@ -80,6 +81,7 @@ def test_every_branch_is_seen_that_coverage_sees(tmp_path: Path) -> None:
     assert actual == {name: branches for name, branches in expected.items() if branches}
 
 
+@pytest.mark.slow
 def test_a_process_that_outlives_the_tests_is_quiet(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:

@@ -45,6 +45,7 @@ def run(directory: Path, **files: str) -> Run:
     return place.run("--quiet", "--max-errors", "1")
 
 
+@pytest.mark.slow
 def test_a_module_is_not_imported_just_to_look(tmp_path: Path) -> None:
     """What a slave's module does when it is imported, it does in slaves alone."""
     helper = HELPER.format(above="", below=EFFECTS)
@@ -55,6 +56,7 @@ def test_a_module_is_not_imported_just_to_look(tmp_path: Path) -> None:
     assert list(tmp_path.glob("*.written")) == []
 
 
+@pytest.mark.slow
 def test_a_class_is_found_in_a_module_that_fails_below_it(tmp_path: Path) -> None:
     """An output of such a class needs the module here, as far as it goes."""
     helper = HELPER.format(above="", below="")
@@ -64,6 +66,7 @@ def test_a_class_is_found_in_a_module_that_fails_below_it(tmp_path: Path) -> Non
     assert (ran.stdout, ran.stderr) == ("The answer is 5\n", "")
 
 
+@pytest.mark.slow
 def test_a_class_that_can_not_be_had_is_named_with_the_reason(tmp_path: Path) -> None:
     """Class, module, what stopped the import, and where the class should be."""
     helper = HELPER.format(above="here = open('../in').name", below="")
@@ -111,6 +114,7 @@ MASTERS = {
 ORDINARY = ("in a try", "before it defines", "after its arguments")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("master", "isolation"),
     [
@@ -144,6 +148,7 @@ def test_a_statement_that_failed_is_not_run_again(tmp_path: Path) -> None:
     assert (module.runs, module.after) == ([1], 1)
 
 
+@pytest.mark.slow
 def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None:
     """A master reads its data at home: a slave that wants what comes of that hears the reason."""
     master = "power = open('powers.txt').read\n" + MASTER.format(calls=3)
@@ -156,6 +161,7 @@ def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None
     assert "FileNotFoundError: [Errno 2] No such file or directory: 'powers.txt'" in ran.stderr
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "said"),
     [
@@ -175,6 +181,7 @@ def test_a_slave_is_no_master(tmp_path: Path, program: str, said: str) -> None:
     assert len(list(tmp_path.rglob("run.json"))) == 1
 
 
+@pytest.mark.slow
 def test_a_class_of_the_masters_file_is_refused_in_the_slave(tmp_path: Path) -> None:
     """To read such an output the master would have to run itself once more."""
     master = "class Power(int):\n    pass\n" + POWER.replace("number **", "Power(number) **")

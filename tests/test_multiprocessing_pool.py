@@ -124,6 +124,7 @@ def script(body: str) -> str:
     return f"{HEAD}\nmultiprocessing.set_start_method('fork')\n{body}"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "body",
     [METHODS, TERMINATED, NEVER_CLOSED, TWO_POOLS],

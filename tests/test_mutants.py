@@ -103,6 +103,7 @@ def test_tests_that_fail_anyway_kill_nothing() -> None:
         fair_limit(lambda limit: 1)
 
 
+@pytest.mark.slow
 def test_results_are_recorded_target_by_target(tmp_path: Path) -> None:
     """Mutants: a target's result replaces its earlier one, and leaves those of others alone."""
     place = {"file": "pyboinc/x.py", "function": "f", "before": "a", "after": "b"}

@@ -58,6 +58,7 @@ def typed(place: Place, command: str) -> tuple[int, str]:
     return run.code, run.stdout + run.stderr
 
 
+@pytest.mark.slow
 def test_a_file_that_some_jobs_miss(tmp_path: Path) -> None:
     """Some jobs fail for want of a file: two commands, in their order, have them done."""
     slave = READS.format(which="> 4")
@@ -73,6 +74,7 @@ def test_a_file_that_some_jobs_miss(tmp_path: Path) -> None:
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
+@pytest.mark.slow
 def test_a_program_in_another_folder(tmp_path: Path) -> None:
     """What is printed has the name of that folder, as it has to be typed where the user is."""
     slave = READS.format(which="> 4")
@@ -92,6 +94,7 @@ def test_a_program_in_another_folder(tmp_path: Path) -> None:
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
+@pytest.mark.slow
 def test_a_file_that_all_jobs_miss(tmp_path: Path) -> None:
     """The first jobs all fail for want of a file: what is said to be typed has them done.
 
@@ -171,6 +174,7 @@ def test_a_stranger_names_no_file_of_the_users(tmp_path: Path, name: str) -> Non
     assert advice_after_failures("python m.py", [failure(missing(name))], there).startswith("Fix")
 
 
+@pytest.mark.slow
 def test_a_slave_that_was_mended(tmp_path: Path) -> None:
     """The same command after a repair says how the failed jobs are done, and that works."""
     slave = READS.format(which="> 4")
@@ -202,6 +206,7 @@ def test_a_new_batch_needs_the_files_of_before(tmp_path: Path) -> None:
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("imports", "command"),
     [
@@ -273,6 +278,7 @@ with Executor(directory="run") as pool:
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", STUDIES)
 def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
     """It is named as it has to be typed, also when both were moved, and with an older record."""
@@ -294,6 +300,7 @@ def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
         assert "to resume:    python study.py\n" in typed(above, "pyboinc status run")[1]
 
 
+@pytest.mark.slow
 def test_a_limit_that_the_program_sets(tmp_path: Path) -> None:
     """A keyword beats the flag, so that people are told to change the keyword."""
     master = MASTER.replace("seen.append)", 'seen.append, memory="100MB")').replace("(7)", "(1)")
@@ -345,6 +352,7 @@ def started_from_above(tmp_path: Path, kind: str) -> tuple[Place, Place]:
     return above, job
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", WITH_ARGUMENTS)
 def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: str) -> None:
     """It works from any directory, and only a file with mode 600 holds the arguments."""
@@ -423,6 +431,7 @@ def test_names_are_not_mistaken_for_flags_or_lists(
     assert shlex.split(command) == ["python", "m.py", "--include=--x", "--include", "a\\,b"]
 
 
+@pytest.mark.slow
 def test_advice_includes_a_file_with_a_comma(tmp_path: Path) -> None:
     """The printed commands send that file, and so does ``pyboinc simulate``."""
     slave = READS.format(which="> 5").replace('"my"', '"Oslo,"')

@@ -136,6 +136,7 @@ print("copies of the program:", len(children(os.getpid())) - before + 1)
 """
 
 
+@pytest.mark.slow
 def test_a_pool_has_what_the_cells_before_have_made(tmp_path: Path) -> None:
     """Notebook: its variables and functions as they are now; run again, all is there already."""
     place = Place(tmp_path, {"kernel.py": KERNEL, "cells.py": CELLS})

@@ -40,6 +40,7 @@ pyboinc_return_output(Output(number))
 OUTPUT = (sys.executable, "-m", "pyboinc", "output")
 
 
+@pytest.mark.slow
 def test_a_job_that_is_done_has_failed_or_runs(tmp_path: Path) -> None:
     """output: input, result and all that was printed, in its order; so far, of a job that runs."""
     place = Place(tmp_path / "app", calls=4)
@@ -75,6 +76,7 @@ def test_a_job_that_is_done_has_failed_or_runs(tmp_path: Path) -> None:
     assert data["attempts"][0]["printed"] == "begins with 0\na warning\n"
 
 
+@pytest.mark.slow
 def test_of_endless_prints_the_beginning_and_the_end_are_kept() -> None:
     """Bounded: a slave that prints without end fills no disk, and its last words are there."""
     program = (

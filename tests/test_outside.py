@@ -167,6 +167,7 @@ def test_very_large_files_go_by_size_and_date(
     assert found == {"data.csv": "1 bytes, changed at 7"}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "slave", "now"),
     [

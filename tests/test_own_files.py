@@ -177,9 +177,12 @@ def has_namespaces() -> bool:
         return ended_well(fork(look))
 
 
-pytestmark = pytest.mark.skipif(
-    not has_namespaces(), reason="this system lets nobody mount an overlay (`unshare -rm`)"
-)
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(
+        not has_namespaces(), reason="this system lets nobody mount an overlay (`unshare -rm`)"
+    ),
+]
 
 
 @pytest.fixture

@@ -86,6 +86,7 @@ def finished(original: Path, tmp_path: Path) -> Place:
     return Place(shutil.copytree(original, tmp_path / "job"))
 
 
+@pytest.mark.slow
 def test_a_run_a_restart_and_a_new_batch(place: Place) -> None:
     """Ownership: runs that end, are killed, go on or begin anew leave the user's files alone."""
     assert place.run(environ=crash("retire", "*_2.out")).killed
@@ -100,6 +101,7 @@ def test_a_run_a_restart_and_a_new_batch(place: Place) -> None:
     assert {path.name for path in (kept / "old").iterdir()} == {f"2_{n}.out" for n in range(4)}
 
 
+@pytest.mark.slow
 def test_rerun_cancel_and_clean(place: Place) -> None:
     """Ownership: rerun, cancel and clean, too; clean leaves nothing else behind."""
     before = set(place.names("old"))
@@ -115,6 +117,7 @@ def test_rerun_cancel_and_clean(place: Place) -> None:
     assert not (place / ".pyboinc").exists()
 
 
+@pytest.mark.slow
 def test_clean_removes_the_folders_that_pyboinc_has_made(tmp_path: Path) -> None:
     """Ownership: an empty folder of the user's stays, PyBOINC's own goes, also after a restart."""
     place = Place(tmp_path / "job")
@@ -158,6 +161,7 @@ def test_clean_gives_back_what_earlier_versions_have_set_aside(finished: Place) 
     assert (place / "old/folder/table.csv").read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_a_folder_that_is_a_link(on_disk: Path) -> None:
     """Ownership: results go where a link leads, also into another file system; it stays a link."""
     place = Place(on_disk / "job")
@@ -209,6 +213,7 @@ def test_clean_where_a_file_lies_in_the_place_of_a_folder(finished: Place) -> No
     assert not (place / ".pyboinc").exists()
 
 
+@pytest.mark.slow
 def test_outcomes_of_a_batch_whose_records_are_gone(finished: Place) -> None:
     """Ownership: who removes .pyboinc by hand gets no old answer, and loses no old result."""
     place = finished
@@ -245,6 +250,7 @@ def test_looking_at_a_directory_makes_nothing(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "listed", ['os.listdir("new")', swept('map(os.path.basename, glob("new/*"))')]
 )

@@ -30,6 +30,7 @@ def requirements(extra: str) -> set[str]:
     }
 
 
+@pytest.mark.slow
 def test_a_plain_install_has_what_every_verb_imports() -> None:
     """Packaging: whatever PyBOINC imports is one of its requirements, none an extra's."""
     imported = {each.name.split(".")[0] for module in modules() for each in module.imports}

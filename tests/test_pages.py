@@ -81,11 +81,13 @@ def tmp_path(on_disk: Path) -> Path:
     return on_disk
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("page", PAGES)
 def test_commands_print_what_the_page_shows(page: str, tmp_path: Path) -> None:
     assert check_page(page, tmp_path) == PAGES[page][1]
 
 
+@pytest.mark.slow
 def test_tutorial_works_on_the_emulator(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert check_page(TUTORIAL, tmp_path) == 5
 
@@ -108,6 +110,7 @@ def test_tutorial_works_on_real_clients(tmp_path: Path) -> None:
     assert check_page(TUTORIAL, tmp_path, real_clients=True) == 6
 
 
+@pytest.mark.slow
 def test_ci_command_writes_its_reports(tmp_path: Path) -> None:
     github, gitlab = re.findall(
         r"pyboinc simulate .*--junit-xml.*", (ROOT / "docs/ci.md").read_text()

@@ -58,6 +58,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_call_that_spoils_its_process_fails_alone(tmp_path: Path) -> None:
     """Its future names cause and next step; others have results, which the next run has at once."""
     log = tmp_path / "log"
@@ -108,6 +109,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
     """An unrelated edit costs one call; what no key sees is found; random numbers stay the same.
 
@@ -171,6 +173,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_files_that_are_edited_while_a_call_reads_them(tmp_path: Path) -> None:
     """The result of what they were before does not count for what they are now."""
     gates = [str(tmp_path / f"gate {number}") for number in range(4)]
@@ -197,6 +200,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_server_that_answers_differently_next_time(tmp_path: Path) -> None:
     """One call asks it again in each run; if the answer is another one, all do."""
     prices, asked = {"/tea": 3, "/milk": 1, "/bread": 4}, []
@@ -272,6 +276,7 @@ def run():
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "what",
     [
@@ -339,6 +344,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_nothing_outlives_a_program_that_is_killed(tmp_path: Path) -> None:
     """Neither its copy nor job servers, jobs, and what these have started."""
     gates = [str(tmp_path / name) for name in ("one", "two")]
@@ -391,6 +397,7 @@ with Executor(1) as pool:
 """
 
 
+@pytest.mark.slow
 def test_pyboinc_is_installed_in_the_programs_folder(on_disk: Path) -> None:
     """Python writes its bytecode there, as a file of the job; the job still returns its result."""
     place = Place(on_disk, {"fit.py": IMPORTS_LATE})

@@ -5,6 +5,7 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
+import pytest
 from masters import Place
 
 PROGRAM = """
@@ -41,6 +42,7 @@ def test_crash_and_unloadable_result_fail_only_their_own_calls(tmp_path: Path) -
     assert (ran.code, ran.stdout) == (0, "7 7\n"), ran.stderr
 
 
+@pytest.mark.slow
 def test_fresh_run_accepts_a_declared_file_outside_the_job_directory(tmp_path: Path) -> None:
     mesh = tmp_path / "mesh"
     mesh.write_text("1")

@@ -13,7 +13,7 @@ from masters import Place, Run, crash
 
 from pyboinc.reuse.hashing import digest
 
-pytestmark = pytest.mark.unmeasured
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
 
 def run(place: Place, *words: str, **environ: str) -> Run:

@@ -55,6 +55,7 @@ class Script:
         self.write("fit.py", (self.place / "fit.py").read_text().replace(old, new))
 
 
+@pytest.mark.slow
 def test_upgraded_packages_are_noticed_however_they_were_imported(tmp_path: Path) -> None:
     site = tmp_path / "site-packages"
     site.mkdir()
@@ -82,6 +83,7 @@ print(*run(scale, [1, 2]))
     assert "the package late was changed" in script.stderr
 
 
+@pytest.mark.slow
 def test_programs_and_files_outside_the_folder_are_tracked(tmp_path: Path) -> None:
     """A program on the PATH, a file deep inside an argument, and a declared file."""
     text = """
@@ -114,6 +116,7 @@ print(*run(solve, [task], include=["../declared"])[0])
     assert script.run(PATH=path) == ("2 2 2", "solve")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("read", "recomputed"),
     [
@@ -143,6 +146,7 @@ print(*run(load, range(4)))
     assert script.run() == ("0 5 0 0", recomputed)
 
 
+@pytest.mark.slow
 def test_reads_cached_by_a_package_or_an_initializer_count_for_later_calls(tmp_path: Path) -> None:
     text = """
 import linecache
@@ -165,6 +169,7 @@ print(*run(load, range(3), initializer=begin))
     assert script.run() == ("1 3 5", "0 1 2")
 
 
+@pytest.mark.slow
 def test_written_files_are_checked_as_the_run_left_them(tmp_path: Path) -> None:
     """A scratch file, a file of each call, one that all update, and one that all append to."""
     text = """
@@ -193,6 +198,7 @@ print(Path("total.txt").read_text(), *Path("rows.csv").read_text().split())
     assert script.run("3") == ("3 x 0 1 2 0 1 2", "0 1 2")
 
 
+@pytest.mark.slow
 def test_killed_run_resumes_although_a_scratch_file_was_overwritten(tmp_path: Path) -> None:
     text = """
 def work(x):
@@ -218,6 +224,7 @@ print(Path("rows.csv").read_text())
     assert [script.run(), script.run()] == [("0123", "2 3"), ("0123", "")]
 
 
+@pytest.mark.slow
 def test_file_that_the_program_reads_between_calls_is_not_scratch(tmp_path: Path) -> None:
     text = """
 def work(x):
@@ -232,6 +239,7 @@ with ProcessPoolExecutor(1) as pool:
     assert [script.run()[0] for _ in range(2)] == ["012", "012"]
 
 
+@pytest.mark.slow
 def test_files_that_the_program_writes_meanwhile_do_not_prevent_reuse(tmp_path: Path) -> None:
     text = """
 def work(x):
@@ -255,6 +263,7 @@ print(len(list(Path().glob("runs/*/field.csv"))))
     assert (answer, "3" in computed) == ("6", True)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("private_files", [False, True])
 def test_output_of_the_program_counts_only_for_calls_that_may_have_opened_it(
     tmp_path: Path, private_files: bool
@@ -283,6 +292,7 @@ for file in list(files.values())[:-1]:
     assert script.run()[1] == "edited link opens outside"
 
 
+@pytest.mark.slow
 def test_inconclusive_spot_check_recomputes_each_call_once(tmp_path: Path) -> None:
     """A comment needs no check, and an unseeded generator repeats its numbers in one."""
     text = """
@@ -308,6 +318,7 @@ print(*run(draw, range(3)))
     assert script.run("--fresh")[0] != numbers
 
 
+@pytest.mark.slow
 def test_data_that_a_pickle_omits_is_tracked_by_its_file(tmp_path: Path) -> None:
     site = tmp_path / "site-packages"
     site.mkdir()
@@ -389,6 +400,7 @@ def test_directory_created_while_a_worker_starts_watching_is_watched(tmp_path, m
     assert files.take() == {str(tmp_path / "runs/field.csv"): True}
 
 
+@pytest.mark.slow
 def test_shared_memory_in_an_argument_is_named_as_the_cause_of_recomputing(tmp_path: Path) -> None:
     text = """
 import multiprocessing

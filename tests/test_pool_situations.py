@@ -16,6 +16,8 @@ from cli_apps import verb
 from masters import Place, Run, crash
 from quick_simulations import quick_simulations
 
+pytestmark = pytest.mark.slow
+
 RIGHT = """
 def check(pool, right):
     # Ask each function for its answer, and say which are wrong.

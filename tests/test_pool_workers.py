@@ -68,6 +68,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["Fork", "Spawn", "ForkServer"])
 def test_worker_serves_all_functions_until_shutdown(tmp_path: Path, name: str) -> None:
     place = place_with(tmp_path, SHARED_BY_FUNCTIONS)
@@ -102,6 +103,7 @@ print(*buffered)
 """
 
 
+@pytest.mark.slow
 def test_function_sees_the_program_as_at_its_first_call(tmp_path: Path) -> None:
     """Its locks are free there, and its thread pools work."""
     assert lines_of(place_with(tmp_path, CHANGED_VARIABLE)) == ["2", "20 30", "40 50"]
@@ -119,6 +121,7 @@ with ProcessPoolExecutor(1, max_tasks_per_child=2) as pool:
 """
 
 
+@pytest.mark.slow
 def test_worker_is_replaced_after_max_tasks(tmp_path: Path) -> None:
     assert lines_of(place_with(tmp_path, RECYCLED)) == ["2 2 2", "6 6"]
 
@@ -138,6 +141,7 @@ with ProcessPoolExecutor(2, initializer=begin) as pool:
 """
 
 
+@pytest.mark.slow
 def test_generator_of_initializer_has_a_stream_per_call(tmp_path: Path) -> None:
     place = place_with(tmp_path, INITIALIZER_GENERATOR)
     first, resumed = lines_of(place, "4"), lines_of(place, "8")
@@ -154,6 +158,7 @@ with ProcessPoolExecutor(1, max_output="100kB") as pool:
 """
 
 
+@pytest.mark.slow
 def test_results_and_output_of_any_size_are_delivered_and_reused(tmp_path: Path) -> None:
     place = place_with(tmp_path, LARGE)
     assert lines_of(place) == ["x" * 2_000_000, "4000000"]
@@ -168,6 +173,7 @@ with ProcessPoolExecutor(1) as pool:
 """
 
 
+@pytest.mark.slow
 def test_arguments_may_exceed_the_limit_on_inputs(tmp_path: Path) -> None:
     assert lines_of(place_with(tmp_path, LARGE_ARGUMENTS)) == [f"{70 << 20} {5 << 20}"]
 
@@ -203,6 +209,7 @@ with ProcessPoolExecutor(1, memory="100MB") as pool:
 """
 
 
+@pytest.mark.slow
 def test_bad_call_fails_alone_and_finished_calls_are_not_repeated(tmp_path: Path) -> None:
     place = place_with(tmp_path, BAD_CALLS)
     first, exited, unpicklable, memory, last = lines_of(place)
@@ -220,6 +227,7 @@ with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), lambda: None) 
 """
 
 
+@pytest.mark.slow
 def test_worker_that_cannot_start_fails_the_future(tmp_path: Path) -> None:
     (line,) = lines_of(place_with(tmp_path, CANNOT_START))
     assert "pickle" in line
@@ -241,6 +249,7 @@ except KeyError:
 """
 
 
+@pytest.mark.slow
 def test_exit_after_exception_waits_and_calls_get_their_own_data(tmp_path: Path) -> None:
     """As in Python, the calls of a chunk share one copy."""
     assert lines_of(place_with(tmp_path, EXCEPTION_IN_BLOCK)) == ["1 1 1 1 2 1 2"]
@@ -298,6 +307,7 @@ print(sum(future.cancelled() for future in as_completed(futures)))
 """
 
 
+@pytest.mark.slow
 def test_cancelled_future_completes_after_shutdown_without_waiting(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "gate")
     place = place_with(tmp_path, CANCELLED)
@@ -317,6 +327,7 @@ print(future.result())
 """
 
 
+@pytest.mark.slow
 def test_workers_of_a_dropped_pool_exit_when_done(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "gate")
     assert lines_of(place_with(tmp_path, DROPPED), str(tmp_path / "gate")) == ["1"]
@@ -357,6 +368,7 @@ print(*sorted(queue.get(timeout=30) for _ in range(4)))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", ["ProcessPoolExecutor", "Executor"])
 def test_calls_can_use_the_programs_queue(tmp_path: Path, name: str) -> None:
     assert lines_of(place_with(tmp_path, QUEUE), name) == ["0 1 2 3"]
@@ -409,6 +421,7 @@ with Pool(2, begin) as pool:
 """
 
 
+@pytest.mark.slow
 def test_terminated_pool_does_not_wait_for_an_initializer(tmp_path: Path) -> None:
     assert lines_of(place_with(tmp_path, BLOCKED_INITIALIZER)) == ["1"]
 
@@ -419,6 +432,7 @@ with ProcessPoolExecutor(3, initializer=int, initargs=["no number"]) as pool:
 """
 
 
+@pytest.mark.slow
 def test_error_of_initializer_is_reported_by_any_worker(tmp_path: Path) -> None:
     assert lines_of(place_with(tmp_path, FAILING_INITIALIZER)) == ["True"]
 
@@ -441,6 +455,7 @@ with getattr(pyboinc, sys.argv[1])(2) as pool:
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("arguments", ["ProcessPoolExecutor map", "Pool imap"])
 def test_killed_program_resumes_with_its_results_and_files(tmp_path: Path, arguments: str) -> None:
     gate, place = tmp_path / "gate", place_with(tmp_path, RESUMED)

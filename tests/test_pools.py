@@ -43,6 +43,7 @@ def _run(place: Place, *command: str, **environ: str) -> Run:
     return place.run(command=[sys.executable, *command], environ=environ)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     [PROGRAMS[0], *(pytest.param(name, marks=pytest.mark.sweep) for name in PROGRAMS[1:])],

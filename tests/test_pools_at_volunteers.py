@@ -93,6 +93,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_functions_of_all_kinds(tmp_path: Path) -> None:
     """Volunteers: without a name, of an object, in an argument; and classes as arguments."""
     place = Place(tmp_path, {"fit.py": KINDS})
@@ -147,6 +148,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_package_with_modules_elsewhere(tmp_path: Path) -> None:
     """Volunteers: ``python -m package.app``, its classes in results, exceptions and quorums."""
     files = {
@@ -225,6 +227,7 @@ for number, cell in enumerate(Path("cells.txt").read_text().split("# %%\\n")):
 """Runs cells as IPython does, with its own ``open``."""
 
 
+@pytest.mark.slow
 def test_functions_and_classes_of_a_notebook(tmp_path: Path) -> None:
     """Volunteers: there is no script that they could import."""
     place = Place(tmp_path, {"kernel.py": KERNEL, "cells.txt": CELLS})
@@ -234,6 +237,7 @@ def test_functions_and_classes_of_a_notebook(tmp_path: Path) -> None:
     assert run(place, "kernel.py").stdout == f"({first}) ({second})\n({third})\n0.5\n"
 
 
+@pytest.mark.slow
 def test_what_stands_behind_a_flag(tmp_path: Path) -> None:
     """Volunteers: ``python -c`` has no script either."""
     text = """
@@ -325,6 +329,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_files_that_calls_read_and_write(tmp_path: Path) -> None:
     """Volunteers: those that the first call has read, those that calls name, and started programs.
 
@@ -380,6 +385,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_what_is_not_as_at_home_is_said_before_it_is_sent(tmp_path: Path) -> None:
     """Volunteers: what can't come back, what is set below the guard, a file that only I have."""
     script = REFUSED.replace("HOME", str(tmp_path))
@@ -417,6 +423,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_first_call_that_takes_long(tmp_path: Path) -> None:
     """Volunteers: it is ended, and begun as theirs; what it has read until then travels.
 
@@ -448,6 +455,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_what_fails_only_for_volunteers_is_not_sent(tmp_path: Path) -> None:
     """Volunteers: not if results vary anyway, nor if calls wait for an earlier one's repetition."""
     place = Place(tmp_path, {"fit.py": FAILS_ELSEWHERE})
@@ -471,6 +479,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_database_that_calls_open(tmp_path: Path) -> None:
     """Volunteers: it travels, though they change such a file in place; at home it is the same."""
     place = Place(tmp_path, {"fit.py": DATABASE})
@@ -499,6 +508,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_where_the_program_can_not_be_copied(tmp_path: Path) -> None:
     """Volunteers: on a Mac nothing is tried; files travel that calls name or the user includes."""
     place = Place(tmp_path, {"fit.py": ELSEWHERE, "bias.txt": "5", "one.txt": "1", "two.txt": "2"})
@@ -528,6 +538,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_equal_results_that_are_not_built_alike(tmp_path: Path) -> None:
     """A table that came back is equal to that at home, though pandas holds it in another way."""
     pytest.importorskip("pandas")
@@ -560,6 +571,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_generators_of_the_users_own_classes(tmp_path: Path) -> None:
     """They have their methods and attributes, and each call draws what it draws at home."""
     ran = run(Place(tmp_path / "away", {"dice.py": SUBCLASSES}), "dice.py")

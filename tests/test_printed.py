@@ -51,6 +51,7 @@ def test_what_could_deceive_is_shown_as_an_escape(text: str, shown: str) -> None
     assert printable(text) == shown
 
 
+@pytest.mark.slow
 @given(st.text())
 def test_whatever_is_printed_is_printable(text: str) -> None:
     """Safe output: letters, marks and blanks; nothing that a terminal obeys; lines stay lines."""
@@ -69,6 +70,7 @@ def test_a_long_line_of_a_strangers_is_cut() -> None:
     assert excerpt("short\n" + "y" * 900).startswith("short\nyyy")
 
 
+@pytest.mark.slow
 @given(st.lists(WORDS, min_size=1, max_size=20))
 def test_a_command_means_in_a_shell_what_was_meant(words: list[str]) -> None:
     """Commands: a name with blanks, quotes, ``$`` or escapes stays one word, and printable."""

@@ -75,6 +75,7 @@ UPDATES = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("how", UPDATES)
 def test_overlapping_updates_are_all_kept(tmp_path: Path, how: str) -> None:
     before, update, expected = UPDATES[how]
@@ -151,12 +152,14 @@ if not os.path.exists("../killed"):
     assert (place / "rows").read_text() == "row"
 
 
+@pytest.mark.slow
 def test_collision_is_reported_without_overlays(tmp_path: Path) -> None:
     before = "from pyboinc.executor.private_files import overlays; del overlays.enter_namespace"
     result = run(place_with(tmp_path, 'Path("out").write_text("x")\nmeet(number)', before))
     assert result.stderr.count("out at the same time, and this system has no private") == 1, result
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [

@@ -165,6 +165,7 @@ typer.run(main)
 """
 
 
+@pytest.mark.slow
 def test_pool_does_not_read_the_programs_flags(tmp_path: Path) -> None:
     """This needs a new interpreter, because the import of the pool starts the observation."""
     (tmp_path / "fit.py").write_text(POOL)

@@ -387,6 +387,7 @@ def place(path: Path, program: str) -> Place:
     return Place(path / "job", files)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "program",
     [
@@ -452,6 +453,7 @@ open("place", "w").write(place)
 """
 
 
+@pytest.mark.slow
 def test_numbers_drawn_before_make_calls(tmp_path: Path) -> None:
     """They are those of the recorded calls, and a line names them; a text is that of this run."""
     study = place(tmp_path, DRAWN_BEFORE)
@@ -486,6 +488,7 @@ print(sorted(results), seen)
 """
 
 
+@pytest.mark.slow
 def test_files_that_handlers_have_moved(tmp_path: Path) -> None:
     """A list of files is that of the recorded calls, whose results are handled again."""
     study = place(tmp_path, MOVES_FILES)
@@ -525,6 +528,7 @@ print(held["names"] is names, held["drawn"] is drawn)
 """
 
 
+@pytest.mark.slow
 def test_variables_of_calls_that_are_not_used(tmp_path: Path) -> None:
     """If a changed program goes on with its earlier calls, it has the variables of these."""
     study = place(tmp_path, DRAWS_FOR_A_STUDY)
@@ -550,6 +554,7 @@ stream = None
 """
 
 
+@pytest.mark.slow
 def test_a_folder_that_is_gone(tmp_path: Path) -> None:
     """A folder that make_calls went to may be moved with its program; if gone, a line says so."""
     study = place(tmp_path, FOR_THE_WHOLE_PROCESS)

@@ -83,6 +83,7 @@ def answer(place: Path, *command: str) -> str:
     return ran.stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("package", "dots", "isolation"),
     [
@@ -100,6 +101,7 @@ def test_a_master_may_be_a_module_of_a_package(
     assert answer(tmp_path, f"{package}.app_master", *flags) == "The answer is 5\n"
 
 
+@pytest.mark.slow
 def test_every_verb_knows_the_package(tmp_path: Path) -> None:
     """``run``, ``replay`` and ``simulate`` are given a file or a directory, not a module."""
     directory = write(tmp_path, "campaign", ".")
@@ -123,6 +125,7 @@ SEARCHING = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("way", swept_except(SEARCHING, "beside the program"))
 def test_packages_may_be_in_a_folder_that_python_searches(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
@@ -151,6 +154,7 @@ def test_a_folder_may_be_added_by_a_relative_name(tmp_path: Path) -> None:
     assert list(ProgramModules(tmp_path, "app_slave.py").local) == ["model"]
 
 
+@pytest.mark.slow
 def test_a_slave_in_a_folder_finds_packages_without_a_file(tmp_path: Path) -> None:
     """A namespace package beside the master, and names in any script."""
     files = {

@@ -465,6 +465,7 @@ def on_a_terminal(stdout: int | None, **environ: str) -> tuple[str, str]:
     return shown.decode(), answer or ""
 
 
+@pytest.mark.slow
 def test_on_a_real_terminal_the_masters_own_output_stays_whole() -> None:
     """Live: what handlers print appears above the display; the cursor is never left hidden."""
     shown, _ = on_a_terminal(None)
@@ -480,6 +481,7 @@ def test_on_a_real_terminal_the_masters_own_output_stays_whole() -> None:
     assert shown[first_hidden : first_hidden + 40].count("\x1b[?25h") == 1
 
 
+@pytest.mark.slow
 def test_a_redirected_answer_is_not_touched_by_the_display() -> None:
     """Live: ``app_master.py > answer`` gets the program's output, and nothing else."""
     shown, answer = on_a_terminal(subprocess.PIPE)
@@ -491,6 +493,7 @@ def test_a_redirected_answer_is_not_touched_by_the_display() -> None:
     assert "result" not in shown
 
 
+@pytest.mark.slow
 def test_in_ci_a_terminal_gets_plain_text() -> None:
     """CI: no escapes, and rich is not imported."""
     shown, _ = on_a_terminal(None, CI="true")

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import (
@@ -36,6 +37,8 @@ from pyboinc.project import (
     send,
     settle,
 )
+
+pytestmark = pytest.mark.slow
 
 OUTPUTS = st.sampled_from(["A", "A", "A", "B", "C", None])
 FAILURES = st.sampled_from(

@@ -66,6 +66,7 @@ def test_import_pyboinc_loads_nothing_but_itself() -> None:
     assert foreign == set()
 
 
+@pytest.mark.slow
 def test_star_import_in_a_slave_loads_no_pool(tmp_path: Path) -> None:
     """Public names: a slave's ``Executor`` is a stub, which costs no import and explains itself."""
     program = (
@@ -100,6 +101,7 @@ print("imported")
 """A program that hears ^C while it imports a master."""
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["file", "command"])
 def test_interrupted_while_it_is_imported(tmp_path: Path, place: str) -> None:
     """Interrupts: ^C before the program has begun is one line and exit code 130, no traceback."""

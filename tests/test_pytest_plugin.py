@@ -89,6 +89,7 @@ def test_pytest_finds_it() -> None:
     assert entry.value == "pyboinc.pytest_plugin"
 
 
+@pytest.mark.slow
 def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
     text = (ROOT / "docs" / "pytest.md").read_text("utf-8")
     blocks = re.findall(r"```python\n(?:# (\w+\.py)\n)?(.*?)```", text, re.DOTALL)
@@ -102,6 +103,7 @@ def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
     assert sorted(os.listdir(tmp_path)) == before
 
 
+@pytest.mark.slow
 def test_tests_that_init_writes_pass_and_cover_master_and_slave(tmp_path: Path) -> None:
     assert verb("init", tmp_path).exit_code == 0
     run = suite(tmp_path, "-W", "error", "-p", "pytest_cov", "--cov=.", "--cov-branch")
@@ -115,6 +117,7 @@ def test_init_keeps_existing_tests(tmp_path: Path) -> None:
     assert (tmp_path / init.TEST_FILE).read_text() == "mine"
 
 
+@pytest.mark.slow
 def test_what_failing_tests_say(tmp_path: Path) -> None:
     """Plugin: a failure has its seed and the commands that repeat it, a mistake its cause.
 
@@ -150,6 +153,7 @@ def test_what_failing_tests_say(tmp_path: Path) -> None:
     assert all((path / "app" / ".pyboinc").is_dir() for path in kept)
 
 
+@pytest.mark.slow
 def test_hooks_use_only_options_of_pluggy_1_0(tmp_path: Path) -> None:
     """pytest loads the plugin in every project, including those with an old pluggy."""
     (tmp_path / "old_pluggy.py").write_text("""
@@ -166,6 +170,7 @@ import pyboinc.pytest_plugin
     assert run.returncode == 0, run.stderr
 
 
+@pytest.mark.slow
 def test_repeat_command_works_where_pytest_was_started(tmp_path: Path) -> None:
     (tmp_path / "pytest.ini").touch()
     (tmp_path / "tests").mkdir()
@@ -224,6 +229,7 @@ def percentages(report: str) -> dict[str, int]:
     return {name: int(percent) for name, percent in rows}
 
 
+@pytest.mark.slow
 def test_slave_is_resumed_from_its_checkpoints(pyboinc_slave: Any, tmp_path: Path) -> None:
     write_app(tmp_path, slave=SLAVE + 'if first: open("resumed.txt", "w").write(str(first))')
     run = pyboinc_slave(tmp_path / "slave.py", 5)
@@ -237,12 +243,14 @@ def test_slave_is_resumed_from_its_checkpoints(pyboinc_slave: Any, tmp_path: Pat
         run.resume(after=0)
 
 
+@pytest.mark.slow
 def test_wrong_checkpoint_changes_the_resumed_output(pyboinc_slave: Any, tmp_path: Path) -> None:
     write_app(tmp_path, slave=SLAVE.replace("step + 1", "step"))
     run = pyboinc_slave(tmp_path / "slave.py", 5)
     assert [resumed.output for resumed in run.resume_each()] == [20, 20, 20]
 
 
+@pytest.mark.slow
 def test_failing_slave_fails_the_test_unless_expected(pyboinc_slave: Any, tmp_path: Path) -> None:
     write_app(tmp_path, slave=SLAVE.replace("if first:", "assert not first\nif first:"))
     with pytest.raises(pytest.fail.Exception, match=r"exit code 1(.|\n)*TypeError"):
@@ -253,6 +261,7 @@ def test_failing_slave_fails_the_test_unless_expected(pyboinc_slave: Any, tmp_pa
         pyboinc_slave(tmp_path / "slave.py", 5).resume(after=2)
 
 
+@pytest.mark.slow
 def test_scenario_must_keep_the_answer_unless_unchecked(
     pyboinc_simulate: Any, tmp_path: Path
 ) -> None:
@@ -267,6 +276,7 @@ def test_scenario_must_keep_the_answer_unless_unchecked(
         pyboinc_simulate(master, scenario="job 1 is resumed after checkpoint 9")
 
 
+@pytest.mark.slow
 def test_simulation_sees_a_changed_environment_and_directory(
     pyboinc_simulate: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -280,6 +290,7 @@ def test_simulation_sees_a_changed_environment_and_directory(
         assert run.stdout == f"9 {label} data.txt\n{directory}\n"
 
 
+@pytest.mark.slow
 def test_only_faults_are_repeated_for_another_seed(
     pyboinc_simulate: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -298,6 +309,7 @@ def test_only_faults_are_repeated_for_another_seed(
         pyboinc_simulate(master, failure_rate=1e-12, select="faults", strict=True)
 
 
+@pytest.mark.slow
 def test_keywords_are_the_flags_of_the_command(pyboinc_simulate: Any, tmp_path: Path) -> None:
     master = write_app(tmp_path / "app")
     keywords = {"select": ["order", "faults"], "ignore": "order", "time_budget": 60, "timeout": 60}
@@ -310,6 +322,7 @@ def test_keywords_are_the_flags_of_the_command(pyboinc_simulate: Any, tmp_path: 
             pyboinc_simulate(master, **wrong)
 
 
+@pytest.mark.slow
 def test_warnings_of_passing_tests_are_listed(tmp_path: Path) -> None:
     write_app(tmp_path)
     call = 'pyboinc_simulate("master.py", failure_rate=1e-12, select="faults")'
@@ -325,6 +338,7 @@ def test_job_can_be_made_for_a_handler() -> None:
     assert (Job(0).input, Job(0).host, Job(0).attempts) == (None, "", ())
 
 
+@pytest.mark.slow
 def test_coverage_run_measures_killed_masters_slaves_and_pools(tmp_path: Path) -> None:
     app = write_app(tmp_path / "app").parent
     (app / "pool.py").write_text(POOL)
@@ -351,6 +365,7 @@ def test_it(pyboinc_simulate, pyboinc_project):
     assert measured == {path.name: 100 for path in app.glob("*.py")} | {"pool.py": 83}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "program"),
     [

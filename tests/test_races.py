@@ -35,6 +35,7 @@ BUSY = re.compile(r"pyboinc: process (\d+|unknown) is running in .*\n")
 # ---------------------------------------------------------------- many at once
 
 
+@pytest.mark.slow
 def test_of_many_masters_at_once_one_goes_on(tmp_path: Path) -> None:
     """Lock: of 8 masters started together one does the batch; the rest say one line."""
     place = Place(tmp_path / "job", {"app_master.py": GATED})
@@ -63,6 +64,7 @@ def test_masters_at_once_in_a_directory_that_is_half_done(tmp_path: Path) -> Non
     place.check()
 
 
+@pytest.mark.slow
 def test_verbs_at_the_same_moment_as_masters(tmp_path: Path, seed: int) -> None:
     """Races: whoever comes second says so in a line; a plain run afterwards ends well."""
     place = Place(tmp_path / "job")
@@ -79,6 +81,7 @@ def test_verbs_at_the_same_moment_as_masters(tmp_path: Path, seed: int) -> None:
     place.check()
 
 
+@pytest.mark.slow
 def test_a_look_at_what_is_half_removed(tmp_path: Path) -> None:
     """Races: beside --fresh or clean, what looks damaged is said to be in somebody's hands."""
     place = Place(tmp_path / "job")
@@ -109,6 +112,7 @@ def test_a_look_when_a_removal_has_just_ended(tmp_path: Path) -> None:
         look("run.json")
 
 
+@pytest.mark.slow
 def test_a_look_where_new_and_old_are_gone(tmp_path: Path) -> None:
     """Races: --fresh and clean remove new/ and old/ while another looks; then none lies there."""
     place = Place(tmp_path / "job")
@@ -142,6 +146,7 @@ def test_a_directory_is_cleaned_just_before_it_is_locked(
         directory.lock()
 
 
+@pytest.mark.slow
 def test_a_master_that_comes_while_a_batch_is_cleaned(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -238,6 +243,7 @@ print("handled", sorted(seen) == list(range(CALLS)))
 """
 
 
+@pytest.mark.slow
 def test_a_master_started_while_others_write_into_new(tmp_path: Path, seed: int) -> None:
     """Races: results that come well or badly written, twice, or again after they were handled.
 
@@ -262,6 +268,7 @@ def test_a_master_started_while_others_write_into_new(tmp_path: Path, seed: int)
     assert sorted(place.handled()) == list(range(30))
 
 
+@pytest.mark.slow
 def test_pieces_of_two_moments(tmp_path: Path, seed: int) -> None:
     """Backups: restored in part, a directory ends with the right answer or a clear refusal."""
     moments = Moments(tmp_path)
@@ -285,6 +292,7 @@ STEPPING = SUM.format(calls=12).replace(
 """The handler sets the clock a day ahead, or back, at each result."""
 
 
+@pytest.mark.slow
 def test_the_clock_steps_a_day_either_way(tmp_path: Path, seed: int) -> None:
     """Clock: set ahead and back in mid-run and between runs, it costs no job and no time."""
     place = Place(tmp_path / "job", {"app_master.py": STEPPING})
@@ -304,6 +312,7 @@ def test_the_clock_steps_a_day_either_way(tmp_path: Path, seed: int) -> None:
     place.check()
 
 
+@pytest.mark.slow
 def test_status_when_the_clock_was_set(tmp_path: Path) -> None:
     """Clock: a rate and a time left are never negative; what is not known is not guessed."""
     place = Place(tmp_path / "job", {"app_master.py": GATED})

@@ -56,6 +56,7 @@ def numbers_of_calls(generator: Any, count: int = 1000) -> list[float]:
     return numbers
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", MAKE)
 def test_calls_draw_independent_numbers(kind: str) -> None:
     """Random numbers: those of different calls are as good as those of one generator."""
@@ -67,6 +68,7 @@ def test_calls_draw_independent_numbers(kind: str) -> None:
         assert stats.chisquare(pairs.ravel()).pvalue > 0.01
 
 
+@pytest.mark.slow
 def test_a_bootstrap_with_one_generator_at_the_top_is_right() -> None:
     """Random numbers: its interval is as wide as theory says, and the same in each run."""
     runs = []
@@ -231,6 +233,7 @@ def test_a_seed_that_nobody_has_chosen_is_told_from_others(kind: str) -> None:
     assert {name for name in generators if not seeds[name]} == {"nobody's", "drawn from"} - unknown
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("before", "after", "seeded"),
     [

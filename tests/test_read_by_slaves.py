@@ -10,6 +10,8 @@ from variants import swept
 
 from pyboinc.analysis.file_digests import file_fingerprint
 
+pytestmark = pytest.mark.slow
+
 MASTER = """
 import os, pathlib, shutil
 from pyboinc import *

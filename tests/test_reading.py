@@ -68,6 +68,7 @@ assert len(noted()) >= 300 + len(WAYS) - 1
 """
 
 
+@pytest.mark.slow
 def test_each_way_of_reading_is_noticed(tmp_path: Path) -> None:
     """Files, folders and patterns, also by descriptor, from threads, and code that is no module."""
     tmp_path /= ".work"  # the project itself may be in a hidden directory
@@ -196,6 +197,7 @@ print([name for name in read if name.startswith(str(Path.cwd()))])
 """
 
 
+@pytest.mark.slow
 def test_a_large_file_is_read_once_in_many_runs(tmp_path: Path) -> None:
     """A data set of 100 GB would take minutes at each start; what has changed is noticed."""
     slave = "import pyboinc\npyboinc.pyboinc_return_output(pyboinc.pyboinc_get_input())"

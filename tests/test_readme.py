@@ -151,6 +151,7 @@ def installed_copy(place: Path) -> Path:
     return copy
 
 
+@pytest.mark.slow
 def test_the_readme_does_what_it_says(tmp_path: Path, tools: dict[str, str]) -> None:
     """README: every file and command on it, in order, prints what it shows."""
     count = 0

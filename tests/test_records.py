@@ -133,6 +133,7 @@ def test_calls_that_nothing_counts_are_cut_off(
     assert path.stat().st_size == committed
 
 
+@pytest.mark.slow
 @given(INPUTS.filter(bool), st.data())
 def test_a_spool_that_is_cut_is_damaged(new: New, inputs: list[bytes], data: st.DataObject) -> None:
     """Spool: if a committed call is not whole, the spool is damaged, and says where."""
@@ -334,6 +335,7 @@ def test_a_torn_journal_is_what_it_was_before(
     assert states.index(read(path)) <= states.index(found)
 
 
+@pytest.mark.slow
 @given(FACTS, st.data())
 def test_a_flipped_bit_in_a_journal(
     new: New, facts: list[tuple[str, int, str]], data: st.DataObject

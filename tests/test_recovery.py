@@ -316,6 +316,7 @@ def waiting(on_disk: Path) -> Place:
     return place
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ancestor", [swept("slave"), swept("fork server"), "keeper", "server"])
 def test_a_process_behind_the_master_is_killed_at_work(waiting: Place, ancestor: str) -> None:
     """Recovery: a slave, fork server, keeper or project server that is killed costs time only."""
@@ -330,6 +331,7 @@ def test_a_process_behind_the_master_is_killed_at_work(waiting: Place, ancestor:
     waiting.check()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", swept("spawn")])
 def test_nothing_outlives_a_master_that_is_killed_at_work(waiting: Place, isolation: str) -> None:
     """Recovery: kill -9 of the master ends every process behind it, and the next run goes on."""
@@ -344,6 +346,7 @@ def test_nothing_outlives_a_master_that_is_killed_at_work(waiting: Place, isolat
     waiting.check()
 
 
+@pytest.mark.slow
 def test_all_processes_are_killed_at_once(waiting: Place) -> None:
     """Recovery: with master, server, keeper, fork server and slave gone, the next run goes on."""
     master = waiting.start(environ=WHOLE)
@@ -391,6 +394,7 @@ print("The answer is", sum(squares))
 """
 
 
+@pytest.mark.slow
 def test_a_pool_of_the_handlers_outlives_the_master(on_disk: Path) -> None:
     """Recovery: what the master has forked holds neither its lock nor its project."""
     place = Place(on_disk / "job", {"app_master.py": WITH_A_POOL})
@@ -419,6 +423,7 @@ def test_the_process_group_is_killed(waiting: Place) -> None:
     waiting.check()
 
 
+@pytest.mark.slow
 def test_a_server_that_always_dies_is_given_up(tmp_path: Path) -> None:
     """Recovery: a project server that can not live ends the master with one message, no hang."""
     place = Place(tmp_path / "job")

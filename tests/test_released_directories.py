@@ -22,6 +22,8 @@ from measuring import unmeasured
 from released_data import COMMITS, FIRST, LATER, WITH_LABS, unpack
 from served_masters import serve, stop
 
+pytestmark = pytest.mark.slow
+
 SQUARES = "The answer is 506\n"
 
 HALF_WAY = {

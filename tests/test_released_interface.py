@@ -136,6 +136,7 @@ def check(given: Mapping[str, Any], origins: Mapping[str, str]) -> None:
     assert {name: given[name] for name in origins} == expected
 
 
+@pytest.mark.slow
 def test_flags(settings: Any, tmp_path: Path) -> None:
     """Released: every flag of a master program, and a backend of somebody else's."""
     theirs = Theirs(tmp_path / "job")
@@ -147,6 +148,7 @@ def test_flags(settings: Any, tmp_path: Path) -> None:
     check(theirs.settings(*flags), origins)
 
 
+@pytest.mark.slow
 def test_arguments(settings: Any, tmp_path: Path) -> None:
     """Released: every setting as an argument of pyboinc_master."""
     theirs = Theirs(tmp_path / "job")
@@ -155,6 +157,7 @@ def test_arguments(settings: Any, tmp_path: Path) -> None:
     check(given, dict.fromkeys(settings, "argument"))
 
 
+@pytest.mark.slow
 def test_variables(settings: Any, tmp_path: Path) -> None:
     """Released: every variable of the environment, also where there are two for a setting."""
     theirs = Theirs(tmp_path / "job")
@@ -164,6 +167,7 @@ def test_variables(settings: Any, tmp_path: Path) -> None:
         check(given, origins)
 
 
+@pytest.mark.slow
 def test_the_file(settings: Any, tmp_path: Path) -> None:
     """Released: every key of pyboinc.toml."""
     theirs = Theirs(tmp_path / "job")
@@ -344,6 +348,7 @@ def test_members(pyboinc_project, pyboinc_simulate):
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("commit", WITH_LABS)
 def test_pytest_plugin_runs_a_released_test(commit: str, tmp_path: Path) -> None:
     """Released: the marker, the flag, the fixtures' arguments and the members of their results."""

@@ -32,7 +32,7 @@ from starter import Process
 
 from pyboinc import codec
 
-pytestmark = pytest.mark.parametrize("commit", WITH_LABS)
+pytestmark = [pytest.mark.slow, pytest.mark.parametrize("commit", WITH_LABS)]
 
 ANSWER = "The answer is 506\n"
 

@@ -6,6 +6,7 @@ import os
 import sys
 from pathlib import Path
 
+import pytest
 import starter
 from masters import Place
 
@@ -48,6 +49,7 @@ def replay(place: Place, *words: str, stdin: str = "") -> tuple[int, str, str]:
     return ran.returncode, ran.stdout, ran.stderr
 
 
+@pytest.mark.slow
 def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
     """Earlier calls have their results, its random numbers are the same, and nothing changes.
 

@@ -45,6 +45,7 @@ def test_each_value_has_a_key_of_its_own() -> None:
     assert len(names) > len(VALUES) * 0.9
 
 
+@pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(values, values)
 def test_two_values_have_one_key_if_they_are_the_same(one: Any, other: Any) -> None:
@@ -74,6 +75,7 @@ def test_long_containers_have_keys_of_their_own() -> None:
     assert len(set(map(key, alike))) == 2 * len(rows) + len(tables) + 2 * 3
 
 
+@pytest.mark.slow
 def test_a_key_is_the_same_in_each_process() -> None:
     """Values: the next run has another hash seed, and its sets another order."""
     program = (

@@ -120,6 +120,7 @@ def test_lines_tell_of_running_jobs_too() -> None:
     assert counts(0).partial == 0.0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [0, 86_400])
 def test_status_beside_a_long_job_says_how_far_it_is(tmp_path: Path, ahead: int) -> None:
     """status: a batch of one job that is half done stands at half, and is no longer queued.

@@ -27,6 +27,8 @@ from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.reseeded_servers import MAX_SERVERS
 from pyboinc.worker.worker import EndedInstance
 
+pytestmark = pytest.mark.slow
+
 MAX_OUTPUT = 1000
 JOBS = 6
 

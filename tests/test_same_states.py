@@ -97,6 +97,7 @@ def has_enough_errors(states: States) -> set[str]:
     return {name for name, (mask, _, _) in states.items() if mask}
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rate", "kinds", "limits"),
     [

@@ -177,6 +177,7 @@ BODIES = st.binary(max_size=60) | st.sampled_from(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.dictionaries(NAMES, TEXTS, max_size=3), KINDS, BODIES, st.sampled_from(["", "gzip", "x"]))
 def test_odd_data_is_no_mistake_of_ours(

@@ -318,6 +318,7 @@ def test_no_time_is_promised_while_all_hosts_are_off(pool: Pool) -> None:
     pool.finish(within=150)
 
 
+@pytest.mark.slow
 def test_single_host_gets_no_backups(pool: Pool) -> None:
     pool.seconds = lambda job: 5.0 if job else 300.0
     pool.start(4, 4)

@@ -64,6 +64,7 @@ def waits_for_a_lock(process: int) -> bool:
     return bool(re.search(rf"-> FLOCK .* {process} ", Path("/proc/locks").read_text()))
 
 
+@pytest.mark.slow
 def test_the_next_keeper_waits_for_the_clients_of_the_last(tmp_path: Path) -> None:
     """Real clients: killed and started again at once, a directory has one client at a time."""
     program = stand_in(tmp_path)

@@ -34,6 +34,7 @@ def test_who_says_nothing_or_half_is_let_go(site: Site) -> None:
     assert rest(site.connect(asked)).startswith(b"HTTP/1.1 200 ")
 
 
+@pytest.mark.slow
 def test_who_sends_half_of_a_body_is_told(site: Site) -> None:
     """Protocol: a client that falls silent in its request hears 408, and that it is let go."""
     body = site.head("POST", "cgi", "Content-Length: 100")
@@ -86,6 +87,7 @@ def test_who_drips_is_let_go(site: Site, monkeypatch: pytest.MonkeyPatch) -> Non
     sock.close()
 
 
+@pytest.mark.slow
 def test_who_is_slow_but_not_silent_is_waited_for(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -123,6 +125,7 @@ def test_who_has_asked_is_answered_before_the_end(site: Site) -> None:
         site.connect()
 
 
+@pytest.mark.slow
 def test_who_has_just_connected_is_answered_before_the_end(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:

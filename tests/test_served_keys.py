@@ -31,12 +31,14 @@ def test_the_public_key_is_in_boincs_form() -> None:
     assert int("".join(lines[:4]), 16) == KEY.modulus
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=200))
 def test_a_text_form_can_be_read_again(data: bytes) -> None:
     """Protocol: bytes come back from their text form, also with its last line break gone."""
     assert from_hex_lines(to_hex_lines(data).strip()) == data
 
 
+@pytest.mark.slow
 @settings(max_examples=25)  # each takes as long as a signature
 @given(st.binary(max_size=100), st.binary(max_size=100))
 def test_a_signature_is_of_these_bytes_alone(data: bytes, other: bytes) -> None:

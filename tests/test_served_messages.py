@@ -198,6 +198,7 @@ def test_texts_that_are_not_closed_cost_no_more_than_others(
     assert end_of_text.search.call_count == 2
 
 
+@pytest.mark.slow
 @given(st.binary(max_size=300), st.data())
 def test_whatever_comes_is_a_request_or_refused(noise: bytes, data: st.DataObject) -> None:
     """Strangers: a real request with anything in it never breaks the scanner."""
@@ -217,6 +218,7 @@ def test_whatever_comes_is_a_request_or_refused(noise: bytes, data: st.DataObjec
 names = st.text("abz019_", min_size=1, max_size=20)
 
 
+@pytest.mark.slow
 @given(st.lists(names), st.lists(names), st.text(max_size=40), st.integers(0, 10**6))
 def test_a_reply_can_be_read_again(
     acks: list[str], aborts: list[str], text: str, hostid: int

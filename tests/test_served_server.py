@@ -56,6 +56,7 @@ def test_emulated_hosts_and_clients_work_on_one_batch(tmp_path: Path) -> None:
     assert hosts == {"host", "boinc"}
 
 
+@pytest.mark.slow
 def test_a_quorum_may_wait_for_clients(tmp_path: Path) -> None:
     """Together: one that is larger than the emulated hosts are many is reached with a client."""
     place = place_of(tmp_path / "job", 2)
@@ -79,6 +80,7 @@ FURTHER_STEPS = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("steps", [STEPS, pytest.param(FURTHER_STEPS, marks=pytest.mark.sweep)])
 def test_a_server_that_is_killed_loses_nothing_and_repeats_nothing(
     tmp_path: Path, steps: list[tuple[str, str]], seed: int
@@ -102,6 +104,7 @@ def test_a_server_that_is_killed_loses_nothing_and_repeats_nothing(
     assert place.select("select count(*) from result where host is not null")[0] == (8,)
 
 
+@pytest.mark.slow
 def test_a_master_that_is_killed_finds_its_clients_again(tmp_path: Path) -> None:
     """Durability: the same address, the same hosts, and what they had is still theirs.
 
@@ -123,6 +126,7 @@ def test_a_master_that_is_killed_finds_its_clients_again(tmp_path: Path) -> None
     assert "jobs wait for such clients; add --workers 2 to run some" in run.stderr
 
 
+@pytest.mark.slow
 def test_what_clients_had_is_done_here_when_nobody_serves_any_more(tmp_path: Path) -> None:
     """Together: a run without --serve takes back what real hosts have, and says so.
 
@@ -159,6 +163,7 @@ def has_begun(place: Place) -> bool:
         return False  # the database is still being made
 
 
+@pytest.mark.slow
 def test_what_emulated_hosts_had_is_done_by_clients(tmp_path: Path) -> None:
     """Together: a batch that was begun on this computer goes on without emulated workers.
 
@@ -213,6 +218,7 @@ def test_what_a_served_project_keeps_is_its_owners(served: tuple[Place, Address]
         assert [path for path in readable if key.encode() in path.read_bytes()] == []
 
 
+@pytest.mark.slow
 def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
     """Protocol: what the Manager and boinccmd ask before they attach, and what can be wrong."""
     _, address = served
@@ -323,6 +329,7 @@ def test_clients_are_not_lost_when_their_port_is_taken(
     assert capsys.readouterr().err == ""
 
 
+@pytest.mark.slow
 def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
     """Errors: the message names the address and what to do."""
     with socket.socket() as taken:
@@ -334,6 +341,7 @@ def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
     assert "cannot be served at 127.0.0.1" in run.stderr and "or port 0" in run.stderr
 
 
+@pytest.mark.slow
 def test_a_quorum_needs_as_many_clients(tmp_path: Path) -> None:
     """Errors: a quorum that the clients can never reach is refused, not waited for."""
     place = place_of(tmp_path / "job", 4)
@@ -348,6 +356,7 @@ def test_a_quorum_needs_as_many_clients(tmp_path: Path) -> None:
     place.wait_for_processes()
 
 
+@pytest.mark.slow
 def test_without_a_client_the_message_says_how_to_get_one(tmp_path: Path) -> None:
     """Errors: no boinc on PATH."""
     place = Place(tmp_path / "job")
@@ -357,6 +366,7 @@ def test_without_a_client_the_message_says_how_to_get_one(tmp_path: Path) -> Non
     assert "apt-get install boinc-client" in run.stderr
 
 
+@pytest.mark.slow
 def test_a_master_that_is_stopped_does_not_stop_the_server(tmp_path: Path) -> None:
     """Together: ^Z stops a master alone; clients go on, however much news there is for it."""
     place = place_of(tmp_path / "job", 100)

@@ -140,6 +140,7 @@ def test_a_script_is_for_those_who_have_a_shell(bench: ServedBench) -> None:
     assert served(bench, "x86_64-apple-darwin")[1] == "x86_64-apple-darwin"
 
 
+@pytest.mark.slow
 def test_what_was_built_for_all_platforms_is_served(bench: ServedBench, tmp_path: Path) -> None:
     """Versions: an exe for Windows, two files for Linux and macOS, one where python3 runs it."""
     builder = Builder(tmp_path, mirror=str(pythons.mirror(tmp_path / "mirror", runs=False)))

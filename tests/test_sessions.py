@@ -14,7 +14,7 @@ import pytest
 from masters import HOOKS, Place
 from variants import swept
 
-pytestmark = pytest.mark.unmeasured
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
 CELLS = """
 from pyboinc import pyboinc_call, pyboinc_master

@@ -552,6 +552,7 @@ def test_scripts_of_an_older_pyboinc_are_replaced(project: Path) -> None:
     assert (project / "bin/pyboinc_validate").read_text() == scripts.read_script("pyboinc_validate")
 
 
+@pytest.mark.slow
 def test_modes_do_not_depend_on_the_umask(project: Path) -> None:
     """setup: what is made can be read by the web server and changed by the project's group."""
     program = [sys.executable, "-m", "pyboinc", "setup", str(project), "--yes", "--no-make-key"]
@@ -904,6 +905,7 @@ EVERY = 3 if os.environ.get("PYBOINC_TEST_EVERY_STEP", "") in ("", "0") else 1
 """One step of so many is tried; the seed says which.  An odd number, as every other is undone."""
 
 
+@pytest.mark.slow
 def test_what_was_cut_short_is_completed_or_undone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None, seed: int
 ) -> None:
@@ -947,6 +949,7 @@ def test_a_removal_that_was_cut_short_is_completed(
     assert number > 15
 
 
+@pytest.mark.slow
 def test_a_key_is_replaced(project: Path, tmp_path: Path) -> None:
     """setup: by the commands of docs/safety.md, of which the last says that it is meant."""
     page = (ROOT / "docs/safety.md").read_text()

@@ -87,6 +87,7 @@ def project_process(place: Place) -> int:
     return found
 
 
+@pytest.mark.slow
 def test_masters_come_and_go_while_the_server_stands(tmp_path: Path) -> None:
     """Standing: a master is killed, clients do its jobs, the next one ends, a batch follows."""
     place = place_of(tmp_path / "job", 8)
@@ -122,6 +123,7 @@ def test_masters_come_and_go_while_the_server_stands(tmp_path: Path) -> None:
     place.check(third, ANSWER)
 
 
+@pytest.mark.slow
 def test_a_master_goes_on_with_the_next_server(tmp_path: Path) -> None:
     """Standing: the project's process is killed, then the server; what clients had is theirs."""
     place = place_of(tmp_path / "job", 8)
@@ -149,6 +151,7 @@ def test_a_master_goes_on_with_the_next_server(tmp_path: Path) -> None:
     assert place.select("select count(*) from result where host is not null") == [(8,)]
 
 
+@pytest.mark.slow
 def test_after_a_power_cut_the_server_comes_first(tmp_path: Path) -> None:
     """Standing: status says so while clients have jobs, which a master alone would do again."""
     place = place_of(tmp_path / "job", 8)
@@ -213,6 +216,7 @@ def test_none_stands_beside_a_master_s_own(tmp_path: Path) -> None:
     kill(master)
 
 
+@pytest.mark.slow
 def test_what_was_left_or_copied_leads_nowhere(tmp_path: Path) -> None:
     """Standing: the socket of a killed server, and that of a copied directory, mean nothing."""
     place = place_of(tmp_path / "job", 4)
@@ -289,6 +293,7 @@ def test_a_refused_master_may_have_gone(tmp_path: Path) -> None:
     assert server._project is None
 
 
+@pytest.mark.slow
 def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> None:
     """Errors: a second server, and a setting on the wrong side, are refused."""
     place = place_of(tmp_path / "job", 8)
@@ -317,6 +322,7 @@ def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> Non
     assert stop(server, signal.SIGHUP).code == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("stands", [False, pytest.param(True, marks=pytest.mark.sweep)])
 def test_what_clients_do_not_see_is_said_before_they_begin(tmp_path: Path, stands: bool) -> None:
     """Standing: no slave runs here that could tell what it has in a module of its own."""
@@ -354,6 +360,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_a_pool_s_jobs_outlive_it_at_a_server_that_stands(tmp_path: Path) -> None:
     """Standing: they need no copy of the program, which clients and its workers can't reach."""
     place = place_of(tmp_path / "job", 8)
@@ -371,6 +378,7 @@ def test_a_pool_s_jobs_outlive_it_at_a_server_that_stands(tmp_path: Path) -> Non
     assert made(place, 2)(), "no job was made twice"
 
 
+@pytest.mark.slow
 def test_an_open_pool_uses_a_server_that_has_come_meanwhile(tmp_path: Path) -> None:
     """Standing: a program may live for long, as a notebook does."""
     place, gate = place_of(tmp_path / "job", 8), tmp_path / "gate"

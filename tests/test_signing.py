@@ -85,6 +85,7 @@ def test_the_same_archive_is_signed_with_the_same_bytes(
     assert signing.sign_archive(ZIPPED, "app_slave.py", key) == archive
 
 
+@pytest.mark.slow
 def test_others_check_the_signature_alike(archive: bytes, key: rsa.RSAPrivateKey) -> None:
     """Signatures: cryptography's own check says yes to ours, over all that follows the head."""
     _, _, third, signed = parts(archive)
@@ -112,6 +113,7 @@ def test_openssl_checks_the_signature_alike(
 # -- what is refused
 
 
+@pytest.mark.slow
 def test_every_bit_counts(archive: bytes, public: str, seed: int) -> None:
     """Tampering: an archive with one bit changed, wherever it is, is refused."""
     head = len(archive) - len(parts(archive)[3])
@@ -148,6 +150,7 @@ def test_the_signature_of_another_archive_is_refused(
             open_archive(first + second + third + parts(archive)[3], public)
 
 
+@pytest.mark.slow
 def test_another_key_is_refused(archive: bytes, public: str, other: rsa.RSAPrivateKey) -> None:
     """Tampering: what another key signed is refused, also when it says that ours did."""
     theirs = signing.sign_archive(ZIPPED, "app_slave.py", other)
@@ -336,6 +339,7 @@ def test_a_key_is_kept_for_its_owner_alone(key: rsa.RSAPrivateKey, tmp_path: Pat
     assert not signing.is_encrypted(path)
 
 
+@pytest.mark.slow
 def test_a_passphrase_keeps_others_out(key: rsa.RSAPrivateKey, tmp_path: Path) -> None:
     """Keys: one with a passphrase is loaded with it only, and each refusal says why."""
     path = tmp_path / "private.pem"

@@ -121,6 +121,7 @@ def rows_of(table: Mapping[int, int], clock: int = 0) -> list[str]:
     return [f"at {clock}.5 job {key} gives {value}" for key, value in table.items()]
 
 
+@pytest.mark.slow
 @quick
 @given(tables, st.randoms())
 def test_order_of_rows_and_times_never_matter(table: dict[int, int], random: Random) -> None:
@@ -129,6 +130,7 @@ def test_order_of_rows_and_times_never_matter(table: dict[int, int], random: Ran
     assert not compare_lines(rows_of(table), actual, [rows_of(table, clock=2)]).change
 
 
+@pytest.mark.slow
 @quick
 @given(tables, st.randoms())
 def test_changed_lost_or_doubled_row_always_matters(table: dict[int, int], random: Random) -> None:

@@ -28,8 +28,6 @@ from pyboinc_simulator.volunteers.traces import read_traces
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.distributions import constant, exponential
 
-pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
-
 WEEK = 7 * DAY
 MODELS: dict[str, AvailabilityModel] = {
     **presets.AVAILABILITY,

@@ -90,6 +90,7 @@ def simulated(tmp_path: Path, pyboinc_simulate: Simulate) -> Simulate:
     return simulate
 
 
+@pytest.mark.slow
 def test_handlers_are_given_the_job(simulated: Simulate) -> None:
     """Jobs: host, times and attempts of virtual time, and the input."""
     handler = """def handle_result(output, job):
@@ -102,6 +103,7 @@ def add(output)"""
     assert simulated(handler, failure_rate=0.4, seed=1).stdout == "The answer is 55\n"
 
 
+@pytest.mark.slow
 def test_an_outcome_that_is_lost_is_had_again(simulated: Simulate) -> None:
     """Reissue: somebody removes an outcome from new/, and its job is done again."""
     handler = """def handle_result(output):
@@ -117,6 +119,7 @@ def add(output)"""
     assert (run.jobs, list(run.not_compared)) == (6, ["removed.log"])
 
 
+@pytest.mark.slow
 def test_a_batch_that_is_given_up(simulated: Simulate) -> None:
     """Cancel: a master that begins afresh each time cancels what the killed one has left."""
     handler = "def handle_result(output)"
@@ -125,12 +128,14 @@ def test_a_batch_that_is_given_up(simulated: Simulate) -> None:
     assert run.jobs == 12
 
 
+@pytest.mark.slow
 def test_processes_that_can_not_be_forked(simulated: Simulate) -> None:
     """Isolation: with spawn every slave is a fresh interpreter, and masters import all anew."""
     run = simulated("def handle_result(output)", isolation="spawn", master_crashes=1, seed=1)
     assert run.stdout == "The answer is 55\n"
 
 
+@pytest.mark.slow
 def test_processes_are_kept_for_the_same_program_and_settings(tmp_path: Path) -> None:
     """pytest: a simulation like the last one is quick; other --workers are processes anew."""
     place = Place(tmp_path / "app", calls=2)
@@ -147,6 +152,7 @@ def test_processes_are_kept_for_the_same_program_and_settings(tmp_path: Path) ->
         simulations.close()
 
 
+@pytest.mark.slow
 def test_values_of_keywords(simulated: Simulate) -> None:
     """pytest: a number may be a text, a list one item, and None is not given."""
     simulate = partial(simulated, "def handle_result(output)")
@@ -180,6 +186,7 @@ availability = "always"
 """
 
 
+@pytest.mark.slow
 def test_a_batch_that_can_never_be_done(tmp_path: Path) -> None:
     """Bad input: hosts that leave before all is done: said, and not waited for for ever."""
     place = Place(tmp_path / "app", calls=9)
@@ -191,6 +198,7 @@ def test_a_batch_that_can_never_be_done(tmp_path: Path) -> None:
     assert "or a longer --delay-bound" in result.output
 
 
+@pytest.mark.slow
 def test_hosts_that_join_late_are_waited_for(tmp_path: Path) -> None:
     """Hosts: a batch waits for volunteers of whom the first comes in half a year."""
     place = Place(tmp_path / "app", calls=2)
@@ -226,6 +234,7 @@ def test_a_starter_that_can_not_be_started(monkeypatch: pytest.MonkeyPatch) -> N
     starter.close()
 
 
+@pytest.mark.slow
 def test_a_module_that_starts_threads_is_not_imported_ahead(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,6 +252,7 @@ def test_a_module_that_starts_threads_is_not_imported_ahead(
     starter.close()
 
 
+@pytest.mark.slow
 def test_a_slave_that_kills_its_worker(tmp_path: Path) -> None:
     """Slaves: one under which workers die has failed, and those that wait behind it run."""
     place = Place(tmp_path / "app")
@@ -316,6 +326,7 @@ def test_a_copy_that_fails_is_removed(tmp_path: Path, monkeypatch: pytest.Monkey
     assert os.listdir(tmp_path / "scratch") == []
 
 
+@pytest.mark.slow
 def test_forks_tell_of_everything() -> None:
     """Processes: results come back with their numbers, and an error of one is raised here."""
     begun: list[int] = []
@@ -333,6 +344,7 @@ def test_forks_tell_of_everything() -> None:
         list(run_in_forks([lambda _: 1, lambda _: 1 // 0], 2))
 
 
+@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
 def test_no_process_goes_on_without_the_command(tmp_path: Path) -> None:
     """Processes: when the command is killed, each ends with the run that it is at."""
@@ -364,6 +376,7 @@ print(list(run_in_forks([id, id], 2)))
 """
 
 
+@pytest.mark.slow
 def test_a_signal_during_a_fork_is_not_lost() -> None:
     """Processes: what a handler raises while Python forks is ignored, so the signal waits."""
     command = [sys.executable, "-c", TOLD_TO_END]

@@ -279,6 +279,7 @@ def bug(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Bug]:
         yield BUGS[request.param].replace("OUTSIDE", str(tmp_path)).replace("PORT", port)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", swept_except(BUGS, *BUGS.keys() - RARE_BUGS), indirect=True)
 def test_check_finds_the_bug(bug: Bug, tmp_path: Path) -> None:
     report = simulate(write(tmp_path, bug.files), "--select", bug.check)
@@ -298,6 +299,7 @@ def test_check_passes_the_twin(bug: Bug, tmp_path: Path) -> None:
     assert [(check["name"], check["status"]) for check in report["checks"]] == [(bug.check, "ok")]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("bug", swept_except(BUGS, "dropped job", "encoding"), indirect=True)
 def test_repeat_command_reproduces_the_finding(bug: Bug, tmp_path: Path) -> None:
     (finding,) = simulate(write(tmp_path, bug.files), "--select", bug.check)["findings"]
@@ -311,6 +313,7 @@ def test_repeat_command_reproduces_the_finding(bug: Bug, tmp_path: Path) -> None
 # ---------------------------------------------------------------- the whole command
 
 
+@pytest.mark.slow
 def test_plain_command_runs_all_checks_and_is_repeatable(tmp_path: Path) -> None:
     master = write(tmp_path, BUGS["checkpoint repeats a step"].files)
     before = {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*")}
@@ -321,6 +324,7 @@ def test_plain_command_runs_all_checks_and_is_repeatable(tmp_path: Path) -> None
     assert {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*")} == before
 
 
+@pytest.mark.slow
 def test_harmless_output_raises_no_alarm(tmp_path: Path) -> None:
     handler = 'results[job.input] = output; print(len(results), "done, the last on", job.host)'
     end = 'print(results, sum(results.values()), "at", time.time(), random.random())'
@@ -331,6 +335,7 @@ def test_harmless_output_raises_no_alarm(tmp_path: Path) -> None:
     assert report["findings"] == []
 
 
+@pytest.mark.slow
 def test_pool_without_a_seed_passes(tmp_path: Path) -> None:
     text = """\
 import random
@@ -353,6 +358,7 @@ def test_simulated_pool_groups_calls_whatever_time_they_take(tmp_path: Path) -> 
     assert sizes.calls_in_job(unknown_time, waiting=20_000, pending_jobs=0) >= 100
 
 
+@pytest.mark.slow
 def test_calls_that_make_their_own_generator_draw_different_numbers(tmp_path: Path) -> None:
     """The master's entropy is fixed, and its forks must not inherit that."""
     text = (
@@ -370,12 +376,14 @@ def test_output_limit_that_the_program_sets_is_held(tmp_path: Path) -> None:
     assert (finding["check"], finding["severity"]) == ("limits", "warning")
 
 
+@pytest.mark.slow
 def test_job_that_uses_a_signal_of_unix_is_not_portable(tmp_path: Path) -> None:
     files = program("import signal; signal.alarm(0); output = number")
     (finding,) = simulate(write(tmp_path, files), "--select=portability")["findings"]
     assert finding["scenario"] == "job 0 runs on a host with Windows"
 
 
+@pytest.mark.slow
 def test_answer_that_builds_on_an_earlier_run_is_an_error(tmp_path: Path) -> None:
     state = repr(str(tmp_path / "total"))
     (tmp_path / "total").write_text("0")
@@ -419,6 +427,7 @@ def test_checks_beyond_the_time_budget_are_skipped(tmp_path: Path) -> None:
 STOPS = program("breakpoint()\noutput = number", end="breakpoint()\nprint(results)")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("check", "scenario", "expression"),
     [("order", "job 0 arrives last", "results[1]"), ("baseline", "job 0 runs alone", "number")],
@@ -435,6 +444,7 @@ def test_repeat_stops_at_a_breakpoint(
     assert "(Pdb) 4711" in done.stdout
 
 
+@pytest.mark.slow
 def test_breakpoint_is_ignored_outside_a_repeat(tmp_path: Path) -> None:
     flags = ("--select=master-restart,portability", "--strict")
     done = typed("simulate", write(tmp_path, STOPS), *flags, cwd=tmp_path, stdin="quit\n")
@@ -445,6 +455,7 @@ def test_breakpoint_is_ignored_outside_a_repeat(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- bad input
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("files", "timeout", "hint"),
     [

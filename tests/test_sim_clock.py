@@ -10,8 +10,6 @@ import pytest
 from pyboinc_simulator.world.clock import Clock
 from simpy.events import Event
 
-pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
-
 
 class Bell:
     """Says when it rings."""

@@ -88,6 +88,7 @@ def test_plan_for_recorded_hosts_shows_the_measured_time(served_run: Path) -> No
     assert "the real run: 40 min 0 s" in plan("--like", served_run, "--sweep", "jobs=8,9").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("flags", [("--hosts", 5), ("--jobs", 20)])
 def test_other_batch_is_not_compared_with_the_run(served_run: Path, flags: tuple[str, int]) -> None:
     assert "measured" not in plan("--like", served_run, *flags).stdout

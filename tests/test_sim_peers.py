@@ -16,7 +16,7 @@ import pytest
 from pyboinc_simulator.world.world import World
 from source import ROOT
 
-pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]  # it is the simulator that works here
 
 
 def load() -> Any:

@@ -107,6 +107,7 @@ def test_being_watched_changes_nothing(run: Run, monkeypatch: pytest.MonkeyPatch
     assert told[-1].share == 1 and told[-1].events == run.events
 
 
+@pytest.mark.slow
 def test_long_runs_keep_few_samples() -> None:
     """Samples: a year is told by as many samples as a day, only wider apart."""
     plan = Plan(("reference/0.5:2",), jobs=2_000, job_gflop=20_000, days=300)
@@ -155,6 +156,7 @@ def test_reliable_hosts_are_as_quick_as_arithmetic() -> None:
     assert run.metrics["wasted"] == pytest.approx(0, abs=1e-9)
 
 
+@pytest.mark.slow
 def test_errors_cost_what_they_must() -> None:
     """Analytic D2-b: with an error rate of e a quorum of q needs q / (1 - e) instances on average.
 
@@ -167,6 +169,7 @@ def test_errors_cost_what_they_must() -> None:
     assert run.metrics["results_per_job"] == pytest.approx(2 / 0.8, abs=4.5 * error)
 
 
+@pytest.mark.slow
 def test_wrong_outputs_are_accepted_without_a_quorum_alone() -> None:
     """Wrong outputs: a quorum of 1 accepts about one in a hundred, a quorum of 2 none."""
     alone = simulate(Plan(("seti-2016-all/always:50",), jobs=1_000), 1)
@@ -185,6 +188,7 @@ def test_a_late_result_replaces_the_failure_of_its_job() -> None:
 # ---------------------------------------------------------------- many runs
 
 
+@pytest.mark.slow
 def test_a_seed_gives_the_same_run_in_any_process(run: Run) -> None:
     """Determinism: a run in another process is that of this one, and tells how far it is."""
     told: dict[int, Progress] = {}
@@ -199,6 +203,7 @@ def test_a_seed_gives_the_same_run_in_any_process(run: Run) -> None:
 LARGE = [partial(simulate, Plan(("seti-2016-all:300",), jobs=5_000), seed) for seed in range(3)]
 
 
+@pytest.mark.slow
 def test_what_stops_the_parent_stops_its_processes() -> None:
     """^C: the processes end at once, and none is left."""
 
@@ -210,6 +215,7 @@ def test_what_stops_the_parent_stops_its_processes() -> None:
     assert multiprocessing.active_children() == []
 
 
+@pytest.mark.slow
 def test_a_process_that_is_killed_is_told() -> None:
     """Many runs: if a process is killed (for lack of memory) the command says so and ends."""
 
@@ -235,6 +241,7 @@ list(run_in_forks(tasks, 2, on_progress=lambda *_: os.kill(os.getpid(), signal.S
 """
 
 
+@pytest.mark.slow
 def test_no_process_outlives_a_command_that_was_killed(tmp_path: Path) -> None:
     """Many runs: processes end with the command, in the midst of a run, too."""
     program = tmp_path / "killed.py"

@@ -18,8 +18,6 @@ from pyboinc_simulator.volunteers.population import HostGroup, Population
 from pyboinc.errors import ConfigurationError
 from pyboinc.faults.distributions import constant, exponential, parse
 
-pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
-
 COLUMNS = [
     "flops",
     "cores",

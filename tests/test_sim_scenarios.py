@@ -52,6 +52,7 @@ def events(draw: st.DrawFn) -> Event:
     return Event(kind, **used)
 
 
+@pytest.mark.slow
 @quick
 @given(st.lists(events(), min_size=1, max_size=4))
 def test_scenario_is_read_back_from_its_text(chosen: list[Event]) -> None:
@@ -90,6 +91,7 @@ def test_probe_has_the_events_of_its_job() -> None:
     assert (scenario.jobs, scenario.probe_of(2)) == ([1, 2], None)
 
 
+@pytest.mark.slow
 @quick
 @given(st.sets(st.integers(0, 255), min_size=1, max_size=MAX_EVENTS + 2))
 def test_shrink_finds_the_needed_events_in_few_runs(needed: set[int]) -> None:

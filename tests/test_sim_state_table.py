@@ -163,6 +163,7 @@ def is_silent(row: Result) -> bool:
     return row.server_state == ServerState.OVER and row.report_deadline < NEVER
 
 
+@pytest.mark.slow
 def test_the_table_says_what_the_rules_say(seed: int) -> None:
     """Fidelity: after any row of events the table is where the rules are."""
     draw = random.Random(seed)
@@ -186,6 +187,7 @@ def test_the_table_says_what_the_rules_say(seed: int) -> None:
             assert [n in state.daemons_due for n in range(len(DAEMONS))] == work
 
 
+@pytest.mark.slow
 def test_without_intervals_nobody_waits_for_a_daemon(seed: int) -> None:
     """With instant daemons a change ends where settle() ends."""
     draw = random.Random(seed)

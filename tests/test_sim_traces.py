@@ -15,11 +15,10 @@ from pyboinc_simulator.world.policies import Policies
 
 from pyboinc.errors import ConfigurationError
 
-pytestmark = pytest.mark.unmeasured  # it is the simulator that works here
-
 AT_A_TIME = 16
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, scenarios.SCENARIOS, AT_A_TIME))
 def test_all_happens_as_recorded(first: int) -> None:
     """DESIGN 3.6: the same seed gives the same trace to the byte, also after the engine changed."""

@@ -91,6 +91,7 @@ def test_the_time_on_this_computer(place: Place, monkeypatch: pytest.MonkeyPatch
     assert re.fullmatch(r"[\d.]+ days on 20 volunteers; 1 day on this computer's 2 cores", last)
 
 
+@pytest.mark.slow
 def test_data_in_the_folder_above(tmp_path: Path) -> None:
     """Simulate: a program in scripts/ reads ../data, and what it writes there stays a copy."""
     place = Place(tmp_path / "project" / "scripts", calls=6)
@@ -120,6 +121,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_data_where_the_program_is_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate: ``python scripts/fit.py`` reads data/, and so does its function on hosts.
 
@@ -175,6 +177,7 @@ if __name__ == "__main__":
 _PACKAGES = (".", "common", "scripts")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("program", "packages"),
     [
@@ -230,12 +233,14 @@ def test_run_without_faults_is_not_a_test(tmp_path: Path) -> None:
     assert "--failure-rate" in check["not_checked"][0]
 
 
+@pytest.mark.slow
 def test_seed_is_added_if_no_fault_strikes(tmp_path: Path) -> None:
     found = report(Place(tmp_path / "app", calls=2), "--fault=error=0.01", "--seed=1")
     assert [(run["seed"], run["faults"]) for run in found["runs"]] == [(1, {})]
     assert found["checks"][0]["status"] == "ok"
 
 
+@pytest.mark.slow
 def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kills: as many as asked for, at points of the seed's, in each of many runs, side by side.
 
@@ -259,6 +264,7 @@ def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> 
     assert [share for share in shown if share] == [starts / 6 for starts in range(1, 7)]
 
 
+@pytest.mark.slow
 def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Kills: at each step in turn, the end of the process included; the same answer from each.
 
@@ -281,6 +287,7 @@ def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.Monkey
     assert (points[0], points[-1]) == ("make directory .pyboinc", "end")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "fault",
     [
@@ -299,6 +306,7 @@ def test_what_costs_time_alone(place: Place, fault: str) -> None:
     assert struck["days"] > usual["days"]
 
 
+@pytest.mark.slow
 def test_a_deadline_that_is_far_away_is_waited_for(place: Place) -> None:
     """Faults: a host that vanishes is waited for, and after the deadline another has its job."""
     found = report(place, "--fault=vanish=0.5", "--delay-bound=150d", "--seed=1")
@@ -319,6 +327,7 @@ def test_the_master_kills_itself(place: Place) -> None:
     assert found["runs"][0]["killed_before"]
 
 
+@pytest.mark.slow
 def test_the_same_seed_gives_the_same_trace(place: Place, tmp_path: Path) -> None:
     """Traces: byte for byte, also with kills; another seed gives another one."""
     traces = []
@@ -333,6 +342,7 @@ def test_the_same_seed_gives_the_same_trace(place: Place, tmp_path: Path) -> Non
     assert b"master killed before" in traces[0]
 
 
+@pytest.mark.slow
 def test_the_names_of_the_design_document_are_there(tmp_path: Path) -> None:
     """Design document: its program, which imports none of our names, can be simulated."""
     example = ROOT / "examples" / "design_document"
@@ -346,6 +356,7 @@ def test_the_names_of_the_design_document_are_there(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- another answer
 
 
+@pytest.mark.slow
 def test_repeat_command_keeps_the_programs_arguments(place: Place) -> None:
     program(place, before="import sys\n", handler="    total = 2 * total + len(sys.argv[2])\n")
     first = report(place, "--failure-rate=0.5", "--seed=11", "--", "--deep", "a b")
@@ -367,6 +378,7 @@ def test_duration_beside_the_answer_is_not_blamed(place: Place) -> None:
     assert re.search(r"\+ first \d+ \.\.\.$", finding["evidence"][-1]), finding
 
 
+@pytest.mark.slow
 def test_failed_job_is_not_blamed_on_order(place: Place) -> None:
     text = MASTER.format(calls=6).replace("handle_result)", "handle_result, lambda failure: None)")
     (place / "app_master.py").write_text(text)
@@ -377,6 +389,7 @@ def test_failed_job_is_not_blamed_on_order(place: Place) -> None:
     assert re.fullmatch(r"job \d fails", finding["scenario"])
 
 
+@pytest.mark.slow
 def test_answer_that_differs_in_every_run_is_a_finding(place: Place) -> None:
     program(place, before="import time\n", call="time.time_ns()")
     found = report(place, "--seed=1", "--strict")
@@ -385,6 +398,7 @@ def test_answer_that_differs_in_every_run_is_a_finding(place: Place) -> None:
     assert found["unsteady"]
 
 
+@pytest.mark.slow
 def test_a_clock_read_by_a_handler(place: Place) -> None:
     """Replay: a handler whose call has another input after a kill; the call and field are named."""
     more = "    if output.value == 4: pyboinc_call('app_slave.py', Input(time.time_ns()))\n"
@@ -400,6 +414,7 @@ def test_a_clock_read_by_a_handler(place: Place) -> None:
     assert "--select master-restart --scenario" in result.stdout
 
 
+@pytest.mark.slow
 def test_the_order_of_a_set(place: Place) -> None:
     """Replay: each start of a master has another hash seed, and calls may come in its order."""
     words = "'a bb ccc dddd eeeee ffffff ggggggg'.split()"
@@ -413,6 +428,7 @@ def test_the_order_of_a_set(place: Place) -> None:
     assert found["same"], found
 
 
+@pytest.mark.slow
 def test_wrong_results_without_a_quorum(place: Place) -> None:
     """Wrong values: at quorum 1 they change the answer, at quorum 3 they are outvoted."""
     found = report(place, "--fault=wrong=0.5", "--seed=2")
@@ -451,6 +467,7 @@ pyboinc_master(make_calls, handle_result, handle_error)
 """
 
 
+@pytest.mark.slow
 def test_a_slave_that_raises_fails_as_on_the_emulator(place: Place) -> None:
     """Failures: handle_error is told the same as by the local emulator."""
     (place / "app_slave.py").write_text(FEARFUL)
@@ -489,6 +506,7 @@ def test_a_program_that_can_not_run(place: Place) -> None:
     assert "app_slab.py" in result.output
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.sweep)]
 )
@@ -518,6 +536,7 @@ def stops(result: Result, code: int, *told: str) -> None:
         assert text in result.output
 
 
+@pytest.mark.slow
 def test_a_program_that_is_not_there(place: Place) -> None:
     """Bad input: no program of this name, a directory, none at all."""
     stops(verb("simulate", str(place / "app_mister.py")), 2, "did you mean app_master.py?")
@@ -601,6 +620,7 @@ def test_flags_that_can_not_be(place: Place, flags: list[str], told: str) -> Non
     stops(simulate(place, *flags), 2, told)
 
 
+@pytest.mark.slow
 def test_a_worker_that_was_left_closes_nothing_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -17,8 +17,6 @@ from quick_simulations import quick_simulations
 
 from pyboinc.errors import ConfigurationError
 
-pytestmark = pytest.mark.unmeasured
-
 
 @pytest.fixture(scope="module", autouse=True)
 def _quick() -> Iterator[None]:
@@ -61,6 +59,7 @@ def simulated(tmp_path: Path) -> Callable[..., Any]:
 APPEND = 'print(f"{job.input.number},{output.value}", file=open("table.csv", "a"))'
 
 
+@pytest.mark.slow
 def test_a_handler_that_appends(simulated: Callable[..., Any]) -> None:
     """Files: rows that a restarted master writes again are explained; a time does not hide them."""
     run = simulated(APPEND.replace('f"', 'f"{time.time_ns()},'))
@@ -76,6 +75,7 @@ print(held + output.value, file=open("sum.txt", "w"))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "end",
     ["", pytest.param('print("The sum is", open("sum.txt").read())', marks=pytest.mark.sweep)],
@@ -85,11 +85,13 @@ def test_a_handler_that_keeps_a_sum_in_a_file(simulated: Callable[..., Any], end
     assert simulated(SUM, end)["checks"] == ["master-restart"]
 
 
+@pytest.mark.slow
 def test_a_file_that_depends_on_the_order(simulated: Callable[..., Any]) -> None:
     """Files: what the last result decides is put down to the order, also if a master was killed."""
     assert simulated('print(output.value, file=open("last.txt", "w"))')["checks"] == ["order"]
 
 
+@pytest.mark.slow
 def test_a_file_that_is_written_anew(simulated: Callable[..., Any]) -> None:
     """Files: one that is written when all is handled is right, in whatever order results came."""
     end = 'print(*sorted(rows), sep="\\n", file=open("table.csv", "w"))\nprint("done")'
@@ -99,6 +101,7 @@ def test_a_file_that_is_written_anew(simulated: Callable[..., Any]) -> None:
     assert run["not_compared"] == {}
 
 
+@pytest.mark.slow
 def test_a_large_file_that_is_written(simulated: Callable[..., Any]) -> None:
     """Files: data that all runs share until one writes it is in each run as it was at first."""
     data = "row\n" * (LARGE_FILE_BYTES // 4 + 1)
@@ -107,6 +110,7 @@ def test_a_large_file_that_is_written(simulated: Callable[..., Any]) -> None:
     assert run["compared"] == ["what it printed", "data.csv"], run
 
 
+@pytest.mark.slow
 def test_a_file_of_the_users_in_a_folder_called_old(simulated: Callable[..., Any]) -> None:
     """Files: a program that reads old/data.csv finds it in a simulation, too."""
     run = simulated(
@@ -170,6 +174,7 @@ def test_program_without_an_answer_gets_a_warning(tmp_path: Path) -> None:
     assert (result.exit_code, finding["check"], finding["severity"]) == (0, "baseline", "warning")
 
 
+@pytest.mark.slow
 def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:
     place = Place(tmp_path / "app", calls=1)
     (place / "table.csv").write_text("mine")
@@ -205,6 +210,7 @@ def test_which_files_are_the_programs(tmp_path: Path) -> None:
     assert sorted(files_written(place.path, before)) == names
 
 
+@pytest.mark.slow
 def test_the_files_of_pools(tmp_path: Path) -> None:
     """Written: what PyBOINC keeps in a pool's directory is its own, a file "journal" is not."""
     place = Place(tmp_path / "run" / "app")
@@ -218,6 +224,7 @@ def test_the_files_of_pools(tmp_path: Path) -> None:
     assert sorted(files_written(place.path, before)) == names
 
 
+@pytest.mark.slow
 def test_names_that_are_not_utf_8(tmp_path: Path) -> None:
     """Files: a program, its hosts and a trace may have names from a computer with other letters."""
     place = Place(tmp_path / "app", calls=3)

@@ -78,6 +78,7 @@ def test_an_output_that_is_too_big_says_so(slot: Path) -> None:
     pyboinc.pyboinc_return_output("a smaller one may follow")
 
 
+@pytest.mark.slow
 def test_a_limit_may_be_above_the_largest_input(slot: Path) -> None:
     """Limits: only the one on outputs counts; under a client, that of its project."""
     assert slave.current().max_output == 64_000_000

@@ -18,6 +18,8 @@ from pyboinc.archive import signing
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.client_stderr import read_task_report
 
+pytestmark = pytest.mark.slow
+
 SAY = """
 import ctypes, os, signal, subprocess, sys
 from pyboinc import *

@@ -98,6 +98,7 @@ def write(path: Path, text: str) -> None:
     path.write_text(text)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
 def test_a_slave_finds_what_is_installed(python: Path, tmp_path: Path, isolation: str) -> None:
     """Packages: each way of installing works; what is the user's own goes first, as in a shell."""

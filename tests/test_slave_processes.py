@@ -15,6 +15,8 @@ from pyboinc.archive import signing
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.served import offered_versions
 
+pytestmark = pytest.mark.slow
+
 SLAVE = """
 import multiprocessing
 import sys

@@ -220,6 +220,7 @@ def test_the_usage_is_said(slot: Path) -> None:
         assert why in ended.stderr and ended.stderr.count("\n") == 1
 
 
+@pytest.mark.slow
 def test_started_as_a_client_does_it_a_slave_that_raises_shows_its_own_frames(
     slot: Path, key: rsa.RSAPrivateKey
 ) -> None:

@@ -64,6 +64,7 @@ class Place:
         return process, state
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("work", ["in threads", "in a process of its own"])
 def test_a_task_that_must_quit_ends_well(client: Client, work: str) -> None:
     """Quit: a task at work ends with status 0, not as one that has finished."""
@@ -74,6 +75,7 @@ def test_a_task_that_must_quit_ends_well(client: Client, work: str) -> None:
     assert not (client.slot / "boinc_finish_called").exists()
 
 
+@pytest.mark.slow
 def test_a_task_goes_on_from_where_it_quit(client: Client) -> None:
     """Quit: the last state is kept, though the volunteer lets the disk be used once an hour only.
 
@@ -114,6 +116,7 @@ thread.join()
 """
 
 
+@pytest.mark.slow
 def test_a_task_ends_above_its_memory(client: Client) -> None:
     """Memory: BOINC's clients let a task take whatever it likes; here its own limit holds."""
     client.tell(rsc_memory_bound=2e8)
@@ -123,6 +126,7 @@ def test_a_task_ends_above_its_memory(client: Client) -> None:
     assert said.startswith("memory limit 200 MB reached (it used ")
 
 
+@pytest.mark.slow
 def test_a_suspended_task_does_not_compute(client: Client) -> None:
     """Suspend: the process stands still but for a short look now and then, until it may go on."""
     process, _ = Place(client, COMPUTE["in threads"]).start()
@@ -139,6 +143,7 @@ def test_a_suspended_task_does_not_compute(client: Client) -> None:
     assert client.ended(process) == (0, "")
 
 
+@pytest.mark.slow
 def test_the_processes_of_a_suspended_task_stop_too(client: Client) -> None:
     """Suspend: what the slave has started stands still with it, and goes on with it."""
     place = Place(
@@ -158,6 +163,7 @@ def test_the_processes_of_a_suspended_task_stop_too(client: Client) -> None:
     assert client.ended(process)[0] == 0
 
 
+@pytest.mark.slow
 def test_a_suspended_task_still_hears(client: Client) -> None:
     """Suspend: an order to end is obeyed without a resume before."""
     process, _ = Place(client, COMPUTE["in Python"]).start()
@@ -169,6 +175,7 @@ def test_a_suspended_task_still_hears(client: Client) -> None:
     assert client.ended(process) == (194, "")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("suspended", [False, True])
 def test_a_task_whose_client_is_gone_ends(client: Client, suspended: bool) -> None:
     """Orphans: a task ends when its client is gone, also one that is suspended."""
@@ -184,6 +191,7 @@ def test_a_task_whose_client_is_gone_ends(client: Client, suspended: bool) -> No
     assert not (client.slot / "boinc_finish_called").exists()
 
 
+@pytest.mark.slow
 def test_a_task_whose_parent_is_gone_ends(client: Client) -> None:
     """Orphans: a self-contained runtime's outer process may be killed alone; the inner one ends."""
     place = Place(client, COMPUTE["in Python"])
@@ -225,6 +233,7 @@ def test_a_client_of_another_user_is_there(client: Client, monkeypatch: pytest.M
     assert not Task(str(client.slot)).is_orphan()
 
 
+@pytest.mark.slow
 def test_cpu_time_is_told_without_the_slaves_help(client: Client) -> None:
     """Status: a slave that reports nothing has its CPU time told all the same, and no fraction."""
     client.tell(wu_cpu_time=50)
@@ -238,6 +247,7 @@ def test_cpu_time_is_told_without_the_slaves_help(client: Client) -> None:
     client.ended(process)
 
 
+@pytest.mark.slow
 def test_a_later_process_waits_for_the_slot(client: Client) -> None:
     """Orphans: a task that is started again waits until its earlier process has left the slot."""
     place = Place(client, COMPUTE["in Python"])
@@ -248,6 +258,7 @@ def test_a_later_process_waits_for_the_slot(client: Client) -> None:
     second.kill()
 
 
+@pytest.mark.slow
 def test_a_slot_that_stays_occupied_is_tried_again_later(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -13,6 +13,7 @@ from sweep.soak import BEHIND, ENDS, last_life, lives, soak
 pytestmark = pytest.mark.unmeasured
 
 
+@pytest.mark.slow
 def test_kills_all_the_while_leave_nothing_and_nothing_grows(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

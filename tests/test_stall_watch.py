@@ -76,6 +76,7 @@ pyboinc_return_output(number)
 """
 
 
+@pytest.mark.slow
 def test_a_job_that_does_not_end(tmp_path: Path) -> None:
     """Late: a line says which job it is, and how to look at it; the master waits on.
 
@@ -90,6 +91,7 @@ def test_a_job_that_does_not_end(tmp_path: Path) -> None:
     assert "such jobs). To see its input and output: pyboinc output 2\n" in run.stderr
 
 
+@pytest.mark.slow
 def test_a_job_that_does_not_come_back(tmp_path: Path) -> None:
     """Late: a client keeps the limit that it was told; said is how another one gets the job."""
     place = place_of(tmp_path / "job", 4)

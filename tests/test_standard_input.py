@@ -12,7 +12,7 @@ from masters import PROGRAM as COMMAND
 from masters import Place
 from variants import swept
 
-pytestmark = pytest.mark.unmeasured
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
 PROGRAM = """
 import os, sys

@@ -92,6 +92,7 @@ pyboinc_master(lambda: pyboinc_call("app_slave.py", 0), print)
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", pytest.param("spawn", marks=pytest.mark.sweep)])
 def test_a_slave_sees_what_others_see(tmp_path: Path, isolation: str) -> None:
     """The tests: keepers that are forks give a slave the same modules, environment and files."""

@@ -43,6 +43,7 @@ def test_a_namesake_that_pyboinc_gets_is_named(
     assert "Traceback" not in ran.stderr
 
 
+@pytest.mark.slow
 def test_a_program_may_have_the_name_of_a_module(tmp_path: Path) -> None:
     """Who imports that module gets Python's, and not the program once more."""
     place = Place(tmp_path)

@@ -198,6 +198,7 @@ for fatal in itertools.count():
 """
 
 
+@pytest.mark.slow
 def test_migration_is_atomic_under_a_kill(tmp_path: Path) -> None:
     """Migration: SIGKILL before any statement leaves the old database or the new one."""
     path = released_store(WITH_LABS[0], "lab", tmp_path)

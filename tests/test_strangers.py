@@ -77,6 +77,7 @@ def looks_harmless(text: str) -> None:
 # ---------------------------------------------------------------- the quarantine is bounded
 
 
+@pytest.mark.slow
 def test_a_thousand_foreign_files(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -141,6 +142,7 @@ def test_the_quarantine_does_not_fill_the_disk(
     assert 3 <= len(kept) - 3 <= 5
 
 
+@pytest.mark.slow
 def test_a_directory_that_does_not_leave(open_place: Path) -> None:
     """Quarantine: one without permissions can not be moved elsewhere, and stops nothing."""
 
@@ -214,6 +216,7 @@ NAMES = (
 )
 
 
+@pytest.mark.slow
 def test_names_and_kinds_in_new(tmp_path: Path) -> None:
     """Names and kinds: none of them stops the batch, or gets a character onto the terminal."""
     place = Place(tmp_path / "job")
@@ -263,6 +266,7 @@ def test_a_directory_where_an_outcome_is_to_go(bench: Bench) -> None:
     assert (displaced / "file").exists()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("place", ["new", "old"])
 def test_a_directory_in_the_way_of_a_master(tmp_path: Path, place: str) -> None:
     """Delivery: a directory under an outcome's name costs no outcome, wherever it lies."""
@@ -398,6 +402,7 @@ print("The answer is", total, "without", sorted(failed))
 """
 
 
+@pytest.mark.slow
 def test_hostile_slaves(open_place: Path) -> None:
     """Slaves: whatever they make of their slot, the others' jobs are done and nothing stays."""
     place = Place(open_place / "job")
@@ -419,6 +424,7 @@ def test_hostile_slaves(open_place: Path) -> None:
     assert place.names(".pyboinc/local/upload") == set()
 
 
+@pytest.mark.slow
 def test_a_tree_that_is_hard_to_remove(tmp_path: Path) -> None:
     """Slots: neither depth nor missing permissions keep a tree from being removed."""
     top = os.open(tmp_path, os.O_RDONLY)
@@ -449,6 +455,7 @@ def bomb() -> bytes:
     return memory.getvalue()
 
 
+@pytest.mark.slow
 def test_an_archive_that_was_replaced(tmp_path: Path) -> None:
     """Archives: what was put in the place of a slave's archive is never unpacked, and mended."""
     place = Place(tmp_path / "job")
@@ -562,6 +569,7 @@ def test_failure_reports_with_a_wrong_type(name: str) -> None:
         failure_from_bytes(json.dumps(wrong).encode())
 
 
+@pytest.mark.slow
 def test_a_report_of_another_job(tmp_path: Path) -> None:
     """Text: a failure report that names another job than its file does is refused."""
     place = Place(tmp_path / "job")
@@ -589,6 +597,7 @@ pyboinc_return_output(0)
 """
 
 
+@pytest.mark.slow
 def test_verbs_show_any_text_on_any_terminal(tmp_path: Path) -> None:
     """Text: errors, status and replay work where stdout knows no letter but ASCII's."""
     master = """

@@ -43,6 +43,7 @@ def test_an_unknown_part_is_refused(capsys: pytest.CaptureFixture[str]) -> None:
     assert "no such part: fuzzy; there are " in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_counts_are_recorded_part_by_part(tmp_path: Path) -> None:
     """Sweep: a part's counts replace its earlier ones, and leave those of others alone."""
     path = tmp_path / "results.json"

@@ -136,6 +136,7 @@ def test_units_are_exact(text: str, units: Units, number: float) -> None:
     assert parse_number(text, units) == number
 
 
+@pytest.mark.slow
 @given(st.floats(allow_nan=False))
 def test_what_python_prints_is_read_back(number: float) -> None:
     """A number that a program wrote means exactly the same."""

@@ -10,6 +10,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from source import ROOT
 
 import pyboinc
@@ -60,6 +61,7 @@ def test_type_checkers_see_every_public_name() -> None:
     assert imported == MODULE_BY_NAME
 
 
+@pytest.mark.slow
 def test_mypy_reports_exactly_the_mistakes(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(PROGRAM)
     run = subprocess.run(

@@ -41,6 +41,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_call_that_misses_a_local_file_fails(tmp_path: Path) -> None:
     files = [f"corrections/{number}.txt" for number in (1, 2, 3)]
     place = Place(tmp_path / "job", {"fit.py": OPTIONAL, "output.txt": ""})
@@ -74,6 +75,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.slow
 def test_open_database_and_imports_under_main_are_available(tmp_path: Path) -> None:
     place = Place(tmp_path / "job", {"fit.py": LATE_IMPORTS})
     with closing(sqlite3.connect(place / "rates.db")) as connection:

@@ -276,6 +276,7 @@ def call(server: Server) -> Callable[..., subprocess.CompletedProcess[str]]:
     return call
 
 
+@pytest.mark.slow
 def test_the_scripts(server: Server, call: Callable[..., subprocess.CompletedProcess[str]]) -> None:
     """Validator: the whole way, from the daemon's command to its exit status; no file is left."""
     good, bad = server.upload(1.0), server.upload(-1.0, 1)
@@ -291,6 +292,7 @@ def test_the_scripts(server: Server, call: Callable[..., subprocess.CompletedPro
     assert sorted(server.job.rglob("*")) == before, "nothing is written into the job directory"
 
 
+@pytest.mark.slow
 def test_a_package_that_the_server_lacks(
     server: Server, call: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:

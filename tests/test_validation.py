@@ -203,6 +203,7 @@ def test_only_what_says_something_is_imported(app: Say, tmp_path: Path) -> None:
         load_user_rules(app("def validate(output:"))
 
 
+@pytest.mark.slow
 def test_a_mistake_is_told_before_any_job_is_made(tmp_path: Path) -> None:
     """Mistakes: exit code 2, file and line, and no job; mended, the same command runs."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + "compare = 1e-9\n"})
@@ -250,6 +251,7 @@ def validate(output):
 """
 
 
+@pytest.mark.slow
 def test_nothing_that_validate_does_harms_the_server(
     judge: Callable[..., Validator], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -268,6 +270,7 @@ def test_nothing_that_validate_does_harms_the_server(
     assert one.refusal(encode("good")) is None
 
 
+@pytest.mark.slow
 def test_programs_that_validate_starts_end_with_it(
     judge: Callable[..., Validator], tmp_path: Path
 ) -> None:
@@ -284,6 +287,7 @@ def test_programs_that_validate_starts_end_with_it(
         assert select.select([reader], [], [], PATIENCE)[0], "nobody has the pipe any more"
 
 
+@pytest.mark.slow
 def test_nothing_that_compare_does_harms_the_server(
     judge: Callable[..., Validator], capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -364,6 +368,7 @@ def rows(place: Place) -> dict[tuple[int, int], tuple[int, int]]:
     return {(one[0], one[1]): (one[2], one[3]) for one in found}  # type: ignore[misc]  # numbers
 
 
+@pytest.mark.slow
 def test_what_is_out_of_range_is_a_validate_error(tmp_path: Path) -> None:
     """Faults: with validate, a wrong value is found out without a quorum, and done again."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE}, calls=JOBS)
@@ -396,6 +401,7 @@ NOISY = {
 }
 
 
+@pytest.mark.slow
 def test_a_tolerance_lets_noise_through_and_nothing_else(tmp_path: Path) -> None:
     """Quorum: computers that differ in the last digits agree; a wrong value is outvoted."""
     place = Place(tmp_path / "job", NOISY, calls=JOBS)
@@ -416,6 +422,7 @@ def test_a_tolerance_lets_noise_through_and_nothing_else(tmp_path: Path) -> None
     place.check()
 
 
+@pytest.mark.slow
 def test_without_a_tolerance_noise_never_agrees(tmp_path: Path) -> None:
     """Quorum: the default is the same value; computers with noise of their own never agree."""
     place = Place(tmp_path / "job", {**NOISY, "app_types.py": TYPES}, calls=2)
@@ -425,6 +432,7 @@ def test_without_a_tolerance_noise_never_agrees(tmp_path: Path) -> None:
     assert "first error: its outputs differ" in run.stderr, run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("line", "why"),
     [
@@ -444,6 +452,7 @@ def test_the_reason_is_told(tmp_path: Path, line: str, why: str) -> None:
     place.check()
 
 
+@pytest.mark.slow
 def test_in_virtual_time(tmp_path: Path, pyboinc_simulate: Any, seed: int) -> None:
     """Simulation: the same rule; what is out of range is refused, what is close agrees."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE.replace("49", "16")}, calls=5)
@@ -454,6 +463,7 @@ def test_in_virtual_time(tmp_path: Path, pyboinc_simulate: Any, seed: int) -> No
     assert simulated.stdout == "The answer is 30\n"
 
 
+@pytest.mark.slow
 def test_the_judge_ends_with_its_server(tmp_path: Path) -> None:
     """Processes: a judge whose author's code hangs does not outlive a master that is killed."""
     types = TYPES + "\ndef validate(output):\n    open('%s', 'w').close()\n    while True: pass\n"
@@ -466,6 +476,7 @@ def test_the_judge_ends_with_its_server(tmp_path: Path) -> None:
     place.wait_for_processes()
 
 
+@pytest.mark.slow
 def test_a_master_that_is_stopped_waits_for_no_verdict(tmp_path: Path) -> None:
     """Processes: ^C while validate is at work ends the master, and the output is not to blame."""
     types = TYPES + "\ndef validate(output):\n    open('%s', 'w').close()\n    while True: pass\n"

@@ -177,6 +177,7 @@ print(word)
 """
 
 
+@pytest.mark.slow
 def test_a_password(tmp_path: Path) -> None:
     """What the program was given is in no record that others can read, also of earlier batches."""
     slave = SQUARE.replace("pyboinc_get_input() ** 2", "pyboinc_get_input()[0]")
@@ -267,6 +268,7 @@ def test_an_upgraded_package_of_the_master(tmp_path: Path) -> None:
     assert "the package pendulum changed from 1.0 to 2.0: 2 of 3 calls" in runs[2].stderr
 
 
+@pytest.mark.slow
 def test_an_upgraded_package_of_the_slave(tmp_path: Path) -> None:
     """On this computer it is a changed slave: results of both versions are not mixed unasked."""
     site = tmp_path / "site-packages"
@@ -305,6 +307,7 @@ print(*sorted(squares))
 """
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("given", "number"),
     [
@@ -347,6 +350,7 @@ print(*table.execute("select sum(square) from squares").fetchone())
 """
 
 
+@pytest.mark.slow
 def test_a_removed_database_of_results(tmp_path: Path) -> None:
     """What it had is called for again, although the program has made an empty one meanwhile."""
     place = Place(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})

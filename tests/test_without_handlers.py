@@ -85,6 +85,7 @@ def test_what_can_not_be_told(more: str) -> None:
     assert hash_of_calling_code(f"{PROGRAM}{more}\n") is None
 
 
+@pytest.mark.slow
 def test_a_formula_of_many_terms() -> None:
     """Algebra systems write formulas that are nested more deeply than people's code."""
     terms = " + ".join(f"{number} * output" for number in range(1_000))

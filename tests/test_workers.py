@@ -108,6 +108,7 @@ def test_what_is_next_is_not_taken_back(tmp_path: Path) -> None:
         assert (computer.wait(other).reason, computer.wait(one).reason) == ("taken back", None)
 
 
+@pytest.mark.slow
 def test_many_reports_may_be_collected_late(computer: Computer) -> None:
     """Queue: a master that looks seldom loses no report and holds nothing up."""
     archive = pack(computer.directory / "many.zip", {"app_slave.py": "x = 1\n"})
@@ -241,6 +242,7 @@ def test_a_flood_of_stderr_is_stopped(computer: Computer) -> None:
     assert (computer.slot / "stderr.txt").stat().st_size < 2 * slots.KEPT_STDERR_BYTES + 100
 
 
+@pytest.mark.slow
 def test_stderr_keeps_its_two_ends(computer: Computer) -> None:
     """Stderr: of much text the beginning and the end are kept, and how much is not."""
     program = "import sys\nfor i in range(100_000):\n    print(i, file=sys.stderr)\n1 / 0\n"

@@ -271,6 +271,7 @@ def test_the_memory_of_what_is_gone_is_nothing() -> None:
     assert memory_used(os.getpid()) > 0
 
 
+@pytest.mark.slow
 def test_a_process_can_watch_its_parent(tmp_path: Path, signpost: Signpost) -> None:
     """Processes: without a parent-death signal a slave looks for its parent, and ends with it."""
     child = f"""

@@ -1,0 +1,39 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.workflow }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  test:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 40
+    # The system tests use Debian 12's packages, user namespaces and strace.
+    container:
+      image: debian:12
+      options: --privileged --init --shm-size 4g
+    env:
+      FROM_CONDA: python-3.8 python-3.12 python-3.13 python-3.14 actionlint-1.7
+    steps:
+      - name: Allow user namespaces
+        run: |
+          setting=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+          if [ -e "$setting" ]; then echo 0 > "$setting"; fi
+      - name: Install Python and make
+        run: |
+          apt-get update
+          apt-get install --yes bzip2 ca-certificates curl git make procps python3-venv
+      - uses: actions/checkout@v4
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - run: .ci/run
