@@ -24,7 +24,7 @@ from contextlib import suppress
 from importlib.util import find_spec
 from pathlib import Path
 
-from source import ROOT
+from source import ROOT, TESTS
 
 # pytest would compile all of PyBOINC anew, in each process, as it does for a package with a plugin.
 for finder in sys.meta_path:
@@ -136,6 +136,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     rank = {path: place.random() + (path.stem not in LONG) for path in modules}
     order = {id(item): place.random() for item in sorted(items, key=lambda item: item.nodeid)}
     items.sort(key=lambda item: (rank[item.path], order[id(item)]))
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Put the system tests into the second tier."""
+    if item.path.is_relative_to(TESTS / "system"):
+        item.add_marker("slow")
 
 
 def pytest_collection_finish() -> None:

@@ -14,7 +14,7 @@ equal input, or becomes a new job (``known_jobs.py``).
 run.
 
 To add a case, insert its row above those that it overrides.  In ``tests/reuse/test_decisions.py``
-add a program that reaches the row, and run that file with Python to update docs/changes.md.
+add a program that reaches the row, and update docs/changes.md as that file describes.
 """
 
 from __future__ import annotations

@@ -61,6 +61,7 @@ VALUES = {
 PICKLES = json.loads(gzip.decompress((DATA / "codec_pickles.json.gz").read_bytes()))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
 def test_every_kind_of_value_travels(name: str) -> None:
     """Round trip: an encoded value comes back equal and of the same types, whoever checks."""

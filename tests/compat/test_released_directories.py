@@ -18,6 +18,8 @@ from released_data import COMMITS, FIRST, LATER, WITH_LABS
 from released_directory import Released
 from served_masters import serve, stop
 
+pytestmark = pytest.mark.slow
+
 SQUARES = "The answer is 506\n"
 
 HALF_WAY = {

@@ -13,7 +13,7 @@ from changing_programs import HALF, PHASES, WITH_CENTRE
 from masters import Place, finish
 from served_masters import pause, serve, stop
 
-pytestmark = pytest.mark.unmeasured
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
 ALONE = (sys.executable, "app_master.py")
 

@@ -58,6 +58,7 @@ def until(condition: Callable[[], object]) -> None:
         time.sleep(0.02)
 
 
+@pytest.mark.slow
 def test_the_next_keeper_waits_for_the_clients_of_the_last(tmp_path: Path) -> None:
     """Real clients: killed and started again at once, a directory has one client at a time."""
     program = stand_in(tmp_path)
