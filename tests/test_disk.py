@@ -54,7 +54,9 @@ def steps(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     return reached
 
 
-def test_every_operation_is_a_step(tmp_path: Path, steps: list[tuple[str, str]]) -> None:
+def test_every_operation_announces_its_step_once(
+    tmp_path: Path, steps: list[tuple[str, str]]
+) -> None:
     """Steps: each operation says by its name what it is about to do, and to what, once."""
     disk.make_directory(tmp_path / "tree")
     disk.make_directory(tmp_path / "tree")
@@ -129,7 +131,7 @@ def test_every_operation_explains_its_errors(
         log.read(0, 1)
 
 
-def test_what_to_do_next() -> None:
+def test_error_message_suggests_fix_for_known_causes() -> None:
     """Errors: what can be helped is told how; a cause that nobody foresaw is told as it is."""
     told = {
         errno.ENOSPC: "No space left on device; the disk is full; nothing is lost: free some space "
@@ -149,7 +151,7 @@ def test_what_to_do_next() -> None:
         )
 
 
-def test_files_are_for_whom_the_umask_says(tmp_path: Path) -> None:
+def test_file_permissions_follow_umask(tmp_path: Path) -> None:
     """Files: what PyBOINC makes may be read and written as the user's umask has it, not run."""
     before = os.umask(0o002)
     try:
@@ -162,7 +164,7 @@ def test_files_are_for_whom_the_umask_says(tmp_path: Path) -> None:
     assert modes == {"file": 0o664, "lock": 0o664, "log": 0o664}
 
 
-def test_what_publish_begins_with_is_no_link(tmp_path: Path) -> None:
+def test_publish_does_not_follow_link_at_temporary_name(tmp_path: Path) -> None:
     """Files appear whole: somebody's link under the temporary name is not followed."""
     (tmp_path / f".file.{os.getpid()}.tmp").symlink_to(tmp_path / "elsewhere")
     with pytest.raises(JobDirectoryError, match="cannot write .*/file: Too many levels of symb"):
@@ -173,7 +175,7 @@ def test_what_publish_begins_with_is_no_link(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- publish
 
 
-def test_publish_replaces_a_file_as_a_whole(tmp_path: Path) -> None:
+def test_publish_replaces_file_atomically(tmp_path: Path) -> None:
     """Files appear whole: the new content is there, and no temporary file."""
     path = tmp_path / "file"
     disk.publish(path, b"old")
@@ -208,7 +210,7 @@ def test_publish_follows_no_link(tmp_path: Path) -> None:
     assert (path.is_symlink(), path.read_bytes(), target.read_text()) == (False, b"new", "precious")
 
 
-def test_the_steps_of_publish_are_in_the_safe_order(
+def test_publish_syncs_file_then_renames_then_syncs_directory(
     fs: FakeFilesystem, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Files appear whole: written, fsynced, renamed, and the directory fsynced, in this order."""
@@ -227,7 +229,7 @@ def test_the_steps_of_publish_are_in_the_safe_order(
     assert Path("/job/file").read_bytes() == b"content"
 
 
-def test_a_file_system_that_syncs_no_directory(
+def test_publish_works_without_directory_fsync(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Files appear whole: where a directory can't be synced, as in VirtualBox's shared folders."""
@@ -243,9 +245,7 @@ def test_a_file_system_that_syncs_no_directory(
     assert (tmp_path / "file").read_bytes() == b"content"
 
 
-def test_a_write_that_writes_little_at_a_time(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Files appear whole: a short write goes on where it stopped."""
     real = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, data: real(descriptor, data[:3]))
@@ -253,7 +253,7 @@ def test_a_write_that_writes_little_at_a_time(
     assert (tmp_path / "file").read_bytes() == b"0123456789"
 
 
-def test_a_file_that_has_both_names_is_moved(tmp_path: Path) -> None:
+def test_half_moved_file_loses_its_old_name(tmp_path: Path) -> None:
     """Power cuts: of a file that half of a move has left with two names, the old one goes."""
     old, new = tmp_path / "old", tmp_path / "new"
     old.write_text("content")
@@ -262,7 +262,7 @@ def test_a_file_that_has_both_names_is_moved(tmp_path: Path) -> None:
     assert (os.listdir(tmp_path), new.read_text()) == (["new"], "content")
 
 
-def test_temporaries_of_others_stay(tmp_path: Path) -> None:
+def test_cleanup_removes_only_own_temporary_files(tmp_path: Path) -> None:
     """Files appear whole: what is removed after a crash is only what publish calls so."""
     names = [".file.12.tmp", ".file.tmp", "file.12.tmp", ".file.x.tmp", ".other.7.tmp"]
     for name in names:
@@ -277,7 +277,7 @@ def test_temporaries_of_others_stay(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- reading what may be anything
 
 
-def test_read_bounded(tmp_path: Path) -> None:
+def test_read_bounded_returns_file_within_limit(tmp_path: Path) -> None:
     """Bounded reading: a plain file of at most the limit is returned."""
     path = tmp_path / "file"
     path.write_bytes(b"12345")
@@ -288,7 +288,7 @@ def test_read_bounded(tmp_path: Path) -> None:
         disk.read_bounded(tmp_path / "none", 4)
 
 
-def test_what_is_no_plain_file_is_refused(tmp_path: Path) -> None:
+def test_non_regular_file_is_rejected(tmp_path: Path) -> None:
     """Bounded reading: links, directories, pipes, devices and sockets are refused, at once."""
     (tmp_path / "link").symlink_to("/etc/passwd")
     (tmp_path / "loop").symlink_to("loop")
@@ -313,7 +313,7 @@ def test_a_socket_is_refused(tmp_path: Path) -> None:
             disk.read_bounded(tmp_path / "socket", 10)
 
 
-def test_a_file_that_may_not_be_read_is_refused(
+def test_file_without_read_permission_is_rejected(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Bounded reading: no permission is a refusal; any other error is the disk's."""
@@ -333,7 +333,9 @@ def test_a_file_that_may_not_be_read_is_refused(
         disk.read_bounded(tmp_path / "file", 10)
 
 
-def test_a_disk_that_fails_while_it_reads(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_read_error_is_reported_with_file_name(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Bounded reading: an error of the disk is told with the file's name."""
     (tmp_path / "file").write_bytes(b"12345")
 
@@ -345,7 +347,7 @@ def test_a_disk_that_fails_while_it_reads(tmp_path: Path, monkeypatch: pytest.Mo
         disk.read_bounded(tmp_path / "file", 10)
 
 
-def test_a_file_that_grows_while_it_is_read(
+def test_limit_applies_to_file_growing_during_read(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Bounded reading: the limit holds also for what is appended meanwhile."""
@@ -363,7 +365,7 @@ def test_a_file_that_grows_while_it_is_read(
         disk.read_bounded(path, 12)
 
 
-def test_a_file_that_is_read_in_parts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_read_is_not_end_of_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Bounded reading: a short read is no end of file."""
     path = tmp_path / "file"
     path.write_bytes(b"0123456789")
@@ -375,7 +377,9 @@ def test_a_file_that_is_read_in_parts(tmp_path: Path, monkeypatch: pytest.Monkey
 # ---------------------------------------------------------------- moving, removing, making
 
 
-def test_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_move_explains_errors_except_missing_source(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Moving: what is missing is the caller's affair, any other error is explained."""
     (tmp_path / "a").write_text("a")
     disk.move("retire", tmp_path / "a", tmp_path / "b")
@@ -387,7 +391,7 @@ def test_move(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
         disk.move("retire", tmp_path / "b", tmp_path / "c")
 
 
-def test_all_are_moved_but_what_is_missing(tmp_path: Path) -> None:
+def test_moving_many_files_skips_missing_ones(tmp_path: Path) -> None:
     """Moving many: each that is there."""
     old, new = tmp_path / "old", tmp_path / "new"
     for directory in (old, new):
@@ -398,7 +402,9 @@ def test_all_are_moved_but_what_is_missing(tmp_path: Path) -> None:
     assert (sorted(os.listdir(new)), os.listdir(old)) == (["a", "b"], [])
 
 
-def test_move_into_another_file_system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cross_device_move_copies_files_but_not_directories(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Moving: a file or link is copied, whole, and removed; a directory can not go there."""
     rename = os.rename
 
@@ -422,7 +428,7 @@ def test_move_into_another_file_system(tmp_path: Path, monkeypatch: pytest.Monke
     assert set(os.listdir(tmp_path)) == {"there", "folder"}
 
 
-def test_make_directory(tmp_path: Path) -> None:
+def test_make_directory_creates_parents_and_is_idempotent(tmp_path: Path) -> None:
     """Making: parents too, again without harm; a file in its place is named."""
     disk.make_directory(tmp_path / "a/b")
     disk.make_directory(tmp_path / "a/b")
@@ -432,7 +438,7 @@ def test_make_directory(tmp_path: Path) -> None:
         disk.make_directory(tmp_path / "file")
 
 
-def test_a_directory_that_somebody_else_makes_in_this_moment(
+def test_concurrently_created_directory_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Making: who comes second finds it made, and that is as good."""
@@ -442,7 +448,7 @@ def test_a_directory_that_somebody_else_makes_in_this_moment(
     assert path.is_dir()
 
 
-def test_remove(tmp_path: Path) -> None:
+def test_remove_deletes_files_and_trees_and_ignores_missing(tmp_path: Path) -> None:
     """Removing: files, trees, empty directories; what is not there is no error."""
     (tmp_path / "file").touch()
     (tmp_path / "tree/below").mkdir(parents=True)
@@ -460,13 +466,13 @@ def test_remove(tmp_path: Path) -> None:
         disk.listing(tmp_path / "none")
 
 
-def test_an_error_without_a_number_is_explained() -> None:
+def test_error_without_errno_is_explained() -> None:
     """Messages: an error that has only a text is told with it."""
     error = disk.job_directory_error("write", "file", OSError("strange"))
     assert str(error) == "cannot write file: strange; fix that and run the same command to resume"
 
 
-def test_check_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_space_detects_full_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A full disk is noticed; a file system that tells nothing of its size is not full."""
     disk.check_space(tmp_path)
     real = os.statvfs(tmp_path)
@@ -490,7 +496,7 @@ def test_check_space(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 # ---------------------------------------------------------------- the lock
 
 
-def test_the_lock_is_one_process_s(tmp_path: Path) -> None:
+def test_lock_is_exclusive_and_names_its_holder(tmp_path: Path) -> None:
     """Lock: a second holder is refused and told who has it; it is free when that is closed."""
     path = tmp_path / "job/.pyboinc/lock"
     path.parent.mkdir(parents=True)
@@ -508,7 +514,7 @@ def test_the_lock_is_one_process_s(tmp_path: Path) -> None:
     os.close(locks.take_lock(path))
 
 
-def test_the_lock_ends_with_its_process(tmp_path: Path) -> None:
+def test_lock_is_released_when_process_dies(tmp_path: Path) -> None:
     """Lock: it can not be stale: kill -9 frees it, and its children do not hold it."""
     path = tmp_path / "lock"
     code = (
@@ -572,7 +578,7 @@ def test_a_pool_that_outlives_its_master_does_not_hold_the_lock(tmp_path: Path) 
     os.kill(int(worker), signal.SIGKILL)
 
 
-def test_a_lock_of_another_computer(tmp_path: Path) -> None:
+def test_lock_held_on_another_computer_names_that_computer(tmp_path: Path) -> None:
     """Lock: where many computers share a disk, the message says on which one to stop a master."""
     path = tmp_path / "lock"
     held = locks.take_lock(path)
@@ -582,7 +588,7 @@ def test_a_lock_of_another_computer(tmp_path: Path) -> None:
     os.close(held)
 
 
-def test_who_looks_for_a_moment_does_not_stop_a_master(
+def test_master_retries_lock_held_briefly_by_status(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Lock: `pyboinc status` takes it for an instant; a master that starts then tries again."""
@@ -592,7 +598,7 @@ def test_who_looks_for_a_moment_does_not_stop_a_master(
     os.close(locks.take_lock(path))
 
 
-def test_a_lock_without_a_number(tmp_path: Path) -> None:
+def test_lock_without_pid_reports_unknown_holder(tmp_path: Path) -> None:
     """Lock: whoever holds it without having said who it is, is somebody unknown."""
     import fcntl
 
@@ -612,7 +618,7 @@ def test_a_lock_without_a_number(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- logs
 
 
-def test_what_is_appended_can_be_read_at_once(tmp_path: Path) -> None:
+def test_appended_data_is_readable_before_sync(tmp_path: Path) -> None:
     """Logs: a reader of the same log sees what is in its buffer; others after a sync."""
     log = AppendLog(tmp_path / "log")
     log.append(b"one")
@@ -625,7 +631,7 @@ def test_what_is_appended_can_be_read_at_once(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_large_buffer_is_written(tmp_path: Path) -> None:
+def test_large_buffer_is_flushed(tmp_path: Path) -> None:
     """Logs: no more than a megabyte waits in memory."""
     log = AppendLog(tmp_path / "log")
     log.append(bytes(1 << 20))
@@ -635,7 +641,9 @@ def test_a_large_buffer_is_written(tmp_path: Path) -> None:
     log.close()
 
 
-def test_sync_syncs_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_calls_fsync_once_and_only_if_needed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Logs: one fsync makes all durable, and none is made for nothing."""
     steps: list[str] = []
     log = AppendLog(tmp_path / "log")
@@ -649,7 +657,7 @@ def test_sync_syncs_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Non
     log.close()
 
 
-def test_what_an_earlier_process_left_is_made_durable(
+def test_unsynced_lines_of_earlier_process_are_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Logs: a killed process may have left its lines in memory only: they are synced first."""
@@ -663,7 +671,7 @@ def test_what_an_earlier_process_left_is_made_durable(
     log.close()
 
 
-def test_a_write_that_failed_is_written_again(
+def test_failed_write_is_retried_from_buffer(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Logs: after an error the buffer is kept; written later it lies where it belongs."""
@@ -680,7 +688,9 @@ def test_a_write_that_failed_is_written_again(
 
 
 @given(st.binary(max_size=30), st.binary(max_size=30), st.integers(0, 60))
-def test_truncate(tmp_path_factory: pytest.TempPathFactory, a: bytes, b: bytes, at: int) -> None:
+def test_truncate_discards_data_in_file_and_buffer(
+    tmp_path_factory: pytest.TempPathFactory, a: bytes, b: bytes, at: int
+) -> None:
     """Logs: what is cut off is gone, wherever it is: in the file, in the buffer, in both."""
     path = tmp_path_factory.mktemp("log") / "log"
     log = AppendLog(path)
@@ -696,7 +706,7 @@ def test_truncate(tmp_path_factory: pytest.TempPathFactory, a: bytes, b: bytes, 
     log.close()
 
 
-def test_a_log_that_is_only_read(tmp_path: Path) -> None:
+def test_read_only_log_changes_nothing(tmp_path: Path) -> None:
     """Logs: who looks on changes nothing, and a log that is not there yet is empty."""
     none = ReadOnlyLog(tmp_path / "log")
     assert (none.size, none.read(0, 10)) == (0, b"")
@@ -712,7 +722,7 @@ def test_a_log_that_is_only_read(tmp_path: Path) -> None:
     log.close()
 
 
-def test_a_log_is_no_link(tmp_path: Path) -> None:
+def test_symlinked_log_is_rejected(tmp_path: Path) -> None:
     """Logs: a link in the place of a log is refused, with what to do."""
     (tmp_path / "log").symlink_to(tmp_path / "elsewhere")
     for kind in (AppendLog, ReadOnlyLog):
@@ -745,7 +755,7 @@ def failing_call(monkeypatch: pytest.MonkeyPatch, name: str, error: int) -> None
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.EINTR, errno.ENOSPC])
-def test_a_close_that_fails_changes_nothing(
+def test_close_error_is_ignored(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: int
 ) -> None:
     """Errors: what is written was synced before it is closed, so an error of close is no news."""
@@ -764,7 +774,9 @@ def test_a_close_that_fails_changes_nothing(
     assert locks.lock_holder(tmp_path / "lock") is None
 
 
-def test_a_look_that_fails_is_explained(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_directory_access_error_is_explained(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Errors: it is named which directory can not be looked at, and what to do."""
 
     def fail(*arguments: object, **options: object) -> None:

@@ -46,14 +46,14 @@ WORDS = st.text(st.characters(exclude_characters="\x00", exclude_categories=["Cs
         ("pass\u200bword", "pass\\u200bword"),
     ],
 )
-def test_what_could_deceive_is_shown_as_an_escape(text: str, shown: str) -> None:
+def test_control_characters_are_escaped(text: str, shown: str) -> None:
     """Safe output: what could move a cursor, recolour, hide or turn text around is an escape."""
     assert printable(text) == shown
 
 
 @pytest.mark.slow
 @given(st.text())
-def test_whatever_is_printed_is_printable(text: str) -> None:
+def test_output_contains_only_printable_characters(text: str) -> None:
     """Safe output: letters, marks and blanks; nothing that a terminal obeys; lines stay lines."""
     shown = printable(text)
 
@@ -64,7 +64,7 @@ def test_whatever_is_printed_is_printable(text: str) -> None:
     assert len(printable_line(text).splitlines()) <= 1
 
 
-def test_a_long_line_of_a_strangers_is_cut() -> None:
+def test_long_untrusted_line_is_truncated() -> None:
     """Safe output: one line of a megabyte does not fill the terminal."""
     assert len(excerpt("x" * 1_000_000)) < 500
     assert excerpt("short\n" + "y" * 900).startswith("short\nyyy")
@@ -72,7 +72,7 @@ def test_a_long_line_of_a_strangers_is_cut() -> None:
 
 @pytest.mark.slow
 @given(st.lists(WORDS, min_size=1, max_size=20))
-def test_a_command_means_in_a_shell_what_was_meant(words: list[str]) -> None:
+def test_command_arguments_are_shell_quoted(words: list[str]) -> None:
     """Commands: a name with blanks, quotes, ``$`` or escapes stays one word, and printable."""
     command = shell_quote("printf", r"%s\0", *words)
 
@@ -81,7 +81,7 @@ def test_a_command_means_in_a_shell_what_was_meant(words: list[str]) -> None:
     assert typed.decode().split("\0")[:-1] == words
 
 
-def test_a_name_that_is_not_utf_8_can_be_copied(tmp_path: Path) -> None:
+def test_quoted_non_utf8_name_finds_its_file(tmp_path: Path) -> None:
     """Commands: an old archive has names in another encoding; the command finds the file."""
     (tmp_path / os.fsdecode(b"M\xfcller.csv")).write_text("found")
 
@@ -90,12 +90,12 @@ def test_a_name_that_is_not_utf_8_can_be_copied(tmp_path: Path) -> None:
     assert subprocess.check_output(["bash", "-c", command]) == b"found"
 
 
-def test_a_per_cent_does_not_end_a_line_of_cron() -> None:
+def test_percent_sign_is_safe_in_cron_line() -> None:
     """Commands: cron takes a bare ``%`` for the end of the line."""
     assert r"cd '/home/ada/50\% done' &&" in cron_line(Path("/home/ada/50% done"))
 
 
-def test_a_report_names_any_file(tmp_path: Path) -> None:
+def test_report_accepts_non_utf8_file_name(tmp_path: Path) -> None:
     """Safe output: a name that is not UTF-8 does not cost the simulation."""
     hosts = tmp_path / os.fsdecode(b"M\xfcller.toml")
     hosts.write_text("[[hosts]]\ncount = 5\n")
@@ -108,7 +108,7 @@ def test_a_report_names_any_file(tmp_path: Path) -> None:
     assert r"M\xfcller.toml" in page.read_text()
 
 
-def test_messages_of_masters_and_verbs_are_printable(
+def test_master_and_command_messages_are_sanitized(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Safe output: the ways to the terminal look at what they print, not each message."""
@@ -123,7 +123,7 @@ def test_messages_of_masters_and_verbs_are_printable(
     assert "\x1b" not in told
 
 
-def test_numbers_have_the_right_word() -> None:
+def test_counts_are_pluralized() -> None:
     """Counts: one job, two jobs, no retries."""
     assert (pluralize(1, "job"), pluralize(2, "job")) == ("1 job", "2 jobs")
     assert pluralize(0, "retry", "retries") == "0 retries"

@@ -29,7 +29,7 @@ print(found.tolist())
 
 @pytest.mark.slow
 @pytest.mark.parametrize("given", ["found", "found[:]"])
-def test_an_array_that_is_a_file_in_memory(tmp_path: Path, given: str) -> None:
+def test_calls_can_write_to_whole_memmap_but_not_to_slice(tmp_path: Path, given: str) -> None:
     """Calls write into it, as joblib's own processes do; a part of it can't be written to."""
     place = Place(tmp_path, {"app.py": PROGRAM.replace("FOUND", given)})
     for _ in range(2):

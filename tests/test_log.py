@@ -29,7 +29,7 @@ def _as_before() -> Iterator[None]:
 
 
 @pytest.mark.slow
-def test_a_run_is_told_in_few_lines(tmp_path: Path) -> None:
+def test_log_summarizes_run_and_lists_jobs_only_on_request(tmp_path: Path) -> None:
     """Log: master and project say what they did; jobs are there only when they are asked for."""
     place = Place(tmp_path / "job", calls=9)
     place.check(place.run("--failure-rate=0.2"))
@@ -44,7 +44,7 @@ def test_a_run_is_told_in_few_lines(tmp_path: Path) -> None:
     assert (place / ".pyboinc/log").read_text().endswith(run.stderr.splitlines()[-1] + "\n")
 
 
-def test_the_log_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_is_rotated_at_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Log: the file and the one before it have about a given size, and no line is cut."""
     monkeypatch.setattr(module, "MAX_LOG_BYTES", 1000)
     start_log(tmp_path, "test", verbose=False)
@@ -56,7 +56,7 @@ def test_the_log_does_not_grow_for_ever(tmp_path: Path, monkeypatch: pytest.Monk
     assert numbers == [*range(100)][-len(numbers) :]
 
 
-def test_no_log_is_no_matter(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_unwritable_log_is_ignored(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     """Log: where none can be written nothing happens, and no directory is made."""
     start_log(tmp_path / "gone", "test", verbose=False)
     log.error("nobody hears it")
@@ -67,7 +67,7 @@ def test_no_log_is_no_matter(tmp_path: Path, capfd: pytest.CaptureFixture[str]) 
     assert capfd.readouterr() == ("", "")
 
 
-def test_the_program_s_own_logging_is_its_own(
+def test_log_is_isolated_from_program_logging(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Log: what PyBOINC logs reaches no logger of the program's, nor does the reverse happen."""
@@ -99,7 +99,7 @@ class InterruptedWhileWriting(io.RawIOBase):
         return os.write(self.descriptor, data)
 
 
-def test_an_interrupt_in_the_midst_of_a_line_is_said(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_during_stderr_write_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """^C: it is heard, and said, also while something else is being written to stderr."""
     reader, writer = os.pipe()
     buffer = io.BufferedWriter(InterruptedWhileWriting(writer))

@@ -30,14 +30,14 @@ def test_the_list_of_public_names_is_complete() -> None:
     assert dir(pyboinc) == sorted(MODULE_BY_NAME)
 
 
-def test_the_page_of_programs_has_every_public_name() -> None:
+def test_programs_page_documents_every_public_name() -> None:
     """Public names: docs/programs.md says what each is for."""
     page = (ROOT / "docs" / "programs.md").read_text("utf-8")
     assert [name for name in pyboinc.__all__ if not re.search(rf"`{name}\b", page)] == []
 
 
 @pytest.mark.parametrize("name", sorted(MODULE_BY_NAME))
-def test_a_public_name_is_the_object_of_its_module(name: str) -> None:
+def test_public_name_is_reexported_from_its_module(name: str) -> None:
     """Public names: ``pyboinc.X`` is the X of the module that defines it, documented there."""
     value = getattr(import_module("pyboinc." + MODULE_BY_NAME[name]), name)
     assert getattr(pyboinc, name) is value
@@ -103,7 +103,7 @@ print("imported")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["file", "command"])
-def test_interrupted_while_it_is_imported(tmp_path: Path, place: str) -> None:
+def test_interrupt_during_import_exits_130_without_traceback(tmp_path: Path, place: str) -> None:
     """Interrupts: ^C before the program has begun is one line and exit code 130, no traceback."""
     program = tmp_path / "app_master.py"
     program.write_text(INTERRUPTED)

@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from measuring import unmeasured
 from pyboinc_simulator.checks import for_pytest
 from pyboinc_simulator.testing.slave_runs import SlaveFailed
@@ -83,7 +83,7 @@ def copy_example(target: Path) -> Path:
     return program
 
 
-def test_pytest_finds_it() -> None:
+def test_pytest_discovers_plugin() -> None:
     """Plugin: it is there wherever PyBOINC is installed."""
     (entry,) = entry_points(group="pytest11", name="pyboinc")
     assert entry.value == "pyboinc.pytest_plugin"
@@ -105,7 +105,7 @@ def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_tests_that_init_writes_pass_and_cover_master_and_slave(tmp_path: Path) -> None:
-    assert verb("init", tmp_path).exit_code == 0
+    assert run_cli("init", tmp_path).exit_code == 0
     run = suite(tmp_path, "-W", "error", "-p", "pytest_cov", "--cov=.", "--cov-branch")
     assert "3 passed" in run.stdout, run.stdout + run.stderr
     assert percentages(run.stdout) == dict.fromkeys([*init.APP_FILES, init.TEST_FILE], 100)
@@ -113,12 +113,12 @@ def test_tests_that_init_writes_pass_and_cover_master_and_slave(tmp_path: Path) 
 
 def test_init_keeps_existing_tests(tmp_path: Path) -> None:
     (tmp_path / init.TEST_FILE).write_text("mine")
-    assert verb("init", tmp_path).exit_code == 0
+    assert run_cli("init", tmp_path).exit_code == 0
     assert (tmp_path / init.TEST_FILE).read_text() == "mine"
 
 
 @pytest.mark.slow
-def test_what_failing_tests_say(tmp_path: Path) -> None:
+def test_failure_shows_seed_and_repeat_command(tmp_path: Path) -> None:
     """Plugin: a failure has its seed and the commands that repeat it, a mistake its cause.
 
     pytest is started elsewhere, and finds the program in its rootdir.

@@ -86,7 +86,9 @@ def test_under_a_client_a_job_runs_through_soft_links(slot: Path) -> None:
     assert (slot / "boinc_finish_called").read_text() == "0\n"
 
 
-def test_what_nobody_signed_does_not_run(slot: Path, other_key: rsa.RSAPrivateKey) -> None:
+def test_archive_without_valid_signature_is_rejected(
+    slot: Path, other_key: rsa.RSAPrivateKey
+) -> None:
     """Signatures: a changed archive, one of another key and a bare zip are refused by name."""
     whole = (slot / "slave.zip").read_bytes()
     changed = whole.replace(b"2 * x", b"3 * x")
@@ -103,7 +105,7 @@ def test_what_nobody_signed_does_not_run(slot: Path, other_key: rsa.RSAPrivateKe
         assert sorted(os.listdir(slot)) == ["in", "slave.zip"]
 
 
-def test_a_signature_is_good_for_any_input(slot: Path, other_key: rsa.RSAPrivateKey) -> None:
+def test_signature_does_not_cover_input(slot: Path, other_key: rsa.RSAPrivateKey) -> None:
     """Signatures: who gives out jobs chooses the input; a new app version ends the old key."""
     for number in (7, 8):
         (slot / "in").write_bytes(codec.encode(number))
@@ -116,7 +118,7 @@ def test_a_signature_is_good_for_any_input(slot: Path, other_key: rsa.RSAPrivate
     assert volunteer(slot).returncode == 2
 
 
-def test_volunteers_can_read_what_they_get(slot: Path) -> None:
+def test_signing_does_not_encrypt(slot: Path) -> None:
     """Signatures: they are no encryption, of code or of inputs."""
     (slot / "in").write_bytes(codec.encode("open sesame"))
 
@@ -124,7 +126,7 @@ def test_volunteers_can_read_what_they_get(slot: Path) -> None:
     assert b"open sesame" in (slot / "in").read_bytes()
 
 
-def test_a_missing_and_an_endless_archive_are_named(slot: Path) -> None:
+def test_missing_or_endless_archive_is_reported(slot: Path) -> None:
     """Signatures: without an archive, or with one that never ends, a line says so."""
     (slot / "slave.zip").unlink()
     ended = volunteer(slot)
@@ -137,7 +139,7 @@ def test_a_missing_and_an_endless_archive_are_named(slot: Path) -> None:
     assert "larger than 100,000,000 bytes" in ended.stderr
 
 
-def test_a_server_can_not_put_code_beside_the_program(slot: Path) -> None:
+def test_files_planted_by_server_are_not_run(slot: Path) -> None:
     """A stolen server: files that it has copied to where the code is unpacked are never run."""
     planted = [slot / "program" / name for name in ("json.py", "numpy/__init__.py", "x.pyc")]
     for path in planted:
@@ -150,7 +152,7 @@ def test_a_server_can_not_put_code_beside_the_program(slot: Path) -> None:
 
 
 @pytest.mark.parametrize("link", [False, True])
-def test_a_server_can_not_block_the_place(slot: Path, tmp_path: Path, link: bool) -> None:
+def test_server_cannot_block_unpack_directory(slot: Path, tmp_path: Path, link: bool) -> None:
     """A stolen server: a file or a link where the code is unpacked to is only removed."""
     (tmp_path / "precious").mkdir()
     (tmp_path / "precious" / "file").touch()
@@ -177,14 +179,14 @@ def test_a_server_can_not_block_the_place(slot: Path, tmp_path: Path, link: bool
         "",
     ],
 )
-def test_a_soft_link_leads_into_the_project_alone(tmp_path: Path, target: str) -> None:
+def test_soft_link_outside_project_is_rejected(tmp_path: Path, target: str) -> None:
     """A stolen server: its own "soft link", to any other file, is refused."""
     (tmp_path / "out").write_text(f"<soft_link>{target}</soft_link>\n")
     with pytest.raises(SlaveError, match="no BOINC client makes"):
         boinc_api.resolve(str(tmp_path / "out"))
 
 
-def test_a_server_can_not_choose_what_is_written(slot: Path, tmp_path: Path) -> None:
+def test_server_cannot_redirect_output(slot: Path, tmp_path: Path) -> None:
     """A stolen server: with its own "soft link" for the output, the job writes nothing."""
     project = under_client(slot)
     (tmp_path / "precious").write_text("precious")
@@ -205,7 +207,7 @@ def test_hostile_input_is_refused(slot: Path) -> None:
     assert not (slot / "theirs").exists()
 
 
-def test_the_usage_is_said(slot: Path) -> None:
+def test_missing_or_invalid_key_is_reported(slot: Path) -> None:
     """Volunteers: without a key, with one that is missing or none, the program says so."""
     command = [sys.executable, "-m", "pyboinc.slave.volunteer"]
     for arguments, why in (
@@ -221,9 +223,7 @@ def test_the_usage_is_said(slot: Path) -> None:
 
 
 @pytest.mark.slow
-def test_started_as_a_client_does_it_a_slave_that_raises_shows_its_own_frames(
-    slot: Path, key: rsa.RSAPrivateKey
-) -> None:
+def test_traceback_under_client_shows_only_slave_frames(slot: Path, key: rsa.RSAPrivateKey) -> None:
     """Volunteers: a client starts ``../../projects/X``; our frames are left out then, too."""
     raises = uncompressed_zip(
         {"app_slave.py": b"def fails():\n    raise ValueError('seven')\nfails()\n"}

@@ -25,7 +25,7 @@ def forgotten() -> Iterator[None]:
 @pytest.mark.parametrize(
     "path", ["/home/ada/study/data.csv", "/usr/src/app/app_master.py", "/dev/shm/table", "/data/x"]
 )
-def test_a_users_file(path: str) -> None:
+def test_user_file_is_recognized(path: str) -> None:
     """Also where containers have programs, and on a disk in memory."""
     assert is_users_file(path)
 
@@ -38,12 +38,12 @@ def test_a_users_file(path: str) -> None:
         "/home/ada/env/lib/python3.13/site-packages/x.py",
     ],
 )
-def test_what_is_installed(path: str) -> None:
+def test_installed_file_is_not_user_file(path: str) -> None:
     """The system's files, Python's and those of packages, of any environment."""
     assert not is_users_file(path)
 
 
-def test_an_environment_made_of_the_folder_of_a_program(
+def test_files_beside_in_place_venv_are_user_files(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """``python -m venv .``: what lies beside its directories is the user's."""

@@ -93,7 +93,7 @@ def packed(
         ("def f(*, n='b', **more): np.load(f'tables/{n}.npy')", "tables/a.npy tables/b.npy"),
     ],
 )
-def test_what_a_slave_names_travels(job: Path, text: str, names: str) -> None:
+def test_files_named_by_slave_are_sent(job: Path, text: str, names: str) -> None:
     """However the name is put together, as far as that can be told from the text."""
     bundle = packed(job, text)
 
@@ -101,7 +101,7 @@ def test_what_a_slave_names_travels(job: Path, text: str, names: str) -> None:
     assert bundle.members == tuple(sorted(["app_slave.py", *names.split()]))
 
 
-def test_one_of_many_names(job: Path) -> None:
+def test_all_files_named_in_loop_are_sent(job: Path) -> None:
     """A loop over a hundred names: none of the files is left out."""
     names = [f"station_{number}" for number in range(100)]
     for name in names:
@@ -112,7 +112,7 @@ def test_one_of_many_names(job: Path) -> None:
     assert len(packed(job, f"{loop}np.load('tables/' + name + '.npy')").data_files) == 102
 
 
-def test_repeated_values_of_a_name_hide_no_other(job: Path) -> None:
+def test_only_distinct_names_count_against_limit(job: Path) -> None:
     """Only distinct values count against the limit."""
     text = "name = 'a'\n" * 70 + "name = 'b'\nnp.load(f'tables/{name}.npy')"
 
@@ -126,7 +126,7 @@ def test_a_path_may_refer_to_a_hidden_file(pattern: str) -> None:
     assert not may_refer_to(pattern, "config")
 
 
-def test_names_with_blanks_travel(job: Path) -> None:
+def test_file_names_with_spaces_are_sent(job: Path) -> None:
     """Also in a command line, where they stand between quotes."""
     (job / "power data.txt").touch()
     command = """subprocess.run('./solve "power data.txt"', shell=True)"""
@@ -167,7 +167,7 @@ def test_names_with_blanks_travel(job: Path) -> None:
         "s = ''\ns = s + s\ns += s\nopen(s)",
     ],
 )
-def test_what_a_slave_does_not_read_stays(job: Path, text: str) -> None:
+def test_files_slave_does_not_read_are_not_sent(job: Path, text: str) -> None:
     """What it writes, what it only speaks of, and names that may be anything."""
     bundle = packed(job, text)
 
@@ -197,7 +197,9 @@ def test_what_a_slave_does_not_read_stays(job: Path, text: str) -> None:
         ("open('a.txt', 'w')\nPath('a.txt').unlink()", ""),
     ],
 )
-def test_results_that_a_slave_only_writes_into_files(job: Path, text: str, told: str) -> None:
+def test_slave_that_only_writes_results_to_files_gets_warning(
+    job: Path, text: str, told: str
+) -> None:
     """At home the files would be there, and from a host nobody gets them."""
     notes = packed(job, text).notes
 
@@ -205,14 +207,14 @@ def test_results_that_a_slave_only_writes_into_files(job: Path, text: str, told:
     assert [note.removesuffix(" you need") for note in notes] == ([expected] if told else [])
 
 
-def test_a_slave_in_a_folder_names_its_data_from_there_or_from_above(job: Path) -> None:
+def test_data_is_found_relative_to_slave_or_job_directory(job: Path) -> None:
     """Both ways to start it at home: in its folder, and in the job directory."""
     text = "open('near.txt'), open('slaves/near.txt'), open('power.txt')"
 
     assert packed(job, text, "slaves/app_slave.py").data_files == ("power.txt", "slaves/near.txt")
 
 
-def test_a_module_of_the_slave_names_data_too(job: Path) -> None:
+def test_data_named_by_imported_module_is_sent(job: Path) -> None:
     """Whoever opens it, the slave needs it."""
     (job / "slaves/physics.py").write_text(
         "from pathlib import Path\nHERE = Path(__file__).parent\n"
@@ -222,7 +224,7 @@ def test_a_module_of_the_slave_names_data_too(job: Path) -> None:
     assert packed(job, "import helper").data_files == ("power.txt",)
 
 
-def test_a_program_that_the_slave_starts_brings_its_modules(job: Path) -> None:
+def test_subprocess_program_is_sent_with_its_modules(job: Path) -> None:
     """It is found beside its own modules, and may name data itself."""
     (job / "tools").mkdir()
     (job / "tools/solver.py").write_text("import physics\nopen('power.txt')\n")
@@ -246,7 +248,7 @@ def test_a_program_that_the_slave_starts_brings_its_modules(job: Path) -> None:
         ("cat $1 /etc/hostname; echo power", ""),
     ],
 )
-def test_what_a_script_names_that_the_slave_starts(job: Path, text: str, names: str) -> None:
+def test_files_named_by_shell_script_are_sent(job: Path, text: str, names: str) -> None:
     """A slave that starts a shell script needs the programs and data of that script."""
     (job / "slaves/run").write_text(f"#!/bin/bash\n{text}\n")
 
@@ -256,7 +258,7 @@ def test_what_a_script_names_that_the_slave_starts(job: Path, text: str, names: 
     assert packed(job, "os.system(command)", include=("slaves/run",)).data_files == expected
 
 
-def test_data_in_folders_called_new_and_old(job: Path) -> None:
+def test_user_data_in_new_and_old_directories_is_sent(job: Path) -> None:
     """People have such folders; only the outcomes that lie there are PyBOINC's."""
     for name in ("new/table.csv", "old/table.csv", "old/1_0.out"):
         (job / name).parent.mkdir(exist_ok=True)
@@ -282,7 +284,7 @@ def test_a_very_large_file_is_sent_only_when_it_is_included(
 
 
 @pytest.mark.parametrize("include", [(), ("tables",)])
-def test_what_is_too_much_is_not_read(
+def test_oversized_data_is_not_read(
     job: Path, monkeypatch: pytest.MonkeyPatch, include: tuple[str, ...]
 ) -> None:
     """A folder may have more data than this computer has memory."""
@@ -293,7 +295,7 @@ def test_what_is_too_much_is_not_read(
         packed(job, text, include=include)
 
 
-def test_of_many_files_that_stay_at_home_some_are_named(
+def test_note_lists_only_some_of_many_unsent_files(
     job: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A line for each of a thousand would hide all others."""
@@ -305,14 +307,16 @@ def test_of_many_files_that_stay_at_home_some_are_named(
     assert last == "app_slave.py names 15 more unsent files"
 
 
-def test_what_is_taken_along_is_said(job: Path) -> None:
+def test_sent_files_are_reported_in_one_line(job: Path) -> None:
     """One line, before the first job is made."""
     (note,) = packed(job, "os.walk('tables'), open('power.txt')").notes
 
     assert note.endswith("with power.txt, tables/a.npy, tables/b.npy and 1 more (50 bytes)")
 
 
-def test_links_and_unreadable_files(job: Path, tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_internal_link_is_sent_and_external_link_is_reported(
+    job: Path, tmp_path_factory: pytest.TempPathFactory
+) -> None:
     """A link within the job directory is a file; one that leads out of it is told."""
     outside = tmp_path_factory.mktemp("outside") / "secret.txt"
     outside.touch()
@@ -329,7 +333,7 @@ def test_links_and_unreadable_files(job: Path, tmp_path_factory: pytest.TempPath
 
 @pytest.mark.parametrize("on_disk", ["NFC", "NFD"])
 @pytest.mark.parametrize("typed", ["NFC", "NFD"])
-def test_an_accent_may_be_spelled_in_two_ways(job: Path, on_disk: str, typed: str) -> None:
+def test_accented_name_matches_in_either_unicode_form(job: Path, on_disk: str, typed: str) -> None:
     """A Mac stores one way and keyboards type another: the slave finds the name that it has."""
     name = unicodedata.normalize(typed, "tables/Köln.csv")  # type: ignore[arg-type]
     disk = unicodedata.normalize(on_disk, "tables/Köln.csv")  # type: ignore[arg-type]
@@ -340,7 +344,7 @@ def test_an_accent_may_be_spelled_in_two_ways(job: Path, on_disk: str, typed: st
     assert packed(job, "", include=(name,)).data_files == (disk,)
 
 
-def test_a_name_that_is_not_utf_8_is_told(job: Path) -> None:
+def test_non_utf8_file_name_is_reported(job: Path) -> None:
     """It can't be sent: the message says how to rename it."""
     (job / os.fsdecode(b"tables/K\xf6ln.csv")).touch()
 
@@ -349,7 +353,7 @@ def test_a_name_that_is_not_utf_8_is_told(job: Path) -> None:
     assert "not in UTF-8" in packed(job, "os.listdir('tables')").notes[0]
 
 
-def test_the_data_of_a_master_is_not_its_slaves(job: Path) -> None:
+def test_data_read_only_by_master_is_not_sent(job: Path) -> None:
     """What a slave reads belongs to its program; what a master reads is the master's affair."""
     packed(job, "open('power.txt')")
     (job / "app_master.py").write_text("open('other.txt')\npyboinc_master()\n")
@@ -379,7 +383,7 @@ def test_the_data_of_a_master_is_not_its_slaves(job: Path) -> None:
         ("pyboinc_master()\nnp.savetxt('results.csv', [])\npyboinc_master()", True),
     ],
 )
-def test_what_a_master_makes_of_results_stays(job: Path, master: str, sent: bool) -> None:
+def test_master_output_files_are_not_sent(job: Path, master: str, sent: bool) -> None:
     """It changes with each run, and the slave does not; parameters written before do travel."""
     (job / "app_master.py").write_text(master)
 
@@ -392,7 +396,7 @@ def test_what_a_master_makes_of_results_stays(job: Path, master: str, sent: bool
     ("text", "sent"),
     [("glob.glob('*.csv')", "table_1.csv table_2.csv"), ("open('results.csv')", "results.csv")],
 )
-def test_what_a_module_of_the_master_makes_is_sent_if_it_is_named(
+def test_file_written_by_master_module_is_sent_only_if_named(
     job: Path, text: str, sent: str
 ) -> None:
     """It may write the slaves' parameters, which they name, or a report, which just lies there."""
@@ -417,7 +421,9 @@ def test_what_a_module_of_the_master_makes_is_sent_if_it_is_named(
         ("open(shared.OUT, 'w')\nnames = [shared.OUT]", True),
     ],
 )
-def test_a_shared_module_may_name_the_masters_output(job: Path, master: str, sent: bool) -> None:
+def test_master_output_named_in_shared_module_is_not_sent(
+    job: Path, master: str, sent: bool
+) -> None:
     """A name whose value is only ever written to is no data, wherever the value goes on its way."""
     setting = (
         "SETTINGS = {'report': 'results.csv'}" if "SETTINGS" in master else "OUT = 'results.csv'"
@@ -428,7 +434,7 @@ def test_a_shared_module_may_name_the_masters_output(job: Path, master: str, sen
     assert packed(job, "import shared").data_files == (("results.csv",) if sent else ())
 
 
-def test_what_a_master_prints_to_is_not_sent(job: Path) -> None:
+def test_redirected_master_stdout_is_not_sent(job: Path) -> None:
     """``python app_master.py > results.csv`` makes no other slave of one that reads all tables."""
     packed(job, "glob.glob('*.csv')")
     text = "from pyboinc.archive.bundle import pack\nprint(*pack('.', 'app_slave.py').data_files)"
@@ -439,7 +445,7 @@ def test_what_a_master_prints_to_is_not_sent(job: Path) -> None:
     assert (job / "results.csv").read_text() == "table_1.csv table_2.csv\n"
 
 
-def test_a_slave_that_imports_its_master_does_not_take_its_data(job: Path) -> None:
+def test_importing_master_does_not_send_its_data(job: Path) -> None:
     """What the master reads stays at home."""
     (job / "app_master.py").write_text("import matplotlib, patients\npyboinc_master()\n")
     (job / "patients.py").write_text("open('other.txt')\n")

@@ -102,7 +102,7 @@ def test_a_master_may_be_a_module_of_a_package(
 
 
 @pytest.mark.slow
-def test_every_verb_knows_the_package(tmp_path: Path) -> None:
+def test_commands_support_master_in_package(tmp_path: Path) -> None:
     """``run``, ``replay`` and ``simulate`` are given a file or a directory, not a module."""
     directory = write(tmp_path, "campaign", ".")
 
@@ -127,9 +127,7 @@ SEARCHING = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("way", swept_except(SEARCHING, "beside the program"))
-def test_packages_may_be_in_a_folder_that_python_searches(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str
-) -> None:
+def test_src_layout_is_supported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str) -> None:
     """The layout with ``src``: slaves and the project know the classes that the master knows."""
     directory, searching = write(tmp_path, "src.lab", "lab."), SEARCHING[way]
     for name in ("app_master.py", "app_slave.py"):
@@ -146,7 +144,7 @@ def test_packages_may_be_in_a_folder_that_python_searches(
     assert ran == "The answer is 5\n"
 
 
-def test_a_folder_may_be_added_by_a_relative_name(tmp_path: Path) -> None:
+def test_relative_sys_path_entry_is_supported(tmp_path: Path) -> None:
     """It starts where the slave is started."""
     slave = "import sys\nsys.path.insert(0, 'src')\nimport model\n"
     write_all(tmp_path, {"app_slave.py": slave, "src/model.py": ""})
@@ -155,7 +153,7 @@ def test_a_folder_may_be_added_by_a_relative_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_slave_in_a_folder_finds_packages_without_a_file(tmp_path: Path) -> None:
+def test_slave_in_subdirectory_finds_namespace_packages(tmp_path: Path) -> None:
     """A namespace package beside the master, and names in any script."""
     files = {
         "app_types.py": TYPES.replace("{0}units", "größen.units"),
@@ -169,7 +167,7 @@ def test_a_slave_in_a_folder_finds_packages_without_a_file(tmp_path: Path) -> No
     assert answer(tmp_path, "app_master", "--quiet", "--max-errors", "1") == "The answer is 5\n"
 
 
-def test_what_is_installed_in_the_job_directory_is_not_the_users(
+def test_environment_in_job_directory_is_not_sent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """An environment there, or Python itself in a home directory, does not travel."""
@@ -183,7 +181,7 @@ def test_what_is_installed_in_the_job_directory_is_not_the_users(
     assert user_directories_on_sys_path(tmp_path) == [tmp_path / "src"]
 
 
-def test_a_module_of_the_package_that_stays_at_home_is_named(tmp_path: Path) -> None:
+def test_unsent_package_module_is_reported(tmp_path: Path) -> None:
     """Only the job directory travels: who imports more from around it is told what to do."""
     directory = write(tmp_path, "lab.campaign", ".")
     write_all(tmp_path / "lab", {"tables.py": ""})
@@ -198,7 +196,7 @@ def test_a_module_of_the_package_that_stays_at_home_is_named(tmp_path: Path) -> 
     assert f"move the master into {tmp_path / 'lab'}" in str(refused.value)
 
 
-def test_a_star_from_the_job_directory_takes_what_all_names(tmp_path: Path) -> None:
+def test_star_import_from_job_directory_follows_all(tmp_path: Path) -> None:
     """As from any other package."""
     files = {"__init__.py": "__all__ = ['model']", "model.py": "", "other.py": ""}
     write_all(tmp_path / "campaign", {**files, "app_slave.py": "from campaign import *"})
@@ -206,7 +204,7 @@ def test_a_star_from_the_job_directory_takes_what_all_names(tmp_path: Path) -> N
     assert list(ProgramModules(tmp_path / "campaign", "app_slave.py").local) == ["model"]
 
 
-def test_an_ordinary_directory_is_no_package(tmp_path: Path) -> None:
+def test_plain_directory_is_not_treated_as_package(tmp_path: Path) -> None:
     """A directory that has the name of an installed package, or that nobody imports, is none."""
     for name in ("click", "job"):
         write_all(tmp_path / name, {"app_types.py": "", "app_master.py": f"import click, {name}x"})

@@ -87,7 +87,7 @@ def digests(bundle: Bundle, shared: Path) -> dict[str, str]:
         ),
     ],
 )
-def test_a_digest_of_what_is_outside_travels(shared: Path, text: str, names: str) -> None:
+def test_only_digest_of_outside_file_is_sent(shared: Path, text: str, names: str) -> None:
     """And never the file itself."""
     bundle = packed(shared, text)
 
@@ -113,14 +113,14 @@ def test_a_digest_of_what_is_outside_travels(shared: Path, text: str, names: str
         "os.walk('SHARED')",
     ],
 )
-def test_what_others_have_and_what_is_written_does_not_count(shared: Path, text: str) -> None:
+def test_system_package_and_written_files_are_not_tracked(shared: Path, text: str) -> None:
     """The system's files, Python's, those of packages, and the slave's own."""
     bundle = packed(shared, text)
 
     assert (digests(bundle, shared), bundle.notes) == ({}, ())
 
 
-def test_what_is_outside_is_told_with_what_to_do(
+def test_outside_file_is_reported_with_advice(
     shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """By the name that the slave has for it."""
@@ -137,7 +137,7 @@ def test_what_is_outside_is_told_with_what_to_do(
     assert f"app_slave.py imports {shared}/other.py, which volunteers have only if" in note
 
 
-def test_no_digest_tells_of_a_secret_or_of_a_database(shared: Path) -> None:
+def test_secrets_and_databases_get_no_digest(shared: Path) -> None:
     """A short password could be guessed; a database is changed by who reads it."""
     for name in "password.txt", "runs.db":
         (shared / name).write_text("1234")
@@ -155,7 +155,7 @@ def test_no_digest_tells_of_a_secret_or_of_a_database(shared: Path) -> None:
         assert (digests(bundle, shared), len(bundle.notes)) == ({}, 1)
 
 
-def test_very_large_files_go_by_size_and_date(
+def test_very_large_files_are_compared_by_size_and_mtime(
     shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A genome of 50 GB is not read at each start."""
@@ -179,7 +179,9 @@ def test_very_large_files_go_by_size_and_date(
         ),
     ],
 )
-def test_old_and_new_answers_are_not_mixed(shared: Path, name: str, slave: str, now: str) -> None:
+def test_stale_and_fresh_results_are_not_mixed(
+    shared: Path, name: str, slave: str, now: str
+) -> None:
     """A result belongs to what the slave has read, wherever that was."""
     returns = "\nfrom pyboinc import *\npyboinc_return_output(factor * pyboinc_get_input())\n"
     files = {
@@ -203,7 +205,9 @@ def test_old_and_new_answers_are_not_mixed(shared: Path, name: str, slave: str, 
     assert place.run("--fresh").stdout == "0 5 10\n"
 
 
-def test_an_archive_of_data_outside(shared: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_outside_files_are_reported_and_not_read(
+    shared: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Of thousands of files that a slave may open, none is read, and a line says so."""
     monkeypatch.setattr(outside_files, "MAX_FILES_COMPARED", 3)
     monkeypatch.setattr(data_files, "MAX_FILES_COMPARED", 3)
@@ -215,7 +219,9 @@ def test_an_archive_of_data_outside(shared: Path, monkeypatch: pytest.MonkeyPatc
     assert "app_slave.py uses many more outside the job directory" in bundle.notes
 
 
-def test_a_path_joined_to_the_home_directory(shared: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_path_joined_to_expanduser_is_tracked(
+    shared: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """`expanduser` is a function as well as a method."""
     monkeypatch.setenv("HOME", str(shared))
     bundle = packed(shared, "open(os.path.join(os.path.expanduser('~'), 'data.csv'))")

@@ -45,7 +45,7 @@ def read(text: str, package: str = "") -> list[Import]:
     return imports_in(parse(text.encode(), Path("x.py")), package)
 
 
-def test_imports_are_read_in_the_order_of_the_text() -> None:
+def test_imports_are_listed_in_source_order() -> None:
     """The warm server can import in the order in which the slave would."""
     text = "import b, a.c as x\nfrom d import e, f as g\nif 1:\n    import h\nelse:\n    import i\n"
 
@@ -73,7 +73,7 @@ def test_an_import_in_a_function_is_deferred() -> None:
     }
 
 
-def test_imports_by_name_are_read_if_the_name_is_there() -> None:
+def test_import_module_with_literal_name_is_detected() -> None:
     """importlib.import_module counts if the text has the name; else it is for `include`."""
     text = (
         "import_module('a.b')\nimportlib.import_module('.c', __package__)\n"
@@ -87,7 +87,7 @@ def test_imports_by_name_are_read_if_the_name_is_there() -> None:
     assert names == ["a.b", "pkg.c", "other.place.d", "x.e", "f", "j.h", "j.i"]
 
 
-def test_packages_whose_modules_are_looked_for_are_read() -> None:
+def test_dynamically_imported_packages_are_detected() -> None:
     """Plug-ins: all modules of a package count if their names are put together, or listed."""
     text = (
         "import plugins, a.b as c; from . import d\n"
@@ -115,7 +115,7 @@ def test_relative_imports_start_from_the_package() -> None:
     assert read("from . import y") == []
 
 
-def test_what_never_runs_is_left_out() -> None:
+def test_type_checking_imports_are_ignored() -> None:
     """`if TYPE_CHECKING:` is for the type checker; its else is not."""
     text = (
         "if TYPE_CHECKING:\n import a\nelse:\n import b\nif typing.TYPE_CHECKING:\n import c\n"
@@ -140,13 +140,13 @@ def test_generated_code_may_be_nested_deeply() -> None:
         (b"x = " + b"-" * 100_000 + b"1", r"x\.py: not valid Python"),
     ],
 )
-def test_what_is_not_python_is_named_with_its_line(source: bytes, says: str) -> None:
+def test_syntax_error_is_reported_with_file_and_line(source: bytes, says: str) -> None:
     """One clear message with file, line and text, on the master, before any job is made."""
     with pytest.raises(ConfigurationError, match=says):
         parse(source, Path("x.py"))
 
 
-def test_a_doubtful_escape_is_no_business_of_ours() -> None:
+def test_invalid_escape_sequence_emits_no_warning() -> None:
     """Python's warnings about the user's text are not shown twice (here they would be errors)."""
     assert [one.module for one in read(r"import a; x = '\d'")] == ["a"]
 
@@ -154,7 +154,7 @@ def test_a_doubtful_escape_is_no_business_of_ours() -> None:
 # ---------------------------------------------------------------- following imports
 
 
-def test_a_slave_without_imports_is_alone(job: Job) -> None:
+def test_slave_without_imports_has_no_dependencies(job: Job) -> None:
     """BOINC's design document writes slaves that import nothing at all."""
     found = ProgramModules(job({"app_slave.py": "x = 1"}), "app_slave.py")
 
@@ -240,7 +240,7 @@ def test_discovery_finds_what_python_loads(job: Job) -> None:
     assert sorted(modules_of(directory)) == sorted(done.stdout.split())
 
 
-def test_nothing_is_run_while_reading(job: Job) -> None:
+def test_discovery_imports_no_user_module(job: Job) -> None:
     """Finding the files has no side effect: no module of the user's is imported."""
     directory = job({"app_slave.py": "import boom", "boom.py": "raise SystemExit('run')"})
 
@@ -272,7 +272,7 @@ def test_a_module_may_add_its_own_directory_to_the_path(job: Job) -> None:
         ("__all__ = ['a', b]", ["a", "b"]),
     ],
 )
-def test_a_star_takes_what_all_names(job: Job, init: str, taken: list[str]) -> None:
+def test_star_import_includes_submodules_in_all(job: Job, init: str, taken: list[str]) -> None:
     """`from pkg import *` loads the submodules in __all__; all of them if it can't be read."""
     directory = job(
         {
@@ -287,14 +287,14 @@ def test_a_star_takes_what_all_names(job: Job, init: str, taken: list[str]) -> N
     assert modules_of(directory) == ["pkg", *(f"pkg.{name}" for name in taken)]
 
 
-def test_a_star_from_a_module_or_a_bare_directory_takes_no_more(job: Job) -> None:
+def test_star_import_from_non_package_adds_no_submodules(job: Job) -> None:
     """Only a package's __init__.py can name submodules."""
     files = {"app_slave.py": "from m import *\nfrom space import *", "m.py": "", "space/a.py": ""}
 
     assert modules_of(job(files)) == ["m"]
 
 
-def test_a_missing_module_is_left_to_python(job: Job) -> None:
+def test_missing_submodule_is_ignored(job: Job) -> None:
     """A submodule that is not there is an attribute, or an error with a traceback of its own."""
     text = "import pkg.no.such, README, absent\nfrom pkg import value"
     files = {"app_slave.py": text, "pkg/__init__.py": "", "README": "a file, not a directory"}
@@ -302,7 +302,7 @@ def test_a_missing_module_is_left_to_python(job: Job) -> None:
     assert modules_of(job(files)) == ["pkg"]
 
 
-def test_the_jobs_own_directories_hold_no_modules(job: Job) -> None:
+def test_reserved_directories_are_not_searched_for_modules(job: Job) -> None:
     """new/, old/ and the like are PyBOINC's, also if a program imports such a name."""
     files = {"app_slave.py": "import new, old.x", "new/__init__.py": "", "old/x.py": ""}
 
@@ -320,7 +320,7 @@ def test_names_are_matched_in_their_exact_case(job: Job) -> None:
 # ---------------------------------------------------------------- a slave in a sub-directory
 
 
-def test_a_slave_in_a_sub_directory_finds_both_directories(job: Job) -> None:
+def test_nested_slave_imports_from_own_and_job_directory(job: Job) -> None:
     """Its own directory, as Python has it, and the job directory, for app_types."""
     directory = job(
         {
@@ -353,13 +353,13 @@ def test_a_module_in_both_directories_is_refused(job: Job) -> None:
     ("names", "ahead"),
     [("*", ["pyboinc.backends"]), ("Job", ["pyboinc.backends"]), ("pyboinc_get_input", [])],
 )
-def test_our_own_slow_module_is_loaded_ahead(job: Job, names: str, ahead: list[str]) -> None:
+def test_slow_pyboinc_module_is_preloaded(job: Job, names: str, ahead: list[str]) -> None:
     """Emulator: a slave that imports all of PyBOINC's names is as quick as others."""
     directory = job({"app_slave.py": f"from pyboinc import {names}"})
     assert ProgramModules(directory, "app_slave.py").preload == ahead
 
 
-def test_foreign_modules_are_told_apart(job: Job) -> None:
+def test_third_party_and_stdlib_modules_are_distinguished(job: Job) -> None:
     """What must be installed, what Python brings, and in which order to load it ahead."""
     directory = job(
         {
@@ -387,7 +387,7 @@ def test_foreign_modules_are_told_apart(job: Job) -> None:
     ]
 
 
-def test_a_local_module_goes_before_an_installed_one(job: Job) -> None:
+def test_local_module_shadows_installed_module(job: Job) -> None:
     """As Python does it: a numpy.py in the job directory is what `import numpy` means."""
     found = ProgramModules(job({"app_slave.py": "import numpy", "numpy.py": ""}), "app_slave.py")
 
@@ -395,7 +395,7 @@ def test_a_local_module_goes_before_an_installed_one(job: Job) -> None:
     assert found.external == []
 
 
-def test_a_mere_directory_does_not_hide_an_installed_module(job: Job) -> None:
+def test_data_directory_does_not_shadow_installed_module(job: Job) -> None:
     """A directory of data called numpy/ or json/ is no package: the real module goes first."""
     files = {"app_slave.py": "import numpy, json, data.part", "numpy/x.txt": "", "json/x.txt": ""}
 
@@ -405,13 +405,13 @@ def test_a_mere_directory_does_not_hide_an_installed_module(job: Job) -> None:
     assert found.external == ["numpy"]
 
 
-def test_a_local_namesake_of_the_standard_library_is_refused(job: Job) -> None:
+def test_local_module_shadowing_stdlib_is_rejected(job: Job) -> None:
     """Whether a slave got random.py or the real one would depend on the order of imports."""
     with pytest.raises(ConfigurationError, match=r"random\.py has the name of .* rename the file"):
         ProgramModules(job({"app_slave.py": "import random", "random.py": ""}), "app_slave.py")
 
 
-def test_a_namesake_that_python_never_takes_is_no_trouble(job: Job) -> None:
+def test_file_named_like_builtin_or_frozen_module_is_ignored(job: Job) -> None:
     """Builtin and frozen modules go before any file, so time.py and os.py are never meant."""
     found = ProgramModules(
         job({"app_slave.py": "import time, os", "time.py": "", "os.py": ""}), "app_slave.py"
@@ -432,7 +432,7 @@ def test_a_compiled_module_is_refused(job: Job) -> None:
 # ---------------------------------------------------------------- the job directory's border
 
 
-def test_the_program_may_be_named_in_any_way_that_leads_to_it(job: Job, tmp_path: Path) -> None:
+def test_program_path_may_be_relative_absolute_or_symlinked(job: Job, tmp_path: Path) -> None:
     """Relative, absolute, with ./, or by way of a link to the job directory."""
     directory = job({"app_slave.py": ""})
     link = tmp_path / "link"
@@ -458,7 +458,7 @@ def test_the_program_may_be_named_in_any_way_that_leads_to_it(job: Job, tmp_path
         ("/etc/passwd", "/etc/passwd is outside the job directory"),
     ],
 )
-def test_a_program_that_is_not_there_is_named(job: Job, name: str, says: str) -> None:
+def test_missing_program_is_reported_with_suggestion(job: Job, name: str, says: str) -> None:
     """One clear message, with the name that was probably meant."""
     directory = job({"app_slave.py": "", "slaves/y.py": ""})
 
@@ -477,13 +477,13 @@ def test_a_program_in_another_language_is_refused(job: Job, text: str) -> None:
 
 
 @pytest.mark.parametrize("given", [len, 3, None, b"app_slave.py", Path])
-def test_what_is_no_name_of_a_program_is_refused(job: Job, given: Any) -> None:
+def test_non_path_program_argument_is_rejected(job: Job, given: Any) -> None:
     """As a function, which Python's own pools are given."""
     with pytest.raises(ConfigurationError, match=r"is not the file name of a slave.*app_slave\.py"):
         ProgramModules(job({"app_slave.py": ""}), given)
 
 
-def test_an_empty_job_directory_offers_nothing(tmp_path: Path) -> None:
+def test_missing_program_in_empty_directory_has_no_suggestion(tmp_path: Path) -> None:
     """Without any program beside it, the message ends after the fact."""
     with pytest.raises(ConfigurationError, match=f"app_slave.py does not exist in .*{tmp_path}$"):
         ProgramModules(tmp_path, "app_slave.py")
@@ -503,7 +503,7 @@ def test_a_link_out_of_the_job_directory_is_refused(job: Job, tmp_path: Path) ->
     assert modules_of(directory) == ["secret", "inner"]
 
 
-def test_a_file_that_can_not_be_read_is_named(job: Job) -> None:
+def test_unreadable_file_is_reported(job: Job) -> None:
     """A dangling link, or a loop of links, is one clear message."""
     directory = job({"app_slave.py": "import gone"})
     (directory / "gone.py").symlink_to("nothing.py")
@@ -515,9 +515,7 @@ def test_a_file_that_can_not_be_read_is_named(job: Job) -> None:
         ProgramModules(directory, "app_slave.py")
 
 
-def test_a_directory_that_can_not_be_listed_is_named(
-    job: Job, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unlistable_directory_is_reported(job: Job, monkeypatch: pytest.MonkeyPatch) -> None:
     """On a disk that fails nothing is packed without the modules that could not be seen."""
 
     def fail(directory: Path) -> list[str]:

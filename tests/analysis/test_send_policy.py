@@ -66,7 +66,7 @@ DATA = ["data/ca.pem", "data/table.csv", "data/tokens.txt"]
 
 
 @pytest.mark.parametrize("pattern", ["*", "**/*", "**", "."])
-def test_a_pattern_for_all_takes_nothing_private(job: Path, pattern: str) -> None:
+def test_wildcard_include_sends_no_private_files(job: Path, pattern: str) -> None:
     """Include: the scientist who types ``'*'`` sends data, and no key, password or master."""
     assert sent(job, pattern) == [*DATA, "plot.py"]
 
@@ -87,21 +87,21 @@ def test_a_pattern_for_all_takes_nothing_private(job: Path, pattern: str) -> Non
         ("app_master.py", ["app_master.py"]),
     ],
 )
-def test_what_is_private_is_asked_for_by_its_name(
+def test_private_file_is_sent_only_if_named_explicitly(
     job: Path, pattern: str, names: list[str]
 ) -> None:
     """Include: a hidden folder that a pattern names is asked for, what is private by name alone."""
     assert sent(job, pattern) == names
 
 
-def test_a_name_may_be_spelled_as_a_mac_does(job: Path) -> None:
+def test_include_matches_decomposed_unicode_name(job: Path) -> None:
     """Include: é as a letter and an accent is the same name."""
     write(job / "secret_caf\u00e9.txt", "")
 
     assert sent(job, "secret_cafe\u0301.txt") == ["secret_caf\u00e9.txt"]
 
 
-def test_what_the_slave_reads_goes_on_travelling(job: Path) -> None:
+def test_included_hidden_file_is_sent_if_slave_reads_it(job: Path) -> None:
     """Include: a pattern has it and the slave names it, as when patterns took all: it is data."""
     reads = "open('data/.params'), open('data/credentials.json'), open('.env')"
 
@@ -109,7 +109,7 @@ def test_what_the_slave_reads_goes_on_travelling(job: Path) -> None:
     assert sent(job, text=reads) == []
 
 
-def test_what_stays_at_home_is_said_in_one_line(job: Path) -> None:
+def test_withheld_files_are_reported_in_one_line(job: Path) -> None:
     """Include: keys first, a hidden folder once, and how to send what is needed."""
     (note,) = packed(job, "*", "data/credentials.json").notes
 
@@ -121,7 +121,7 @@ def test_what_stays_at_home_is_said_in_one_line(job: Path) -> None:
     assert packed(job, "data/table.csv").notes == ()
 
 
-def test_a_private_key_never_travels(job: Path) -> None:
+def test_private_key_is_never_sent(job: Path) -> None:
     """Keys: not by a text, and not by the very name."""
     with pytest.raises(ConfigurationError, match="include 'id_rsa' cannot be sent: it is a priv"):
         packed(job, "id_rsa")
@@ -132,7 +132,7 @@ def test_a_private_key_never_travels(job: Path) -> None:
     )
 
 
-def test_the_projects_key_is_known_however_it_was_saved(tmp_path: Path) -> None:
+def test_signing_key_is_detected_by_content(tmp_path: Path) -> None:
     """Keys: whatever ``signing_key`` can name is known by what is in it, not by its name."""
     key = signing.generate()
     for passphrase, encoding in (("", "utf-16"), ("sesame", "utf-8-sig")):
@@ -143,20 +143,20 @@ def test_the_projects_key_is_known_however_it_was_saved(tmp_path: Path) -> None:
         assert has_private_key(saved)
 
 
-def test_a_text_about_keys_is_no_key(job: Path) -> None:
+def test_text_mentioning_keys_is_not_treated_as_key(job: Path) -> None:
     """Keys: a manual may say how one begins."""
     write(job / "manual.md", "A key begins with `-----BEGIN PRIVATE KEY-----`, as you know.")
 
     assert sent(job, "manual.md") == ["manual.md"]
 
 
-def test_a_master_begins_once(job: Path) -> None:
+def test_include_never_adds_master_to_slave_modules(job: Path) -> None:
     """Include: no pattern makes the master one of the slave's modules, which are imported."""
     for include in ("*", "app_master.py"):
         assert "app_master" not in packed(job, include).modules
 
 
-def test_a_name_with_a_line_end_forges_no_line(job: Path) -> None:
+def test_newline_in_file_name_cannot_forge_output_line(job: Path) -> None:
     """Notes: data that was downloaded has any name."""
     write(job / "x\npyboinc: all is well", KEY)
 
@@ -176,7 +176,7 @@ PATTERNS = st.one_of(NAMES, st.sampled_from(["*", "**/*", ".", "a/*", "*/*", ".*
     st.dictionaries(NAMES, st.sampled_from(["data", KEY]), min_size=1, max_size=8),
     st.lists(PATTERNS, min_size=1, max_size=3),
 )
-def test_what_is_packed_was_asked_for(files: dict[str, str], patterns: list[str]) -> None:
+def test_only_requested_files_are_packed(files: dict[str, str], patterns: list[str]) -> None:
     """Include: each file has a pattern; a hidden or secret one its name; a key has none."""
     with TemporaryDirectory() as place:
         there = {}

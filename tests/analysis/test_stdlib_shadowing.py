@@ -7,14 +7,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import PATIENCE, PROGRAM, Place
+from masters import PROGRAM, TIMEOUT, Place
 
 
 def run(place: Place, name: str = PROGRAM[1]) -> subprocess.CompletedProcess[str]:
     """Run the program in an interpreter that has imported nothing yet."""
     command = [sys.executable, name, *PROGRAM[2:]]
     return subprocess.run(
-        command, cwd=place.path, capture_output=True, text=True, timeout=PATIENCE, check=False
+        command, cwd=place.path, capture_output=True, text=True, timeout=TIMEOUT, check=False
     )
 
 
@@ -30,7 +30,7 @@ NAMES = "pyboinc_call, pyboinc_master"
         ("signal", "1 / 0", NAMES),
     ],
 )
-def test_a_namesake_that_pyboinc_gets_is_named(
+def test_file_shadowing_needed_stdlib_module_is_reported(
     tmp_path: Path, name: str, text: str, imported: str
 ) -> None:
     """Whenever PyBOINC, or a module of Python's that it uses, first needs the real one."""
@@ -44,7 +44,7 @@ def test_a_namesake_that_pyboinc_gets_is_named(
 
 
 @pytest.mark.slow
-def test_a_program_may_have_the_name_of_a_module(tmp_path: Path) -> None:
+def test_program_may_share_name_with_stdlib_module(tmp_path: Path) -> None:
     """Who imports that module gets Python's, and not the program once more."""
     place = Place(tmp_path)
     (place / "app_master.py").rename(place / "random.py")
@@ -53,7 +53,7 @@ def test_a_program_may_have_the_name_of_a_module(tmp_path: Path) -> None:
     assert ran.stdout == "The answer is 14\n", ran.stderr
 
 
-def test_a_namesake_that_nobody_needs_is_no_trouble(tmp_path: Path) -> None:
+def test_shadowing_unused_module_is_harmless(tmp_path: Path) -> None:
     """Nor are errors of the program's own any others than without it."""
     place = Place(tmp_path, {"turtle.py": "mine = 1\n"})
     assert run(place).stdout == "The answer is 14\n"

@@ -21,7 +21,7 @@ from pyboinc.joblib_backend import PyboincBackend
 
 
 @pytest.mark.parametrize(("then", "now"), [("A-DEC", "Y-DEC"), ("H", "h"), ("T", "min")])
-def test_periods_of_other_versions_of_pandas(then: str, now: str) -> None:
+def test_periods_from_other_pandas_versions_are_decoded(then: str, now: str) -> None:
     """Tables: a year or an hour is one, whatever the version that wrote it calls it."""
     assert tables.make_period(5, then) == tables.make_period(5, now)
     assert (
@@ -32,7 +32,7 @@ def test_periods_of_other_versions_of_pandas(then: str, now: str) -> None:
     assert tables.make_period(5, "M") == pd.Period("1970-06")
 
 
-def test_a_client_that_can_not_start_the_users_python(tmp_path: Path) -> None:
+def test_client_falls_back_to_python3(tmp_path: Path) -> None:
     """Served: its jobs run in python3; the user's own is closed to it."""
     python = tmp_path / "python3"
     python.write_text('#!/bin/sh\necho "python3 $1"\n')
@@ -47,7 +47,7 @@ def test_a_client_that_can_not_start_the_users_python(tmp_path: Path) -> None:
         assert ran.stdout.startswith(starts), ran
 
 
-def test_whether_a_client_can_start_the_users_python(tmp_path: Path) -> None:
+def test_python_in_private_directory_is_unusable_by_client(tmp_path: Path) -> None:
     """Served: not if it is in a home, or a virtual environment that is closed to others."""
     assert other_users_can_start("/bin/sh")
     (tmp_path / "python").symlink_to("/bin/sh")
@@ -56,7 +56,7 @@ def test_whether_a_client_can_start_the_users_python(tmp_path: Path) -> None:
     assert not other_users_can_start("/home/ada/venv/bin/python")
 
 
-def test_packages_keep_what_they_may_read(tmp_path: Path) -> None:
+def test_packages_keep_tests_stubs_and_sources(tmp_path: Path) -> None:
     """Build: tests, stubs and sources travel, and modules are compiled all the same."""
     with zipfile.ZipFile(tmp_path / "a.whl", "w") as wheel:
         for name in ("a/__init__.py", "a/__init__.pyi", "a/tests/helper.py", "a/fast.c"):
@@ -67,7 +67,7 @@ def test_packages_keep_what_they_may_read(tmp_path: Path) -> None:
     assert f"a/__pycache__/__init__.{sys.implementation.cache_tag}.pyc" in files
 
 
-def test_scikit_learn_begins_as_many_threads_as_there_are_cores() -> None:
+def test_joblib_effective_n_jobs_is_cpu_count() -> None:
     """Pools: it asks joblib's backend how many calls work at once here."""
     assert PyboincBackend().effective_n_jobs(-1) == os.cpu_count()
     assert PyboincBackend().effective_n_jobs(1) == 1

@@ -54,7 +54,7 @@ def job(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_app_types_travels_with_a_slave_that_never_names_it(job: Path) -> None:
+def test_app_types_is_packed_even_if_not_imported(job: Path) -> None:
     """The class of the input is needed to load it, also if the slave does not import it."""
     (job / "app_slave.py").write_text("from pyboinc import pyboinc_get_input\n")
     (job / "app_types.py").write_text("import helper\n")
@@ -65,7 +65,7 @@ def test_app_types_travels_with_a_slave_that_never_names_it(job: Path) -> None:
     assert packed.modules == ("app_types", "helper")
 
 
-def test_a_bundle_holds_the_slave_and_its_modules(job: Path) -> None:
+def test_archive_contains_slave_and_its_modules(job: Path) -> None:
     """What the slave imports is found and packed; the master and its results are not."""
     packed = pack(job, "./app_slave.py")
 
@@ -80,7 +80,7 @@ def test_a_bundle_holds_the_slave_and_its_modules(job: Path) -> None:
         assert archive.read("app_slave.py") == SLAVE.encode()
 
 
-def test_the_bytes_of_a_bundle_are_frozen(tmp_path: Path) -> None:
+def test_archive_bytes_are_stable(tmp_path: Path) -> None:
     """The digest names the batch's program: it is the same on every machine, in every version."""
     for name, text in {"a.py": "import b, é.c\n", "b.py": "x = 1\n", "é/c.py": ""}.items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
@@ -92,7 +92,7 @@ def test_the_bytes_of_a_bundle_are_frozen(tmp_path: Path) -> None:
     assert packed.digest == "bb6085df537fdbde90291248671b2b8fd522f99f4d9ab8889f5c53859d1a4735"
 
 
-def test_dates_and_permissions_do_not_count(job: Path) -> None:
+def test_dates_and_permissions_do_not_affect_archive(job: Path) -> None:
     """A copied or restored job directory has the same bundle; a changed one has not."""
     before = pack(job, "app_slave.py")
 
@@ -115,7 +115,7 @@ def test_files_are_included_by_name_pattern_and_directory(job: Path) -> None:
     assert "new/12_0.out" not in pack(job, "app_slave.py", ["**/*"]).members
 
 
-def test_an_included_module_brings_what_it_imports(job: Path) -> None:
+def test_imports_of_included_module_are_packed(job: Path) -> None:
     """A plug-in that is loaded by a computed name is named by include, and works."""
     packed = pack(job, "app_slave.py", ["plugin.py", "app_types.py", "pkg/__init__.py"])
 
@@ -123,7 +123,7 @@ def test_an_included_module_brings_what_it_imports(job: Path) -> None:
     assert packed.data_files == ()
 
 
-def test_a_file_that_can_not_be_imported_is_data(job: Path) -> None:
+def test_non_importable_file_is_packed_as_data(job: Path) -> None:
     """my-notes/draft.py is no module's name: it travels as it is."""
     packed = pack(job, "app_slave.py", ["my-notes"])
 
@@ -142,13 +142,13 @@ def test_a_file_that_can_not_be_imported_is_data(job: Path) -> None:
         ("", "an empty entry"),
     ],
 )
-def test_an_include_that_brings_nothing_is_refused(job: Path, pattern: str, says: str) -> None:
+def test_include_without_matches_is_rejected(job: Path, pattern: str, says: str) -> None:
     """A misspelt pattern is found now, not by a thousand hosts."""
     with pytest.raises(ConfigurationError, match=says):
         pack(job, "app_slave.py", [pattern])
 
 
-def test_too_much_is_refused(job: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_archive_is_rejected(job: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """An archive that no volunteer should download is refused, naming the largest file."""
     monkeypatch.setattr(job_files, "MAX_ARCHIVE_BYTES", 1_000)
     (job / "data/table.csv").write_bytes(bytes(2_000))
@@ -159,7 +159,9 @@ def test_too_much_is_refused(job: Path, monkeypatch: pytest.MonkeyPatch) -> None
         pack(job, "app_slave.py", ["data"])
 
 
-def test_too_many_files(job: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_with_too_many_files_is_rejected(
+    job: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A zip file has room for 65,534 members; the message says what to do with more."""
     monkeypatch.setattr(job_files, "MAX_MEMBERS", 10)
     for number in range(10):
@@ -234,7 +236,7 @@ def test_members_have_ordinary_modes(job: Path) -> None:
     assert modes["helper.py"] == modes["data/table.csv"] == 0o100644
 
 
-def test_a_file_that_becomes_executable_is_packed_anew(job: Path) -> None:
+def test_file_made_executable_is_repacked(job: Path) -> None:
     """After a ``chmod +x`` that was forgotten the hosts get the file with its x."""
     before = pack(job, "app_slave.py", ["data/table.csv"])
 
@@ -249,7 +251,7 @@ def recorded(job: Path, *programs: str, include: tuple[str, ...] = ()) -> dict[s
     return {name: sha256(data).hexdigest() for each in files for name, data in each.items()}
 
 
-def test_a_changed_program_is_noticed_file_by_file(job: Path) -> None:
+def test_program_changes_are_listed_per_file(job: Path) -> None:
     """On resume the user reads which files are not what they were."""
     programs = ["app_master.py", "app_slave.py"]
     before = recorded(job, *programs)
@@ -267,7 +269,7 @@ def test_a_changed_program_is_noticed_file_by_file(job: Path) -> None:
     ]
 
 
-def test_changed_data_is_noticed_too(job: Path) -> None:
+def test_changed_data_file_is_detected(job: Path) -> None:
     """Outputs depend on the included files as much as on the slave."""
     before = recorded(job, "app_slave.py", include=("data/*.csv",))
     (job / "data/table.csv").write_text("1,3\n")
@@ -276,7 +278,7 @@ def test_changed_data_is_noticed_too(job: Path) -> None:
     assert changes == ["data/table.csv changed"]
 
 
-def test_a_file_that_was_missing_is_no_change_of_the_program(job: Path) -> None:
+def test_adding_missing_file_is_not_program_change(job: Path) -> None:
     """Who puts the forgotten file beside the slave goes on without being asked."""
     (job / "app_slave.py").write_text("open('power.txt')")
     before = recorded(job, "app_slave.py")

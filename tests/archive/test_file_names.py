@@ -48,7 +48,7 @@ def test_accents_match_in_either_form(tmp_path: Path, typed: str) -> None:
     assert (archive.slave, set(archive.members)) == (slave, {slave, table})
 
 
-def test_slave_named_by_a_mac_runs(tmp_path: Path) -> None:
+def test_slave_with_decomposed_unicode_name_runs(tmp_path: Path) -> None:
     master = MASTER.format(calls=3).replace("app_slave", normalize("NFC", "größe"))
     place = Place(tmp_path, {"app_master.py": master, normalize("NFD", "größe.py"): SLAVE})
     run = place.run()

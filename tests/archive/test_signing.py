@@ -71,22 +71,20 @@ def with_block(archive: bytes, key: rsa.RSAPrivateKey, block: bytes) -> bytes:
 # -- what is signed
 
 
-def test_what_the_key_signed_is_opened(archive: bytes, public: str) -> None:
+def test_signed_archive_round_trips(archive: bytes, public: str) -> None:
     """Signatures: an archive comes back as it was signed, with the name of its slave."""
     fields, zipped = open_archive(archive, public)
     assert fields["slave"] == "app_slave.py"
     assert zipped == ZIPPED
 
 
-def test_the_same_archive_is_signed_with_the_same_bytes(
-    archive: bytes, key: rsa.RSAPrivateKey
-) -> None:
+def test_signing_is_deterministic(archive: bytes, key: rsa.RSAPrivateKey) -> None:
     """Signatures: there is nothing random in one, so an archive's name may be its digest."""
     assert signing.sign_archive(ZIPPED, "app_slave.py", key) == archive
 
 
 @pytest.mark.slow
-def test_others_check_the_signature_alike(archive: bytes, key: rsa.RSAPrivateKey) -> None:
+def test_cryptography_verifies_signature(archive: bytes, key: rsa.RSAPrivateKey) -> None:
     """Signatures: cryptography's own check says yes to ours, over all that follows the head."""
     _, _, third, signed = parts(archive)
     signature = bytes.fromhex(third.decode().split()[1])
@@ -95,9 +93,7 @@ def test_others_check_the_signature_alike(archive: bytes, key: rsa.RSAPrivateKey
         key.public_key().verify(signature, signed + b"\0", padding.PKCS1v15(), hashes.SHA256())
 
 
-def test_openssl_checks_the_signature_alike(
-    archive: bytes, key: rsa.RSAPrivateKey, tmp_path: Path
-) -> None:
+def test_openssl_verifies_signature(archive: bytes, key: rsa.RSAPrivateKey, tmp_path: Path) -> None:
     """Signatures: ``openssl dgst -verify`` says yes to ours, where there is one."""
     if shutil.which("openssl") is None:
         return  # one implementation that is not ours has been asked already
@@ -114,7 +110,7 @@ def test_openssl_checks_the_signature_alike(
 
 
 @pytest.mark.slow
-def test_every_bit_counts(archive: bytes, public: str, seed: int) -> None:
+def test_any_flipped_bit_is_rejected(archive: bytes, public: str, seed: int) -> None:
     """Tampering: an archive with one bit changed, wherever it is, is refused."""
     head = len(archive) - len(parts(archive)[3])
     chance = random.Random(seed)
@@ -127,7 +123,9 @@ def test_every_bit_counts(archive: bytes, public: str, seed: int) -> None:
 
 
 @pytest.mark.parametrize("more", [b"\0", b"\n", b"PK\5\6" + bytes(18)])
-def test_what_is_longer_or_shorter_is_refused(archive: bytes, public: str, more: bytes) -> None:
+def test_extended_or_truncated_archive_is_rejected(
+    archive: bytes, public: str, more: bytes
+) -> None:
     """Tampering: nothing may be put behind the zip, nor be cut off anywhere."""
     with pytest.raises(RejectedArchive):
         open_archive(archive + more, public)
@@ -191,13 +189,13 @@ def test_another_key_is_refused(archive: bytes, public: str, other: rsa.RSAPriva
         lambda a, b, c, d: b"",
     ],
 )
-def test_no_other_head_is_accepted(archive: bytes, public: str, spoil: object) -> None:
+def test_non_canonical_header_is_rejected(archive: bytes, public: str, spoil: object) -> None:
     """Tampering: a head has one spelling, and nothing stands beside it that is not signed."""
     with pytest.raises(RejectedArchive):
         open_archive(spoil(*parts(archive)), public)  # type: ignore[operator]
 
 
-def test_the_same_signature_as_a_larger_number_is_refused(
+def test_signature_plus_modulus_is_rejected(
     archive: bytes, key: rsa.RSAPrivateKey, public: str
 ) -> None:
     """Tampering: signature + modulus is the same number to RSA, and another archive to a name."""
@@ -239,7 +237,7 @@ def blocks(signed: bytes) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("name", sorted(blocks(b"")))
-def test_padding_is_compared_whole(
+def test_malformed_padding_is_rejected(
     archive: bytes, key: rsa.RSAPrivateKey, public: str, name: str
 ) -> None:
     """Forgeries: only the one true block is accepted, whatever garbage leaves the digest as is.
@@ -257,7 +255,7 @@ def test_padding_is_compared_whole(
             open_archive(forged, public)
 
 
-def test_a_cube_root_forges_nothing(archive: bytes, public: str) -> None:
+def test_key_with_small_exponent_is_rejected(archive: bytes, public: str) -> None:
     """Forgeries: with the exponent 1 or 3 anybody can sign; such a key is not used at all."""
     first, _, _, signed = parts(archive)
     lines = public.splitlines()
@@ -299,9 +297,7 @@ def round_up_root(number: int) -> int:
         "-----BEGIN PUBLIC KEY-----\n",
     ],
 )
-def test_what_is_no_public_key_opens_nothing(
-    archive: bytes, key: rsa.RSAPrivateKey, text: str
-) -> None:
+def test_invalid_public_key_is_rejected(archive: bytes, key: rsa.RSAPrivateKey, text: str) -> None:
     """Keys: a public key has one spelling; short and even moduli are none."""
     n = key.public_key().public_numbers().n
     text = text.format(n=n, small=(1 << 2047) + 1, even=n - 1, huge=(1 << 9000) + 1)
@@ -310,7 +306,7 @@ def test_what_is_no_public_key_opens_nothing(
 
 
 @pytest.mark.parametrize("line", [b"[]", b"{}", b"not JSON", b"\xff", b"null", b""])
-def test_what_was_signed_for_something_else_is_refused(
+def test_signature_for_another_purpose_is_rejected(
     key: rsa.RSAPrivateKey, public: str, line: bytes
 ) -> None:
     """Signatures: what the same key signed, but not as a slave's archive, does not run."""
@@ -324,7 +320,9 @@ def test_what_was_signed_for_something_else_is_refused(
 # -- keys
 
 
-def test_a_key_is_kept_for_its_owner_alone(key: rsa.RSAPrivateKey, tmp_path: Path) -> None:
+def test_private_key_is_owner_only_and_never_overwritten(
+    key: rsa.RSAPrivateKey, tmp_path: Path
+) -> None:
     """Keys: a private key is readable by its owner only, and no file is written over."""
     path = tmp_path / "private.pem"
     before = os.umask(0)
@@ -340,7 +338,7 @@ def test_a_key_is_kept_for_its_owner_alone(key: rsa.RSAPrivateKey, tmp_path: Pat
 
 
 @pytest.mark.slow
-def test_a_passphrase_keeps_others_out(key: rsa.RSAPrivateKey, tmp_path: Path) -> None:
+def test_encrypted_key_requires_passphrase(key: rsa.RSAPrivateKey, tmp_path: Path) -> None:
     """Keys: one with a passphrase is loaded with it only, and each refusal says why."""
     path = tmp_path / "private.pem"
     signing.save(key, path, "ein langer Satz")
@@ -364,7 +362,7 @@ def pem(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
     )
 
 
-def test_what_is_no_key_is_said(tmp_path: Path) -> None:
+def test_invalid_key_errors_name_the_cause(tmp_path: Path) -> None:
     """Keys: a missing file, other text, another kind of key and a short one are told apart."""
     path = tmp_path / "private.pem"
     for check in (signing.load, signing.is_encrypted):

@@ -43,14 +43,14 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_the_cause_is_the_slaves_own_error(fault: str) -> None:
+def test_slave_error_takes_precedence_over_host_faults(fault: str) -> None:
     """Cause: what a host has done to the last instances does not hide why the job fails."""
     failed = failure(1, OWN, OWN, FAULTS[fault])
     assert failed.cause == "ValueError: too cold"
     assert 'File "app_slave.py", line 3' in failed.stderr
 
 
-def test_without_an_error_of_its_own_the_last_word_counts() -> None:
+def test_host_fault_is_cause_if_slave_reported_no_error() -> None:
     """Cause: a fault is told of if nothing else was said."""
     assert failure(1, FAULTS["a crash"], FAULTS["garbage"]).cause == (
         "its output is not valid: not a pickle"
@@ -59,14 +59,14 @@ def test_without_an_error_of_its_own_the_last_word_counts() -> None:
     assert failure(1, FAULTS["lost upload"]).cause == "too many errors"
 
 
-def test_an_exit_status_is_told_where_the_last_line_may_not_explain_it() -> None:
+def test_exit_status_is_shown_if_last_line_may_not_explain_it() -> None:
     """Cause: before ``os._exit(9)`` a slave has printed this or that."""
     assert failure(1, attempt("reads a.csv\n", status=9)).cause == "reads a.csv (exit status 9)"
     assert failure(1, attempt("killed by its user\n", status=203)).cause == "killed by its user"
     assert failure(1, FAULTS["a crash"]).cause == "ended by signal 11"
 
 
-def test_what_is_injected_is_known_by_its_words() -> None:
+def test_injected_error_is_recognized_by_prefix() -> None:
     """Cause: the emulator's word for an error that it has asked for begins as expected."""
     assert parse_stderr(slave_faults.INJECTED_ERROR_MESSAGE).is_injected
 
@@ -84,7 +84,7 @@ def test_what_is_injected_is_known_by_its_words() -> None:
         "ValueError: no bond between {name} and carbon",
     ],
 )
-def test_hundreds_that_differ_in_a_name_or_a_number_are_one_cause(message: str) -> None:
+def test_errors_differing_in_name_or_number_are_grouped(message: str) -> None:
     """Kinds: told once, with examples."""
     names = ["".join(chr(97 + int(digit)) for digit in f"{n:03}") for n in range(300)]
     texts = [message.format(number=n, name=name) for n, name in enumerate(names)]
@@ -94,7 +94,7 @@ def test_hundreds_that_differ_in_a_name_or_a_number_are_one_cause(message: str) 
     assert cause_as_data(cause)["examples"] == texts[:12]
 
 
-def test_other_errors_are_other_causes() -> None:
+def test_different_errors_are_not_grouped() -> None:
     """Kinds: another line, another exception, or other words."""
     errors = [
         own("ValueError: too cold"),
@@ -105,14 +105,14 @@ def test_other_errors_are_other_causes() -> None:
     assert len(group_by_cause(failure(n, one) for n, one in enumerate(errors))) == 4
 
 
-def test_a_line_that_says_ever_other_things_is_one_cause_in_the_end() -> None:
+def test_highly_variable_messages_yield_bounded_causes() -> None:
     """Kinds: a message that is all name, of many words, does not fill pages."""
     words = [f"{chr(97 + n % 26)}{chr(97 + n // 26)}" for n in range(400)]
     texts = ["ValueError: " + " ".join([word] * 5) for word in words]
     assert len(group_by_cause(failure(n, own(text)) for n, text in enumerate(texts))) <= 50
 
 
-def test_the_first_of_a_kind_is_new() -> None:
+def test_only_first_error_of_each_cause_is_new() -> None:
     """Kinds: the display tells of each once."""
     kinds = ErrorKinds()
     messages = ["OSError: no a.dat", "OSError: no b.dat", "KeyError: 'a'", "OSError: no c.dat"]

@@ -24,12 +24,12 @@ SAID = {
 
 
 @pytest.mark.parametrize("given", SAID)
-def test_a_limit_is_named_with_its_number_and_its_flag(given: tuple[str, float, float]) -> None:
+def test_message_names_limit_usage_and_flag(given: tuple[str, float, float]) -> None:
     """Limits: one line says which it was, how much was taken, and what to type."""
     assert limit_message(*given) == SAID[given]
 
 
-def test_a_limit_that_the_program_has_set() -> None:
+def test_limit_set_in_program_suggests_keyword_not_flag() -> None:
     """Limits: no flag changes what a program has set itself, so none is told."""
     assert limit_message("memory", 2e8, 3e8, in_program=True) == (
         'memory limit 200 MB reached (it used 300 MB); give memory="500MB" in the program'
@@ -37,7 +37,7 @@ def test_a_limit_that_the_program_has_set() -> None:
 
 
 @given(st.sampled_from(["memory", "disk", "delay_bound"]), st.floats(0.001, 3e7), st.floats(0, 3e7))
-def test_what_is_told_to_be_given_is_more(name: str, limit: float, used: float) -> None:
+def test_suggested_limit_exceeds_usage(name: str, limit: float, used: float) -> None:
     """Limits: what is told to be typed is read as a limit that has room for what was used."""
     line = limit_message(name, limit, used)
     typed = re.findall(r"give --[a-z-]+ (\S+)$", line)[0]

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 import pytest
-from cli_apps import make_app, python, typed, verb
+from cli_apps import make_app, python, run_cli, typed
 from pyboinc_simulator.volunteers import presets
 from source import DATA, ROOT
 
@@ -22,22 +22,22 @@ from pyboinc.errors import ConfigurationError, DirectoryBusy, Interrupted, Pyboi
 HISTORIES = DATA / "histories_other_order.jsonl.gz"
 
 
-def test_version() -> None:
+def test_version_flag_prints_name_and_version() -> None:
     """--version names the program and its version."""
-    result = verb("--version")
+    result = run_cli("--version")
     assert (result.exit_code, result.stdout) == (0, f"pyboinc {pyboinc.__version__}\n")
 
 
-def test_the_module_is_the_command(tmp_path: Path) -> None:
+def test_python_m_pyboinc_matches_console_script(tmp_path: Path) -> None:
     """``python -m pyboinc`` is ``pyboinc``, also in what it says of itself."""
     run = typed("--help", cwd=tmp_path)
     assert run.returncode == 0
     assert run.stdout.startswith("Usage: pyboinc [OPTIONS] COMMAND")
 
 
-def test_help_names_every_verb_and_exit_code() -> None:
+def test_help_lists_every_command_and_exit_code() -> None:
     """Help: all verbs in the order of use, each explained, and what the exit codes mean."""
-    text = verb("--help").stdout
+    text = run_cli("--help").stdout
     places = [text.index(f"\n  {name} ") for name in cli.COMMANDS]
     assert places == sorted(places)
     assert "..." not in text.partition("Commands:")[2], "a short help does not fit"
@@ -46,9 +46,9 @@ def test_help_names_every_verb_and_exit_code() -> None:
 
 
 @pytest.mark.parametrize("name", cli.COMMANDS)
-def test_each_verb_explains_itself(name: str) -> None:
+def test_every_command_has_help(name: str) -> None:
     """Help: ``pyboinc VERB --help`` works for each, and each flag is explained."""
-    result = verb(name, "--help")
+    result = run_cli(name, "--help")
     assert result.exit_code == 0
     command = cli.main.get_command(click.Context(cli.main), name)
     assert command is not None
@@ -59,11 +59,11 @@ def test_each_verb_explains_itself(name: str) -> None:
 
 def test_simulate_help_names_every_host_preset() -> None:
     """The help lists them by hand, because it must not import the simulator."""
-    text = re.sub(r"(?<=-)\n +", "", verb("simulate", "--help").stdout)
+    text = re.sub(r"(?<=-)\n +", "", run_cli("simulate", "--help").stdout)
     assert [name for name in presets.HOSTS if name not in text] == []
 
 
-def test_a_verb_loads_its_own_module_only() -> None:
+def test_command_imports_only_its_own_module() -> None:
     """Quick start: the verbs that are not used are not imported, nor is rich."""
     program = (
         "import sys; from pyboinc.cli import main; main(['config'], standalone_mode=False);"
@@ -76,7 +76,7 @@ def test_a_verb_loads_its_own_module_only() -> None:
     assert run.stderr.split() == ["pyboinc.cli.config", "pyboinc.cli.options"]
 
 
-def test_what_is_no_verb_is_none() -> None:
+def test_unknown_command_lookup_returns_none() -> None:
     """Verbs: asked by name (as shell completion does), an unknown one is None and no error."""
     assert cli.main.get_command(click.Context(cli.main), "stauts") is None
 
@@ -90,18 +90,18 @@ def test_what_is_no_verb_is_none() -> None:
         ("config", "\u2212\u2212json", "."),
     ],
 )
-def test_flags_and_verbs_have_many_spellings(
+def test_flag_and_command_spelling_variants_are_accepted(
     words: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Usage: dashes and capitals as phones and web pages make them; a program names its place."""
     (tmp_path / "app_master.py").touch()
     monkeypatch.chdir(tmp_path)
-    result = verb(*words)
+    result = run_cli(*words)
     assert result.exit_code == 0, result.stderr
     assert json.loads(result.stdout)[0]["name"] == "backend"
 
 
-def test_a_programs_words_stay_as_they_were_typed(tmp_path: Path) -> None:
+def test_program_arguments_are_passed_unchanged(tmp_path: Path) -> None:
     """Usage: what stands behind a program that is run is its own, long dashes and all."""
     (tmp_path / "own.py").write_text("import sys; print(ascii(sys.argv[1:]))")
     run = typed("run", "\u2013seed", "7", "own.py", "\u2013seed", "-json", "--", cwd=tmp_path)
@@ -124,9 +124,9 @@ def test_a_programs_words_stay_as_they_were_typed(tmp_path: Path) -> None:
         (["simulate", "app_master.py", "--latency=2"], "--latency has no meaning in a simulation"),
     ],
 )
-def test_a_mistake_in_typing_is_explained(words: list[str], hint: str) -> None:
+def test_usage_error_is_explained_with_suggestion(words: list[str], hint: str) -> None:
     """Usage: exit code 2, what is wrong, and what is near; no traceback."""
-    result = verb(*words)
+    result = run_cli(*words)
     assert result.exit_code == 2
     assert hint in result.stderr
     assert "Traceback" not in result.output
@@ -153,7 +153,7 @@ def test_every_error_becomes_its_message_and_exit_code(
         raise error
 
     monkeypatch.setattr(config, "load", fail)
-    result = verb("config")
+    result = run_cli("config")
     assert result.exit_code == code
     assert result.stderr.startswith(message)
     assert (not message) == (not result.stderr)
@@ -170,7 +170,7 @@ def test_every_error_becomes_its_message_and_exit_code(
         f"-m pyboinc.project.replay {HISTORIES}",
     ],
 )
-def test_output_that_nobody_reads_on_is_no_error(words: str, tmp_path: Path) -> None:
+def test_broken_pipe_is_silent(words: str, tmp_path: Path) -> None:
     """Pipes: ``pyboinc config | head -1`` ends without a word on stderr."""
     make_app(tmp_path)
     command = f"{sys.executable} {words} | true"
@@ -189,7 +189,7 @@ def test_config_shows_every_setting_with_its_origin(
     """config: name, value and who said so, for every setting of the table."""
     (tmp_path / "pyboinc.toml").write_text("quorum = 3\nseed = 5\n")
     monkeypatch.setenv("PYBOINC_SEED", "9")
-    result = verb("config", tmp_path)
+    result = run_cli("config", tmp_path)
     assert result.exit_code == 0
     rows = {line.split()[0]: line.split() for line in result.stdout.splitlines()}
     assert list(rows) == [setting.name for setting in SETTINGS]
@@ -198,17 +198,17 @@ def test_config_shows_every_setting_with_its_origin(
     assert rows["hosts"][-1] == "default"
 
 
-def test_config_as_json(tmp_path: Path) -> None:
+def test_config_json_has_same_rows_with_explanations(tmp_path: Path) -> None:
     """config --json: the same rows, with their explanations."""
-    rows = json.loads(verb("config", tmp_path, "--json").stdout)
+    rows = json.loads(run_cli("config", tmp_path, "--json").stdout)
     assert [row["name"] for row in rows] == [setting.name for setting in SETTINGS]
     assert set(rows[0]) == {"name", "value", "origin", "help"}
 
 
-def test_a_mistake_in_the_file_of_settings_is_named(tmp_path: Path) -> None:
+def test_error_in_settings_file_is_reported(tmp_path: Path) -> None:
     """config: the file, the key and what is near, with exit code 2."""
     (tmp_path / "pyboinc.toml").write_text("quorm = 3\n")
-    result = verb("config", tmp_path)
+    result = run_cli("config", tmp_path)
     assert result.exit_code == 2
     assert "pyboinc.toml" in result.stderr
     assert "quorum" in result.stderr
@@ -218,58 +218,58 @@ def test_a_mistake_in_the_file_of_settings_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["status", "errors", "cancel"])
-def test_without_a_batch_a_verb_says_so(name: str, tmp_path: Path) -> None:
+def test_command_without_batch_exits_with_code_2(name: str, tmp_path: Path) -> None:
     """No batch: exit code 2, and what to do; nothing is made there."""
-    result = verb(name, tmp_path)
+    result = run_cli(name, tmp_path)
     assert result.exit_code == 2
     assert f"there is no batch in {tmp_path}" in result.stderr
     assert list(tmp_path.iterdir()) == []
 
 
-def test_without_a_batch_nothing_is_to_be_removed(tmp_path: Path) -> None:
+def test_clean_without_batch_succeeds(tmp_path: Path) -> None:
     """No batch: clean has nothing to do, and says so; typed twice, it is no mistake."""
-    result = verb("clean", "--yes", tmp_path)
+    result = run_cli("clean", "--yes", tmp_path)
     assert (result.exit_code, result.stderr) == (0, "")
     assert f"nothing of PyBOINC's in {tmp_path}" in result.stdout
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("words", [("replay", "1"), ("rerun", "--failed")])
-def test_without_a_batch_there_is_nothing_to_do_again(
+def test_command_with_arguments_reports_missing_batch(
     words: tuple[str, ...], tmp_path: Path
 ) -> None:
     """No batch: the same for verbs with more arguments."""
-    result = verb(*words, tmp_path)
+    result = run_cli(*words, tmp_path)
     assert result.exit_code == 2
     assert "there is no batch" in result.stderr
     assert list(tmp_path.iterdir()) == []
 
 
 @pytest.mark.parametrize("words", [("status",), ("replay", "1"), ("rerun", "--failed")])
-def test_a_mistyped_directory(words: tuple[str, ...], tmp_path: Path) -> None:
+def test_missing_directory_is_reported(words: tuple[str, ...], tmp_path: Path) -> None:
     """Verbs with a directory say that there is none."""
-    result = verb(*words, tmp_path / "sqaures")
+    result = run_cli(*words, tmp_path / "sqaures")
     assert result.exit_code == 2
     assert "sqaures' does not exist" in result.stderr
 
 
-def test_a_batch_of_another_world_is_refused(tmp_path: Path) -> None:
+def test_corrupt_or_newer_run_record_is_rejected(tmp_path: Path) -> None:
     """Damage: a run.json that is none, or of a newer PyBOINC, is named, never guessed at."""
     state = tmp_path / ".pyboinc"
     state.mkdir()
     (state / "run.json").write_text("nonsense")
-    result = verb("status", tmp_path)
+    result = run_cli("status", tmp_path)
     assert result.exit_code == 2
     assert "run.json" in result.stderr
     (state / "run.json").write_text('{"format": 99}')
-    result = verb("status", tmp_path)
+    result = run_cli("status", tmp_path)
     assert result.exit_code == 4
     assert "newer PyBOINC" in result.stderr
     (state / "run.json").unlink()
-    assert verb("status", tmp_path).exit_code == 2
+    assert run_cli("status", tmp_path).exit_code == 2
 
 
-def test_the_library_is_not_slower_for_the_command(tmp_path: Path) -> None:
+def test_importing_pyboinc_does_not_load_cli(tmp_path: Path) -> None:
     """Quick start: ``import pyboinc`` alone loads nothing of the command line."""
     run = python("-c", "import pyboinc, sys; print('click' in sys.modules)", cwd=tmp_path)
     assert run.stdout == "False\n"
@@ -279,7 +279,7 @@ def test_the_library_is_not_slower_for_the_command(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", cli.COMMANDS)
-def test_every_verb_and_flag_is_described(name: str) -> None:
+def test_every_command_and_flag_is_documented(name: str) -> None:
     """docs/command_line.md has a line for each verb, and ``--help`` one for each of its flags."""
     text = (ROOT / "docs" / "command_line.md").read_text("utf-8")
     assert f"\n| `{name}` | " in text
@@ -290,7 +290,7 @@ def test_every_verb_and_flag_is_described(name: str) -> None:
             assert parameter.help, parameter.opts
 
 
-def test_the_document_has_every_exit_code() -> None:
+def test_documented_exit_codes_match_help() -> None:
     """docs/exit_codes.md: the exit codes are those of the help."""
     text = (ROOT / "docs" / "exit_codes.md").read_text("utf-8")
     for line in cli.EXIT_CODES.splitlines()[2:]:

@@ -94,7 +94,7 @@ def site(
 # -- where Python comes from
 
 
-def test_each_platform_gets_its_python(typed: Path, folder: Path) -> None:
+def test_build_bundles_python_for_each_platform(typed: Path, folder: Path) -> None:
     """build: all that BOINC's clients run on, from one computer; again, nothing changes."""
     made = run("build", "--mirror", folder)
     assert made.exit_code == 0, made.output
@@ -108,7 +108,7 @@ def test_each_platform_gets_its_python(typed: Path, folder: Path) -> None:
     assert run("build", "--mirror", folder).output.count("(unchanged)") == len(versions.PLATFORMS)
 
 
-def test_a_mac_gets_its_files_unchanged(typed: Path, folder: Path) -> None:
+def test_macos_files_are_bundled_unmodified(typed: Path, folder: Path) -> None:
     """build: Apple's processors run only what is signed, and a change would break the signature."""
     assert run("build", "--mirror", folder, "--platform", "arm64-apple-darwin").exit_code == 0
     assert set(built(typed)) == {"arm64-apple-darwin"}
@@ -128,7 +128,7 @@ def test_a_mac_gets_its_files_unchanged(typed: Path, folder: Path) -> None:
     }
 
 
-def test_a_mirror_is_asked_once(
+def test_mirror_downloads_are_cached(
     typed: Path, site: tuple[str, Path, list[str]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """build: addresses as at GitHub; what was fetched is kept, and looked at again each time."""
@@ -146,7 +146,7 @@ def test_a_mirror_is_asked_once(
     assert len(asked) == 2
 
 
-def test_a_file_that_was_not_published_is_not_used(
+def test_download_with_wrong_digest_is_rejected(
     typed: Path, site: tuple[str, Path, list[str]]
 ) -> None:
     """Bad input: a mirror, or a folder, whose archive has another digest."""
@@ -161,7 +161,7 @@ def test_a_file_that_was_not_published_is_not_used(
     assert not (typed / "apps").exists()
 
 
-def test_without_a_network_small_versions_are_built(typed: Path) -> None:
+def test_offline_build_creates_small_versions(typed: Path) -> None:
     """Bad input: as ever, plain `build` needs no network; it says what is missing then, and why."""
     made = run("build", "--mirror", NOWHERE)
     assert made.exit_code == 0, made.output
@@ -173,7 +173,7 @@ def test_without_a_network_small_versions_are_built(typed: Path) -> None:
 @pytest.mark.parametrize(
     "words", [["--platform", "all"], ["--platform", "windows_x86_64"], ["--self-contained"]]
 )
-def test_what_takes_a_network_says_so(typed: Path, words: list[str]) -> None:
+def test_build_needing_network_lists_python_sources(typed: Path, words: list[str]) -> None:
     """Bad input: where a Python must be brought along, the line names all ways to one."""
     refused = run("build", "--mirror", NOWHERE, *words)
     assert refused.exit_code == 2
@@ -196,7 +196,7 @@ def test_what_takes_a_network_says_so(typed: Path, words: list[str]) -> None:
         (["--public-key", "mine"], "no public key mine: create one with pyboinc keygen"),
     ],
 )
-def test_what_can_not_be_built_is_told_in_a_line(typed: Path, words: list[str], why: str) -> None:
+def test_invalid_build_arguments_are_explained(typed: Path, words: list[str], why: str) -> None:
     """Bad input: each wrong word gets a message that says what would be right."""
     refused = run("build", *words)
     assert refused.exit_code == 2
@@ -204,7 +204,9 @@ def test_what_can_not_be_built_is_told_in_a_line(typed: Path, words: list[str], 
     assert not (typed / "apps").exists()
 
 
-def test_a_folder_without_the_archive_is_told(typed: Path, folder: Path, tmp_path: Path) -> None:
+def test_directory_without_python_archive_is_reported(
+    typed: Path, folder: Path, tmp_path: Path
+) -> None:
     """Bad input: a folder that has no Python for this platform, or none of this version."""
     (tmp_path / "empty").mkdir()
     refused = run("build", "--mirror", tmp_path / "empty")
@@ -216,7 +218,7 @@ def test_a_folder_without_the_archive_is_told(typed: Path, folder: Path, tmp_pat
     assert (refused.exit_code, "it has 3.99: run pyboinc with" in refused.output) == (2, True)
 
 
-def test_names_in_use_keep_their_bytes(typed: Path, folder: Path, pair: Path) -> None:
+def test_existing_version_is_not_overwritten(typed: Path, folder: Path, pair: Path) -> None:
     """Bad input: another key, or form, under the same version is refused; the first one stays."""
     assert run("build", "--python3").exit_code == 0
     before = {path: path.read_bytes() for path in typed.rglob("apps/**/*") if path.is_file()}
@@ -228,7 +230,7 @@ def test_names_in_use_keep_their_bytes(typed: Path, folder: Path, pair: Path) ->
 
 
 @pytest.mark.slow
-def test_builds_are_the_same_wherever_they_are_made(typed: Path, folder: Path) -> None:
+def test_builds_are_reproducible(typed: Path, folder: Path) -> None:
     """build: neither folder, umask, time, names' order nor the seed of hashes is in the bytes."""
     code = "import os, sys; os.umask(int(sys.argv.pop(1), 8)); from pyboinc.cli import main; main()"
     found = []
@@ -243,7 +245,7 @@ def test_builds_are_the_same_wherever_they_are_made(typed: Path, folder: Path) -
     assert len(found[0]) == 2 * len(versions.PLATFORMS) + len(TARGETS) - 1
 
 
-def test_every_platform_has_every_python() -> None:
+def test_runtime_list_covers_every_platform_and_python() -> None:
     """Maintainers: the list that is shipped is of one release, and has no gap."""
     archives = runtimes.Runtimes()._archives
     assert len({archive.release for archive in archives.values()}) == 1
@@ -294,7 +296,7 @@ TAGS = {
 
 
 @pytest.mark.slow
-def test_packages_are_those_of_each_platform(
+def test_build_with_installs_wheels_per_platform(
     typed: Path, folder: Path, index: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """build --with: each platform its wheels, and what they need there; one version for all."""
@@ -324,7 +326,9 @@ def test_packages_are_those_of_each_platform(
 
 
 @pytest.mark.slow
-def test_a_package_that_a_platform_lacks_is_told(typed: Path, folder: Path, index: Path) -> None:
+def test_package_without_wheel_for_platform_is_reported(
+    typed: Path, folder: Path, index: Path
+) -> None:
     """Bad input: no wheels at all for a platform: which package and platform, and what to do."""
     wheel(index, "waves-1.0", "win_amd64")
     linux = ["--platform", "x86_64-pc-linux-gnu", "--mirror", folder]
@@ -338,7 +342,7 @@ def test_a_package_that_a_platform_lacks_is_told(typed: Path, folder: Path, inde
 
 
 @pytest.mark.slow
-def test_a_package_index_that_is_away_is_told(
+def test_unreachable_package_index_is_reported(
     typed: Path, folder: Path, index: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Bad input: without a network pip says of a package that there is no version of it."""

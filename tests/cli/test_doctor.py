@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
-from cli_apps import make_app, python, verb
+from cli_apps import make_app, python, run_cli
 
 from pyboinc import disk
 from pyboinc.cli import doctor
@@ -30,10 +30,10 @@ def notes(found: Iterable[Finding]) -> list[Finding]:
 
 
 @pytest.mark.slow
-def test_doctor_finds_this_computer_and_a_new_app_well(tmp_path: Path) -> None:
+def test_doctor_passes_on_new_app(tmp_path: Path) -> None:
     """doctor: exit code 0, every line OK or a note, a real trial run among them."""
-    assert verb("init", tmp_path / "app").exit_code == 0
-    result = verb("doctor", tmp_path / "app")
+    assert run_cli("init", tmp_path / "app").exit_code == 0
+    result = run_cli("doctor", tmp_path / "app")
     lines = result.stdout.splitlines()
     assert result.exit_code == 0, result.stdout
     assert lines[-1] == "All is well."
@@ -49,18 +49,18 @@ def test_doctor_finds_this_computer_and_a_new_app_well(tmp_path: Path) -> None:
     ]
 
 
-def test_doctor_says_what_to_mend(tmp_path: Path) -> None:
+def test_doctor_lists_problems_with_fixes(tmp_path: Path) -> None:
     """doctor: exit code 2, MEND and the remedy below, and how many there are."""
     make_app(tmp_path, slave="import no_such_package, app_types\n")
     (tmp_path / "pyboinc.toml").write_text("quorum = 0\n")
-    result = verb("doctor", "--no-trial", tmp_path)
+    result = run_cli("doctor", "--no-trial", tmp_path)
     assert result.exit_code == 2
     assert "MEND  the settings cannot be used\n        quorum in" in result.stdout
     assert "1 problem to fix." in result.stdout
     assert "trial" not in result.stdout.replace(sys.prefix, "").replace(str(tmp_path), "")
 
 
-def test_limits_that_are_too_low_are_named_with_the_command(
+def test_low_ulimits_are_reported_with_command(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """doctor: ulimit -n and -u, with the number to give; no limit is well."""
@@ -78,7 +78,7 @@ def test_limits_that_are_too_low_are_named_with_the_command(
 
 
 @pytest.mark.slow
-def test_a_trial_that_fails_says_with_what_words(
+def test_failed_trial_run_shows_its_last_output(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """doctor: the last words of the trial are the start of the search; scratch is removed."""
@@ -101,7 +101,7 @@ def test_a_trial_that_fails_says_with_what_words(
 # The disk
 
 
-def test_the_disk_of_the_directory_is_tried(tmp_path: Path) -> None:
+def test_doctor_checks_writing_and_locking(tmp_path: Path) -> None:
     """doctor: writing and flock; nothing is left there."""
     found = list(doctor.check_storage(tmp_path))
     assert bad(found) == []
@@ -109,7 +109,9 @@ def test_the_disk_of_the_directory_is_tried(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_full_disk_and_a_shared_one(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_is_error_and_shared_disk_is_note(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """doctor: too little room is a fault; a shared disk is worth a note."""
     usage = type(shutil.disk_usage(tmp_path))(100, 99, 1)
     monkeypatch.setattr(shutil, "disk_usage", lambda path: usage)
@@ -120,9 +122,7 @@ def test_a_full_disk_and_a_shared_one(tmp_path: Path, monkeypatch: pytest.Monkey
     assert "a network file system (nfs4)" in remarks
 
 
-def test_a_directory_where_nothing_can_be_written(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unwritable_directory_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """doctor: says why, and what helps."""
 
     def refuse(**_: object) -> None:
@@ -134,7 +134,9 @@ def test_a_directory_where_nothing_can_be_written(
     assert "the file system is read-only" in finding.remedy
 
 
-def test_a_disk_with_room_for_a_name_only(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_write_on_full_disk_does_not_stop_checks(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """doctor: a full disk takes an empty file and no byte more; the other checks go on."""
 
     def refuse(path: Path) -> int:
@@ -147,7 +149,7 @@ def test_a_disk_with_room_for_a_name_only(tmp_path: Path, monkeypatch: pytest.Mo
     assert list(tmp_path.iterdir()) == []
 
 
-def test_locks_that_do_not_hold_are_a_fault(
+def test_ineffective_locks_are_reported_as_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """doctor: a file system without flock would let two masters in."""
@@ -168,7 +170,7 @@ server:/big /home/ann/my\\040data cifs rw 0 0
     ("path", "kind"),
     [("/home/ann/x", "nfs4"), ("/etc", "ext4"), ("/home/ann/my data/x", "cifs"), ("/", "ext4")],
 )
-def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None:
+def test_file_system_type_comes_from_innermost_mount(path: str, kind: str, tmp_path: Path) -> None:
     """doctor: the innermost mount point counts, also with a blank in its name."""
     (tmp_path / "mounts").write_text(MOUNTS)
     assert doctor.file_system_of(Path(path), tmp_path / "mounts") == kind
@@ -180,7 +182,7 @@ def test_the_kind_of_a_file_system(path: str, kind: str, tmp_path: Path) -> None
 # The programs
 
 
-def test_the_state_of_a_batch(tmp_path: Path) -> None:
+def test_doctor_reports_batch_progress_or_corruption(tmp_path: Path) -> None:
     """doctor: how far it is, or that it is damaged."""
     (one,) = doctor.check_stored_batch(tmp_path)
     assert (one.status, one.text) == (Status.OK, "no batch has been started here")
@@ -197,7 +199,7 @@ def test_the_state_of_a_batch(tmp_path: Path) -> None:
     assert damaged.text == "the batch here cannot be read"
 
 
-def test_the_last_mount_on_a_directory_counts(tmp_path: Path) -> None:
+def test_last_mount_on_directory_takes_precedence(tmp_path: Path) -> None:
     """doctor: a network file system that is mounted over a local one is found."""
     (tmp_path / "mounts").write_text("none /data tmpfs rw 0 0\nserver:/ /data nfs4 rw 0 0\n")
     assert doctor.file_system_of(Path("/data/job"), tmp_path / "mounts") == "nfs4"

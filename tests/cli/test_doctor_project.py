@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from project_directory import (
     DAEMONS,
     cached_key,
@@ -62,7 +62,7 @@ def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
     root = start_project(make_project(place / "project"))
     (place / "key.pub").write_text(cached_key("first"))
     put_program(root / "bin/start", "#!/usr/bin/env sh\n")
-    assert verb("setup", root, "--yes", "--public-key", place / "key.pub").exit_code == 0
+    assert run_cli("setup", root, "--yes", "--public-key", place / "key.pub").exit_code == 0
     return root
 
 
@@ -103,9 +103,9 @@ def bad(found: list[Finding]) -> list[Finding]:
     return [one for one in found if one.status is Status.FAULT]
 
 
-def test_a_project_in_which_all_is_well(project: Path, tmp_path: Path) -> None:
+def test_healthy_project_passes(project: Path, tmp_path: Path) -> None:
     """doctor --project: exit code 0; a line for each thing, OK or a note."""
-    result = verb("doctor", tmp_path, "--project", project)
+    result = run_cli("doctor", tmp_path, "--project", project)
     shown = result.stdout.splitlines()
     assert result.exit_code == 0, result.stdout
     assert shown[-1] == "All is well."
@@ -126,7 +126,7 @@ def test_a_project_in_which_all_is_well(project: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("words", [["doctor", "--project"], ["setup"]])
-def test_a_project_that_is_closed(
+def test_inaccessible_project_suggests_chmod(
     tmp_path: Path, words: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """doctor --project, setup: who may not look into a project is told what opens it."""
@@ -140,20 +140,20 @@ def test_a_project_that_is_closed(
 
     monkeypatch.setattr(os, "access", lambda path, how: Path(path) != project and access(path, how))
     monkeypatch.setattr(Path, "read_bytes", read_bytes)
-    result = verb(*words, project)
+    result = run_cli(*words, project)
     assert result.exit_code == 2
     assert f"chmod go+x {project}" in result.output
 
 
-def test_a_project_that_is_none(tmp_path: Path) -> None:
+def test_missing_or_broken_config_xml_is_reported(tmp_path: Path) -> None:
     """doctor --project: a directory without a config.xml, and one whose config.xml is broken."""
-    result = verb("doctor", "--project", tmp_path)
+    result = run_cli("doctor", "--project", tmp_path)
     assert result.exit_code == 2
     assert "is not a BOINC project: it has no config.xml" in result.stdout
     assert result.stdout.endswith("1 problem to fix.\n")
-    assert "has no config.xml" in verb("doctor", "--project", tmp_path / "none").stdout
+    assert "has no config.xml" in run_cli("doctor", "--project", tmp_path / "none").stdout
     (tmp_path / "config.xml").write_text("<boinc>")
-    assert "config.xml can not be read" in verb("doctor", "--project", tmp_path).stdout
+    assert "config.xml can not be read" in run_cli("doctor", "--project", tmp_path).stdout
 
 
 def change(name: str, old: str, new: str) -> Callable[[Path], None]:
@@ -255,7 +255,7 @@ HARMS = [
 
 
 @pytest.mark.parametrize(("harm", "text", "remedy"), HARMS, ids=[text for _, text, _ in HARMS])
-def test_what_is_wrong_has_a_line(
+def test_each_problem_is_reported_with_its_fix(
     project: Path, harm: Callable[[Path], None], text: str, remedy: str
 ) -> None:
     """doctor --project: one thing is wrong; its line names it, and what to type."""
@@ -265,7 +265,7 @@ def test_what_is_wrong_has_a_line(
     assert len(found) <= 3, found
 
 
-def test_a_project_that_was_copied_or_moved(project: Path, tmp_path: Path) -> None:
+def test_copied_or_moved_project_is_reported(project: Path, tmp_path: Path) -> None:
     """doctor --project: config.xml has paths, which are still those of the first place.
 
     The daemons there know nothing of batches that are begun here, and drop their outputs.
@@ -274,7 +274,7 @@ def test_a_project_that_was_copied_or_moved(project: Path, tmp_path: Path) -> No
     shutil.copytree(project, other)
     (copied,) = [one for one in bad(everything(other)) if "belongs to the project" in one.text]
     assert str(project) in copied.text and f"replace {project} with {other}" in copied.remedy
-    copy = verb("setup", other, "--yes")
+    copy = run_cli("setup", other, "--yes")
     assert (copy.exit_code, copy.stderr) == (2, f"pyboinc: {copied.text}; {copied.remedy}\n")
 
     shutil.rmtree(project)
@@ -286,13 +286,13 @@ def test_a_project_that_was_copied_or_moved(project: Path, tmp_path: Path) -> No
     assert bad(everything(other)) == []
 
 
-def test_a_project_with_two_paths(project: Path, tmp_path: Path) -> None:
+def test_symlinked_project_is_not_mistaken_for_copy(project: Path, tmp_path: Path) -> None:
     """doctor --project: a link to a project is no copy of it."""
     (tmp_path / "link").symlink_to(project)
     assert bad(everything(tmp_path / "link")) == []
 
 
-def test_a_daemon_that_is_disabled_is_a_note(project: Path) -> None:
+def test_disabled_daemon_is_reported_as_note(project: Path) -> None:
     """doctor --project: what somebody has switched off is no fault, and not expected to run."""
     change("config.xml", "<output>pyboinc_v", "<disabled>1</disabled><output>pyboinc_v")(project)
     pid_file(project, "pyboinc_validator").unlink()
@@ -306,14 +306,14 @@ def test_a_daemon_that_is_disabled_is_a_note(project: Path) -> None:
     assert [one for one in found if one.text == "daemons running: 5 of 5"]
 
 
-def test_rows_that_stay_long_enough(project: Path) -> None:
+def test_db_purge_of_finished_or_old_rows_is_accepted(project: Path) -> None:
     """doctor --project: db_purge may tidy up what is over, or old."""
     config("antique_file_deleter -d 2", "db_purge -d 2 --batch")(project)
     config("<cmd>db_dump -d 2", "<disabled>0</disabled><cmd>db_purge --min_age_days 90")(project)
     assert bad(everything(project)) == []
 
 
-def test_a_pid_file_with_nonsense(project: Path) -> None:
+def test_invalid_pid_file_means_daemon_is_not_running(project: Path) -> None:
     """doctor --project: an empty or damaged pid file is a daemon that does not run.
 
     So is one of before the computer's last start, whose number another process has now.
@@ -323,7 +323,9 @@ def test_a_pid_file_with_nonsense(project: Path) -> None:
         assert "not running: feeder" in [one.text for one in bad(everything(project))]
 
 
-def test_pid_files_that_may_not_be_read(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unreadable_pid_files_leave_daemon_state_unknown(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """doctor --project: under some umasks `bin/start` makes their directory for its user alone."""
     closed, read, access = project / f"pid_{host()}", Path.read_text, os.access
 
@@ -346,7 +348,7 @@ def test_pid_files_that_may_not_be_read(project: Path, monkeypatch: pytest.Monke
         (WELL._replace(versions={}), "app versions: none"),
     ],
 )
-def test_an_app_that_is_not_registered(
+def test_unregistered_app_is_reported(
     project: Path, monkeypatch: pytest.MonkeyPatch, known: AppRegistration, text: str
 ) -> None:
     """doctor --project: the app, and a version of it, or no volunteer gets a job."""
@@ -356,7 +358,7 @@ def test_an_app_that_is_not_registered(
     assert "pyboinc setup" in finding.remedy
 
 
-def test_a_database_that_does_not_answer(
+def test_database_error_is_reported_without_password(
     tmp_path: Path, project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """doctor --project: the database's own words, and no password."""
@@ -369,7 +371,7 @@ def test_a_database_that_does_not_answer(
 # Users
 
 
-def test_who_may_pass(tmp_path: Path) -> None:
+def test_permission_check_uses_first_matching_class(tmp_path: Path) -> None:
     """doctor: the mode's part for owner, group or others: the first that fits, as in a kernel."""
     path = tmp_path / "x"
     path.mkdir()
@@ -388,10 +390,12 @@ def test_who_may_pass(tmp_path: Path) -> None:
     assert stranger.name == "4002"
 
 
-def test_a_user_who_does_not_belong(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_user_outside_project_group_gets_only_that_finding(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """doctor --project: who is not in the group reads that, and nothing of what he can't see."""
     monkeypatch.setattr(doctor_permissions, "current_user", lambda: User(4001, frozenset()))
-    result = verb("doctor", "--project", project)
+    result = run_cli("doctor", "--project", project)
     assert result.exit_code == 2
     _, user, cure, end = result.stdout.splitlines()
     assert user.startswith("MEND  4001 cannot use this project of ")
@@ -418,7 +422,9 @@ def test_web_server_user_is_observed_from_the_scheduler_log(
     assert statuses() == [Status.OK]
 
 
-def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_daemon_access_to_job_directory_is_checked(
+    project: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """doctor --project DIR: new/ for the assimilator, the types for the validator."""
     job = tmp_path / "job"
     (job / "new").mkdir(parents=True)
@@ -443,13 +449,13 @@ def test_the_job_directory(project: Path, tmp_path: Path, monkeypatch: pytest.Mo
     monkeypatch.setattr(User, "find_barrier", lambda self, path: Barrier(tmp_path, "chmod it"))
     (barred,) = doctor_permissions.check_job_directory(one, job)
     assert barred.remedy == "chmod it"
-    result = verb("doctor", job, "--project", project)
+    result = run_cli("doctor", job, "--project", project)
     assert f"cannot pass {tmp_path}" in result.stdout
 
 
-def test_types_that_the_validator_can_not_import(project: Path, tmp_path: Path) -> None:
+def test_types_that_validator_cannot_import_are_reported(project: Path, tmp_path: Path) -> None:
     """doctor --project DIR: its interpreter is another one than the master's."""
-    assert verb("setup", project, "--yes", "--validator", "script").exit_code == 0
+    assert run_cli("setup", project, "--yes", "--validator", "script").exit_code == 0
     (tmp_path / "new").mkdir()
     facts = InspectedProject(project, "pyboinc")
     for text, good in (("class A: x = 1\n", True), ("import no_such\nclass A: x = 1\n", False)):
@@ -459,7 +465,7 @@ def test_types_that_the_validator_can_not_import(project: Path, tmp_path: Path) 
         assert ("no_such" in last.remedy) is not good
 
 
-def test_outputs_that_are_kept_are_told_of(project: Path) -> None:
+def test_uncollected_outputs_are_reported_as_note(project: Path) -> None:
     """doctor --project: outputs that nobody has taken are a note."""
     (project / "pyboinc/kept/7").mkdir()
     (project / "pyboinc/kept/7/7_0.out").touch()
@@ -468,7 +474,7 @@ def test_outputs_that_are_kept_are_told_of(project: Path) -> None:
     assert [one for one in found if one.text.startswith("1 outputs are kept in")]
 
 
-def test_a_batch_whose_outputs_go_into_its_own_new_has_a_master(tmp_path: Path) -> None:
+def test_registration_infers_job_directory_from_new_directory(tmp_path: Path) -> None:
     """Doctor: a registration may leave the job directory out, and still leads to it."""
     directory = tmp_path / "jobs"
     for text in (f"{directory}/new\n", f"{tmp_path}/elsewhere\n{directory}\n"):

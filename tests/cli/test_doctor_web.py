@@ -68,7 +68,7 @@ def server(tmp_path: Path) -> Iterator[WebServer]:
     made.close()
 
 
-def test_a_project_that_answers(server: WebServer) -> None:
+def test_scheduler_is_found_on_project_page(server: WebServer) -> None:
     """doctor --project: the scheduler is found on the project's page, as clients find it."""
     assert [finding.status for finding in server.findings()] == [Status.OK] * 2
 
@@ -89,7 +89,7 @@ def test_a_project_that_answers(server: WebServer) -> None:
         ("/test_cgi/file_upload_handler", "", "cannot be uploaded", "file_upload_handler.log"),
     ],
 )
-def test_what_does_not_answer(
+def test_failing_endpoint_is_reported_with_fix(
     server: WebServer, path: str, answer: str | None, text: str, remedy: str
 ) -> None:
     """doctor --project: who is dead, what he says, and what to type."""
@@ -101,7 +101,7 @@ def test_what_does_not_answer(
     assert text in bad.text and remedy in bad.remedy, bad
 
 
-def test_no_web_server_at_all(server: WebServer) -> None:
+def test_unreachable_web_server_is_reported(server: WebServer) -> None:
     """doctor --project: no volunteer gets work then, whatever the daemons do."""
     server.close()
     bad = [finding for finding in server.findings() if finding.status is Status.FAULT]

@@ -34,7 +34,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return place
 
 
-def test_the_directory_of_the_keys_may_be_new(pair: Path) -> None:
+def test_keygen_creates_private_key_directory(pair: Path) -> None:
     """keygen: it makes the directory, and lets nobody else in."""
     assert {path.name for path in pair.iterdir()} == {
         keygen.PRIVATE_KEY_FILE,
@@ -43,7 +43,7 @@ def test_the_directory_of_the_keys_may_be_new(pair: Path) -> None:
     assert pair.stat().st_mode & 0o777 == 0o700
 
 
-def test_a_key_pair_is_made_once(pair: Path) -> None:
+def test_keygen_creates_key_pair_and_never_overwrites(pair: Path) -> None:
     """keygen: a private key for its owner alone, the public key as text, never over others."""
     private, public = pair / keygen.PRIVATE_KEY_FILE, pair / keygen.PUBLIC_KEY_FILE
     assert signing.public_key(signing.load(private)) == public.read_text()
@@ -79,7 +79,9 @@ def test_a_passphrase_is_taken_from_a_file(tmp_path: Path) -> None:
         "Open se\u0301same \n".encode(),
     ],
 )
-def test_a_key_opens_with_what_its_owner_typed(pair: Path, tmp_path: Path, saved: bytes) -> None:
+def test_passphrase_bom_and_accents_are_normalized(
+    pair: Path, tmp_path: Path, saved: bytes
+) -> None:
     """keygen and sign: a passphrase is its letters: no byte-order mark, and accents as usual."""
     words = tmp_path / "words"
     words.write_bytes(saved)
@@ -98,7 +100,7 @@ def test_a_key_made_with_a_byte_order_mark_opens(pair: Path, tmp_path: Path) -> 
     assert signing.load(tmp_path / "key", "open sesame ")
 
 
-def test_a_passphrase_in_an_old_encoding_is_refused(tmp_path: Path) -> None:
+def test_passphrase_in_legacy_encoding_is_rejected(tmp_path: Path) -> None:
     """keygen: which letters its owner will type can not be known; and it is not shown."""
     (tmp_path / "words").write_bytes(b"p\xe4ss\n")
     refused = run("keygen", tmp_path, "--passphrase-file", tmp_path / "words")
@@ -115,7 +117,7 @@ def test_a_passphrase_in_an_old_encoding_is_refused(tmp_path: Path) -> None:
         lambda text: "".join(f"> {line}\n" for line in textwrap.wrap(text.upper(), 72)),
     ],
 )
-def test_a_public_key_is_the_same_however_it_was_saved(
+def test_public_key_tolerates_whitespace_changes(
     pair: Path, tmp_path: Path, change: Callable[[str], str]
 ) -> None:
     """build and setup: mail, git on Windows and editors change blanks and line ends."""
@@ -125,7 +127,7 @@ def test_a_public_key_is_the_same_however_it_was_saved(
         assert signing.read_public_key(tmp_path / "key") == text
 
 
-def test_a_private_key_is_the_same_however_it_was_saved(pair: Path, tmp_path: Path) -> None:
+def test_private_key_tolerates_editor_changes(pair: Path, tmp_path: Path) -> None:
     """sign: the key from Notepad signs as before."""
     text = (pair / keygen.PRIVATE_KEY_FILE).read_text()
     (tmp_path / "key").write_bytes(("\ufeff" + text.replace("\n", "\r\n")).encode("utf-16-le"))
@@ -141,7 +143,9 @@ def test_a_private_key_is_the_same_however_it_was_saved(pair: Path, tmp_path: Pa
         (["--passphrase-file", "/dev/null"], "the passphrase is empty"),
     ],
 )
-def test_keygen_asks_for_what_it_needs(tmp_path: Path, flags: list[str], why: str) -> None:
+def test_keygen_requires_passphrase_or_explicit_opt_out(
+    tmp_path: Path, flags: list[str], why: str
+) -> None:
     """keygen: without a passphrase only if that is wanted."""
     if flags[-1:] == ["/dev/null"]:
         (tmp_path / "empty").touch()
@@ -152,7 +156,9 @@ def test_keygen_asks_for_what_it_needs(tmp_path: Path, flags: list[str], why: st
     assert not (tmp_path / keygen.PRIVATE_KEY_FILE).exists()
 
 
-def test_a_passphrase_is_asked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keygen_prompts_for_passphrase_on_terminal(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """keygen: who sits at a terminal is asked."""
     monkeypatch.setattr(sys, "stdin", type("Terminal", (), {"isatty": lambda self: True})())
     monkeypatch.setattr("click.prompt", lambda *words, **how: "ein langer Satz")
@@ -162,7 +168,7 @@ def test_a_passphrase_is_asked_for(tmp_path: Path, monkeypatch: pytest.MonkeyPat
 # -- sign
 
 
-def test_what_is_signed_is_shown_first(pair: Path, tmp_path: Path) -> None:
+def test_sign_lists_contents_before_signing(pair: Path, tmp_path: Path) -> None:
     """sign: each file with its size and digest, the program and the key; then the archive."""
     archive = tmp_path / "a.zip"
     archive.write_bytes(ZIPPED)
@@ -178,7 +184,7 @@ def test_what_is_signed_is_shown_first(pair: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("answer", [True, False, "^C"])
-def test_nothing_is_signed_without_a_yes(
+def test_sign_requires_confirmation(
     pair: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, answer: object
 ) -> None:
     """sign: who does not say yes has signed nothing; where nobody can be asked, --yes says it."""
@@ -201,7 +207,7 @@ def test_nothing_is_signed_without_a_yes(
     assert (tmp_path / "a.signed").exists() is (answer is True)
 
 
-def test_no_name_hides_a_file_from_who_signs(pair: Path, tmp_path: Path) -> None:
+def test_sign_escapes_or_rejects_deceptive_file_names(pair: Path, tmp_path: Path) -> None:
     """sign: a name that turns the writing is shown as an escape; control characters are refused."""
     archive = tmp_path / "a.zip"
     words = ("sign", archive, "--key", pair / keygen.PRIVATE_KEY_FILE, "--yes")
@@ -222,7 +228,7 @@ def test_no_name_hides_a_file_from_who_signs(pair: Path, tmp_path: Path) -> None
         assert "is not signed: the name x\\" in refused.output
 
 
-def test_what_can_not_be_signed(pair: Path, tmp_path: Path) -> None:
+def test_sign_reports_invalid_inputs(pair: Path, tmp_path: Path) -> None:
     """sign: no key, no zip file, no such program and no batch are each told."""
     archive = tmp_path / "a.zip"
     archive.write_bytes(ZIPPED)
@@ -246,7 +252,7 @@ def test_what_can_not_be_signed(pair: Path, tmp_path: Path) -> None:
     assert not (tmp_path / "a.signed").exists()
 
 
-def test_the_program_of_an_archive_is_found(pair: Path, tmp_path: Path) -> None:
+def test_sign_detects_program_in_archive(pair: Path, tmp_path: Path) -> None:
     """sign: it need not be called app_slave.py; of several one has to be named."""
     returns = b"pyboinc_return_output(1)\n"
     archive = tmp_path / "a.zip"
@@ -268,7 +274,7 @@ def test_the_program_of_an_archive_is_found(pair: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_job_directory_knows_what_waits(
+def test_sign_finds_pending_archives_in_job_directory(
     pair: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """sign: in a job directory, the archives that its calls need, each with its program.

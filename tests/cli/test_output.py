@@ -41,7 +41,7 @@ OUTPUT = (sys.executable, "-m", "pyboinc", "output")
 
 
 @pytest.mark.slow
-def test_a_job_that_is_done_has_failed_or_runs(tmp_path: Path) -> None:
+def test_output_shows_done_failed_and_running_jobs(tmp_path: Path) -> None:
     """output: input, result and all that was printed, in its order; so far, of a job that runs."""
     place = Place(tmp_path / "app", calls=4)
     (place / "app_slave.py").write_text(SLAVE.replace("HERE", repr(str(place.path))))
@@ -77,7 +77,7 @@ def test_a_job_that_is_done_has_failed_or_runs(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_of_endless_prints_the_beginning_and_the_end_are_kept() -> None:
+def test_endless_output_keeps_head_and_tail() -> None:
     """Bounded: a slave that prints without end fills no disk, and its last words are there."""
     program = (
         "from pyboinc.slave import stdout; stdout.send_to_stderr()\n"
@@ -92,7 +92,7 @@ def test_of_endless_prints_the_beginning_and_the_end_are_kept() -> None:
     assert len(run.stderr) <= stdout.HEAD_BYTES + stdout.TAIL_BYTES + 100
 
 
-def test_stdout_is_still_what_programs_expect() -> None:
+def test_slave_stdout_keeps_standard_stream_interface() -> None:
     """What was released goes on: bytes, a descriptor, reconfigure, and letters of any kind."""
     program = (
         "import sys, subprocess; from pyboinc.slave import stdout; stdout.send_to_stderr()\n"
@@ -159,7 +159,7 @@ class Scores(dict):  # type: ignore[type-arg]
         ("x" * 5000, "... (5,002 characters)"),
     ],
 )
-def test_values_are_shown_by_their_names(value: object, text: str) -> None:
+def test_values_are_shown_without_importing_their_classes(value: object, text: str) -> None:
     """Values: as they were written, and no class of the program is imported for that."""
     data = pickle.dumps(value, 4)
     if b"getattr" in data:  # as the first Python 3.11s write members of enumerations
@@ -186,7 +186,7 @@ def test_calls_of_functions_are_shown_as_calls() -> None:
     assert shown.calls == "Plain(k=3).method(2)"
 
 
-def test_what_is_no_list_of_calls_is_shown_as_it_is() -> None:
+def test_malformed_call_list_is_shown_as_is() -> None:
     """Bad input: a stranger's output may be anything."""
     given = pickle.dumps([((1,), {})], 4)
     texts = texts_of_job("fit.model.call.py", given, pickle.dumps("lies", 4))
@@ -196,7 +196,7 @@ def test_what_is_no_list_of_calls_is_shown_as_it_is() -> None:
     assert texts_of_job("app_slave.py", given, like_a_lambda).output == "_function()"
 
 
-def test_a_function_is_called_by_its_name_and_file(tmp_path: Path) -> None:
+def test_function_is_shown_by_its_name_and_file(tmp_path: Path) -> None:
     """Executor: not by that of the archive which PyBOINC has made for it."""
     (tmp_path / "fit.py").touch()
     names = ["app_slave.py", "fit.model.call.py", "math.sqrt.call.py", "notebook.f.call.py"]

@@ -13,7 +13,17 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from cli_apps import ANSWER, MASTER, SLAVE, copy_of, make_app, master_at_work, python, typed, verb
+from cli_apps import (
+    ANSWER,
+    MASTER,
+    SLAVE,
+    copy_of,
+    make_app,
+    master_at_work,
+    python,
+    run_cli,
+    typed,
+)
 from click.testing import CliRunner, Result
 
 from pyboinc import disk
@@ -68,7 +78,7 @@ def killed_before_each_step(
         with monkeypatch.context() as patch:
             patch.setattr(disk, "before_step", crash)
             try:
-                result = verb(*words)
+                result = run_cli(*words)
             except Killed:
                 result = None
         yield result
@@ -81,7 +91,7 @@ def killed_before_each_step(
 # replay
 
 
-def test_replay_shows_a_failure_as_it_was(done: Path, tmp_path: Path) -> None:
+def test_replay_reproduces_failure(done: Path, tmp_path: Path) -> None:
     """replay: the exact input, the slave's own traceback, its exit status; no file is touched."""
     before = files(done)
     run = typed("replay", 3, done, cwd=tmp_path, TMPDIR=str(tmp_path))
@@ -101,7 +111,7 @@ def test_replay_prints_the_output_of_a_job_that_works(done: Path) -> None:
     assert "it worked here; its output:" in run.stderr
 
 
-def test_replay_with_the_debugger_opens_it_where_the_slave_fails(done: Path) -> None:
+def test_replay_pdb_opens_debugger_at_failure(done: Path) -> None:
     """replay --pdb: post mortem in the slave's frames, with its variables."""
     run = typed("replay", 3, "--pdb", cwd=done, stdin="up\nup\nup\np work.number * 1000\nq\n")
     assert run.returncode == 1
@@ -109,19 +119,19 @@ def test_replay_with_the_debugger_opens_it_where_the_slave_fails(done: Path) -> 
     assert "JSONDecodeError" in run.stderr
 
 
-def test_replay_with_the_debugger_of_a_job_that_works_just_works(done: Path) -> None:
+def test_replay_pdb_skips_debugger_on_success(done: Path) -> None:
     """replay --pdb: nothing to debug, no debugger."""
     run = typed("replay", 4, "--pdb", cwd=done)
     assert (run.returncode, run.stdout) == (0, "Output(square=16)\n")
 
 
-def test_an_error_without_a_frame_needs_no_debugger(capsys: pytest.CaptureFixture[str]) -> None:
+def test_error_without_traceback_skips_debugger(capsys: pytest.CaptureFixture[str]) -> None:
     """replay --pdb: what went wrong before the slave's first line is just shown."""
     post_mortem.debug(ValueError, ValueError("no line of the slave's"), None)
     assert "no line of the slave's" in capsys.readouterr().err
 
 
-def test_replay_of_a_changed_slave_runs_the_one_of_the_batch(app: Path) -> None:
+def test_replay_of_changed_slave_uses_recorded_archive(app: Path) -> None:
     """replay: reproduces with the recorded archive; --current tries the repair."""
     (app / "app_slave.py").write_text(GOOD_SLAVE)
     run = typed("replay", 3, cwd=app)
@@ -132,7 +142,7 @@ def test_replay_of_a_changed_slave_runs_the_one_of_the_batch(app: Path) -> None:
     assert "app_slave.py as it is now" in run.stderr
 
 
-def test_replay_of_a_broken_slave_runs_the_one_of_the_batch(app: Path) -> None:
+def test_replay_of_broken_slave_uses_recorded_archive(app: Path) -> None:
     """replay: a slave that is gone or no Python any more can still be reproduced."""
     (app / "app_slave.py").write_text("print(")
     run = typed("replay", 3, cwd=app)
@@ -143,7 +153,7 @@ def test_replay_of_a_broken_slave_runs_the_one_of_the_batch(app: Path) -> None:
     assert "not valid Python" in run.stderr
 
 
-def test_replay_without_the_archive(app: Path) -> None:
+def test_replay_reports_missing_archive(app: Path) -> None:
     """replay: an archive that was removed by hand is named, with what still works."""
     (app / "app_slave.py").write_text(GOOD_SLAVE)
     shutil.rmtree(app / ".pyboinc" / "bundles")
@@ -155,9 +165,9 @@ def test_replay_without_the_archive(app: Path) -> None:
     assert (run.returncode, run.stdout) == (0, "Output(square=9)\n")
 
 
-def test_replay_of_no_job_is_refused(done: Path) -> None:
+def test_replay_rejects_unknown_job(done: Path) -> None:
     """replay: how many jobs there are is said."""
-    result = verb("replay", "8", done)
+    result = run_cli("replay", "8", done)
     assert result.exit_code == 2
     assert "there is no job 8; the batch in" in result.stderr
 
@@ -166,7 +176,7 @@ KILLED = "import os, app_types\nos.kill(os.getpid(), 11)\n"
 WAITING = "import app_types, time\nprint('ready', flush=True)\ntime.sleep(60)\n"
 
 
-def test_replay_of_a_slave_that_kills_itself(app: Path) -> None:
+def test_replay_reports_signal_that_killed_slave(app: Path) -> None:
     """replay: the signal is named."""
     (app / "app_slave.py").write_text(KILLED)
     run = typed("replay", 3, "--current", cwd=app)
@@ -174,7 +184,7 @@ def test_replay_of_a_slave_that_kills_itself(app: Path) -> None:
     assert run.stderr.endswith("pyboinc: the slave was killed by SIGSEGV\n")
 
 
-def test_an_interrupted_replay_ends_with_its_slave(app: Path, tmp_path: Path) -> None:
+def test_interrupting_replay_stops_slave_and_cleans_up(app: Path, tmp_path: Path) -> None:
     """replay: ^C reaches the slave, 130 comes back, the scratch slot is removed."""
     (app / "app_slave.py").write_text(WAITING)
     scratch = tmp_path / "scratch"
@@ -208,7 +218,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.sweep
-def test_an_output_above_the_usual_limit(tmp_path: Path) -> None:
+def test_output_and_replay_honor_raised_output_limit(tmp_path: Path) -> None:
     """output, replay: they go by the limit that the run was given."""
     slave = SLAVE.replace("Output(work.number ** 2)", "Output(bytes(66_000_000))")
     master = MASTER.replace("range(8)", "range(1)").replace("output.square", "len(output.square)")
@@ -221,7 +231,7 @@ def test_an_output_above_the_usual_limit(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_replay_with_a_small_limit_of_outputs(tmp_path: Path) -> None:
+def test_replay_honors_small_output_limit(tmp_path: Path) -> None:
     """replay: it goes by the limit that the run was given."""
     app = make_app(tmp_path / "small", master=SMALL)
     run = python("app_master.py", "--max-output=1000", cwd=app)
@@ -230,7 +240,7 @@ def test_a_replay_with_a_small_limit_of_outputs(tmp_path: Path) -> None:
     assert (replayed.returncode, replayed.stdout[:7]) == (0, "length("), replayed
 
 
-def test_a_long_output_is_cut(app: Path) -> None:
+def test_replay_truncates_long_output(app: Path) -> None:
     """replay: an output of a megabyte does not fill the terminal."""
     slave = GOOD_SLAVE.replace("Output(work.number ** 2)", "Output([work.number] * 5000)")
     (app / "app_slave.py").write_text(slave)
@@ -244,12 +254,12 @@ def test_a_long_output_is_cut(app: Path) -> None:
 
 
 @pytest.mark.slow
-def test_rerun_of_failed_jobs_after_a_repair(app: Path) -> None:
+def test_rerun_failed_uses_fixed_slave(app: Path) -> None:
     """rerun --failed: the mended slave does them, and the answer is whole."""
     first_line = python("app_master.py", cwd=app).stderr.splitlines()[0]
     assert first_line.endswith("1 of them failed (to try these again: pyboinc rerun --failed)")
     (app / "app_slave.py").write_text(GOOD_SLAVE)
-    result = verb("rerun", "--failed", app)
+    result = run_cli("rerun", "--failed", app)
     assert result.exit_code == 0
     assert result.stdout == (
         "1 job will be done again.  Now run: "
@@ -259,17 +269,17 @@ def test_rerun_of_failed_jobs_after_a_repair(app: Path) -> None:
     assert (app / ".pyboinc" / "previous" / "1" / "1_3.error").exists()
     run = python("app_master.py", "--accept-changes", cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
-    assert verb("status", app).exit_code == 0
-    assert verb("rerun", "--failed", app).stdout.startswith("No job has failed")
+    assert run_cli("status", app).exit_code == 0
+    assert run_cli("rerun", "--failed", app).stdout.startswith("No job has failed")
     # What jobs run since then is what a replay runs.
     run = typed("replay", 3, cwd=app)
     assert (run.returncode, run.stdout) == (0, "Output(square=9)\n")
     assert "as it was changed and accepted" in run.stderr
 
 
-def test_rerun_of_chosen_jobs(app: Path) -> None:
+def test_rerun_accepts_jobs_by_index_or_name(app: Path) -> None:
     """rerun JOB: any job that has an outcome, by index or name, several at once."""
-    result = verb("rerun", "0", "--job", "1_4", "--failed", app)
+    result = run_cli("rerun", "0", "--job", "1_4", "--failed", app)
     assert result.exit_code == 0
     command = f"(cd {path_from_here(app)} && python app_master.py)"
     assert result.stdout == f"3 jobs will be done again.  Now run: {command}\n"
@@ -279,41 +289,39 @@ def test_rerun_of_chosen_jobs(app: Path) -> None:
         "1_4.out",
     ]
     assert len(list((app / "old").iterdir())) == 5
-    again = verb("rerun", "--job", "0", app)
+    again = run_cli("rerun", "--job", "0", app)
     assert again.exit_code == 0
     assert again.stdout == "Job 0 has no outcome yet: it is still to be done.\n"
 
 
 @pytest.mark.parametrize("word", ["0", "old/1_0.out"])
-def test_a_job_may_be_named_by_a_file_that_is_there(
+def test_rerun_treats_argument_as_job_even_if_path_exists(
     word: str, app: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """rerun JOB: the last word is a job, also if there is a file or a folder with that name."""
     monkeypatch.chdir(app)
     (app / "0").mkdir()
-    assert verb("rerun", word).stdout.startswith("1 job will be done again.")
+    assert run_cli("rerun", word).stdout.startswith("1 job will be done again.")
 
 
-def test_a_directory_may_have_a_number_for_its_name(
+def test_rerun_failed_accepts_numeric_directory_name(
     done: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """rerun --failed DIR: a job directory called 2024 is no job."""
     monkeypatch.chdir(copy_of(done, tmp_path / "2024").parent)
-    assert verb("rerun", "--failed", "2024").stdout.startswith("1 job will be done again.")
+    assert run_cli("rerun", "--failed", "2024").stdout.startswith("1 job will be done again.")
 
 
-def test_rerun_tells_what_is_still_broken(app: Path) -> None:
+def test_rerun_reports_slave_that_is_still_invalid(app: Path) -> None:
     """rerun: a slave that is no Python is named together with the command."""
     (app / "app_slave.py").write_text("print(")
-    result = verb("rerun", "--failed", app)
+    result = run_cli("rerun", "--failed", app)
     assert result.exit_code == 0
     assert f"(cd {path_from_here(app)} && python app_master.py)\n  (but first: " in result.stdout
     assert "not valid Python" in result.stdout
 
 
-def test_rerun_that_is_cut_short_can_be_repeated(
-    app: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_rerun_can_be_repeated(app: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """rerun: killed before any step and typed again, it loses no job and makes none twice."""
     (app / "app_slave.py").write_text(GOOD_SLAVE)
     for _ in killed_before_each_step(monkeypatch, "rerun", "--job", "3", "--job", "0", app):
@@ -321,11 +329,11 @@ def test_rerun_that_is_cut_short_can_be_repeated(
         assert len(outcomes) == 2, "each outcome is in old/ or in previous/"
     run = python("app_master.py", "--accept-changes", cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
-    status = json.loads(verb("status", app, "--json").stdout)
+    status = json.loads(run_cli("status", app, "--json").stdout)
     assert (status["jobs"]["total"], status["jobs"]["handled"]) == (8, 8)
 
 
-def test_rerun_that_is_cut_short_and_not_repeated(
+def test_interrupted_rerun_takes_effect_once_recorded(
     app: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """rerun: killed when only the record has it, it has the job done again all the same."""
@@ -357,7 +365,7 @@ print(*squares)
 
 
 @pytest.mark.slow
-def test_rerun_of_a_job_whose_handler_made_calls(tmp_path: Path) -> None:
+def test_rerun_remakes_calls_made_by_handler(tmp_path: Path) -> None:
     """rerun: the calls are made anew, for what the mended slave returns."""
     slave = GOOD_SLAVE.replace("** 2", "** {}")
     app = make_app(tmp_path / "app", master=PARENTS)
@@ -365,15 +373,15 @@ def test_rerun_of_a_job_whose_handler_made_calls(tmp_path: Path) -> None:
     assert python("app_master.py", cwd=app).stdout == "1 4 64\n"
     (app / "app_slave.py").write_text(slave.format(3))
     for job in (1, 0):
-        assert verb("rerun", job, app).exit_code == 0
+        assert run_cli("rerun", job, app).exit_code == 0
     run = python("app_master.py", "--accept-changes", cwd=app)
     assert (run.returncode, run.stdout) == (0, "1 8 4096\n"), run.stderr
     assert python("app_master.py", cwd=app).stdout == run.stdout
 
 
-def test_rerun_of_a_job_that_does_not_exist(app: Path) -> None:
+def test_rerun_with_unknown_job_changes_nothing(app: Path) -> None:
     """rerun: the number of jobs is said, and nothing is done to the others named with it."""
-    result = verb("rerun", "--job", "3", "--job", "8", app)
+    result = run_cli("rerun", "--job", "3", "--job", "8", app)
     assert result.exit_code == 2
     assert "there is no job 8" in result.stderr
     assert (app / "old" / "1_3.error").exists()
@@ -383,31 +391,31 @@ def test_rerun_of_a_job_that_does_not_exist(app: Path) -> None:
 
 
 @pytest.mark.slow
-def test_cancelled_jobs_are_failures_that_can_be_undone(tmp_path: Path) -> None:
+def test_cancelled_jobs_fail_and_can_be_rerun(tmp_path: Path) -> None:
     """cancel: what was not done is failed, says why, and rerun brings it back."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
     with master_at_work(app) as master:
         master.send_signal(signal.SIGINT)
         assert master.wait(60) == 130
-    result = verb("cancel", app)
+    result = run_cli("cancel", app)
     assert result.exit_code == 0
     assert result.stdout.startswith("8 jobs were cancelled.\n")
-    assert verb("cancel", app).stdout == "0 jobs were cancelled.\n"
+    assert run_cli("cancel", app).stdout == "0 jobs were cancelled.\n"
     run = python("app_master.py", cwd=app)
     assert run.returncode == 1
     assert "8 x cancelled" in run.stderr
-    assert verb("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
-    assert verb("cancel", app).stdout.startswith("8 jobs were cancelled.\n")
+    assert run_cli("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
+    assert run_cli("cancel", app).stdout.startswith("8 jobs were cancelled.\n")
     run = python("app_master.py", cwd=app)
     assert "8 x cancelled" in run.stderr
     assert run.stderr.endswith("\nTo run them after all: pyboinc rerun --failed\n")
-    assert verb("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
+    assert run_cli("rerun", "--failed", app).stdout.startswith("8 jobs will be done again.")
     run = python("app_master.py", cwd=app)
     assert (run.returncode, run.stdout) == (0, ANSWER), run.stderr
 
 
 @pytest.mark.slow
-def test_the_command_after_cancel_and_status_knows_of_a_changed_slave(tmp_path: Path) -> None:
+def test_suggested_command_accounts_for_changed_slave(tmp_path: Path) -> None:
     """cancel, status, rerun: each names the same command, which goes on and asks nothing."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
     assert python("app_master.py", cwd=app).returncode == 0
@@ -430,7 +438,7 @@ def test_a_batch_without_jobs_has_nothing_to_cancel(app: Path) -> None:
     record.save(record.record)
     for path in (app / "pyboinc_checkpoint", *(app / "old").iterdir()):
         path.unlink()
-    result = verb("cancel", app)
+    result = run_cli("cancel", app)
     assert (result.exit_code, result.stdout) == (
         0,
         "The batch has no jobs yet: there is nothing to cancel.\n",
@@ -440,13 +448,13 @@ def test_a_batch_without_jobs_has_nothing_to_cancel(app: Path) -> None:
 # clean
 
 
-def test_clean_removes_what_is_ours_and_nothing_else(app: Path) -> None:
+def test_clean_removes_only_pyboinc_files(app: Path) -> None:
     """clean --yes: programs, settings, and files of the user's in new/ and old/ stay."""
     (app / "pyboinc.toml").write_text("seed = 3\n")
     (app / "new" / "notes.txt").write_text("mine")
     (app / "data").mkdir()
     (app / "data" / "1_3.out").write_text("mine")
-    result = verb("clean", "--yes", app)
+    result = run_cli("clean", "--yes", app)
     assert result.exit_code == 0, result.output
     assert "batch 1: 8 jobs, 8 of them handled" in result.stdout
     assert "pyboinc_checkpoint, and 8 outcomes in new/ and old/" in result.stdout
@@ -463,7 +471,7 @@ def test_clean_removes_what_is_ours_and_nothing_else(app: Path) -> None:
         "pyboinc.toml",
     }
     assert not (app / "old").exists()
-    assert verb("clean", "--yes", app).stdout.startswith("There is nothing of PyBOINC's")
+    assert run_cli("clean", "--yes", app).stdout.startswith("There is nothing of PyBOINC's")
     run = python("app_master.py", "--max-errors", "1", cwd=app)
     assert "a new batch" in run.stderr
 
@@ -471,7 +479,9 @@ def test_clean_removes_what_is_ours_and_nothing_else(app: Path) -> None:
 @pytest.mark.parametrize(
     ("answer", "code"), [("y\n", 0), ("n\n", 130), ("\n", 130), ("", 130)], ids="ynd0"
 )
-def test_clean_asks(app: Path, answer: str, code: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clean_asks_for_confirmation(
+    app: Path, answer: str, code: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """clean: whoever does not say yes keeps everything; the question is on the terminal."""
     monkeypatch.setattr(options, "_can_ask", lambda: True)
     result = CliRunner().invoke(main, ["clean", str(app)], input=answer)
@@ -481,20 +491,20 @@ def test_clean_asks(app: Path, answer: str, code: int, monkeypatch: pytest.Monke
     assert ("Nothing was removed." in result.stdout) == (code != 0)
 
 
-def test_clean_does_not_ask_where_nobody_is(app: Path) -> None:
+def test_clean_without_terminal_requires_yes_flag(app: Path) -> None:
     """clean: in a script it removes nothing without --yes."""
-    result = verb("clean", app)
+    result = run_cli("clean", app)
     assert result.exit_code == 2
     assert f"pyboinc clean --yes {path_from_here(app)}\n" in result.stderr
     assert (app / "pyboinc_checkpoint").exists()
 
 
-def test_clean_says_what_is_lost(app: Path) -> None:
+def test_clean_lists_what_will_be_lost(app: Path) -> None:
     """clean: jobs not handled, refused files and earlier batches are named before it asks."""
-    assert verb("rerun", "--job", "0", app).exit_code == 0
+    assert run_cli("rerun", "--job", "0", app).exit_code == 0
     (app / ".pyboinc" / "quarantine").mkdir(exist_ok=True)
     (app / ".pyboinc" / "quarantine" / "x.reason").write_text("'odd'")
-    result = verb("clean", "--yes", app)
+    result = run_cli("clean", "--yes", app)
     assert "1 jobs are NOT handled yet: they are cancelled" in result.stdout
     assert "refused files in .pyboinc/quarantine" in result.stdout
     assert "set aside in .pyboinc/previous" in result.stdout
@@ -502,47 +512,45 @@ def test_clean_says_what_is_lost(app: Path) -> None:
     assert not (app / ".pyboinc").exists()
 
 
-def test_clean_of_a_damaged_batch(app: Path) -> None:
+def test_clean_removes_corrupt_batch(app: Path) -> None:
     """clean: what PyBOINC can not read any more it can still remove."""
     (app / ".pyboinc" / "run.json").write_text("nonsense")
-    result = verb("clean", "--yes", app)
+    result = run_cli("clean", "--yes", app)
     assert result.exit_code == 0
     assert "run.json" in result.stderr
     assert not (app / ".pyboinc").exists()
 
 
-def test_clean_of_a_damaged_project(app: Path) -> None:
+def test_clean_removes_corrupt_emulated_project(app: Path) -> None:
     """clean: jobs that can't be cancelled, as the emulated project is damaged, go with it."""
-    verb("rerun", "0", app)
+    run_cli("rerun", "0", app)
     for path in (app / ".pyboinc" / "local").glob("project.sqlite*"):
         path.write_text("nonsense")
-    result = verb("clean", "--yes", app)
+    result = run_cli("clean", "--yes", app)
     assert (result.exit_code, (app / ".pyboinc").exists()) == (0, False), result.output
 
 
-def test_clean_of_a_batch_whose_project_is_gone(app: Path) -> None:
+def test_clean_reports_missing_project_and_removes_batch(app: Path) -> None:
     """clean: what nobody can cancel any more is told, and removed."""
-    verb("rerun", "0", app)
+    run_cli("rerun", "0", app)
     path = app / ".pyboinc" / "run.json"
     record = {**json.loads(path.read_text()), "backend": "boinc", "project": {"project_dir": "/x"}}
     path.write_text(json.dumps(record))
-    result = verb("clean", "--yes", app)
+    result = run_cli("clean", "--yes", app)
     assert (result.exit_code, (app / ".pyboinc").exists()) == (0, False), result.output
     assert "not be cancelled: /x is not a BOINC project" in result.stderr
 
 
-def test_clean_of_a_directory_in_which_a_batch_was_just_begun(app: Path) -> None:
+def test_clean_removes_state_directory_without_record(app: Path) -> None:
     """clean: a .pyboinc without any record is removed like every other."""
     for name in (".pyboinc/run.json", ".pyboinc/journal", "pyboinc_checkpoint"):
         (app / name).unlink()
-    result = verb("clean", "--yes", app)
+    result = run_cli("clean", "--yes", app)
     assert result.exit_code == 0
     assert not (app / ".pyboinc").exists()
 
 
-def test_clean_that_is_cut_short_can_be_repeated(
-    app: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_interrupted_clean_can_be_repeated(app: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """clean: killed before any step, it has removed no file of the user's, and finishes later."""
 
     mine = {name: text for name, text in files(app).items() if "/" not in name}
@@ -558,20 +566,20 @@ def test_clean_that_is_cut_short_can_be_repeated(
 @pytest.mark.parametrize(
     "words", [["rerun", "--failed"], ["cancel"], ["clean", "--yes"]], ids=lambda words: words[0]
 )
-def test_a_directory_that_is_held_is_not_changed(words: list[str], app: Path) -> None:
+def test_locked_directory_is_not_modified(words: list[str], app: Path) -> None:
     """Lock: whoever holds it is named; exit code 3; also when the number is not known."""
     lock = locks.take_lock(app / ".pyboinc" / "lock")
     before = files(app)
     try:
-        result = verb(*words, app)
+        result = run_cli(*words, app)
         assert result.exit_code == 3
         assert f"process {os.getpid()} is running in {app}" in result.stderr
         os.ftruncate(lock, 0)
-        assert "process unknown is running" in verb(*words, app).stderr
+        assert "process unknown is running" in run_cli(*words, app).stderr
     finally:
         os.close(lock)
     assert {name: text for name, text in files(app).items() if name != ".pyboinc/lock"} == {
         name: text for name, text in before.items() if name != ".pyboinc/lock"
     }
-    shown = verb("status", app)
+    shown = run_cli("status", app)
     assert "(not running)" in shown.stdout

@@ -50,7 +50,7 @@ def replay(place: Place, *words: str, stdin: str = "") -> tuple[int, str, str]:
 
 
 @pytest.mark.slow
-def test_a_call_is_done_again_in_its_program(tmp_path: Path) -> None:
+def test_call_is_replayed_inside_its_program(tmp_path: Path) -> None:
     """Earlier calls have their results, its random numbers are the same, and nothing changes.
 
     It can be debugged with ``--pdb`` where it fails, or at a breakpoint in an edited program.

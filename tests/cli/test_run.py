@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_apps import MASTER, make_app, master_at_work, python, typed, verb
+from cli_apps import MASTER, make_app, master_at_work, python, run_cli, typed
 
 from pyboinc import config
 from pyboinc.cli import init
@@ -21,27 +21,27 @@ from pyboinc.config.table import SETTINGS
 
 def init_small_app(directory: Path) -> None:
     """Type ``pyboinc init``, and let the program make two calls instead of a hundred."""
-    assert verb("init", directory).exit_code == 0
+    assert run_cli("init", directory).exit_code == 0
     master = directory / "app_master.py"
     text = master.read_text()
     assert "range(100)" in text
     master.write_text(text.replace("range(100)", "range(2)"))
 
 
-def test_init_says_what_to_type_next(tmp_path: Path) -> None:
+def test_init_prints_next_steps(tmp_path: Path) -> None:
     """init: the folder and the program; the test of ^C has the answer that it gives."""
-    result = verb("init", tmp_path / "app")
+    result = run_cli("init", tmp_path / "app")
     assert result.exit_code == 0
     assert f"cd {tmp_path / 'app'}" in result.stdout
     assert "app_master.py" in result.stdout
 
 
-def test_init_here_tells_not_to_change_directory(
+def test_init_in_current_directory_omits_cd_step(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """init .: an empty directory that is there already is as good as a new one."""
     monkeypatch.chdir(tmp_path)
-    result = verb("init", ".")
+    result = run_cli("init", ".")
     assert result.exit_code == 0
     assert "cd " not in result.stdout
     names = {path.name for path in tmp_path.iterdir()}
@@ -49,7 +49,7 @@ def test_init_here_tells_not_to_change_directory(
 
 
 @pytest.mark.slow
-def test_git_sees_the_program_alone(tmp_path: Path) -> None:
+def test_generated_files_are_ignored_by_git(tmp_path: Path) -> None:
     """init: nothing that a run leaves is new to git."""
     init_small_app(tmp_path)
     assert python("app_master.py", cwd=tmp_path).returncode == 0
@@ -61,32 +61,32 @@ def test_git_sees_the_program_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_init_leaves_a_gitignore_as_it_is(tmp_path: Path) -> None:
+def test_init_keeps_existing_gitignore(tmp_path: Path) -> None:
     """init: in a repository of the user's it adds the program alone."""
     (tmp_path / ".gitignore").write_text("*.csv\n")
-    assert verb("init", tmp_path).exit_code == 0
+    assert run_cli("init", tmp_path).exit_code == 0
     assert (tmp_path / ".gitignore").read_text() == "*.csv\n"
 
 
 @pytest.mark.parametrize("name", [*init.APP_FILES, config.FILE_NAME])
-def test_init_writes_nothing_over(name: str, tmp_path: Path) -> None:
+def test_init_never_overwrites_files(name: str, tmp_path: Path) -> None:
     """init: one file of the same name, even a dangling link, and nothing at all is written."""
     (tmp_path / name).symlink_to("nowhere")
-    result = verb("init", tmp_path)
+    result = run_cli("init", tmp_path)
     assert result.exit_code == 2
     assert f"{tmp_path / name} already exists" in result.stderr
     assert [path.name for path in tmp_path.iterdir()] == [name]
 
 
-def test_init_where_nothing_can_be_made(tmp_path: Path) -> None:
+def test_init_reports_file_in_place_of_directory(tmp_path: Path) -> None:
     """init: a file in the place of the directory is explained."""
     (tmp_path / "file").write_text("")
-    result = verb("init", tmp_path / "file" / "app")
+    result = run_cli("init", tmp_path / "file" / "app")
     assert result.exit_code == 2
     assert "cannot make the directory" in result.stderr
 
 
-def test_the_file_of_settings_explains_every_setting_and_sets_none(tmp_path: Path) -> None:
+def test_settings_template_lists_all_settings_and_sets_none(tmp_path: Path) -> None:
     """init: pyboinc.toml is made from the table of settings, and changes nothing as it is."""
     text = init.settings_file()
     (tmp_path / config.FILE_NAME).write_text(text)
@@ -125,7 +125,7 @@ print(app_types.Input.__name__)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("where", [".", "../.."])
-def test_a_program_finds_the_world_as_under_python(where: str, tmp_path: Path) -> None:
+def test_run_sets_argv_path_and_globals_like_python(where: str, tmp_path: Path) -> None:
     """run: sys.argv, sys.path[0], __name__ and __file__ are what python would give it."""
     app = make_app(tmp_path / "app", master=PROBE)
     cwd = (app / where).resolve()
@@ -138,7 +138,7 @@ def test_a_program_finds_the_world_as_under_python(where: str, tmp_path: Path) -
 
 
 @pytest.mark.slow
-def test_a_program_by_way_of_a_link_finds_the_files_beside_the_real_one(tmp_path: Path) -> None:
+def test_run_resolves_symlink_for_sys_path(tmp_path: Path) -> None:
     """run: sys.path[0] is where the link leads to, as under python."""
     make_app(tmp_path / "app", master=PROBE)
     (tmp_path / "link.py").symlink_to("app/app_master.py")
@@ -158,7 +158,7 @@ def test_a_program_by_way_of_a_link_finds_the_files_beside_the_real_one(tmp_path
         "raise KeyboardInterrupt",
     ],
 )
-def test_a_program_ends_as_under_python(ending: str, tmp_path: Path) -> None:
+def test_run_matches_python_exit_code_and_output(ending: str, tmp_path: Path) -> None:
     """run: exit code, standard output and traceback are python's, with no frame of ours."""
     (tmp_path / "own.py").write_text(f"import os, sys, pyboinc\nprint('began')\n{ending}\n")
     expected = python("own.py", cwd=tmp_path, **WHOLE)
@@ -193,7 +193,7 @@ def test_an_error_in_what_a_program_imports_shows_only_the_users_frames(tmp_path
         ("broken.py", "broken.py, line 2: not valid Python"),
     ],
 )
-def test_what_is_no_program_is_explained(
+def test_run_explains_invalid_program_argument(
     program: str, hint: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """run: exit code 2, with what was probably meant."""
@@ -206,16 +206,16 @@ def test_what_is_no_program_is_explained(
     monkeypatch.setattr(sys, "path", [*sys.path])
     monkeypatch.setattr(sys, "argv", sys.argv)
     monkeypatch.setitem(sys.modules, "__main__", sys.modules["__main__"])
-    result = verb("run", program)
+    result = run_cli("run", program)
     assert result.exit_code == 2
     assert hint in result.stderr
 
 
-def test_a_program_that_may_not_be_read_is_explained(tmp_path: Path) -> None:
+def test_run_reports_unreadable_program(tmp_path: Path) -> None:
     """run: whatever the system says about the file is said in a sentence."""
     loop = tmp_path / "loop.py"
     loop.symlink_to("loop.py")
-    result = verb("run", loop)
+    result = run_cli("run", loop)
     assert result.exit_code == 2
     assert "loop.py" in result.stderr
     assert "Traceback" not in result.stderr
@@ -232,7 +232,7 @@ print(sys.argv[1:])
 """
 
 
-def test_flags_before_the_program_are_settings_and_not_the_programs(tmp_path: Path) -> None:
+def test_flags_before_program_are_not_passed_to_it(tmp_path: Path) -> None:
     """run: one table of settings; a program with strict flags of its own is not disturbed."""
     (tmp_path / "own.py").write_text(SHOWS_SETTINGS)
     flags = ["--seed", "7", "--fault", "crash=0.1", "--fault", "late=0.2", "--fresh"]
@@ -269,7 +269,7 @@ print(parser.parse_args())
 
 
 @pytest.mark.slow
-def test_a_program_keeps_the_flags_that_it_has_itself(tmp_path: Path) -> None:
+def test_program_receives_flags_that_it_defines(tmp_path: Path) -> None:
     """run: its own argparse reads them, also where they are called as ours are."""
     init_small_app(tmp_path)
     master = tmp_path / "app_master.py"
@@ -294,7 +294,7 @@ def test_a_program_keeps_the_flags_that_it_has_itself(tmp_path: Path) -> None:
         ("options/flags.py", "parser.add_argument('--seed')", ["--seed=7"]),
     ],
 )
-def test_a_neighbour_has_flags_for_the_program_only_if_that_imports_it(
+def test_sibling_module_flags_count_only_if_imported(
     neighbour: str, line: str, left: list[str], tmp_path: Path
 ) -> None:
     """run: a test or a slave that has the text "--seed" does not make it the program's flag."""
@@ -335,7 +335,7 @@ NAMES = (
 @pytest.mark.parametrize(
     ("exported", "hidden"), [("", True), ("__all__ = ['Input', '_private']\n", False)]
 )
-def test_a_program_as_the_design_document_prints_it_finds_its_names(
+def test_run_injects_names_into_program_without_imports(
     exported: str, hidden: bool, tmp_path: Path
 ) -> None:
     """run: the public names of pyboinc and app_types, __all__ respected, for who imports none."""
@@ -346,7 +346,7 @@ def test_a_program_as_the_design_document_prints_it_finds_its_names(
     assert run.stdout == f"pyboinc_call Input {hidden} {not hidden}\n", run.stderr
 
 
-def test_a_program_that_imports_pyboinc_gets_nothing_else(tmp_path: Path) -> None:
+def test_run_injects_nothing_if_program_imports_pyboinc(tmp_path: Path) -> None:
     """run: an ordinary program's globals are its own."""
     (tmp_path / "own.py").write_text("import os, pyboinc\nprint('pyboinc_call' in globals())\n")
     assert typed("run", "own.py", cwd=tmp_path).stdout == "False\n"
@@ -363,13 +363,13 @@ def test_in_safe_path_mode_the_programs_directory_is_first(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_one_interrupt_stops_a_master_and_says_how_to_go_on(tmp_path: Path) -> None:
+def test_interrupt_stops_master_and_shows_resume_command(tmp_path: Path) -> None:
     """run: ^C ends with 130, and the same command then gives the answer of an undisturbed run.
 
     The results were computed and still on their way when it was stopped: each is computed
     anew in a slot of its own, and not among the files of another.
     """
-    verb("init", tmp_path / "app")
+    run_cli("init", tmp_path / "app")
     with master_at_work(tmp_path / "app", "--seed", "3") as master:
         master.send_signal(signal.SIGINT)
         assert master.wait(60) == 130
@@ -377,7 +377,7 @@ def test_one_interrupt_stops_a_master_and_says_how_to_go_on(tmp_path: Path) -> N
         said = master.stderr.read()
     assert "stopped with 0 of 100 handled; to resume: python app_master.py" in said
     assert "Traceback" not in said
-    shown = verb("status", tmp_path / "app")
+    shown = run_cli("status", tmp_path / "app")
     assert shown.exit_code == 3
     assert "0 of 100 handled: 0 done, 0 failed, 0 running, 100 queued" in shown.stdout
     run = typed("run", "app_master.py", cwd=tmp_path / "app")
@@ -392,7 +392,7 @@ def test_one_interrupt_stops_a_master_and_says_how_to_go_on(tmp_path: Path) -> N
         ("serve = 'localhost:0'", "serve app_master.py", ""),
     ],
 )
-def test_an_interrupted_server_is_started_again(
+def test_interrupted_serve_shows_restart_command(
     settings: str, words: str, flags: str, tmp_path: Path
 ) -> None:
     """serve: ^C names a command that serves the project, too, at the address in its settings."""
@@ -405,7 +405,7 @@ def test_an_interrupted_server_is_started_again(
 
 
 @pytest.mark.slow
-def test_templates_are_not_executable_nor_odd(tmp_path: Path) -> None:
+def test_templates_have_default_file_modes(tmp_path: Path) -> None:
     """init: plain files with ordinary modes, under the user's umask."""
     subprocess.run(
         [sys.executable, "-m", "pyboinc", "init", "app"], cwd=tmp_path, check=True, umask=0o027
@@ -421,9 +421,9 @@ sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))
 
 
 @pytest.mark.slow
-def test_an_interrupt_on_a_terminal_takes_the_live_display_away(tmp_path: Path) -> None:
+def test_terminal_interrupt_clears_live_display(tmp_path: Path) -> None:
     """run: ^C typed at a terminal, as people do; the last line stands below a clean screen."""
-    verb("init", tmp_path / "app")
+    run_cli("init", tmp_path / "app")
     master = [sys.executable, "-m", "pyboinc", "run", "--latency", "60", "app_master.py"]
     with subprocess.Popen(
         [sys.executable, "-c", IN_A_TERMINAL, *master],

@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 import pytest
-from cli_apps import MASTER, copy_of, make_app, master_at_work, python, typed, verb
+from cli_apps import MASTER, copy_of, make_app, master_at_work, python, run_cli, typed
 from source import ROOT
 
 from pyboinc.backends import Counts
@@ -41,16 +41,16 @@ def done(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def half(done: Path, tmp_path: Path) -> Path:
     """A copy of it in which job 0 is to be done again."""
     app = copy_of(done, tmp_path / "app")
-    assert verb("rerun", "--job", "0", app).exit_code == 0
+    assert run_cli("rerun", "--job", "0", app).exit_code == 0
     return app
 
 
 # status
 
 
-def test_status_of_a_finished_batch(done: Path) -> None:
+def test_status_summarizes_finished_batch(done: Path) -> None:
     """status: how far, which batch, backend and seed, and what to do about failures; exit 1."""
-    result = verb("status", done)
+    result = run_cli("status", done)
     assert result.exit_code == 1
     assert result.stdout.splitlines() == [
         f"app_master.py in {done} (not running)",
@@ -60,15 +60,15 @@ def test_status_of_a_finished_batch(done: Path) -> None:
     ]
 
 
-def test_status_in_the_directory_itself(done: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_status_defaults_to_current_directory(done: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """status: without DIR it is the current directory, and the advice names none."""
     monkeypatch.chdir(done)
-    assert verb("status").stdout.splitlines()[-1] == "  what failed:  pyboinc errors"
+    assert run_cli("status").stdout.splitlines()[-1] == "  what failed:  pyboinc errors"
 
 
 def test_status_as_json_has_the_documented_keys(done: Path) -> None:
     """status --json: exactly what docs/command_line.md lists."""
-    result = verb("status", done, "--json")
+    result = run_cli("status", done, "--json")
     assert result.exit_code == 1
     data = json.loads(result.stdout)
     assert data == {
@@ -97,21 +97,21 @@ def test_status_as_json_has_the_documented_keys(done: Path) -> None:
         assert f"`{key}`" in document.read_text("utf-8"), f"{key} is not documented"
 
 
-def test_status_of_an_unfinished_batch_says_how_to_go_on(half: Path) -> None:
+def test_status_of_unfinished_batch_shows_resume_command(half: Path) -> None:
     """status: exit code 3, and the command."""
-    result = verb("status", half)
+    result = run_cli("status", half)
     assert result.exit_code == 3
     assert "  7 of 8 handled: 6 done, 1 failed, 0 running, 1 queued" in result.stdout
     assert f"  to resume:    (cd {path_from_here(half)} && python app_master.py)" in result.stdout
 
 
-def test_status_names_the_command_that_a_printed_program_needs(half: Path) -> None:
+def test_status_suggests_pyboinc_run_for_importless_program(half: Path) -> None:
     """status: a program that imports nothing from pyboinc goes on with pyboinc run."""
     start = f"  to resume:    (cd {path_from_here(half)} &&"
     (half / "app_master.py").write_text("pyboinc_master(make_calls, print)")
-    assert f"{start} pyboinc run app_master.py)" in verb("status", half).stdout
+    assert f"{start} pyboinc run app_master.py)" in run_cli("status", half).stdout
     (half / "app_master.py").unlink()
-    assert f"{start} python app_master.py)" in verb("status", half).stdout
+    assert f"{start} python app_master.py)" in run_cli("status", half).stdout
 
 
 def test_status_names_the_backend_that_a_batch_needs(
@@ -119,40 +119,40 @@ def test_status_names_the_backend_that_a_batch_needs(
 ) -> None:
     """status: a master would be refused that takes another one from the environment."""
     monkeypatch.setenv("PYBOINC_BACKEND", "boinc")
-    assert verb("status", half).stdout.endswith("app_master.py --backend local)\n")
+    assert run_cli("status", half).stdout.endswith("app_master.py --backend local)\n")
 
 
-def test_status_of_a_batch_without_jobs(half: Path) -> None:
+def test_status_shows_batch_killed_before_creating_jobs(half: Path) -> None:
     """status: a master that was killed in make_calls has begun, and made nothing."""
     for name in ("journal", "spool"):
         (half / ".pyboinc" / name).unlink()
     record = json.loads((half / ".pyboinc" / "run.json").read_text())
     (half / ".pyboinc" / "run.json").write_text(json.dumps({**record, "batch": None}))
-    result = verb("status", half)
+    result = run_cli("status", half)
     assert result.exit_code == 3
     assert "  batch -, backend local" in result.stdout
     assert "  0 of 0 handled" in result.stdout
 
 
 @pytest.mark.slow
-def test_status_of_a_finished_batch_without_jobs(tmp_path: Path) -> None:
+def test_status_of_finished_empty_batch_exits_0(tmp_path: Path) -> None:
     """status: when make_calls has made no calls, all is done; its exit code is the master's, 0."""
     app = make_app(tmp_path / "app", master=MASTER.replace("range(8)", "range(0)"))
     assert python("app_master.py", cwd=app).returncode == 0
-    result = verb("status", app)
+    result = run_cli("status", app)
     assert (result.exit_code, "to resume" in result.stdout) == (0, False), result.stdout
-    assert json.loads(verb("status", app, "--json").stdout)["finished"] is True
+    assert json.loads(run_cli("status", app, "--json").stdout)["finished"] is True
 
 
-def test_status_counts_refused_files(half: Path) -> None:
+def test_status_counts_quarantined_files(half: Path) -> None:
     """status: what was set aside in quarantine is not a secret."""
     place = half / ".pyboinc" / "quarantine"
     place.mkdir(exist_ok=True)
     (place / "x.reason").write_text("'odd'")
-    assert "  1 file was refused: see .pyboinc/quarantine" in verb("status", half).stdout
+    assert "  1 file was refused: see .pyboinc/quarantine" in run_cli("status", half).stdout
     (place / "y.reason").write_text("'odd'")
-    assert "  2 files were refused" in verb("status", half).stdout
-    assert json.loads(verb("status", half, "--json").stdout)["quarantined"] == 2
+    assert "  2 files were refused" in run_cli("status", half).stdout
+    assert json.loads(run_cli("status", half, "--json").stdout)["quarantined"] == 2
 
 
 def test_status_measures_the_rate_of_the_last_minute(half: Path) -> None:
@@ -178,28 +178,28 @@ def test_status_measures_the_rate_of_the_last_minute(half: Path) -> None:
     assert " % done, 12.0 jobs/min, 30 s so far, 5.0 s left" in shown
 
 
-def test_a_file_that_is_moved_while_we_look_counts_as_old(tmp_path: Path) -> None:
+def test_file_moved_during_listing_counts_as_old(tmp_path: Path) -> None:
     """status: beside a master at work a listing is never quite true, and no error."""
     assert module._time_written(tmp_path / "gone") == 0.0
 
 
 @pytest.mark.slow
-def test_status_and_errors_beside_a_real_master(tmp_path: Path) -> None:
+def test_running_master_allows_only_read_only_commands(tmp_path: Path) -> None:
     """Beside a master: status and errors read; what would change is refused and says who."""
     app = make_app(tmp_path / "app")
     with master_at_work(app) as master:
-        data = json.loads(verb("status", app, "--json").stdout)
+        data = json.loads(run_cli("status", app, "--json").stdout)
         assert (data["running"], data["process"]) == (True, master.pid)
         assert (data["jobs"]["total"], data["jobs"]["handled"]) == (8, 0)
         assert data["jobs"]["queued"] + data["jobs"]["running"] == 8
-        assert verb("errors", app).stdout == "No job has failed.\n"
+        assert run_cli("errors", app).stdout == "No job has failed.\n"
         for words in (
             ["rerun", "--failed"],
             ["rerun", "--job", "1"],
             ["cancel"],
             ["clean", "--yes"],
         ):
-            result = verb(*words, app)
+            result = run_cli(*words, app)
             assert result.exit_code == 3, result.output
             assert f"process {master.pid} is running in {app}" in result.stderr
             assert f"kill -INT {master.pid}" in result.stderr
@@ -242,25 +242,25 @@ def passing_time(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     return pauses
 
 
-def test_watch_ends_when_all_is_handled(done: Path, passing_time: list[float]) -> None:
+def test_watch_exits_when_all_jobs_are_handled(done: Path, passing_time: list[float]) -> None:
     """status --watch: looks each second or less often, ends with the last word and exit code 0."""
-    result = verb("status", done, "--watch")
+    result = run_cli("status", done, "--watch")
     assert result.exit_code == 0
     assert result.stdout.splitlines()[-1] == "  10 of 10 handled: 10 done, 0 failed, 0 retries"
     assert len(passing_time) == 10
     assert min(passing_time) >= module.MIN_PERIOD_SECONDS
 
 
-def test_watch_as_json_is_a_line_a_look(done: Path, passing_time: list[float]) -> None:
+def test_watch_json_prints_one_line_per_poll(done: Path, passing_time: list[float]) -> None:
     """status --watch --json: one object a line, the last of them finished."""
-    result = verb("status", done, "--watch", "--json")
+    result = run_cli("status", done, "--watch", "--json")
     looks = [json.loads(line) for line in result.stdout.splitlines()]
     assert [look["jobs"]["handled"] for look in looks] == list(range(11))
     assert [look["finished"] for look in looks] == [False] * 10 + [True]
 
 
 @pytest.mark.slow
-def test_watch_on_a_terminal_is_live(half: Path) -> None:
+def test_watch_shows_live_display_on_terminal(half: Path) -> None:
     """status --watch: on a terminal a live display, and ^C ends it with 130, silently."""
     terminal, end = pty.openpty()
     program = (
@@ -304,7 +304,7 @@ def test_watch_on_a_terminal_is_live(half: Path) -> None:
 
 def test_errors_shows_each_cause_with_the_slaves_own_lines_first(done: Path) -> None:
     """errors: cause, own lines, traceback, host and versions, jobs and how to replay; exit 1."""
-    result = verb("errors", done)
+    result = run_cli("errors", done)
     assert result.exit_code == 1
     lines = result.stdout.splitlines()
     where = os.path.relpath(done)
@@ -323,50 +323,50 @@ def test_errors_shows_each_cause_with_the_slaves_own_lines_first(done: Path) -> 
     assert "only once" not in result.stdout
 
 
-def test_errors_all_also_shows_what_was_made_good(done: Path) -> None:
+def test_errors_all_includes_recovered_failures(done: Path) -> None:
     """errors --all: job 5 failed once; its message can not play tricks with the terminal."""
-    result = verb("errors", done, "--all")
+    result = run_cli("errors", done, "--all")
     assert result.exit_code == 1
     assert "1 error was fixed by a retry." in result.stdout
     assert "1 x OSError: only once \\x1b[2J" in result.stdout
     assert "\x1b" not in result.stdout
 
 
-def test_errors_as_json(done: Path) -> None:
+def test_errors_json_reports_same_data(done: Path) -> None:
     """errors --json: the same as data."""
-    data = json.loads(verb("errors", done, "--json").stdout)
+    data = json.loads(run_cli("errors", done, "--json").stdout)
     assert (data["directory"], data["failed"], data["tried_again"]) == (str(done), 1, 0)
     assert [cause["jobs"] for cause in data["causes"]] == [[3]]
     assert data["causes"][0]["frames"][0]["line"] == 7
     assert data["causes"][0]["replay"] == f"pyboinc replay 3 {os.path.relpath(done)}"
     assert "retried" not in data
-    data = json.loads(verb("errors", done, "--json", "--all").stdout)
+    data = json.loads(run_cli("errors", done, "--json", "--all").stdout)
     assert [cause["jobs"] for cause in data["retried"]] == [[5]]
 
 
-def test_without_failures_there_is_nothing_to_show(
+def test_errors_reports_that_no_job_failed(
     done: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """errors: exit code 0, one sentence; a report that is none is left to the master."""
     app = copy_of(done, tmp_path / "app")
     (app / "old" / "1_3.error").write_text("no report")
-    result = verb("errors", app)
+    result = run_cli("errors", app)
     assert (result.exit_code, result.stdout) == (0, "No job has failed.\n")
     monkeypatch.setattr("pyboinc.cli.stored_batch.read_outcome", lambda *_: None)  # it was moved
-    assert verb("errors", app).stdout == "No job has failed.\n"
+    assert run_cli("errors", app).stdout == "No job has failed.\n"
 
 
 @pytest.mark.slow
-def test_errors_of_a_batch_that_never_failed(tmp_path: Path) -> None:
+def test_errors_all_reports_that_no_retry_was_needed(tmp_path: Path) -> None:
     """errors --all: says so when not even a retry was needed."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
     assert python("app_master.py", cwd=app).returncode == 0
-    result = verb("errors", app, "--all")
+    result = run_cli("errors", app, "--all")
     assert result.exit_code == 0
     assert result.stdout == (
         "No job has failed.\n\nNo finished job needed a retry after an error.\n"
     )
-    assert verb("status", app).exit_code == 0
+    assert run_cli("status", app).exit_code == 0
 
 
 GOOD_SLAVE = """\
@@ -386,7 +386,7 @@ def test_a_job_is_named_by_index_name_or_file(given: str, done: Path) -> None:
 
 
 @pytest.mark.parametrize("given", ["", "x", "-1", "2_3", "1_", "_3x", "3.5", "\u0663", "8", "1_8"])
-def test_what_names_no_job_is_refused(given: str, done: Path) -> None:
+def test_invalid_job_reference_is_rejected(given: str, done: Path) -> None:
     """JOB: another batch, a number too large, or no number at all, each named in a sentence."""
     with pytest.raises(ConfigurationError, match=r"is not a job of batch 1|there is no job 8"):
         StoredBatch(done).find_job(given)
@@ -405,8 +405,8 @@ def test_a_moved_directory_is_still_readable(
         os.chmod(top, 0o555)
     before = sorted(str(path) for path in app.rglob("*"))
     try:
-        assert verb("status", app).exit_code == 1
-        assert verb("errors", app, "--all").exit_code == 1
+        assert run_cli("status", app).exit_code == 1
+        assert run_cli("errors", app, "--all").exit_code == 1
         assert sorted(str(path) for path in app.rglob("*")) == before
     finally:
         for top, _, _ in os.walk(app):

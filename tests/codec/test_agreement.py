@@ -36,7 +36,7 @@ def agree(a: Any, b: Any, relative: float = 1e-9, absolute: float = 0.0) -> bool
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_a_value_agrees_with_itself(name: str) -> None:
+def test_value_agrees_with_its_round_trip(name: str) -> None:
     """Agreement: whatever can travel agrees with what it is when it has travelled."""
     registry = Registry.from_modules([codec_types])
     there = decode(encode(VALUES[name], registry=registry), registry)
@@ -87,12 +87,14 @@ def test_different_values_do_not_agree() -> None:
         (None, 0, False),
     ],
 )
-def test_plain_values(a: Any, b: Any, expected: bool) -> None:
+def test_floats_use_tolerance_and_other_values_match_exactly(
+    a: Any, b: Any, expected: bool
+) -> None:
     """Agreement: numbers within the tolerance, integers and all else exactly, nan with nan."""
     assert agree(a, b) == expected
 
 
-def test_an_absolute_tolerance() -> None:
+def test_absolute_tolerance_applies_near_zero() -> None:
     """Agreement: the absolute tolerance is what lets numbers around nought agree."""
     assert agree(0.0, 1e-12, absolute=1e-10)
     assert not agree(0.0, 1e-9, absolute=1e-10)
@@ -125,7 +127,7 @@ HOLDERS = {
 
 
 @pytest.mark.parametrize("holder", HOLDERS)
-def test_numbers_within_values(holder: str) -> None:
+def test_tolerance_applies_to_nested_numbers(holder: str) -> None:
     """Agreement: the tolerance goes for numbers wherever they are, and shape is kept exactly."""
     make = HOLDERS[holder]
     assert agree(make(2.0), make(2.0 + 1e-10))
@@ -154,12 +156,12 @@ def test_numbers_within_values(holder: str) -> None:
         (np.array([complex(NAN, 1)]), np.array([complex(NAN, 2)])),
     ],
 )
-def test_another_shape_does_not_agree(a: Any, b: Any) -> None:
+def test_different_structures_do_not_agree(a: Any, b: Any) -> None:
     """Agreement: length, keys, types of containers, shapes of arrays, all but numbers are exact."""
     assert not agree(a, b)
 
 
-def test_the_width_of_numbers_is_the_computer_s() -> None:
+def test_numbers_compare_by_value_regardless_of_width() -> None:
     """Agreement: int32 or int64, float32 or float64, numpy's number or Python's: by their value."""
     assert agree(np.array([1, 2], "i4"), np.array([1, 2], "i8"))
     assert agree(np.array([1, 2], ">u2"), np.array([1.0, 2.0], "f4"))
@@ -170,7 +172,7 @@ def test_the_width_of_numbers_is_the_computer_s() -> None:
     assert agree(np.bool_(True), True)
 
 
-def test_items_and_attributes_of_one_name() -> None:
+def test_dict_items_are_not_confused_with_attributes() -> None:
     """Agreement: in a class of dictionaries an item never stands for an attribute."""
     one, other = Table(x=1.0), Table(x=2.0)
     one.x, other.x = 2.0, 1.0
@@ -178,7 +180,7 @@ def test_items_and_attributes_of_one_name() -> None:
     assert agree(one, deepcopy(one))
 
 
-def test_cycles_and_depth() -> None:
+def test_cyclic_and_deeply_nested_values_are_compared() -> None:
     """Agreement: what contains itself is compared, and depth costs no stack."""
     rings = []
     for last in (2.0, 2.0 + 1e-12, 3.0):
@@ -195,7 +197,7 @@ def test_cycles_and_depth() -> None:
     assert agree(deep, other)
 
 
-def test_an_array_as_its_numbers(seed: int) -> None:
+def test_arrays_are_compared_elementwise(seed: int) -> None:
     """Agreement: an array agrees with another exactly if each of its numbers does."""
     draw = random.Random(seed)
     special = [0.0, -0.0, NAN, INFINITE, -INFINITE, 1e308, -1e308, 5e-324, 1.0]
@@ -209,7 +211,7 @@ def test_an_array_as_its_numbers(seed: int) -> None:
         assert agree(np.array(wave), np.array(other)) == agree(wave, other), (wave, other)
 
 
-def test_bitwise() -> None:
+def test_bitwise_compares_serialized_bytes() -> None:
     """Agreement: bitwise is of the bytes that are sent; what only has an equal value is another."""
     assert bitwise(Plain(1.0), Plain(1.0))
     assert not bitwise({"a": 1, "b": 2}, {"b": 2, "a": 1})
@@ -217,7 +219,7 @@ def test_bitwise() -> None:
 
 
 @pytest.mark.parametrize("value", [-1e-9, NAN, INFINITE, "0.1", None, True])
-def test_a_tolerance_that_can_not_be(value: Any) -> None:
+def test_invalid_tolerance_is_rejected(value: Any) -> None:
     """Agreement: a tolerance is a number from nought up; else it is said where it is named."""
     with pytest.raises(ConfigurationError, match="close_to: relative is .*give a number"):
         close_to(relative=value)
@@ -225,12 +227,12 @@ def test_a_tolerance_that_can_not_be(value: Any) -> None:
         close_to(absolute=value)
 
 
-def test_it_says_what_it_is() -> None:
+def test_tolerance_has_descriptive_repr() -> None:
     """Agreement: a tolerance shown says what it is."""
     assert repr(close_to(1e-6)) == "close_to(relative=1e-06, absolute=0.0)"
 
 
-def test_naming_one_costs_a_slave_nothing() -> None:
+def test_importing_close_to_loads_no_heavy_modules() -> None:
     """Quick start: app_types.py may name close_to; a slave imports nothing heavy for that."""
     program = (
         "import sys, pyboinc.codec; before = set(sys.modules); "
@@ -242,7 +244,7 @@ def test_naming_one_costs_a_slave_nothing() -> None:
     assert printed.split() == ["pyboinc.codec.agreement"]
 
 
-def test_complex_numbers_whose_magnitude_overflows() -> None:
+def test_overflowing_complex_numbers_are_compared_by_parts() -> None:
     """Hostile outputs: such numbers are compared by their parts, and raise nothing."""
     huge = complex(1.7e308, 1.7e308)
 

@@ -40,7 +40,7 @@ fields = st.lists(
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(fields, st.sampled_from([(3,), (1, 2), ()]), st.booleans(), st.integers(0, 1))
-def test_any_named_fields_travel(parts: Any, shape: Any, align: bool, byte: int) -> None:
+def test_structured_arrays_round_trip(parts: Any, shape: Any, align: bool, byte: int) -> None:
     """Round trip: nested fields, sub-arrays and gaps; and so does each row by itself."""
     dtype = with_fields(parts, align)
     if not dtype.itemsize:
@@ -57,7 +57,7 @@ def test_any_named_fields_travel(parts: Any, shape: Any, align: bool, byte: int)
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(st.none() | texts | st.integers() | st.datetimes() | st.lists(texts), max_size=6))
-def test_any_objects_in_an_array_travel(items: list[Any]) -> None:
+def test_object_arrays_round_trip(items: list[Any]) -> None:
     """Round trip: an array of objects has what a list of them would have."""
     array = np.empty(len(items), object)
     array[:] = items
@@ -76,7 +76,7 @@ def test_any_objects_in_an_array_travel(items: list[Any]) -> None:
         np.ma.masked_array(5, True),
     ],
 )
-def test_masked_arrays_travel(array: Any) -> None:
+def test_masked_arrays_round_trip(array: Any) -> None:
     """As files of netCDF give them: data, mask and fill value are what they were."""
     data = encode([array, array])
     back, again = decode(data, CLASSES)
@@ -100,7 +100,7 @@ def test_masked_arrays_travel(array: Any) -> None:
         ([0.0], np.zeros(1, "?"), None),
     ],
 )
-def test_a_masked_array_of_other_parts_is_refused(parts: Any) -> None:
+def test_malformed_masked_array_is_rejected(parts: Any) -> None:
     """Hostile bytes: numpy is given nothing that it would have to interpret."""
 
     class Masked:
@@ -176,13 +176,13 @@ LIES = {
 
 
 @pytest.mark.parametrize("lie", LIES)
-def test_a_description_that_lies_is_refused(lie: str) -> None:
+def test_inconsistent_dtype_description_is_rejected(lie: str) -> None:
     """Memory: numpy is never told of fields or objects that are not there."""
     with pytest.raises(RejectedResult):
         decode(pickle.dumps(LIES[lie], 4), CLASSES)
 
 
-def test_an_array_that_holds_itself_is_refused() -> None:
+def test_self_referential_array_is_rejected() -> None:
     """The last look: nothing half-made stays in an array of objects."""
     array = np.empty(1, object)
     array[0] = [array]
@@ -191,7 +191,7 @@ def test_an_array_that_holds_itself_is_refused() -> None:
         decode(pickle.dumps(array, 4), CLASSES)
 
 
-def test_shared_arrays_of_objects_are_unfolded() -> None:
+def test_shared_object_arrays_count_at_expanded_size() -> None:
     """Budgets: arrays that hold the next one twice are counted as lists are."""
     value: Any = np.array([1, 2], object)
     for _ in range(30):
@@ -215,7 +215,7 @@ HOLDERS = {
 
 
 @pytest.mark.parametrize("holder", HOLDERS)
-def test_what_is_in_an_array_is_looked_over(holder: str) -> None:
+def test_object_array_contents_are_validated(holder: str) -> None:
     """The last look: a bare name in an array of objects is found, wherever the array is."""
     array = np.array([["here"], 2], object)
     data = pickle.dumps(HOLDERS[holder](array), 4)
@@ -227,7 +227,7 @@ def test_what_is_in_an_array_is_looked_over(holder: str) -> None:
         decode(hostile, CLASSES)
 
 
-def test_what_is_too_large_is_refused_in_little_memory() -> None:
+def test_oversized_value_is_rejected_with_little_memory() -> None:
     """Else a slave reaches its memory limit, and nobody hears that its output is too large."""
     size = 8_000_000
     table = [np.ones(size // 8)]

@@ -63,7 +63,7 @@ PICKLES = json.loads(gzip.decompress((DATA / "codec_pickles.json.gz").read_bytes
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", VALUES)
-def test_every_kind_of_value_travels(name: str) -> None:
+def test_every_value_type_round_trips(name: str) -> None:
     """Round trip: an encoded value comes back equal and of the same types, whoever checks."""
     value = VALUES[name]
 
@@ -89,7 +89,7 @@ def test_pickles_of_many_pythons_and_numpys_are_read() -> None:
 
 
 @pytest.mark.parametrize("protocol", [0, 1])
-def test_protocols_that_python_3_never_chooses_are_refused(protocol: int) -> None:
+def test_protocols_0_and_1_are_rejected(protocol: int) -> None:
     """Protocols: 0 and 1 are not read, and the message says which are."""
     with pytest.raises(RejectedResult, match="not a pickle of protocol 2, 3, 4 or 5"):
         decode(pickle.dumps([1], protocol), CLASSES)
@@ -99,7 +99,7 @@ def test_protocols_that_python_3_never_chooses_are_refused(protocol: int) -> Non
 
 
 @pytest.mark.parametrize("protocol", [2, 3, 4, 5])
-def test_shared_parts_stay_shared(protocol: int) -> None:
+def test_shared_references_are_preserved(protocol: int) -> None:
     """Sharing: what was one object is one object again."""
     inner = [1]
     array = np.arange(3)
@@ -141,7 +141,7 @@ def circles() -> dict[str, Any]:
 
 @pytest.mark.parametrize("protocol", [4, 5])
 @pytest.mark.parametrize("name", circles())
-def test_what_contains_itself_travels(name: str, protocol: int) -> None:
+def test_cyclic_values_round_trip(name: str, protocol: int) -> None:
     """Cycles: every circle that pickle can write closes again."""
     value, around = circles()[name]
 
@@ -151,7 +151,7 @@ def test_what_contains_itself_travels(name: str, protocol: int) -> None:
     encode(value, "input", CLASSES)
 
 
-def test_a_graph_of_objects_travels() -> None:
+def test_object_graph_round_trips() -> None:
     """Graphs: nodes that point at one another, in a set and as keys, keep their shape."""
     nodes = [Node(n) for n in range(12)]
     for node in nodes:
@@ -163,7 +163,7 @@ def test_a_graph_of_objects_travels() -> None:
     assert next(iter(copy["by"])) in copy["all"]
 
 
-def test_a_lattice_of_shared_objects_is_not_taken_for_a_bomb() -> None:
+def test_densely_shared_objects_stay_within_budget() -> None:
     """Sharing: densely linked objects of the user's load, however large written out."""
     top = Plain(0)
     for _ in range(60):
@@ -196,7 +196,7 @@ def test_a_read_only_array_of_protocol_5_stays_read_only() -> None:
 
 
 @pytest.mark.parametrize("order", ["transposed", "swapped axes", "view"])
-def test_newer_numpys_orders_are_read(order: str) -> None:
+def test_array_order_k_of_newer_numpy_is_read(order: str) -> None:
     """Arrays: the order "K" of numpy 2.3 and later, written by hand for the others."""
     value = codec_types.numpy_values()[order]
     axes = sorted(range(value.ndim), key=lambda axis: -value.strides[axis])
@@ -225,7 +225,7 @@ def test_arrays_have_at_most_32_dimensions() -> None:
 
 
 @pytest.mark.parametrize("dtype", ["f8", "O"])
-def test_dimensions_are_counted_before_they_are_multiplied(dtype: str) -> None:
+def test_dimension_count_is_checked_before_computing_size(dtype: str) -> None:
     """Time: a few kB can repeat a huge length so often that the product takes hours."""
     huge = pickle.dumps(2**13_000, 3)[2:-1]
     data = forged_array(dtype, b"h\x00" * 30_000, before=huge + b"\x940")  # into the memo
@@ -249,7 +249,7 @@ def forged_array(dtype: str, lengths: bytes, before: bytes = b"") -> bytes:
     return b"\x80\x04" + before + body
 
 
-def test_without_numpy_arrays_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_array_without_numpy_is_rejected_with_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     """A slave without numpy: an array is refused, and the message says what is missing."""
     without = [pickle.dumps(value, 4) for value in (np.arange(3), np.float64(1), np.dtype("f4"))]
     dtypes.import_numpy.cache_clear()
@@ -584,7 +584,7 @@ KINDS = {
 
 
 @pytest.mark.parametrize("step", KINDS)
-def test_a_refusal_says_what_to_send_instead(step: str) -> None:
+def test_rejection_suggests_what_to_send_instead(step: str) -> None:
     """Messages: each common kind of object that cannot be sent has its next step."""
     value = KINDS[step]()
     told = rf"^output\.value\[0\]: .+[;:] .*{re.escape(step)}$"
@@ -593,7 +593,7 @@ def test_a_refusal_says_what_to_send_instead(step: str) -> None:
         encode(Plain([value]), "output")
 
 
-def test_an_array_in_a_file_travels_as_its_data() -> None:
+def test_memmap_is_serialized_as_its_data() -> None:
     """numpy.memmap: the other side has no such file."""
     value = np.memmap(__file__, mode="r")
 
@@ -603,14 +603,14 @@ def test_an_array_in_a_file_travels_as_its_data() -> None:
     assert bytes(back[0]) == pathlib.Path(__file__).read_bytes()
 
 
-def test_a_class_is_named_as_people_import_it() -> None:
+def test_error_uses_public_import_path_of_class() -> None:
     """Messages: not by the private module in which it happens to be defined, if it has another."""
     assert full_name(_base.Executor) == "concurrent.futures.Executor"
     assert full_name(_base._Waiter) == "concurrent.futures._base._Waiter"
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_can_not_travel_is_named_with_its_path(name: str) -> None:
+def test_unserializable_value_is_reported_with_path(name: str) -> None:
     """At once: encode says which attribute cannot be sent and why, for every such kind."""
     value, message = REFUSED[name]
 
@@ -623,7 +623,7 @@ def test_what_can_not_travel_is_named_with_its_path(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_encode_refuses_the_loader_refuses_too(name: str) -> None:
+def test_loader_rejects_what_encode_rejects(name: str) -> None:
     """No gap: where pickle can write such a value at all, the loader does not load it."""
     try:
         data = pickle.dumps(REFUSED[name][0], 4)
@@ -634,13 +634,13 @@ def test_what_encode_refuses_the_loader_refuses_too(name: str) -> None:
 
 
 @pytest.mark.parametrize("value", [math.sin, codec_types.plain_values, Plain, int, Plain.__eq__])
-def test_code_can_not_travel_without_a_registry_either(value: Any) -> None:
+def test_code_is_rejected_even_without_registry(value: Any) -> None:
     """At once: encode refuses functions and classes, whoever may load them."""
     with pytest.raises(EncodeError, match="cannot be sent"):
         encode(Plain(value))
 
 
-def test_a_class_of_the_program_itself_can_not_travel(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_class_defined_in_main_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """__main__: another program would look for the class in itself; the message says what to do."""
     with pytest.raises(EncodeError) as caught:
         encode(Plain([main_object(monkeypatch)]), "output")
@@ -651,7 +651,7 @@ def test_a_class_of_the_program_itself_can_not_travel(monkeypatch: pytest.Monkey
     )
 
 
-def test_a_sentence_may_name_the_value() -> None:
+def test_error_can_describe_value_with_phrase() -> None:
     """Messages: "the input of call 3, its value.x" where the value has no one-word name."""
     for value, path in [
         (Plain({"x": math}), "the input of call 3, its value['x']: a module"),
@@ -663,7 +663,7 @@ def test_a_sentence_may_name_the_value() -> None:
         assert str(caught.value).startswith(path)
 
 
-def test_encode_refuses_what_is_too_big() -> None:
+def test_encode_rejects_oversized_value() -> None:
     """Budget: a value that the other side would find too big is refused where it is made."""
     with pytest.raises(EncodeError, match=r"output.value: 1018 bytes; at most 1000 may be read"):
         encode(Plain("x" * 1_000), "output", CLASSES, Budget(bytes=1_000))
@@ -687,7 +687,7 @@ def test_a_value_of_very_many_objects_is_refused_without_a_path(
         encode([Plain(n) for n in range(100)] + [Plain(math)])
 
 
-def test_a_member_travels_whatever_its_value_is() -> None:
+def test_enum_member_round_trips_regardless_of_value() -> None:
     """Enumerations: a member whose value can not be looked up, or cannot be sent, goes by name."""
     members = [*codec_refused.Odd, codec_types.Colour.UNHASHABLE]
 
@@ -697,7 +697,7 @@ def test_a_member_travels_whatever_its_value_is() -> None:
         encode([codec_refused.Odd.ODD, math], "input", KNOWN)
 
 
-def test_an_object_of_a_generic_class_travels_without_its_types() -> None:
+def test_generic_instance_is_serialized_without_type_arguments() -> None:
     """Generic classes: Box[int](3) is written as Box(3), and a fault in it is named as there."""
     box = codec_types.Box[int]
     assert encode([box(3), box(4)]) == encode([codec_types.Box(3), codec_types.Box(4)])
@@ -707,7 +707,7 @@ def test_an_object_of_a_generic_class_travels_without_its_types() -> None:
         encode(box(math))
 
 
-def test_members_are_written_alike_by_every_python() -> None:
+def test_enum_encoding_is_stable_across_python_versions() -> None:
     """Enumerations: what is stored by one Python is what another would have stored."""
     for member, value in [
         (codec_types.Colour.MIX, b"K\x01K\x02\x86\x94"),
@@ -720,7 +720,7 @@ def test_members_are_written_alike_by_every_python() -> None:
         assert encode(member)[11:] == called % (len(name), name, value)
 
 
-def test_two_classes_of_one_name_are_told_apart(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_instance_of_redefined_class_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reloaded modules: an instance of a class that has been replaced is refused."""
     old = Plain(1)
     monkeypatch.setattr(codec_types, "Plain", type("Plain", (), {"__module__": "codec_types"}))
@@ -729,7 +729,7 @@ def test_two_classes_of_one_name_are_told_apart(monkeypatch: pytest.MonkeyPatch)
         encode(old)
 
 
-def test_nothing_that_an_object_raises_escapes() -> None:
+def test_exception_during_pickling_becomes_encode_error() -> None:
     """Errors: whatever a class of the user's raises while it is pickled is an EncodeError."""
     for raised in (RecursionError("x"), MemoryError(), OSError("disk"), AttributeError()):
         broken = codec_refused.Raises(raised)
@@ -801,7 +801,7 @@ class Slotted:
 """
 
 
-def test_times_in_a_zone_that_has_a_name() -> None:
+def test_named_time_zones_round_trip() -> None:
     """Standard: summer time is known on both sides, and a name is never that of a file."""
     berlin = ZoneInfo("Europe/Berlin")
     moments = [datetime(2024, month, 1, tzinfo=berlin) for month in (1, 7)]
@@ -822,7 +822,7 @@ def _text(text: str) -> bytes:
     return b"X" + len(text).to_bytes(4, "little") + text.encode()
 
 
-def test_an_object_from_before_its_class_had_a_field(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_field_missing_from_old_object_gets_default(monkeypatch: pytest.MonkeyPatch) -> None:
     """Registry: the default stands in, and no function of the user's runs for it."""
     monkeypatch.setitem(sys.modules, "grown", types.ModuleType("grown"))  # dataclasses want one
     more = "tags: list = field(default_factory=list); rate: float = 0.5; "
@@ -848,7 +848,7 @@ def test_an_object_from_before_its_class_had_a_field(monkeypatch: pytest.MonkeyP
 # ---- opting in ----------------------------------------------------------------------------
 
 
-def test_trusted_setstate_lets_a_class_fill_itself() -> None:
+def test_trusted_class_setstate_is_called() -> None:
     """Opt-in: a class that its module trusts has its __setstate__ called with the state."""
     import codec_trusted
 
@@ -863,7 +863,7 @@ def test_trusted_setstate_lets_a_class_fill_itself() -> None:
     assert not codec.same_value(encode(value), encode(codec_trusted.Trusted(4)), registry)
 
 
-def test_what_a_trusted_class_leaves_to_python_is_looked_at() -> None:
+def test_trusted_class_without_setstate_has_attributes_checked() -> None:
     """Opt-in: without a __setstate__ of its own, its attributes are values as all others."""
     import codec_trusted
 
@@ -874,7 +874,7 @@ def test_what_a_trusted_class_leaves_to_python_is_looked_at() -> None:
         encode(codec_trusted.Typed(codec_trusted.Closing), "input", registry)
 
 
-def test_what_a_trusted_class_raises_is_a_rejected_result() -> None:
+def test_exception_in_trusted_setstate_rejects_result() -> None:
     """Opt-in: an exception in a trusted __setstate__ rejects the result, and no more."""
     import codec_trusted
 
@@ -892,7 +892,7 @@ def test_a_trusted_class_may_have_a_del() -> None:
     assert type(decode(encode(codec_trusted.Closing()), registry)) is codec_trusted.Closing
 
 
-def test_shapes_say_why_a_class_is_refused() -> None:
+def test_rejected_class_shape_reports_reason() -> None:
     """Registry: a refused class has a shape that tells the reason at every use."""
     reasons = {
         "Del": "has a __del__, which would run (trusted_setstate allows it)",
@@ -909,13 +909,13 @@ def test_shapes_say_why_a_class_is_refused() -> None:
 
 
 @pytest.mark.parametrize("kind", [bytearray, memoryview])
-def test_any_bytes_may_be_decoded(kind: Callable[[bytes], Any]) -> None:
+def test_decode_accepts_any_buffer_type(kind: Callable[[bytes], Any]) -> None:
     """Loading: a buffer of any kind is read as the bytes that are in it."""
     for value in (Plain(1), [1, "a"], {"a": (1, None)}):
         assert decode(kind(encode(value, "input", CLASSES)), CLASSES) == value
 
 
-def test_text_in_arrays_is_text() -> None:
+def test_invalid_code_points_in_arrays_are_rejected() -> None:
     """numpy: a code point that is none, or half of one, is refused; the last one is read."""
     for code, good in [(0x10FFFF, True), (0x110000, False), (0xD800, False), (0xDFFF, False)]:
         array = np.array(["a", "b"], "<U1")
@@ -927,7 +927,7 @@ def test_text_in_arrays_is_text() -> None:
                 decode(data, CLASSES)
 
 
-def test_a_default_budget() -> None:
+def test_default_budget_matches_documentation() -> None:
     """Budget: what it is when nobody says, as docs/data.md has it."""
     assert repr(Budget()) == (
         "Budget(bytes=67108864, depth=200, integer=1700, key=64, opcodes=200000, unfolded=10000000)"
@@ -943,7 +943,7 @@ def test_no_value_type_is_a_container() -> None:
     ("module", "says"),
     [("sklearn.linear_model", "; send its arrays, or save"), ("skimage", None)],
 )
-def test_a_librarys_object_is_refused_with_what_to_send(
+def test_third_party_object_is_rejected_with_advice(
     monkeypatch: pytest.MonkeyPatch, module: str, says: str | None
 ) -> None:
     """As a model of scikit-learn, by the package that it is of; with and without a registry."""
@@ -971,7 +971,7 @@ def test_a_librarys_object_is_refused_with_what_to_send(
         ([], "; send the arguments that it was created with, and create it where it is used"),
     ],
 )
-def test_a_librarys_table_is_refused_with_what_to_send(
+def test_third_party_table_is_rejected_with_advice(
     monkeypatch: pytest.MonkeyPatch, methods: list[str], says: str
 ) -> None:
     """As those of pandas, polars and torch: a method of theirs returns what may travel."""

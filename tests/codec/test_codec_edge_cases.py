@@ -21,7 +21,7 @@ EDGE = 2**61 - 1  # the modulus of hashes: the first number whose hash is not it
 
 
 @pytest.mark.parametrize("name", ["not a name", "__class__", 5])
-def test_attributes_with_strange_names_are_refused(name: Any) -> None:
+def test_invalid_attribute_names_are_rejected(name: Any) -> None:
     """Objects: those that the other side would not take."""
     value = Plain()
     vars(value)[name] = vars(value).pop("value") or 1
@@ -30,7 +30,7 @@ def test_attributes_with_strange_names_are_refused(name: Any) -> None:
         encode(value, "output", CLASSES)
 
 
-def test_an_object_gets_its_attributes_once() -> None:
+def test_object_state_can_be_set_only_once() -> None:
     """Objects: what stands in others already can not be changed by bytes that come later."""
     state = table(text("value"), number(1)) + b"b"
     assert decode(pickled(new("codec_types", "Plain"), state), CLASSES) == Plain(1)
@@ -38,7 +38,7 @@ def test_an_object_gets_its_attributes_once() -> None:
         decode(pickled(new("codec_types", "Plain"), state, state), CLASSES)
 
 
-def test_a_class_that_is_no_longer_there_can_not_be_written(
+def test_instance_of_replaced_class_cannot_be_encoded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Objects: the other side would take them for those of the class that has its name now."""
@@ -54,7 +54,7 @@ def test_a_class_that_is_no_longer_there_can_not_be_written(
 
 @pytest.mark.parametrize("others", [[], ["text"], [0.5]])
 @pytest.mark.parametrize("far", [EDGE, -EDGE, 2 * EDGE])
-def test_numbers_that_share_a_hash_are_counted_from_the_edge_on(far: int, others: Any) -> None:
+def test_int_hash_collisions_are_counted_from_modulus_up(far: int, others: Any) -> None:
     """Time: whole numbers below the modulus have a hash each; from there on they are counted."""
     for key, counted in ((far, True), (EDGE - 1, False), (1 - EDGE, False)):
         context = LoadContext(b"", CLASSES, Budget())
@@ -67,7 +67,7 @@ def test_numbers_that_share_a_hash_are_counted_from_the_edge_on(far: int, others
 # ---- classes -------------------------------------------------------------------------
 
 
-def test_a_class_is_looked_at_once() -> None:
+def test_class_inspection_is_cached() -> None:
     """Quick: what is known of a class is kept, and so is what is counted of it."""
     for classes in (Registry.from_modules([codec_types]), ImportableClassRegistry({})):
         shape = classes.rebuilder("codec_types", "Plain")
@@ -77,7 +77,7 @@ def test_a_class_is_looked_at_once() -> None:
         assert ImportableClassRegistry({}).rebuilder(*unknown) is None
 
 
-def test_without_dataclasses_a_list_is_no_state(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_list_state_is_rejected_without_dataclasses_module(monkeypatch: pytest.MonkeyPatch) -> None:
     """Classes: what no loaded module knows of is refused in words, not by a failure."""
     data = pickled(new("codec_types", "Plain"), b"]", b"b")
     for loaded in (True, False):
@@ -89,7 +89,7 @@ def test_without_dataclasses_a_list_is_no_state(monkeypatch: pytest.MonkeyPatch)
             decode(data, CLASSES)
 
 
-def test_a_strange_enumeration_has_no_other_members() -> None:
+def test_enum_lookup_does_not_call_missing_hook() -> None:
     """Enumerations: whatever `_missing_` is, only written members and pure flags are found."""
 
     class Strange(codec_types.Flags.__base__):  # type: ignore[misc, name-defined]  # enum.Flag
@@ -107,7 +107,7 @@ def test_a_strange_enumeration_has_no_other_members() -> None:
             decode(pickled(member, value, b"\x85R"), classes)
 
 
-def test_a_trusted_class_is_asked_whatever_its_state_is() -> None:
+def test_trusted_setstate_is_called_for_any_state() -> None:
     """Opt-in: a trusted `__setstate__` runs for a dictionary as well, and what it takes is paid.
 
     So much for each item that it holds, however deep; one byte less is too little.
@@ -129,7 +129,7 @@ def test_a_trusted_class_is_asked_whatever_its_state_is() -> None:
 
 
 @pytest.mark.parametrize("safe", uuid.SafeUUID)
-def test_a_uuid_that_says_how_it_was_made(safe: uuid.SafeUUID) -> None:
+def test_uuid_accepts_is_safe_and_rejects_extra_state(safe: uuid.SafeUUID) -> None:
     """Values: a UUID of any making has its number; more in it than Python writes is refused."""
     value = uuid.UUID(int=5, is_safe=safe)
     assert decode(pickle.dumps(value, 4), CLASSES) == value
@@ -138,7 +138,7 @@ def test_a_uuid_that_says_how_it_was_made(safe: uuid.SafeUUID) -> None:
         decode(more, CLASSES)
 
 
-def test_what_is_nested_too_deep_is_told_so() -> None:
+def test_excessive_nesting_is_reported_with_location() -> None:
     """Messages: the whole reason, and where it is."""
     value: list[Any] = []
     for _ in range(9):

@@ -68,7 +68,7 @@ RESULTS: dict[str, tuple[Callable[[], Any], Callable[[Any], Any]]] = {
 
 
 @pytest.mark.parametrize("kind", RESULTS)
-def test_results_of_functions_travel(kind: str) -> None:
+def test_library_result_objects_round_trip(kind: str) -> None:
     """They are what they were, and their methods work, wherever they are in an output."""
     make, look_at = RESULTS[kind]
     result = make()
@@ -101,7 +101,7 @@ def test_results_of_other_versions_are_read(module: str, called: str, fields: by
     assert repr(value).startswith(called) or value == {}
 
 
-def test_a_result_that_this_version_lacks() -> None:
+def test_result_class_missing_in_this_version_is_explained() -> None:
     """The message says whose version is at fault, and what travels between any two."""
     told = rf"SpearmanrResult does not exist in scipy {scipy.__version__}, which is"
     with pytest.raises(codec.RejectedResult, match=told):
@@ -119,7 +119,7 @@ def all_classes() -> list[type]:
 
 
 @pytest.mark.slow
-def test_no_class_of_results_runs_anything() -> None:
+def test_result_classes_run_no_code_when_rebuilt() -> None:
     """Hostile bytes: none of these classes has code that is called when it is rebuilt."""
     classes = ModuleRegistry([])
     made = 0
@@ -164,7 +164,7 @@ def test_no_class_of_results_runs_anything() -> None:
         {"_shape": (2.0, 3.0)},
     ],
 )
-def test_a_sparse_matrix_with_places_outside_is_refused(wrong: dict[str, Any]) -> None:
+def test_sparse_matrix_with_out_of_range_indices_is_rejected(wrong: dict[str, Any]) -> None:
     """Hostile bytes: scipy's compiled code would read and write wherever they lead."""
     matrix = sparse.eye(3).tocsr()[:2]
     assert codec.decode(pickle.dumps(matrix), ModuleRegistry([])).shape == (2, 3)
@@ -174,7 +174,7 @@ def test_a_sparse_matrix_with_places_outside_is_refused(wrong: dict[str, Any]) -
         codec.decode(pickle.dumps(matrix), ModuleRegistry([]))
 
 
-def test_a_sparse_matrix_shares_no_places() -> None:
+def test_sparse_matrix_indices_do_not_share_memory() -> None:
     """Hostile bytes: who changes another part of the output would move them outside."""
     matrix = sparse.eye(3).tocsr()
 
@@ -183,7 +183,7 @@ def test_a_sparse_matrix_shares_no_places() -> None:
     assert (places == back.indices).all() and not np.shares_memory(places, back.indices)
 
 
-def test_classes_that_trust_what_they_hold_are_no_results() -> None:
+def test_classes_with_unchecked_state_are_not_allowed() -> None:
     """Hostile bytes: compiled code reads beyond an array if a matrix has wrong numbers."""
     spline = interpolate.BSpline([0.0, 1, 2, 3], [1.0, 2], 1)
     for value in (sparse.eye(2).tocoo(), spline, stats.norm(0, 1), interpolate.interp1d(X, Y)):
@@ -191,7 +191,7 @@ def test_classes_that_trust_what_they_hold_are_no_results() -> None:
             codec.decode(pickle.dumps(value), ModuleRegistry([]))
 
 
-def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_class_name_cannot_import_arbitrary_module(monkeypatch: pytest.MonkeyPatch) -> None:
     """Only the packages that have results are imported for one, and no module inside them."""
     for module in ("scipy.stats.sampling", "scipy.signal", "scipy.io.wavfile"):
         monkeypatch.delitem(sys.modules, module, raising=False)
@@ -202,7 +202,7 @@ def test_a_name_imports_no_module_of_its_choice(monkeypatch: pytest.MonkeyPatch)
         assert module not in sys.modules
 
 
-def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_made_up_result_names_use_bounded_resources(monkeypatch: pytest.MonkeyPatch) -> None:
     """Hostile bytes: its package is looked through once, and no name that is made up is kept."""
     asked = []
     package_of = registry.result_package
@@ -221,7 +221,9 @@ def test_thousands_of_names_for_a_result_cost_little(monkeypatch: pytest.MonkeyP
     assert (len(asked), len(classes._by_name)) == (99, 1)
 
 
-def test_without_scipy_its_results_are_refused_in_words(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_scipy_result_without_scipy_is_rejected_with_reason(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     """As on a server that validates outputs: the message says what is missing."""
     data = pickle.dumps(stats.kruskal(X, Y))
     monkeypatch.setitem(sys.modules, "scipy.stats", None)
@@ -230,7 +232,7 @@ def test_without_scipy_its_results_are_refused_in_words(monkeypatch: pytest.Monk
         codec.decode(data, ModuleRegistry([]))
 
 
-def test_what_a_result_holds_may_keep_it_at_home() -> None:
+def test_result_with_unserializable_field_is_rejected() -> None:
     """The message names the result, and what to send instead."""
     result = stats.goodness_of_fit(stats.norm, X, n_mc_samples=9)
 
@@ -241,7 +243,7 @@ def test_what_a_result_holds_may_keep_it_at_home() -> None:
     assert codec.encode(tuple(result.fit_result.params))
 
 
-def test_their_operators_are_rebuilt_by_value() -> None:
+def test_linear_operators_are_rebuilt_by_value() -> None:
     """scipy's LinearOperator has a `__new__`, which only checks."""
     assert type(new_rebuilder(optimize.LbfgsInvHessProduct)) is not RefusingRebuilder
 
@@ -255,7 +257,7 @@ def test_a_host_does_not_choose_the_array_namespace() -> None:
     assert codec.decode(pickle.dumps(result), ModuleRegistry([])).proportion_ci() == expected
 
 
-def test_only_what_had_an_array_namespace_gets_one() -> None:
+def test_array_namespace_is_restored_only_if_originally_set() -> None:
     """Values: a result of scipy comes back with the attributes that it had, and no other."""
     for result in (stats.binomtest(3, 9), stats.bootstrap([X], np.mean, n_resamples=9)):
         again = codec.decode(codec.encode(result), ModuleRegistry([]))

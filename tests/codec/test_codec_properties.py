@@ -30,7 +30,7 @@ QUICK = settings(max_examples=80, deadline=None)
 @pytest.mark.unmeasured
 @QUICK
 @given(values, st.sampled_from([2, 3, 4, 5]))
-def test_any_value_comes_back_the_same(value: Any, protocol: int) -> None:
+def test_any_value_round_trips(value: Any, protocol: int) -> None:
     """Round trip: encode and decode give the same value, and so does any protocol of pickle."""
     data = encode(value, "input", CLASSES)
 
@@ -45,7 +45,7 @@ def test_any_value_comes_back_the_same(value: Any, protocol: int) -> None:
 @pytest.mark.unmeasured
 @QUICK
 @given(values, st.sampled_from([4, 5]))
-def test_honest_pickles_load_as_pickle_loads_them(value: Any, protocol: int) -> None:
+def test_valid_pickles_load_as_with_stdlib_pickle(value: Any, protocol: int) -> None:
     """Differential: for what an honest pickler wrote, pickle and the loader agree to the bit."""
     data = pickle.dumps(value, protocol)
 
@@ -112,7 +112,7 @@ def outcome(data: bytes) -> bool:
 @QUICK
 @given(st.binary(max_size=300))
 @example(b"\x80\x04\x95" + b"\xff" * 8)
-def test_any_bytes_are_a_value_or_a_refusal(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_are_rejected(data: bytes) -> None:
     """Garbage: no bytes whatever make the loader raise anything but RejectedResult."""
     outcome(data)
     outcome(b"\x80\x04" + data)
@@ -141,7 +141,7 @@ PARTS = [
 @pytest.mark.unmeasured
 @settings(QUICK, max_examples=200)
 @given(st.lists(st.sampled_from(PARTS), max_size=40))
-def test_any_opcodes_are_a_value_or_a_refusal(parts: list[bytes]) -> None:
+def test_arbitrary_opcodes_decode_or_are_rejected(parts: list[bytes]) -> None:
     """Opcodes: in whatever order they come, with whatever they find on the stack."""
     outcome(codec_hostile.pickled(*parts))
 
@@ -159,7 +159,7 @@ CUT = [pieces for data in SEEDS if (pieces := opcodes(data))]
 
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("part", range(4))
-def test_changed_bytes_are_a_value_or_a_refusal(part: int, seed: int) -> None:
+def test_mutated_bytes_decode_or_are_rejected(part: int, seed: int) -> None:
     """Mutation: bytes changed, cut, doubled and spliced; nothing but RejectedResult is raised."""
     codec_traps.ran.clear()
     draw = random.Random(seed)
@@ -181,7 +181,7 @@ def test_changed_bytes_are_a_value_or_a_refusal(part: int, seed: int) -> None:
 
 
 @pytest.mark.unmeasured
-def test_changed_opcodes_are_a_value_or_a_refusal(seed: int) -> None:
+def test_mutated_opcodes_decode_or_are_rejected(seed: int) -> None:
     """Mutation: whole opcodes left out, doubled, exchanged and spliced; many of them load."""
     codec_traps.ran.clear()
     draw = random.Random(seed)

@@ -44,14 +44,14 @@ VALUES = {
 
 
 @pytest.mark.slow
-def test_a_value_is_the_same_as_itself() -> None:
+def test_two_encodings_of_value_compare_equal() -> None:
     """Same: any value, read from two different encodings of it."""
     for name, value in VALUES.items():
         assert same(value, value), name
 
 
 @pytest.mark.slow
-def test_a_value_that_is_written_in_order_is_the_same() -> None:
+def test_sorted_encoding_preserves_value() -> None:
     """Exact: only the order of sets may change."""
     for name, value in VALUES.items():
         in_order = encode([value, {"a"}], in_order=True)
@@ -126,30 +126,30 @@ DIFFERENT = {
 
 
 @pytest.mark.parametrize("name", EQUAL)
-def test_what_is_written_differently_is_recognised(name: str) -> None:
+def test_order_sharing_and_nan_do_not_affect_equality(name: str) -> None:
     """Same: order of sets and dictionaries, sharing and NaN make no difference."""
     assert same(*EQUAL[name])
 
 
 @pytest.mark.parametrize("name", DIFFERENT)
-def test_what_differs_in_type_or_value_is_told_apart(name: str) -> None:
+def test_different_types_or_values_compare_unequal(name: str) -> None:
     """Exact: type, sign of zero, order where there is one, number of equal members."""
     assert not same(*DIFFERENT[name])
 
 
-def test_equal_bytes_are_not_even_read() -> None:
+def test_identical_bytes_compare_equal_without_decoding() -> None:
     """Speed: two equal encodings are the same value, whatever they hold."""
     assert same_value(b"anything", b"anything", CLASSES)
 
 
-def test_what_can_not_be_read_is_rejected() -> None:
+def test_undecodable_bytes_are_rejected() -> None:
     """Errors: bytes that the loader refuses are RejectedResult here too."""
     with pytest.raises(RejectedResult):
         same_value(encode(1), b"anything", CLASSES)
 
 
 @pytest.mark.slow
-def test_another_hash_seed_makes_no_difference() -> None:
+def test_comparison_is_independent_of_hash_seed() -> None:
     """Replay: a master's next run has another hash seed, and its inputs are recognised."""
     first, second = written_by_two_processes("encode(value)")
 
@@ -157,7 +157,7 @@ def test_another_hash_seed_makes_no_difference() -> None:
     assert same_value(first, second, CLASSES)
 
 
-def test_outputs_are_the_same_to_the_byte_whatever_the_hash_seed() -> None:
+def test_output_bytes_are_independent_of_hash_seed() -> None:
     """Else those of two hosts would never agree where the validator compares files."""
     first, second = written_by_two_processes("encode(value, in_order=True)")
 
@@ -183,7 +183,7 @@ def written_by_two_processes(expression: str) -> list[bytes]:
     return written
 
 
-def test_a_set_that_holds_itself_can_be_written_in_order() -> None:
+def test_self_referential_set_supports_sorted_encoding() -> None:
     """Its items can't be sorted by what they hold."""
     node = Node("a")
     node.links = {node}

@@ -34,7 +34,7 @@ with suppress(TypeError):  # numpy 2.5 takes no nested seeds
 
 
 @pytest.mark.parametrize("name", GENERATORS)
-def test_a_generator_goes_on_as_it_would_have(name: str) -> None:
+def test_generator_continues_sequence_after_round_trip(name: str) -> None:
     """Also the generators that it spawns; two equal ones are the same value."""
     generator: Any = GENERATORS[name]
     generator.random()
@@ -58,7 +58,9 @@ def test_a_generator_goes_on_as_it_would_have(name: str) -> None:
         np.random.SeedSequence(np.arange(6), pool_size=8),
     ],
 )
-def test_seeds_of_numpy_make_the_same_generators(sequence: np.random.SeedSequence) -> None:
+def test_numpy_seeds_yield_same_generators_after_round_trip(
+    sequence: np.random.SeedSequence,
+) -> None:
     """Each call of a pool gets one, as numpy's page about parallel draws tells."""
     sequence.spawn(1)
     data = encode({"seeds": [sequence, sequence]})
@@ -72,7 +74,7 @@ def test_seeds_of_numpy_make_the_same_generators(sequence: np.random.SeedSequenc
     assert not same_value(data, encode({"seeds": [sequence, sequence]}), NOTHING)
 
 
-def test_a_path_is_one_of_this_system() -> None:
+def test_path_decodes_to_native_path_type() -> None:
     """A file that a master on Windows names is found by a slave on Linux."""
     paths = [Path("a/b"), PurePosixPath("/c"), PureWindowsPath("d")]
     assert decode(encode(paths), NOTHING) == paths
@@ -122,21 +124,21 @@ HOSTILE = {
 
 
 @pytest.mark.parametrize("name", HOSTILE)
-def test_a_state_that_is_none_is_refused(name: str) -> None:
+def test_invalid_generator_state_is_rejected(name: str) -> None:
     """Hostile bytes: numpy itself would read what lies behind the generator's numbers."""
     data = pickle.dumps(Written(*HOSTILE[name]), 4)
     with pytest.raises(RejectedResult):
         decode(data, NOTHING)
 
 
-def test_a_seed_sequence_has_one_pool_size() -> None:
+def test_seed_sequence_with_extra_pool_size_is_rejected() -> None:
     """Only a generator has its pool size among its seeds."""
     data = pickle.dumps(Written(of_numpy, ("SeedSequence", 4, (1, (), 0, 4))), 4)
     with pytest.raises(RejectedResult, match="are not what numpy writes"):
         decode(data, NOTHING)
 
 
-def test_a_pool_that_is_too_large_is_named() -> None:
+def test_oversized_pool_size_is_reported_with_limit() -> None:
     """The message has the argument to change, and its limit."""
     encode(np.random.default_rng(np.random.SeedSequence(3, pool_size=64)))
     sequence = np.random.SeedSequence(3, pool_size=65)

@@ -54,7 +54,7 @@ def load(data: bytes, **limits: int) -> Any:
 
 
 @pytest.mark.parametrize("protocol", [2, 3, 4, 5])
-def test_every_opcode_counts(protocol: int) -> None:
+def test_every_opcode_counts_against_budget(protocol: int) -> None:
     """Budgets: as many opcodes as the pickle has are enough, and one less is not."""
     for value in VALUES.values():
         data = pickle.dumps(value, protocol)
@@ -78,7 +78,7 @@ def test_frames_may_end_anywhere_between_opcodes() -> None:
 
 
 @pytest.mark.slow
-def test_no_argument_crosses_a_frame() -> None:
+def test_frame_ending_inside_argument_is_rejected() -> None:
     """Frames: one that ends within an opcode's argument is refused."""
     for value in VALUES.values():
         body = b"".join(opcodes(pickle.dumps(value, 4)))
@@ -90,7 +90,7 @@ def test_no_argument_crosses_a_frame() -> None:
                 load(framed)
 
 
-def test_a_dictionary_is_filled_when_its_items_are_all_there() -> None:
+def test_dict_stays_empty_until_setitems() -> None:
     """Order: what refers to a dictionary before SETITEMS sees it empty, as `pickle` shows it."""
     counted = b"}" + MEMO + b"(" + text("a") + MEMO + number(1) + text("b") + MEMO
     counter = name("collections", "Counter") + get(0) + b"\x85R"
@@ -110,7 +110,7 @@ def test_later_keys_replace_earlier_ones() -> None:
         assert list(ours.items()) == list(theirs.items())
 
 
-def test_the_name_of_an_attribute_is_text_whatever_was_read_before() -> None:
+def test_str_subclass_is_not_accepted_as_attribute_name() -> None:
     """Names: a text of the user's own class is no attribute's name, even if it equals one."""
     honest = new("codec_types", "Plain") + table(text("value"), number(1)) + b"b"
     own = new("codec_types", "Label", text("value"))
@@ -121,7 +121,7 @@ def test_the_name_of_an_attribute_is_text_whatever_was_read_before() -> None:
     assert type(Label("value")) is not str
 
 
-def test_keys_are_judged_however_many_there_are() -> None:
+def test_keys_are_validated_in_dicts_of_any_size() -> None:
     """Data: a list cannot be a key, among few pairs or many."""
     for count in (1, 15, 16, 17, 40):
         pairs = [each for n in range(count) for each in (number(n), number(n))]
@@ -136,7 +136,7 @@ def _arrays(count: int, shape: Any = 3, kind: str = "f8") -> list[Any]:
     return [np.arange(n, n + size).astype(kind).reshape(shape) for n in range(count)]
 
 
-def test_each_array_of_a_row_is_its_own() -> None:
+def test_consecutive_arrays_own_their_memory() -> None:
     """Safety: arrays that stand in a row own their numbers, and may be written to."""
     for value in (load(pickle.dumps(_arrays(5), 4)), load(pickle.dumps(_arrays(5, (2, 2)), 4))):
         for each in value:
@@ -145,7 +145,7 @@ def test_each_array_of_a_row_is_its_own() -> None:
         assert [each.flat[0] for each in value] == [1, 2, 3, 4, 5]
 
 
-def test_a_get_of_what_is_not_there_is_refused_behind_an_array() -> None:
+def test_invalid_memo_get_after_arrays_is_rejected() -> None:
     """Memo: after arrays, an opcode that asks for nothing, or for something else, is no array."""
     pieces = opcodes(pickle.dumps(_arrays(3), 4))
     last = max(at for at, piece in enumerate(pieces) if piece == b"h\3")
@@ -189,7 +189,7 @@ class InParts(Registry):
         return self.elsewhere[int(name)]
 
 
-def test_parts_of_a_value_may_stand_elsewhere() -> None:
+def test_persistent_ids_resolve_only_with_their_registry() -> None:
     """They are where they were; who reads the value and does not know them refuses it."""
     points = [Plain(float(n)) for n in range(10)]
     registry = InParts()

@@ -32,11 +32,11 @@ def load_with_small_budget(cls: type) -> object:
     return codec.decode(codec.encode(value, "a value", classes), classes, codec.Budget(bytes=500))
 
 
-def test_a_few_attributes_of_a_plain_object_are_free() -> None:
+def test_few_plain_object_attributes_use_no_copy_budget() -> None:
     assert len(vars(load_with_small_budget(Plain))) == 12
 
 
 @pytest.mark.parametrize("cls", [Row, WithSlot])
-def test_those_of_other_objects_are_charged(cls: type) -> None:
+def test_other_object_attributes_use_copy_budget(cls: type) -> None:
     with pytest.raises(RejectedResult, match="bytes of copies"):
         load_with_small_budget(cls)

@@ -87,7 +87,7 @@ def test_there_are_enough_payloads() -> None:
 @pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize("group", GROUPS)
-def test_nothing_runs_and_nothing_changes(group: str) -> None:
+def test_payloads_have_no_side_effects(group: str) -> None:
     """Data never runs: each payload is refused, or gives an inert value that is listed here."""
     forget_combinations()
     before = world()
@@ -110,7 +110,7 @@ def test_nothing_runs_and_nothing_changes(group: str) -> None:
     assert codec_reasons.lines(refused) == codec_reasons.known(group), again
 
 
-def test_the_payloads_are_real() -> None:
+def test_payloads_execute_under_stdlib_pickle() -> None:
     """The corpus bites: `pickle` itself runs what these payloads ask for."""
     fired = 0
     for label, data in PAYLOADS.items():
@@ -128,7 +128,7 @@ SMALL = [label for label, data in PAYLOADS.items() if len(data) < 2_000]
 
 
 @pytest.mark.slow
-def test_few_bytes_never_ask_for_much_memory() -> None:
+def test_small_input_cannot_allocate_much_memory() -> None:
     """Memory: less than 2 kB of input may not make the loader take more than 1 MB."""
     for label in SMALL:
         tracemalloc.start()
@@ -143,7 +143,7 @@ COPIES = [label for label in PAYLOADS if label.startswith("costs: copies")]
 
 
 @pytest.mark.parametrize("label", COPIES)
-def test_copies_are_paid_for(label: str) -> None:
+def test_copies_count_against_budget(label: str) -> None:
     """Memory and time: what an opcode copies again and again counts against the budget."""
     result = outcome(PAYLOADS[label], Budget(bytes=5_000_000))
 
@@ -185,7 +185,7 @@ def nested(depth: int) -> Any:
         ({"opcodes": 90}, {(1, 2)}, {(n, 2): 1 for n in range(31)}, "more than 90"),
     ],
 )
-def test_each_budget_ends_where_it_says(
+def test_each_budget_is_enforced_at_its_limit(
     limit: dict[str, int], within: Any, beyond: Any, reason: str
 ) -> None:
     """Budgets: what is within is read, what is beyond is refused with the budget's own reason."""
@@ -201,14 +201,14 @@ class Unknown:
 
 
 @pytest.mark.parametrize("strange", [Unknown(), next(iter(KNOWN_GLOBALS.values()))])
-def test_the_final_check_finds_what_is_no_value(strange: Any) -> None:
+def test_final_check_finds_disallowed_objects(strange: Any) -> None:
     """Second line: an unknown object or a stand-in is found among items, keys and values."""
     for value in ([0, strange], [{strange: 1}], ({1: strange},)):
         with pytest.raises(Refusal, match="where a value should be"):
             validate_value(value, {}, Budget(), {})
 
 
-def test_a_dictionary_that_is_there_twice_is_unfolded() -> None:
+def test_shared_dicts_count_at_expanded_size() -> None:
     """Budgets: shared dictionaries in a row count each time when they are written out."""
     shared = {1: 2, 3: 4}
     other: list[Any] = [{1: 2}]
@@ -219,7 +219,7 @@ def test_a_dictionary_that_is_there_twice_is_unfolded() -> None:
             validate_value(value, {}, Budget(unfolded=12), {})
 
 
-def test_the_parts_of_all_keys_count_together() -> None:
+def test_reused_keys_count_against_shared_budget() -> None:
     """Time: a key that is used again and again is weighed each time, and that is bounded."""
     key = codec_hostile.MARK + b"K\x01" * 60 + b"t" + b"\x94" + b"0"
     many = b"(" + (b"h\x00" + b"N") * 20_000 + b"u"
@@ -229,7 +229,7 @@ def test_the_parts_of_all_keys_count_together() -> None:
 
 
 @pytest.mark.parametrize("count", [64, 65])
-def test_keys_of_one_hash_are_few(count: int) -> None:
+def test_keys_with_colliding_hashes_are_limited(count: int) -> None:
     """Time: 64 different keys of one hash are data, more are an attack."""
     keys = {n * (2**61 - 1) for n in range(1, count + 1)}
     result = outcome(pickle.dumps([keys, dict.fromkeys(keys)], 4), Budget())
@@ -237,14 +237,14 @@ def test_keys_of_one_hash_are_few(count: int) -> None:
     assert result == [keys, dict.fromkeys(keys)] if count == 64 else "same hash" in result.reason
 
 
-def test_a_grid_of_negative_numbers_is_no_attack() -> None:
+def test_hash_collisions_of_negative_numbers_are_allowed() -> None:
     """Time: -1 and -2 have one hash in Python, and so have tuples of them; that is allowed."""
     grid = {(x, y, z): 0.0 for x in range(-5, 5) for y in range(-5, 5) for z in range(-5, 5)}
 
     assert decode(pickle.dumps(grid, 4), CLASSES) == grid
 
 
-def test_a_rejected_result_tells_where() -> None:
+def test_rejection_reports_opcode_offset() -> None:
     """Messages: the offset of the opcode that was refused stands in the exception."""
     with pytest.raises(RejectedResult) as caught:
         decode(pickled(b"NNN", codec_hostile.name("os", "system")), CLASSES)
@@ -254,7 +254,7 @@ def test_a_rejected_result_tells_where() -> None:
 
 
 @pytest.mark.slow
-def test_every_first_byte_is_accounted_for() -> None:
+def test_any_first_byte_decodes_or_is_rejected() -> None:
     """Opcodes: whatever byte comes first, and whatever follows it, nothing else is raised."""
     heads = (b"", b"N", b"](", b"}N", b"\x8c\x02os\x8c\x06system")
     tails = (b".", b"\0" * 20 + b".", b"\xff" * 20, b"x\ny\n.", b"")
@@ -273,7 +273,7 @@ def test_every_truncation_is_refused() -> None:
             assert isinstance(outcome(data[:end], Budget()), RejectedResult)
 
 
-def test_an_extension_that_is_registered_is_refused_all_the_same() -> None:
+def test_registered_copyreg_extension_is_rejected() -> None:
     """EXT codes: what the process has registered with copyreg is no way in."""
     codec_traps.ran.clear()  # of what an earlier test has set off on purpose
     copyreg.add_extension("codec_traps", "fire", 240)
@@ -298,7 +298,7 @@ def test_some_python_3_11s_enumerations_are_read() -> None:
     assert decode(pickled(more), CLASSES) == codec_types.Flags.R | codec_types.Flags.W
 
 
-def test_combinations_of_flags_are_not_kept_without_end(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_flag_combinations_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Memory: `enum` keeps each combination for ever; known ones are free, new ones are few."""
     shape = CLASSES.rebuilder("codec_types", "IntFlags")
     seen = pickle.dumps([codec_types.IntFlags(n) for n in (1, 2, 3, 7, 8)] * 2_000, 4)
@@ -311,14 +311,14 @@ def test_combinations_of_flags_are_not_kept_without_end(monkeypatch: pytest.Monk
         decode(new, CLASSES)
 
 
-def test_the_state_of_an_object_is_its_own() -> None:
+def test_mutating_state_after_build_does_not_change_object() -> None:
     """BUILD: a state that is changed after it was used does not change the object."""
     value = decode(PAYLOADS["attributes: state changed later"], CLASSES)
 
     assert object.__getattribute__(value, "__dict__") == {}
 
 
-def test_nothing_of_a_benign_pickle_runs_either() -> None:
+def test_benign_pickle_runs_no_user_code() -> None:
     """Data never runs: __init__, __post_init__, properties and all stay still for honest data."""
     state = {"value": 1, "other": [1]}
     honest = object.__new__(codec_traps.Trap)

@@ -159,7 +159,7 @@ def _imports_by_name(nodes: list[ast.AST], name: ast.Constant) -> bool:
     )
 
 
-def test_nothing_else_unpickles() -> None:
+def test_only_codec_and_allowlist_deserialize() -> None:
     """Data never runs: no file but the codec turns bytes into objects, but for what is ALLOWED."""
     used = {
         (str(path.relative_to(ROOT)), use)
@@ -200,12 +200,12 @@ def test_the_codec_itself_only_writes_pickles() -> None:
         "from pandas import read_pickle",
     ],
 )
-def test_this_test_sees_every_way(source: str) -> None:
+def test_checker_detects_every_way_to_unpickle(source: str) -> None:
     """The watcher is watched: each way to load a pickle is noticed."""
     assert list(loaders(source))
 
 
-def test_this_test_lets_writing_pass() -> None:
+def test_checker_allows_writing_pickles() -> None:
     """The watcher is watched: writing a pickle is no fault, nor is the rest of numpy."""
     source = "import pickle, numpy as np, marshal\npickle.dumps(1)\nnp.zeros(3)\nmarshal.dumps(1)"
 

@@ -66,7 +66,7 @@ NAMED = Registry({**PACKAGES, **OWN}, functions=FUNCTIONS)
 
 @pytest.mark.parametrize("function", FUNCTIONS.values(), ids=lambda each: each.__qualname__)
 @pytest.mark.parametrize("protocol", [2, 4, 5])
-def test_a_function_that_is_named_is_that_very_function(
+def test_registered_function_decodes_to_same_object(
     function: Callable[..., Any], protocol: int
 ) -> None:
     """Functions: a registry's own object comes for its name, wherever it stands in a value."""
@@ -78,7 +78,7 @@ def test_a_function_that_is_named_is_that_very_function(
         assert back[1][function] == 1
 
 
-def test_a_function_that_is_not_named_is_refused() -> None:
+def test_unregistered_function_is_rejected() -> None:
     """Functions: all others are refused on both sides, and all without such a registry."""
     for value, registry in [(math.cos, NAMED), (energy, CLASSES), (energy, None)]:
         with pytest.raises(EncodeError, match=r"^input\.value: a function cannot be sent"):
@@ -89,7 +89,7 @@ def test_a_function_that_is_not_named_is_refused() -> None:
         encode([Plain(energy), Plain(math)], "input", NAMED)
 
 
-def test_a_method_of_a_named_function_travels_with_its_object() -> None:
+def test_bound_method_is_serialized_with_its_instance() -> None:
     """Functions: a method is its function's name and its object, which travels by value."""
     model = Model()
     model.scale = [2.5]
@@ -116,7 +116,7 @@ def test_a_method_of_a_named_function_travels_with_its_object() -> None:
             decode(codec_hostile.pickled(call), NAMED)
 
 
-def test_a_method_of_a_class_may_be_beside_one_of_an_object() -> None:
+def test_class_and_instance_methods_round_trip_together() -> None:
     """In either order, one is found by its name, and the other made of its parts."""
     made = Model.made
     named = Registry({**OWN}, functions={**FUNCTIONS, (__name__, "Model.made"): made})
@@ -128,7 +128,7 @@ def test_a_method_of_a_class_may_be_beside_one_of_an_object() -> None:
     assert len(keys) == 2
 
 
-def test_data_can_not_call_or_change_a_named_function() -> None:
+def test_data_cannot_call_or_modify_registered_function() -> None:
     """Data never runs: a named function is a value, not something that makes values."""
     name = codec_hostile.name(__name__, "energy")
     for use in (b"K\x01\x85R", b"K\x01\x85\x81", b")R", b"}b", b"}\x8c\x01aK\x01sb", b"K\x01a"):
@@ -171,7 +171,7 @@ def partial(*args: Any, **named: Any) -> Any:
     ],
     ids=range(8),
 )
-def test_what_libraries_wrap_a_function_in(value: Any) -> None:
+def test_library_function_wrappers_round_trip(value: Any) -> None:
     """Packages: a class that the registry names is rebuilt by value, wherever it is installed."""
     data = encode([value, value], "input", NAMED)
     back, again = decode(data, NAMED)
@@ -184,7 +184,7 @@ def test_what_libraries_wrap_a_function_in(value: Any) -> None:
         encode(value)
 
 
-def test_the_parts_of_a_partial_are_looked_at() -> None:
+def test_partial_contents_are_validated() -> None:
     """Packages: what cannot be sent in one is named with its place, and refused when it is read."""
     with pytest.raises(EncodeError, match=r"^input\.args\[0\]: a function cannot be sent"):
         encode(functools.partial(energy, math.cos), "input", NAMED)
@@ -212,7 +212,7 @@ def test_the_parts_of_a_partial_are_looked_at() -> None:
             decode(codec_hostile.pickled(*twice), NAMED)
 
 
-def test_a_partial_that_holds_itself() -> None:
+def test_self_referential_partial_round_trips() -> None:
     """Packages: a cycle through the arguments comes back as one."""
     held: list[Any] = []
     value = functools.partial(energy, held)

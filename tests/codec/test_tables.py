@@ -50,7 +50,7 @@ pytestmark = pytest.mark.filterwarnings("ignore::FutureWarning", "ignore::Deprec
 
 
 @pytest.mark.parametrize("name", VALUES)
-def test_every_kind_travels(name: str) -> None:
+def test_every_table_type_round_trips(name: str) -> None:
     """Round trip: types, dtypes, names, labels and contents come back; so they do by `pickle`."""
     value = VALUES[name]
     data = encode(Plain(value))
@@ -62,7 +62,7 @@ def test_every_kind_travels(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_value_is_the_same_as_itself() -> None:
+def test_two_encodings_of_value_compare_equal() -> None:
     """Same: two encodings of one value are one value, with one key."""
     values = list(VALUES.values())
     data = encode(values)
@@ -103,7 +103,7 @@ def test_numbers_in_tables_agree_within_the_tolerance(change: Any, agrees: bool)
     assert not same_value(encode(table), encode(change(table)), CLASSES)
 
 
-def test_what_other_versions_of_pandas_wrote_is_read() -> None:
+def test_tables_from_other_pandas_versions_are_read() -> None:
     """Volunteers' pandas: what versions 1.5 to 3.1 write gives the same tables here."""
     for version, name, data in STORED:
         back, value = decode(base64.b64decode(data), CLASSES), VALUES[name]
@@ -137,7 +137,7 @@ FRAMES = st.lists(st.sampled_from(COLUMNS), unique_by=lambda each: each.name).fl
 @pytest.mark.slow
 @settings(max_examples=15, deadline=None)
 @given(FRAMES)
-def test_any_table_travels(table: Any) -> None:
+def test_arbitrary_tables_round_trip(table: Any) -> None:
     """Round trip: tables of whatever columns, also none, and whatever is in them."""
     data = encode(table)
 
@@ -204,7 +204,7 @@ def strange() -> list[Any]:
 
 
 @pytest.mark.parametrize("function", HONEST, ids=lambda each: each.__name__)
-def test_each_argument_is_looked_at(function: Any) -> None:
+def test_each_table_argument_is_validated(function: Any) -> None:
     """Data never runs: whatever stands in the place of an argument, it is refused or inert."""
     honest = HONEST[function]
     assert {(tables.__name__, each.__name__) for each in HONEST} == set(tables.CONSTRUCTORS)
@@ -226,7 +226,7 @@ def encoded(value: Any) -> bytes:
 
 
 @pytest.mark.slow
-def test_changed_tables_are_a_value_or_a_refusal(seed: int) -> None:
+def test_mutated_tables_decode_or_are_rejected(seed: int) -> None:
     """Mutation: opcodes and bytes of tables changed; nothing but RejectedResult is raised."""
     draw = random.Random(seed)
     written = [encode(value) for value in VALUES.values()]
@@ -245,7 +245,7 @@ def test_changed_tables_are_a_value_or_a_refusal(seed: int) -> None:
     assert read > 8
 
 
-def test_what_is_in_a_table_is_looked_over() -> None:
+def test_table_contents_are_validated() -> None:
     """The last look: a name, or an object of no job, is found in a column, however deep."""
     name = codec_hostile.name("collections", "Counter")
     data = encoded(pd.DataFrame({"a": [["here"], 2]})).replace(b"\x8c\x04here\x94", name)
@@ -326,7 +326,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_can_not_travel_is_named(name: str) -> None:
+def test_unserializable_table_content_is_reported(name: str) -> None:
     """At once: the place in a table, the reason, and what to send instead."""
     value, message = REFUSED[name]
     with pytest.raises(EncodeError) as caught:
@@ -334,14 +334,14 @@ def test_what_can_not_travel_is_named(name: str) -> None:
     assert str(caught.value) == message
 
 
-def test_what_pickle_writes_of_pandas_is_refused_with_words() -> None:
+def test_plain_pandas_pickle_is_rejected_with_advice() -> None:
     """Messages: a slave that writes its table by `pickle` is told what to call instead."""
     for value in (VALUES["table"], VALUES["levels"]):
         with pytest.raises(RejectedResult, match="return it with pyboinc_return_output"):
             decode(pickle.dumps(value), CLASSES)
 
 
-def test_a_computer_without_pandas_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_table_without_pandas_is_rejected_with_reason(monkeypatch: pytest.MonkeyPatch) -> None:
     """Messages: where pandas is not installed, a table is refused in one plain sentence."""
     data = encode(VALUES["column"])
     table_checks.import_pandas.cache_clear()
@@ -353,7 +353,7 @@ def test_a_computer_without_pandas_says_so(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.slow
-def test_pandas_is_loaded_by_its_values_alone() -> None:
+def test_pandas_is_imported_only_for_pandas_values() -> None:
     """Start-up: who sends no table never waits for pandas; and each process writes the same."""
     program = (
         "import sys, numpy as np; from pyboinc.codec import decode, encode, Registry\n"

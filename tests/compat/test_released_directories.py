@@ -51,7 +51,7 @@ def ended(run: CompletedProcess[str]) -> tuple[int, str]:
 
 
 @pytest.mark.parametrize("name", HALF_WAY)
-def test_what_was_stopped_goes_on(commit: str, name: str, tmp_path: Path) -> None:
+def test_killed_batch_resumes(commit: str, name: str, tmp_path: Path) -> None:
     """Released: a batch that was killed half-way ends with its answer; what was done stays done."""
     jobs, answer = HALF_WAY[name]
     released = Released(commit, name, tmp_path)
@@ -64,7 +64,7 @@ def test_what_was_stopped_goes_on(commit: str, name: str, tmp_path: Path) -> Non
     assert released.new_runs() == again
 
 
-def test_a_pattern_may_have_taken_along_what_is_private(commit: str, tmp_path: Path) -> None:
+def test_batch_resumes_without_previously_included_env_file(commit: str, tmp_path: Path) -> None:
     """Released: a batch whose slaves had ``.env`` goes on without it."""
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     (released.path / ".env").write_text("PASSWORD=x")
@@ -77,7 +77,7 @@ def test_a_pattern_may_have_taken_along_what_is_private(commit: str, tmp_path: P
     assert ended(released.run()) == (0, SQUARES)
 
 
-def test_inputs_that_were_drawn_at_random_stay(commit: str, tmp_path: Path) -> None:
+def test_random_inputs_are_kept(commit: str, tmp_path: Path) -> None:
     """Released: inputs that no run could draw again, with arrays and classes in them."""
     released = Released(commit, "arrays_drawn_at_random", tmp_path)
     run = released.run()
@@ -87,7 +87,7 @@ def test_inputs_that_were_drawn_at_random_stay(commit: str, tmp_path: Path) -> N
 
 
 @of_the_first
-def test_what_belongs_to_other_inputs_is_not_kept(commit: str, tmp_path: Path) -> None:
+def test_variables_of_other_inputs_are_not_kept(commit: str, tmp_path: Path) -> None:
     """Released: variables that were drawn with inputs don't get the values of other inputs."""
     released = Released(commit, "arrays_drawn_at_random", tmp_path)
     released.had(
@@ -105,7 +105,7 @@ def test_what_belongs_to_other_inputs_is_not_kept(commit: str, tmp_path: Path) -
 
 
 @of_the_first
-def test_inputs_that_are_alike_by_chance_stay(commit: str, tmp_path: Path) -> None:
+def test_random_inputs_are_kept_when_some_recur(commit: str, tmp_path: Path) -> None:
     """Released: of inputs drawn at random all earlier ones stay, if some come again or not."""
     released = Released(commit, "finished", tmp_path)
     released.had({"range(12)": "range(3, 15)"})
@@ -116,7 +116,7 @@ def test_inputs_that_are_alike_by_chance_stay(commit: str, tmp_path: Path) -> No
 
 
 @of_the_first
-def test_a_program_that_skips_what_it_has(commit: str, tmp_path: Path) -> None:
+def test_results_skipped_by_program_are_handled_again(commit: str, tmp_path: Path) -> None:
     """Released: results that handlers have put into files are handled again, as they were then."""
     released = Released(commit, "finished", tmp_path)
     released.had({"range(12)": "range(0 if __import__('os').path.exists('results') else 12)"})
@@ -127,7 +127,7 @@ def test_a_program_that_skips_what_it_has(commit: str, tmp_path: Path) -> None:
 
 
 @of_the_first
-def test_what_a_later_phase_drew_at_random_stays(commit: str, tmp_path: Path) -> None:
+def test_random_inputs_of_later_phase_are_kept(commit: str, tmp_path: Path) -> None:
     """Released: the second phase, too, keeps inputs that no run could draw again."""
     released = Released(commit, "second_phase", tmp_path)
     missing = 8 - released.outcomes()
@@ -145,7 +145,7 @@ def test_what_a_later_phase_drew_at_random_stays(commit: str, tmp_path: Path) ->
 
 @of_later_ones
 @pytest.mark.parametrize("name", ["drawn", "skipping"])
-def test_what_no_run_could_make_again_stays(commit: str, name: str, tmp_path: Path) -> None:
+def test_irreproducible_calls_are_kept(commit: str, name: str, tmp_path: Path) -> None:
     """Released: inputs drawn at random, and calls that are not made where their results are."""
     released = Released(commit, name, tmp_path)
     for _ in range(2):
@@ -189,7 +189,7 @@ def test_killed_pool_resumes(commit: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("commit", ["b2cf6ef9"])
-def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
+def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path) -> None:
     """Released: a line says, once, that a pool computes its earlier results anew."""
     released = Released(commit, "pool", tmp_path)
     before = released.outcomes()
@@ -212,7 +212,7 @@ def test_results_of_a_pool_are_kept(commit: str, tmp_path: Path) -> None:
     assert released.outcomes() > before
 
 
-def test_a_changed_program_is_told_from_one_that_draws(commit: str, tmp_path: Path) -> None:
+def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_path: Path) -> None:
     """Released: a program edited since asks before it goes on with calls that it makes no more."""
     released = Released(commit, "finished", tmp_path)
     master = released.path / "app_master.py"
@@ -223,7 +223,7 @@ def test_a_changed_program_is_told_from_one_that_draws(commit: str, tmp_path: Pa
     assert ended(released.run("--accept-changes")) == (0, SQUARES)
 
 
-def test_a_quorum_and_faults_go_on(commit: str, tmp_path: Path) -> None:
+def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> None:
     """Released: a batch with a quorum and faults ends with its answer."""
     released = Released(commit, "quorum_and_faults", tmp_path)
     flags = ("--quorum=2", "--failure-rate=0.3", "--seed=7")
@@ -231,7 +231,7 @@ def test_a_quorum_and_faults_go_on(commit: str, tmp_path: Path) -> None:
     assert min(Counter(released._runs()).values()) >= 2
 
 
-def test_what_was_finished_is_there(commit: str, tmp_path: Path) -> None:
+def test_finished_batch_is_not_recomputed(commit: str, tmp_path: Path) -> None:
     """Released: a finished batch is printed again without a job; every verb knows it."""
     released = Released(commit, "finished", tmp_path)
     status = released.verb("status", "--json")
@@ -251,7 +251,7 @@ def test_what_was_finished_is_there(commit: str, tmp_path: Path) -> None:
     }
 
 
-def test_a_program_prints_what_it_did(commit: str, tmp_path: Path) -> None:
+def test_released_program_prints_same_output(commit: str, tmp_path: Path) -> None:
     """Released: every public name, argument and attribute, used by a program of that time."""
     released = Released(commit, "every_name", tmp_path)
     printed = released.printed()
@@ -260,7 +260,7 @@ def test_a_program_prints_what_it_did(commit: str, tmp_path: Path) -> None:
     assert ended(released.run()) == (0, printed)
 
 
-def test_what_failed_is_done_again(commit: str, tmp_path: Path) -> None:
+def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> None:
     """Released: a failed job is explained, replayed, and done again when its cause is mended."""
     released = Released(commit, "failed", tmp_path)
     assert released.verb("status").returncode == 1
@@ -278,7 +278,7 @@ def test_what_failed_is_done_again(commit: str, tmp_path: Path) -> None:
     assert released.new_runs() == ["7"]
 
 
-def test_a_server_stands_in_it(commit: str, tmp_path: Path) -> None:
+def test_serve_resumes_killed_batch(commit: str, tmp_path: Path) -> None:
     """Released: `pyboinc serve` goes on with what was killed half-way, and its master too."""
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     programs = {path.name: path.read_text() for path in released.path.glob("*.py")}
@@ -289,7 +289,7 @@ def test_a_server_stands_in_it(commit: str, tmp_path: Path) -> None:
     assert stop(server).code == 0
 
 
-def test_what_was_cancelled_is_done_after_all(commit: str, tmp_path: Path) -> None:
+def test_cancelled_jobs_can_be_rerun(commit: str, tmp_path: Path) -> None:
     """Released: cancelled jobs are failures, and `rerun --failed` has them done."""
     released = Released(commit, "cancelled", tmp_path)
     assert released.run().returncode == 1
@@ -299,7 +299,7 @@ def test_what_was_cancelled_is_done_after_all(commit: str, tmp_path: Path) -> No
     assert len(released.inputs()) == 12
 
 
-def test_a_directory_from_elsewhere_is_taken_over(commit: str, tmp_path: Path) -> None:
+def test_moved_directory_resumes_with_accept_copy(commit: str, tmp_path: Path) -> None:
     """Released: what was moved to another disk asks once, and goes on with --accept-copy."""
     released = Released(commit, "finished", tmp_path)
     record = released.path / ".pyboinc/run.json"

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import python, verb
+from cli_apps import python, run_cli
 from click.core import ParameterSource
 from released.read_interface import PLAN, structure
 from released_data import COMMITS, WITH_LABS, missing, recorded, unpack
@@ -138,7 +138,7 @@ def check(given: Mapping[str, Any], origins: Mapping[str, str]) -> None:
 
 
 @pytest.mark.slow
-def test_flags(settings: Any, tmp_path: Path) -> None:
+def test_master_flags_are_accepted(settings: Any, tmp_path: Path) -> None:
     """Released: every flag of a master program, and a backend of somebody else's."""
     theirs = Theirs(tmp_path / "job")
     flags = [
@@ -150,7 +150,7 @@ def test_flags(settings: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_arguments(settings: Any, tmp_path: Path) -> None:
+def test_master_arguments_are_accepted(settings: Any, tmp_path: Path) -> None:
     """Released: every setting as an argument of pyboinc_master."""
     theirs = Theirs(tmp_path / "job")
     arguments = json.dumps({name: SETTINGS[name] for name in settings})
@@ -159,7 +159,7 @@ def test_arguments(settings: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_variables(settings: Any, tmp_path: Path) -> None:
+def test_environment_variables_are_accepted(settings: Any, tmp_path: Path) -> None:
     """Released: every variable of the environment, also where there are two for a setting."""
     theirs = Theirs(tmp_path / "job")
     for which in (0, -1):
@@ -169,7 +169,7 @@ def test_variables(settings: Any, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_file(settings: Any, tmp_path: Path) -> None:
+def test_config_file_keys_are_accepted(settings: Any, tmp_path: Path) -> None:
     """Released: every key of pyboinc.toml."""
     theirs = Theirs(tmp_path / "job")
     names = [name for name, each in settings.items() if each["in_file"]]
@@ -196,7 +196,7 @@ def test_lab_setting_chooses_the_lab(commit: str, tmp_path: Path) -> None:
 # ---------------------------------------------------------------- verbs
 
 
-def test_verbs_and_their_flags(interface: Any, tmp_path: Path) -> None:
+def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
     """Released: every verb understands its flags, in each spelling, and its arguments."""
     for name, parameters in interface["verbs"].items():
         flags = [flag for each in parameters if not each["argument"] for flag in written(each)]
@@ -219,7 +219,7 @@ def written(parameter: Mapping[str, Any]) -> Iterable[str]:
     return [name if parameter["is_flag"] else f"{name}={value}" for name in parameter["names"]]
 
 
-def test_data_for_programs(interface: Any, tmp_path: Path) -> None:
+def test_json_output_keeps_keys_and_types(interface: Any, tmp_path: Path) -> None:
     """Released: what verbs print with --json has every key, with a value of the same kind."""
     directory = unpack(COMMITS[0], "failed", tmp_path)
     commands = {
@@ -229,34 +229,34 @@ def test_data_for_programs(interface: Any, tmp_path: Path) -> None:
         "simulate": PLAN,
     }
     for name, keys in interface["json"].items():
-        assert missing(keys, structure(json.loads(verb(*commands[name]).stdout))) == [], name
+        assert missing(keys, structure(json.loads(run_cli(*commands[name]).stdout))) == [], name
 
 
-def test_plans(interface: Any) -> None:
+def test_simulate_accepts_policies_and_presets(interface: Any) -> None:
     """Released: every policy and every preset of volunteers that `simulate` can be told."""
     policies = [f"--policy={name}={value}" for name, value in interface["policies"].items()]
     hosts = [f"--hosts={name}:1" for name in interface["hosts"]]
-    result = verb("simulate", "--jobs=2", "--seeds=1", "--processes=1", *policies, *hosts)
+    result = run_cli("simulate", "--jobs=2", "--seeds=1", "--processes=1", *policies, *hosts)
     assert result.exit_code == 0, result.output
 
 
 # ---------------------------------------------------------------- names
 
 
-def test_exit_codes(interface: Any) -> None:
+def test_errors_keep_their_exit_codes(interface: Any) -> None:
     """Released: every error is there, and ends a program with the same code."""
     codes = {name: getattr(errors, name).exit_code for name in interface["exit_codes"]}
     assert codes == interface["exit_codes"]
 
 
-def test_modules_for_everybody(interface: Any) -> None:
+def test_public_modules_keep_their_names(interface: Any) -> None:
     """Released: the public names of pyboinc and of the modules that others import from."""
     for name, public in {"pyboinc": interface["names"], **interface["modules"]}.items():
         module = import_module(name)
         assert [each for each in public if not hasattr(module, each)] == []
 
 
-def test_arguments_by_name(interface: Any) -> None:
+def test_public_functions_keep_argument_names_and_order(interface: Any) -> None:
     """Released: the arguments of the public functions, by their names and in their order."""
     for name, arguments in interface["arguments"].items():
         module, _, function = name.rpartition(".")
@@ -278,14 +278,14 @@ def unknown(function: Any, arguments: list[str]) -> list[str]:
     return lost + [each for each, now in zip(plain, bound, strict=False) if each != now]
 
 
-def test_faults(interface: Any, tmp_path: Path) -> None:
+def test_fault_kinds_are_accepted(interface: Any, tmp_path: Path) -> None:
     """Released: every kind of fault that can be asked for."""
     text = ",".join(f"{kind}=0.01" for kind in interface["faults"])
     settings = config.load(tmp_path, environ={"PYBOINC_FAULT": text})
     assert len(settings.fault) == len(interface["faults"])
 
 
-def test_what_handlers_and_backends_are_given(interface: Any, tmp_path: Path) -> None:
+def test_handler_and_backend_objects_keep_attributes(interface: Any, tmp_path: Path) -> None:
     """Released: all that can be asked of a job, a failure, the settings, a job directory.
 
     What is asked of a backend, the one in ``released/programs/backend`` shows.
@@ -363,7 +363,7 @@ def test_pytest_plugin_runs_a_released_test(commit: str, tmp_path: Path) -> None
     assert "3 passed" in run.stdout, run.stdout
 
 
-def test_fixtures(interface: Any, request: pytest.FixtureRequest) -> None:
+def test_pytest_fixtures_are_available(interface: Any, request: pytest.FixtureRequest) -> None:
     """Released: every fixture of the pytest plugin can be had."""
     for name in interface["fixtures"]:
         assert request.getfixturevalue(name) is not None
@@ -377,7 +377,7 @@ def test_fixtures(interface: Any, request: pytest.FixtureRequest) -> None:
         ("pyboinc.backends.boinc.setup.validate", [], 4),
     ],
 )
-def test_modules_that_are_commands(
+def test_modules_run_with_python_m(
     module: str, arguments: list[str], status: int, tmp_path: Path
 ) -> None:
     """Released: ``python -m MODULE``."""
@@ -385,21 +385,21 @@ def test_modules_that_are_commands(
     assert run.returncode == status, run.stderr
 
 
-def test_the_compiler_of_the_simulator() -> None:
+def test_simulator_compile_command_still_runs() -> None:
     """Released: ``python -m simulator.compiled`` in a checkout."""
     run = python("-m", "simulator.compiled", "--show", cwd=ROOT)
     assert run.returncode == 0, run.stderr
 
 
-def test_a_checkout_that_was_updated(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_old_editable_install_explains_missing_simulator(monkeypatch: pytest.MonkeyPatch) -> None:
     """Released: `pip install -e` of that time doesn't find the simulator, and a line says why."""
     monkeypatch.setitem(sys.modules, "pyboinc_simulator", None)
-    run = verb("simulate", "--jobs", "10")
+    run = run_cli("simulate", "--jobs", "10")
     assert run.exit_code == 2
     assert "install it again: python -m pip install -e " in run.stderr
 
 
-def test_a_star_import_takes_no_other_names(interface: Any) -> None:
+def test_star_import_does_not_shadow_program_names(interface: Any) -> None:
     """Released: `from pyboinc import *` leaves the names alone that a program had of its own."""
     names: dict[str, Any] = {}
     exec("from pyboinc import *", names)

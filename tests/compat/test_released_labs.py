@@ -23,7 +23,7 @@ import pytest
 from cli_apps import python, typed
 from fake_client import FakeClient, Task
 from lab_site import REQUEST, LabSite, OfficeComputer
-from masters import PATIENCE
+from masters import TIMEOUT
 from released.http_answers import answer_to, client_values, send
 from released.read_interface import structure
 from released_data import WITH_LABS, missing, recorded, unpack
@@ -39,7 +39,7 @@ ANSWER = "The answer is 506\n"
 
 def wait_until(condition: Callable[[], object], server: Process) -> None:
     """Return once *condition* holds; fail if the *server* ends or hangs."""
-    deadline = time.monotonic() + PATIENCE / 2
+    deadline = time.monotonic() + TIMEOUT / 2
     while not condition():
         assert pause(server), server.communicate()
         assert time.monotonic() < deadline

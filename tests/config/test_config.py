@@ -86,7 +86,7 @@ def write(directory: Path, text: str) -> Path:
 # ---------------------------------------------------------------- the table
 
 
-def test_every_setting_is_an_attribute_of_its_type() -> None:
+def test_every_setting_is_typed_attribute() -> None:
     """A setting of the table is an attribute of Settings, and the type checker knows it."""
     extra = {"notes", "color", "_runs_in_ci", "_origins"}
 
@@ -94,7 +94,7 @@ def test_every_setting_is_an_attribute_of_its_type() -> None:
     assert set(typing.get_type_hints(Settings)) == set(BY_NAME) | extra
 
 
-def test_defaults() -> None:
+def test_defaults_select_local_backend_without_faults() -> None:
     """Nothing given: the local emulator without faults, and every origin says so."""
     found = load_with()
 
@@ -107,14 +107,14 @@ def test_defaults() -> None:
     assert found.notes == ()
 
 
-def test_cores_are_counted_where_affinity_is_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_core_count_falls_back_if_affinity_is_unavailable(monkeypatch: pytest.MonkeyPatch) -> None:
     """On macOS, which has no sched_getaffinity, all cores of the machine count."""
     monkeypatch.delattr("os.sched_getaffinity", raising=False)
     monkeypatch.setattr("os.cpu_count", lambda: None)
     assert table.count_cores() == 1
 
 
-def test_cores_are_counted_where_affinity_is_not_told(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_core_count_falls_back_if_affinity_is_denied(monkeypatch: pytest.MonkeyPatch) -> None:
     """A sandbox that refuses sched_getaffinity costs nothing but the answer's precision."""
 
     def refuse(process: int) -> set[int]:
@@ -128,7 +128,7 @@ def test_cores_are_counted_where_affinity_is_not_told(monkeypatch: pytest.Monkey
 @pytest.mark.slow
 @settings(max_examples=40)
 @given(st.data())
-def test_the_first_place_that_gives_a_setting_counts(
+def test_setting_sources_follow_precedence_order(
     tmp_path_factory: pytest.TempPathFactory, data: st.DataObject
 ) -> None:
     """Argument, then flag, then environment, then pyboinc.toml, then default; and the origin."""
@@ -165,14 +165,14 @@ def test_the_first_place_that_gives_a_setting_counts(
 @pytest.mark.slow
 @settings(max_examples=15)
 @given(st.fixed_dictionaries(VALUES))
-def test_settings_survive_the_way_through_a_command_line(values: dict[str, Any]) -> None:
+def test_settings_round_trip_through_argv(values: dict[str, Any]) -> None:
     """`pyboinc run` can hand on what it read: as_argv is the reverse of reading flags."""
     found = load(NOWHERE, argv=as_argv(values), environ={})
 
     assert {name: getattr(found, name) for name in values} == values
 
 
-def test_the_table_tells_all_that_a_help_text_needs() -> None:
+def test_every_setting_has_flag_variable_and_help() -> None:
     """Each setting has a flag, a variable and one sentence of help, in one style."""
     for setting in SETTINGS:
         assert setting.flag.startswith("--")
@@ -227,7 +227,7 @@ def test_a_flag_without_its_value_is_refused(argv: list[str]) -> None:
         split_argv(argv)
 
 
-def test_a_flag_that_is_nearly_ours_is_noted() -> None:
+def test_misspelled_flag_is_reported() -> None:
     """--failure-rat may be the program's own, but the user should know that we left it."""
     found = load_with(("--failure-rat=0.2", "--mine", "-q"))
 
@@ -263,7 +263,7 @@ def test_other_spellings_of_a_flag_are_noted(typed: str, meant: str) -> None:
 @pytest.mark.parametrize(
     "typed", ["--input", "--steps", "--risk", "--epochs", "--lr", "-n", "-5", "--batch", "--api"]
 )
-def test_a_program_has_flags_of_its_own(typed: str) -> None:
+def test_unrelated_flags_are_not_reported(typed: str) -> None:
     """Nothing is said of flags that are no misspelt ones of ours."""
     assert load_with((typed, "7")).notes == ()
 
@@ -277,7 +277,7 @@ def test_a_program_has_flags_of_its_own(typed: str) -> None:
         "--failure\u2010rate",
     ],
 )
-def test_a_flag_with_dashes_of_a_word_processor_is_taken(typed: str) -> None:
+def test_flag_with_typographic_dashes_is_accepted(typed: str) -> None:
     """No program has a flag that begins with a long dash: what is left of it is ours, and said."""
     found = load_with((typed, "0.5", "mine"))
 
@@ -302,7 +302,7 @@ def own_program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[st
 @pytest.mark.parametrize(
     "flag", ["--failure_rate", "--failurerate", "-failure-rate", "--Failure-Rate=0.2"]
 )
-def test_respelt_flag_is_refused(own_program: Callable[[str], None], flag: str) -> None:
+def test_alternate_flag_spelling_is_rejected(own_program: Callable[[str], None], flag: str) -> None:
     own_program("import sys; print(sys.argv[1])")
 
     with pytest.raises(ConfigurationError, match="did you mean --failure-rate"):
@@ -311,13 +311,15 @@ def test_respelt_flag_is_refused(own_program: Callable[[str], None], flag: str) 
 
 
 @pytest.mark.parametrize("source", ["add_argument('--failure_rate')", "def main(failure_rate): 0"])
-def test_respelt_flag_may_be_the_programs(own_program: Callable[[str], None], source: str) -> None:
+def test_alternate_flag_spelling_may_belong_to_program(
+    own_program: Callable[[str], None], source: str
+) -> None:
     own_program(source)
 
     assert load_with(("--failure_rate", "0.2")).failure_rate == 0
 
 
-def test_a_programs_own_flags_are_its_own(own_program: Callable[[str], None]) -> None:
+def test_flags_defined_by_program_are_not_reported(own_program: Callable[[str], None]) -> None:
     """What its text names is not remarked upon, however near it is to a flag of ours."""
     own_program("parser.add_argument('-n'); parser.add_argument('--seeds'); import argparse")
 
@@ -328,7 +330,7 @@ def test_a_programs_own_flags_are_its_own(own_program: Callable[[str], None]) ->
     assert load_with(("--timeout", "3")).notes == ()
 
 
-def test_a_flag_may_be_the_programs_and_ours(own_program: Callable[[str], None]) -> None:
+def test_flag_shared_with_program_is_read_if_valid(own_program: Callable[[str], None]) -> None:
     """Both read it where both can; what PyBOINC can not read, or is told otherwise, is not its."""
     own_program("import sys; '--seed' in sys.argv; '--hosts'; '--memory'; '--quorum'")
 
@@ -359,7 +361,7 @@ def test_a_flag_may_be_the_programs_and_ours(own_program: Callable[[str], None])
         ((), False),
     ],
 )
-def test_who_asks_for_help(argv: tuple[str, ...], asks: bool) -> None:
+def test_help_is_requested_by_long_flag_anywhere(argv: tuple[str, ...], asks: bool) -> None:
     """`--help` anywhere; `-h` may be a height."""
     assert config.asks_for_help(argv) is asks
 
@@ -376,7 +378,7 @@ def test_the_help_names_every_flag() -> None:
     assert max(map(len, text.splitlines())) <= 100
 
 
-def test_include_takes_paths_as_programs_have_them(tmp_path: Path) -> None:
+def test_include_accepts_path_objects(tmp_path: Path) -> None:
     """``include=args.files``, where argparse has made paths of them."""
     for include in ([Path("a.csv"), "b"], Path("a.csv"), "a.csv,b"):
         found = load(tmp_path, arguments={"include": include}, environ={}).include
@@ -405,12 +407,12 @@ def test_as_argv_leaves_out_what_was_not_given() -> None:
     [(word, True) for word in ("1", "true", "YES", " on ")]
     + [(word, False) for word in ("0", "False", "no", "off", "")],
 )
-def test_switches_in_the_environment(text: str, value: bool) -> None:
+def test_boolean_environment_variables_are_parsed(text: str, value: bool) -> None:
     """1/0, true/false, yes/no, on/off; an empty variable counts as not given."""
     assert load_with(environ={"PYBOINC_QUIET": text}).quiet is value
 
 
-def test_an_empty_variable_is_not_given() -> None:
+def test_empty_variable_is_treated_as_unset() -> None:
     """PYBOINC_BACKEND= in a script leaves the default."""
     found = load_with(environ={"PYBOINC_BACKEND": "", "PYBOINC_DIR": "", "PYBOINC_SEED": ""})
 
@@ -426,7 +428,7 @@ def test_a_project_makes_boinc_the_default_backend() -> None:
     assert load_with(environ={"PYBOINC_DIR": "/p", "PYBOINC_BACKEND": "local"}).backend == "local"
 
 
-def test_an_administrators_variable_alone_sends_nothing_anywhere() -> None:
+def test_boinc_project_dir_alone_does_not_select_backend() -> None:
     """BOINC_PROJECT_DIR says where the project is, not that a trial run should go there."""
     found = load_with(environ={"BOINC_PROJECT_DIR": "/srv/q"})
 
@@ -434,7 +436,7 @@ def test_an_administrators_variable_alone_sends_nothing_anywhere() -> None:
     assert found.origin("project_dir") == "BOINC_PROJECT_DIR"
 
 
-def test_both_names_of_the_faults_are_heard() -> None:
+def test_faults_variable_accepts_plural_name() -> None:
     """PYBOINC_FAULT, as the flag, or PYBOINC_FAULTS."""
     found = load_with(environ={"PYBOINC_FAULTS": "late=0.5"})
 
@@ -478,7 +480,7 @@ def test_other_spellings_of_a_variable_are_refused(variable: str, meant: str) ->
         ("PYBOINC_PROJECT_URL", ""),
     ],
 )
-def test_a_variable_that_nobody_reads_is_named(variable: str, hint: str) -> None:
+def test_unknown_pyboinc_variable_is_reported(variable: str, hint: str) -> None:
     """It was meant for PyBOINC, so it is not passed over in silence."""
     assert load_with(environ={variable: "1", "PYTHONPATH": "x", "BOINC_USER": "ada"}).notes == (
         (
@@ -488,7 +490,7 @@ def test_a_variable_that_nobody_reads_is_named(variable: str, hint: str) -> None
     )
 
 
-def test_quotes_and_blanks_around_a_value_are_none_of_it() -> None:
+def test_quotes_and_whitespace_around_value_are_stripped() -> None:
     """`set PYBOINC_SEED="7"` on Windows, a file of variables, quotes copied from a web page."""
     found = load_with(
         ("--latency", "\u201cexponential:0.5\u201d", "--failure-rate=\u00a020 % "),
@@ -512,7 +514,7 @@ def test_values_may_have_units() -> None:
     assert found.fault == {FaultKind.CRASH: 0.2, FaultKind.LATE: 0.1}
 
 
-def test_the_environment_of_the_process_is_the_default(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_environ_defaults_to_os_environ(monkeypatch: pytest.MonkeyPatch) -> None:
     """A master need not pass os.environ."""
     monkeypatch.setenv("PYBOINC_SEED", "42")
 
@@ -532,7 +534,7 @@ def test_the_environment_of_the_process_is_the_default(monkeypatch: pytest.Monke
         ({}, ("--no-progress",), True, False, False),
     ],
 )
-def test_customs_of_terminals_are_honoured(
+def test_terminal_conventions_are_honored(
     environ: dict[str, str], argv: tuple[str, ...], color: bool, progress: bool, live: bool
 ) -> None:
     """NO_COLOR, CI, a dumb terminal, --quiet and --no-progress do what users expect."""
@@ -544,7 +546,7 @@ def test_customs_of_terminals_are_honoured(
 # ---------------------------------------------------------------- pyboinc.toml
 
 
-def test_a_file_gives_every_kind_of_value(tmp_path: Path) -> None:
+def test_settings_file_supports_every_value_type(tmp_path: Path) -> None:
     """pyboinc.toml takes TOML's own numbers, switches and lists, and two tables."""
     write(
         tmp_path,
@@ -605,7 +607,7 @@ def test_a_file_gives_every_kind_of_value(tmp_path: Path) -> None:
         ("Seed = 7", "Seed in .*: there is no such setting; did you mean seed"),
     ],
 )
-def test_a_mistake_in_the_file_is_named(tmp_path: Path, text: str, says: str) -> None:
+def test_error_in_settings_file_is_reported(tmp_path: Path, text: str, says: str) -> None:
     """One message with the file, the key, the value and what is allowed."""
     with pytest.raises(ConfigurationError, match=says):
         load(write(tmp_path, text), environ={})
@@ -622,7 +624,7 @@ def test_a_mistake_in_the_file_is_named(tmp_path: Path, text: str, says: str) ->
         b'"seed" = " 7 "\n',
     ],
 )
-def test_a_file_is_read_however_it_was_saved(tmp_path: Path, data: bytes) -> None:
+def test_settings_file_tolerates_editor_changes(tmp_path: Path, data: bytes) -> None:
     """By Notepad, a shell on Windows, or a word processor: the settings are what was typed."""
     (tmp_path / config.FILE_NAME).write_bytes(data)
 
@@ -633,7 +635,7 @@ def test_a_file_is_read_however_it_was_saved(tmp_path: Path, data: bytes) -> Non
     "name",
     ["PyBOINC.toml", "pyboinc.TOML", "pyboinc.toml.txt", ".pyboinc.toml", "Pyboinc.toml.TXT"],
 )
-def test_the_file_is_found_by_the_names_that_people_give_it(tmp_path: Path, name: str) -> None:
+def test_settings_file_is_found_under_variant_names(tmp_path: Path, name: str) -> None:
     """Where endings are hidden, or capitals do not matter, it gets another name unseen."""
     (tmp_path / name).write_text("seed = 7\n")
 
@@ -642,7 +644,7 @@ def test_the_file_is_found_by_the_names_that_people_give_it(tmp_path: Path, name
     assert (found.seed, found.origin("seed"), found.notes) == (7, name, ())
 
 
-def test_a_file_of_settings_that_is_not_read_is_named(tmp_path: Path) -> None:
+def test_ignored_settings_file_is_reported(tmp_path: Path) -> None:
     """Beside the right one, misspelt, or in another language: one line each, and no more."""
     for name in ("pyboinc.toml", "PyBOINC.toml", "pybonic.toml", "pyboinc.ini", "settings.json"):
         (tmp_path / name).write_text("seed = 7\n")
@@ -658,7 +660,7 @@ def test_a_file_of_settings_that_is_not_read_is_named(tmp_path: Path) -> None:
         load(tmp_path, environ={})
 
 
-def test_settings_in_other_places_are_named(
+def test_settings_in_unsupported_locations_are_reported(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """In pyproject.toml, or where the program is started from: they are of no use there."""
@@ -683,7 +685,7 @@ def test_settings_in_other_places_are_named(
     assert len(load(tmp_path / "other", environ={}).notes) == 1
 
 
-def test_a_file_that_is_not_text_is_named(tmp_path: Path) -> None:
+def test_non_text_settings_file_is_reported(tmp_path: Path) -> None:
     """Bytes that are no UTF-8, or a directory of that name, are one clear message."""
     (tmp_path / config.FILE_NAME).write_bytes(b'seed = 7\napp = "caf\xe9"\n')
     with pytest.raises(ConfigurationError, match=r"pyboinc\.toml, line 2: .*café.* not in UTF-8"):
@@ -743,13 +745,13 @@ def test_a_file_that_is_not_text_is_named(tmp_path: Path) -> None:
         ({"public_url": f"https://a.b/{'c' * 150}"}, "it may have 150 characters"),
     ],
 )
-def test_a_value_that_can_not_be_is_refused(arguments: dict[str, Any], says: str) -> None:
+def test_invalid_value_is_rejected(arguments: dict[str, Any], says: str) -> None:
     """A wrong value is one clear message: where it came from, what it is, what is allowed."""
     with pytest.raises(ConfigurationError, match=says):
         load_with(**arguments)
 
 
-def test_a_mistake_counts_also_where_another_place_wins() -> None:
+def test_invalid_value_is_rejected_even_if_overridden() -> None:
     """A wrong variable is found on the day it is set, whatever the flags of that day."""
     with pytest.raises(ConfigurationError, match="PYBOINC_SEED: 'x' is not a whole number"):
         load_with(("--seed=1",), {"PYBOINC_SEED": "x"})
@@ -780,7 +782,7 @@ def test_values_may_come_from_numpy_or_as_text() -> None:
 # ---------------------------------------------------------------- what a master does with them
 
 
-def test_a_public_url_is_written_as_clients_and_browsers_do() -> None:
+def test_public_url_is_normalized() -> None:
     """With a slash at its end and without the usual port; letters of a path are as they are."""
     for typed, meant in (
         ("HTTPS://Boinc.Example.org:443", "https://boinc.example.org/"),
@@ -795,7 +797,7 @@ def test_a_server_may_listen_at_localhost() -> None:
         assert load_with(serve=typed).serve == "127.0.0.1:8080"
 
 
-def test_settings_describe_themselves() -> None:
+def test_settings_list_values_and_origins() -> None:
     """`pyboinc config` shows every setting with its value and origin."""
     rows = {row.name: row for row in load_with(("--fault=late=0.5", "--fresh")).describe()}
 
@@ -807,7 +809,7 @@ def test_settings_describe_themselves() -> None:
     assert rows["include"].value == "none"
 
 
-def test_settings_can_not_be_changed() -> None:
+def test_settings_are_immutable() -> None:
     """What was read stays as it was; an unknown name is an AttributeError or a KeyError."""
     found = load_with()
 
@@ -820,7 +822,7 @@ def test_settings_can_not_be_changed() -> None:
     assert isinstance(load_with().fault, MappingProxyType)
 
 
-def test_settings_make_the_plan_of_faults() -> None:
+def test_settings_build_fault_plan() -> None:
     """The failure rate and the faults reach the emulator as one plan with the run's seed."""
     plan = load_with(failure_rate=0.5, fault="late=0.25").fault_plan(seed=3)
 

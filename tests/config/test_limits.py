@@ -53,12 +53,12 @@ def test_every_workunit_satisfies_create_work(limits: Limits) -> None:
 
 
 @given(LIMITS)
-def test_limits_come_back_from_a_record(limits: Limits) -> None:
+def test_limits_round_trip_through_run_record(limits: Limits) -> None:
     """The limits that a run's record keeps are the limits of its continuation."""
     assert Limits(**limits.asdict()) == limits  # type: ignore[arg-type]  # int or float
 
 
-def test_a_call_changes_what_it_names_only() -> None:
+def test_call_overrides_only_named_limits() -> None:
     """Limits of one call leave the batch's other limits, and the batch's, as they were."""
     batch = Limits(quorum=2)
 
@@ -69,7 +69,7 @@ def test_a_call_changes_what_it_names_only() -> None:
         batch.quorum = 3  # type: ignore[misc]  # the point of the test
 
 
-def test_numbers_of_numpy_become_plain_ones() -> None:
+def test_numpy_numbers_are_converted_to_builtin_types() -> None:
     """A limit that came from an array can be recorded as JSON."""
     given = read_limits({"quorum": np.int64(3), "fpops": np.float32(0.5), "max_errors": 2.0})
 
@@ -101,7 +101,7 @@ def test_numbers_of_numpy_become_plain_ones() -> None:
         ({"x": 5}, "no limit 'x'; choose from delay_bound, max_errors"),
     ],
 )
-def test_a_limit_that_can_not_be_is_refused(limit: dict[str, Any], says: str) -> None:
+def test_invalid_limit_is_rejected(limit: dict[str, Any], says: str) -> None:
     """A wrong limit is one clear message with its name, its value, and what is allowed."""
     with pytest.raises(ConfigurationError, match=says):
         Limits().replace(**limit)

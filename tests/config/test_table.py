@@ -16,14 +16,14 @@ from pyboinc.faults import ACCOMPANYING_KINDS, ENDING_KINDS, FAILURE_MIX_PERCENT
 FAULTS = (DOCUMENT.parent / "faults.md").read_text(encoding="utf-8")
 
 
-def test_the_table_of_settings_is_true() -> None:
+def test_documented_settings_match_code() -> None:
     """Documents: docs/configuration.md lists every setting as the program knows it."""
     text = DOCUMENT.read_text(encoding="utf-8")
 
     assert text == with_table(text), "python tests/support/tables.py writes the table anew"
 
 
-def test_the_file_in_the_document_is_a_file(tmp_path: Path) -> None:
+def test_documented_config_file_is_valid(tmp_path: Path) -> None:
     """Documents: the pyboinc.toml shown there is read without complaint, and gives what it says."""
     block = re.search(r"```toml\n(.*?)```", DOCUMENT.read_text(), re.DOTALL)
     assert block is not None
@@ -35,7 +35,7 @@ def test_the_file_in_the_document_is_a_file(tmp_path: Path) -> None:
     assert found.fault == {FaultKind.CRASH: 0.05, FaultKind.LATE: 0.02}
 
 
-def test_the_message_in_the_document_is_the_message() -> None:
+def test_documented_message_matches_output() -> None:
     """Documents: the message shown there is what a user reads."""
     with pytest.raises(ValueError, match="PYBOINC_FAILURE_RATE") as caught:
         load(Path("/nowhere"), environ={"PYBOINC_FAILURE_RATE": "1.5"})
@@ -62,7 +62,7 @@ def test_the_tables_of_faults_are_complete(kinds: tuple[FaultKind, ...]) -> None
     assert len(rows) == len(FaultKind)
 
 
-def test_retries_outlast_the_mix_as_documented() -> None:
+def test_documented_failure_rate_matches_fault_mix() -> None:
     """Documents: how many jobs fail for good at the defaults, worked out from the mix."""
     row = Limits().workunit()
     counted = {FaultKind.CRASH, FaultKind.ERROR, FaultKind.GARBAGE, FaultKind.LOST_UPLOAD}

@@ -74,7 +74,7 @@ def goes_on(place: Place, *flags: str, answer: int = 14) -> None:
 
 
 @pytest.mark.slow
-def test_a_slave_with_a_syntax_error(place: Place) -> None:
+def test_slave_syntax_error_is_reported_before_jobs_are_created(place: Place) -> None:
     """Bad input: a slave that is not Python is named with its line, before any job is made."""
     slave = place / "app_slave.py"
     right = slave.read_text()
@@ -142,7 +142,7 @@ else:
         "returns hostile bytes",
     ),
 )
-def test_a_slave_that_misbehaves(tmp_path: Path, what: str) -> None:
+def test_misbehaving_slave_fails_job_with_reason(tmp_path: Path, what: str) -> None:
     """Bad input: the job fails with its reason and a command that replays it; the rest is done."""
     code, told = SLAVES[what]
     limits = ", delay_bound=0.2 if number == 2 else 60.0" if what == "hangs" else ""
@@ -165,7 +165,7 @@ def test_a_slave_that_misbehaves(tmp_path: Path, what: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_failed_job_is_done_again_when_its_slave_is_mended(tmp_path: Path) -> None:
+def test_failed_job_reruns_after_slave_is_fixed(tmp_path: Path) -> None:
     """Bad input: it stays failed until it is mended and rerun; no good job is done twice."""
     bad = MISBEHAVING.replace("WHAT", "raise ValueError(number)")
     files = {"app_slave.py": bad, "app_master.py": telling(", max_errors=1")}
@@ -185,7 +185,7 @@ def test_a_failed_job_is_done_again_when_its_slave_is_mended(tmp_path: Path) -> 
     assert place.select(good) == [(4,)]
 
 
-def test_a_slave_that_forks(tmp_path: Path) -> None:
+def test_forked_children_of_slave_are_killed(tmp_path: Path) -> None:
     """Bad input: children that a slave leaves behind are ended, daemons of its own session too."""
     slave = """
 import os, time
@@ -209,7 +209,7 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 
 
 @pytest.mark.sweep
-def test_a_handler_that_raises_on_the_seventh_result(tmp_path: Path) -> None:
+def test_handler_exception_keeps_earlier_results(tmp_path: Path) -> None:
     """Bad input: the six results before are kept, and the mended program goes on after them."""
     program = MASTER.format(calls=12).replace(
         "    global total\n",
@@ -233,7 +233,7 @@ def test_a_handler_that_raises_on_the_seventh_result(tmp_path: Path) -> None:
     assert place.handled()[:6] == first_six
 
 
-def test_make_calls_that_raises(place: Place) -> None:
+def test_exception_in_make_calls_creates_no_jobs(place: Place) -> None:
     """Bad input: calls made before make_calls raised are no jobs; the next run makes them all."""
     master = place / "app_master.py"
     right = master.read_text()
@@ -247,7 +247,7 @@ def test_make_calls_that_raises(place: Place) -> None:
     goes_on(place)
 
 
-def test_a_slave_that_is_not_there(place: Place) -> None:
+def test_missing_slave_leaves_no_state_behind(place: Place) -> None:
     """Bad input: nothing is left of a run that found no slave; files of the user's stay."""
     (place / "app_slave.py").rename(place / "slave.py")
     (place / "new").mkdir()
@@ -261,7 +261,7 @@ def test_a_slave_that_is_not_there(place: Place) -> None:
 # ---------------------------------------------------------------- the job directory
 
 
-def test_a_second_master(tmp_path: Path) -> None:
+def test_second_master_in_directory_exits_immediately(tmp_path: Path) -> None:
     """Bad input: a second master in the directory ends at once and leaves the first alone."""
     program = MASTER.format(calls=4).replace(
         "    global total\n", "    global total\n    open('first').read()\n", 1
@@ -298,13 +298,15 @@ STOPPED_AT = [
 
 
 @pytest.mark.parametrize(("step", "subject", "error"), STOPPED_AT)
-def test_the_disk_fails_at_a_step(place: Place, step: str, subject: str, error: str) -> None:
+def test_disk_error_is_reported_and_run_resumes(
+    place: Place, step: str, subject: str, error: str
+) -> None:
     """Bad input: one message that says what to do, and the same command goes on afterwards."""
     stops(place.run(environ=crash(step, subject, what=error)), 2, NOT_WRITABLE[error])
     goes_on(place)
 
 
-def test_a_directory_that_can_not_be_written(place: Place) -> None:
+def test_unwritable_directory_leaves_no_state_behind(place: Place) -> None:
     """Bad input: nothing is left of a run that could not make its directory."""
     run = place.run(environ=crash("make directory", ".pyboinc", what="EROFS"))
     stops(run, 2, NOT_WRITABLE["EROFS"], "cannot make the directory")
@@ -313,7 +315,7 @@ def test_a_directory_that_can_not_be_written(place: Place) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["sync uploads", "write rows", "deliver"])
-def test_the_disk_fails_for_the_project(place: Place, step: str) -> None:
+def test_full_project_disk_is_reported_without_failing_jobs(place: Place, step: str) -> None:
     """Bad input: a full disk under the emulated project is one message, and no job has failed."""
     run = place.run(environ=crash(step, who="server", what="ENOSPC"))
     stops(run, 2, "the disk is full; nothing is lost")
@@ -331,7 +333,7 @@ def in_own_mounts(place: Place, script: str) -> Run | None:
 
 
 @pytest.mark.sweep
-def test_a_read_only_file_system(place: Place) -> None:
+def test_read_only_file_system_is_reported(place: Place) -> None:
     """Bad input: on a read-only file system nothing is begun, and the message says what to do."""
     run = in_own_mounts(
         place, 'mount --bind "$PWD" "$PWD" && mount -o remount,bind,ro "$PWD" && cd "$PWD"\nprogram'
@@ -344,7 +346,7 @@ def test_a_read_only_file_system(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_full_disk(tmp_path: Path) -> None:
+def test_full_disk_stops_master_until_space_is_freed(tmp_path: Path) -> None:
     """Bad input: on a disk that is really full the master stops, and goes on when there is room."""
     types = "from typing import Any, NamedTuple\n" + "".join(
         f"class {name}(NamedTuple):\n    {field}: Any\n"
@@ -379,7 +381,7 @@ program
 
 
 @pytest.mark.slow
-def test_a_directory_in_the_place_of_a_file(place: Place) -> None:
+def test_file_in_place_of_directory_is_reported(place: Place) -> None:
     """Bad input: a file where new/ should be is named, and nothing is begun."""
     (place / "new").write_text("")
     stops(place.run(), 2, f"{place / 'new'} is a file", "give it another name")
@@ -387,7 +389,7 @@ def test_a_directory_in_the_place_of_a_file(place: Place) -> None:
     goes_on(place)
 
 
-def test_a_job_directory_that_is_not_there(place: Place) -> None:
+def test_missing_job_directory_is_reported(place: Place) -> None:
     """Bad input: a directory that does not exist is named."""
     master = place / "app_master.py"
     text = master.read_text()
@@ -411,7 +413,7 @@ STRANGE: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", swept_except(STRANGE, "torn", "pipe"))
-def test_a_strange_file_instead_of_an_outcome(place: Place, what: str) -> None:
+def test_invalid_outcome_is_quarantined_and_job_reruns(place: Place, what: str) -> None:
     """Bad input: it is set aside with its reason, and the job is done again."""
     assert place.run(environ=crash("load", "*_1.out")).killed
     place.wait_for_processes()
@@ -424,7 +426,7 @@ def test_a_strange_file_instead_of_an_outcome(place: Place, what: str) -> None:
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("what", ["torn", "directory"])
-def test_a_strange_file_in_old(place: Place, what: str) -> None:
+def test_invalid_file_in_old_is_quarantined_and_replaced(place: Place, what: str) -> None:
     """Bad input: an outcome that was handled before is had again if its file is not what it was."""
     goes_on(place)
     STRANGE[what](place / "old/1_1.out")
@@ -434,7 +436,7 @@ def test_a_strange_file_in_old(place: Place, what: str) -> None:
     assert list(place.quarantined()) == ["1_1.out"]
 
 
-def test_strange_names_in_new(place: Place) -> None:
+def test_unrelated_files_in_new_are_ignored(place: Place) -> None:
     """Bad input: files that are no outcomes stay as they are, whatever their names."""
     assert place.run(environ=crash("load", "*")).killed
     place.wait_for_processes()
@@ -461,7 +463,7 @@ def test_strange_names_in_new(place: Place) -> None:
 
 
 @pytest.mark.sweep
-def test_a_strange_file_before_the_outcome(place: Place) -> None:
+def test_existing_file_with_outcome_name_is_harmless(place: Place) -> None:
     """Bad input: what lies in new/ under the name of an outcome before that comes does no harm."""
     assert place.run(environ=crash("make jobs")).killed
     place.wait_for_processes()
@@ -472,7 +474,7 @@ def test_a_strange_file_before_the_outcome(place: Place) -> None:
     goes_on(place)
 
 
-def test_an_outcome_that_is_taken_away(place: Place) -> None:
+def test_deleted_outcome_is_recovered(place: Place) -> None:
     """Bad input: an outcome that disappears is noticed and had again; the master does not hang."""
     assert place.run(environ=crash("load", "*_1.out")).killed
     place.wait_for_processes()
@@ -546,7 +548,7 @@ DAMAGES: dict[str, tuple[Callable[[Place], object], str]] = {
         DAMAGES, "run.json other", "checkpoint link", "journal first line", "spool header"
     ),
 )
-def test_damage(half_done: Place, what: str) -> None:
+def test_corrupt_state_file_is_reported_and_left_unchanged(half_done: Place, what: str) -> None:
     """Bad input: a damaged file is named, and nothing is changed; --fresh begins anew."""
     damage, told = DAMAGES[what]
     damage(half_done)
@@ -571,7 +573,7 @@ def contents(place: Place) -> dict[str, bytes]:
 
 
 @pytest.mark.slow
-def test_damaged_input(place: Place) -> None:
+def test_corrupt_input_is_never_sent_to_slave(place: Place) -> None:
     """Bad input: an input that is not as it was called is never given to a slave."""
     assert place.run(environ=crash("make jobs")).killed
     place.wait_for_processes()
@@ -581,7 +583,7 @@ def test_damaged_input(place: Place) -> None:
     goes_on(place)
 
 
-def test_damaged_database(half_done: Place) -> None:
+def test_corrupt_database_is_reported(half_done: Place) -> None:
     """Bad input: a damaged database of the project is named, with what to do."""
     database = half_done / ".pyboinc/local/project.sqlite"
     for other in database.parent.glob("project.sqlite-*"):
@@ -592,7 +594,7 @@ def test_damaged_database(half_done: Place) -> None:
 
 
 @pytest.mark.parametrize("name", ["pyboinc_checkpoint", ".pyboinc/run.json"])
-def test_a_checkpoint_of_a_newer_version(half_done: Place, name: str) -> None:
+def test_checkpoint_of_newer_version_is_rejected(half_done: Place, name: str) -> None:
     """Bad input: what a newer PyBOINC wrote is left alone: exit 4, and what to do."""
     path = half_done / name
     text = path.read_text()
@@ -609,7 +611,7 @@ def test_a_checkpoint_of_a_newer_version(half_done: Place, name: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_changed_program(half_done: Place) -> None:
+def test_changed_slave_on_resume_lists_files_and_options(half_done: Place) -> None:
     """Bad input: a slave that was changed on resume names the files and three choices."""
     for name in ("app_slave.py", "app_types.py"):
         (half_done / name).write_text((half_done / name).read_text() + "\nMENDED = True\n")
@@ -622,7 +624,7 @@ def test_a_changed_program(half_done: Place) -> None:
 
 
 @pytest.mark.slow
-def test_another_program_in_the_directory(half_done: Place) -> None:
+def test_other_master_in_directory_reuses_matching_results(half_done: Place) -> None:
     """Bad input: another master beside it takes the results of its own calls, and says so."""
     squares = (half_done / "app_master.py").read_text()
     (half_done / "other_master.py").write_text(squares.replace("range(4)", "range(5)"))
@@ -635,7 +637,7 @@ def test_another_program_in_the_directory(half_done: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_program_that_was_refused(place: Place) -> None:
+def test_rejected_program_does_not_change_resume_command(place: Place) -> None:
     """Bad input: what is to be typed next is still the command of the batch's own program."""
     assert place.run(environ=crash("handle")).killed
     squares = (place / "app_master.py").read_text()
@@ -647,7 +649,7 @@ def test_a_program_that_was_refused(place: Place) -> None:
     assert "to resume:    python app_master.py\n" in status
 
 
-def test_a_run_that_accepts_changes_is_killed(half_done: Place) -> None:
+def test_accepted_changes_survive_kill(half_done: Place) -> None:
     """Bad input: accepted is accepted, even if the run that accepted was killed at once."""
     slave = half_done / "app_slave.py"
     slave.write_text(slave.read_text().replace("number ** 2", "number ** 2 + 0"))
@@ -659,7 +661,7 @@ def test_a_run_that_accepts_changes_is_killed(half_done: Place) -> None:
     assert len(archives) == 1
 
 
-def test_a_program_with_spaces_in_its_name(half_done: Place) -> None:
+def test_suggested_command_quotes_program_name_with_spaces(half_done: Place) -> None:
     """Bad input: the command in a message can be typed as it stands."""
     (half_done / "app_master.py").rename(half_done / "my master.py")
     slave = half_done / "app_slave.py"
@@ -668,7 +670,7 @@ def test_a_program_with_spaces_in_its_name(half_done: Place) -> None:
     stops(run, 4, "python 'my master.py' --accept-changes")
 
 
-def test_fresh_says_nothing_when_it_is_to_be_quiet(half_done: Place) -> None:
+def test_fresh_with_quiet_prints_no_notes(half_done: Place) -> None:
     """Bad input: --quiet says nothing but errors: no note on flags or on the earlier batch."""
     run = half_done.run("--fresh", "--quiet", "--sead=1")
     assert (run.stdout, run.stderr, run.code) == ("The answer is 14\n", "", 0), run
@@ -709,7 +711,7 @@ print("The answer is", total)
 
 
 @pytest.mark.slow
-def test_a_master_that_replays_differently(tmp_path: Path) -> None:
+def test_nondeterministic_replay_stops_master(tmp_path: Path) -> None:
     """Bad input: an unchanged program that makes other calls is stopped, and the call is named."""
     place = Place(tmp_path / "job", {"app_master.py": REPLAYED})
     goes_on(place, answer=20)
@@ -732,7 +734,7 @@ CALLS = {
 
 
 @pytest.mark.parametrize("what", CALLS)
-def test_a_call_that_can_not_be(place: Place, what: str) -> None:
+def test_invalid_call_argument_is_rejected(place: Place, what: str) -> None:
     """Bad input: what cannot be sent, or is no limit, is refused with its name."""
     value, code, told = CALLS[what]
     master = place / "app_master.py"
@@ -750,7 +752,7 @@ FUNCTIONS = {
 
 
 @pytest.mark.parametrize("what", FUNCTIONS)
-def test_a_function_that_can_not_be_called(place: Place, what: str) -> None:
+def test_invalid_master_callback_is_rejected(place: Place, what: str) -> None:
     """Bad input: what is given to pyboinc_master is looked at before any job is made."""
     given, message = FUNCTIONS[what]
     (place / "app_master.py").write_text(
@@ -764,7 +766,7 @@ def test_a_function_that_can_not_be_called(place: Place, what: str) -> None:
     assert not (place / ".pyboinc").exists()
 
 
-def test_a_call_outside(place: Place) -> None:
+def test_call_outside_master_is_rejected(place: Place) -> None:
     """Bad input: pyboinc_call where nobody waits for results says where it belongs."""
     (place / "app_master.py").write_text(
         "from pyboinc import pyboinc_call\npyboinc_call('app_slave.py', 1)\n"
@@ -781,14 +783,14 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize("what", SETTINGS)
-def test_a_setting_that_can_not_be(place: Place, what: str) -> None:
+def test_invalid_setting_exits_with_code_2(place: Place, what: str) -> None:
     """Bad input: an unknown backend or fault, or no probability: exit 2, and nothing is begun."""
     flags, environ, told = SETTINGS[what]
     stops(place.run(*flags, environ=environ), 2, *told)
     assert not (place / ".pyboinc").exists()
 
 
-def test_a_project_that_is_none(place: Place) -> None:
+def test_invalid_project_directory_is_rejected(place: Place) -> None:
     """Bad input: the backend boinc without a project's directory names it, and begins no batch."""
     stops(
         place.run("--backend", "boinc"),
@@ -800,7 +802,7 @@ def test_a_project_that_is_none(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_project_that_is_none_for_a_fresh_start(half_done: Place) -> None:
+def test_fresh_with_invalid_project_keeps_results(half_done: Place) -> None:
     """Bad input: --fresh sets no result aside for a batch that is refused."""
     for flag, why in (
         ("--backend=boinc", "project"),
@@ -813,7 +815,7 @@ def test_a_project_that_is_none_for_a_fresh_start(half_done: Place) -> None:
     assert re.search("resume: [1-4] of 4 handled", half_done.run().stderr)
 
 
-def test_the_simulated_backend_alone(place: Place) -> None:
+def test_simulated_backend_requires_simulate_command(place: Place) -> None:
     """Bad input: the backend simulated is one end of a command, which is named."""
     stops(place.run("--backend", "simulated"), 2, "run: pyboinc simulate app_master.py")
     lost = place.run("--backend", "simulated", environ={"PYBOINC_SIMULATION": "99"})
@@ -821,7 +823,7 @@ def test_the_simulated_backend_alone(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_another_backend_on_resume(half_done: Place) -> None:
+def test_different_backend_on_resume_is_rejected(half_done: Place) -> None:
     """Bad input: a batch goes on where it was begun, and says so if it is asked otherwise."""
     run_json = half_done / ".pyboinc/run.json"
     text = run_json.read_text()
@@ -851,7 +853,7 @@ def measure():
 
 
 @pytest.mark.sweep
-def test_10_000_calls(tmp_path: Path) -> None:
+def test_10_000_calls_resume_in_bounded_memory(tmp_path: Path) -> None:
     """Bad input: 10,000 calls are made, killed and gone on with, in 300 bytes of memory for each.
 
     ``make sweep PARTS=soak`` has 100,000.
@@ -880,7 +882,7 @@ def peaks_of(path: Path, calls: int) -> list[int]:
 
 
 @pytest.mark.sweep
-def test_interrupted_once(place: Place) -> None:
+def test_first_interrupt_stops_gracefully(place: Place) -> None:
     """^C: pressed once, what is at hand is finished, and the last line says how to go on."""
     run = place.run(environ=crash("handle", what="interrupt"))
     assert run.code == 130, run
@@ -895,7 +897,7 @@ def test_interrupted_once(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_interrupted_twice(place: Place) -> None:
+def test_second_interrupt_stops_immediately(place: Place) -> None:
     """^C: pressed twice, it stops now; what was at hand will be handled by the next run."""
     run = place.run(environ=crash("handle", what="interrupt twice"))
     assert run.code == 130, run
@@ -906,7 +908,7 @@ def test_interrupted_twice(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_interrupted_by_a_terminal(tmp_path: Path) -> None:
+def test_terminal_interrupt_does_not_affect_slaves(tmp_path: Path) -> None:
     """^C: a terminal sends it to the whole group, and the slaves are not hurt by it."""
     slave = """
 from pathlib import Path
@@ -938,7 +940,7 @@ STREAMS = ("<&- >&- 2>&-", "2>&-", "2>/dev/full", "2>&1 >answer | true")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", swept_except(STREAMS, "<&- >&- 2>&-"))
-def test_nobody_reads_stderr(place: Place, streams: str) -> None:
+def test_batch_completes_without_stderr(place: Place, streams: str) -> None:
     """Bad input: without a stderr the batch is done as with one, and no file gets its lines."""
     line = f"{{ {shlex.join(PROGRAM)} --fault=error=0.3; echo $? >code; }} {streams}"
     run = place.run(command=("sh", "-c", line))
@@ -951,14 +953,14 @@ def test_nobody_reads_stderr(place: Place, streams: str) -> None:
 
 
 @pytest.mark.parametrize("streams", [swept("2>&-"), "2>/dev/full"])
-def test_nobody_reads_the_message(place: Place, streams: str) -> None:
+def test_error_sets_exit_code_without_stderr(place: Place, streams: str) -> None:
     """Bad input: without a stderr a refusal still is in the exit code, and not on stdout."""
     run = place.run(command=("sh", "-c", f"{shlex.join(PROGRAM)} --backend=none {streams}"))
     assert (run.code, run.stdout) == (2, ""), run
 
 
 @pytest.mark.slow
-def test_modules_in_the_current_directory(place: Place) -> None:
+def test_current_directory_does_not_shadow_modules(place: Place) -> None:
     """Bad input: a file of the directory that one happens to be in replaces no module."""
     elsewhere = place / "elsewhere"
     elsewhere.mkdir()

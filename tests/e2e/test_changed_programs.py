@@ -72,7 +72,7 @@ def squares(numbers: Iterable[int], label: str = "squares") -> str:
 
 
 @pytest.mark.slow
-def test_a_shorter_list_and_back(tmp_path: Path) -> None:
+def test_unused_results_stay_cached_for_later_runs(tmp_path: Path) -> None:
     """Results that nobody asks for are kept for a program that asks again."""
     study = Study(tmp_path, "range(4)")
     study.go()
@@ -88,7 +88,7 @@ def test_a_shorter_list_and_back(tmp_path: Path) -> None:
     assert "app_master.py changed: 4 of 4 calls were made before, 0 are new jobs\n" in said
 
 
-def test_no_list_at_all(tmp_path: Path) -> None:
+def test_changed_program_without_calls_is_reported(tmp_path: Path) -> None:
     """What is said of calls before they are sent is said of a changed program's, too."""
     study = Study(tmp_path, "(1, 2)")
     study.go()
@@ -99,7 +99,7 @@ def test_no_list_at_all(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_other_arguments(tmp_path: Path) -> None:
+def test_changed_arguments_compute_only_new_calls(tmp_path: Path) -> None:
     """Arguments of the program's own: calls for them, not yesterday's answer."""
     study = Study(tmp_path, "range(int(sys.argv[-1]))")
     assert study.go("2")[:2] == (squares(range(2)), [0, 1])
@@ -109,7 +109,7 @@ def test_other_arguments(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_two_sets_of_inputs_in_turn(tmp_path: Path) -> None:
+def test_keep_results_caches_alternating_input_sets(tmp_path: Path) -> None:
     """--keep-results: a study with another parameter costs nothing of the first one."""
     study = Study(tmp_path, "range(int(os.environ['FIRST']), int(os.environ['FIRST']) + 2)")
     assert study.go(FIRST="1")[:2] == (squares([1, 2]), [1, 2])
@@ -145,7 +145,7 @@ tables.keep(seen)
         "import tables\nfrom tables import numbers\nimport pyboinc",
     ],
 )
-def test_a_file_that_is_read_before_pyboinc_is_used(tmp_path: Path, imports: str) -> None:
+def test_file_read_before_first_pyboinc_call_is_tracked(tmp_path: Path, imports: str) -> None:
     """What a program reads above its first call of ours counts like all else."""
     files = {
         "app_master.py": READS_EARLY.format(imports=imports),
@@ -189,7 +189,7 @@ print(*sorted(seen), glob.glob("*.png"))
 
 
 @pytest.mark.slow
-def test_a_file_that_a_library_in_c_opens(tmp_path: Path) -> None:
+def test_file_opened_by_c_library_is_tracked(tmp_path: Path) -> None:
     """polars, HDF5 and netCDF open files without Python; their changes count all the same."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
     place = Place(tmp_path / "job", {"app_master.py": IN_C, "app_slave.py": slave})
@@ -206,7 +206,7 @@ def test_a_file_that_a_library_in_c_opens(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_a_python_file_that_is_no_module(tmp_path: Path) -> None:
+def test_executed_python_file_is_tracked(tmp_path: Path) -> None:
     """Settings that are executed count like those that are imported, also with random inputs."""
     study = Study(tmp_path, "eval(open('settings.py').read())", label="random")
     (tmp_path / "settings.py").write_text("[1, 2]")
@@ -224,7 +224,7 @@ def test_a_python_file_that_is_no_module(tmp_path: Path) -> None:
         "map(len, __import__('glob').glob('runs/*.out'))",
     ],
 )
-def test_the_users_files_that_are_named_as_outcomes_are(tmp_path: Path, inputs: str) -> None:
+def test_user_files_named_like_outcomes_are_tracked(tmp_path: Path, inputs: str) -> None:
     """They count like all others, wherever the program finds them."""
     study = Study(tmp_path, inputs)
     (tmp_path / "runs").mkdir()
@@ -237,7 +237,7 @@ def test_the_users_files_that_are_named_as_outcomes_are(tmp_path: Path, inputs: 
 
 
 @pytest.mark.slow
-def test_what_pyboinc_writes_is_no_change(tmp_path: Path) -> None:
+def test_files_written_by_pyboinc_are_not_changes(tmp_path: Path) -> None:
     """Also for a program that looks at all files beside it."""
     study = Study(tmp_path, "range(3 * ('app_master.py' in __import__('glob').glob('*')))")
     study.go()
@@ -271,7 +271,7 @@ ASKS_IN = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("between", [swept("another label"), "a job done again"])
-def test_other_files_after_a_run_that_made_no_calls(tmp_path: Path, between: str) -> None:
+def test_files_stay_tracked_after_run_that_skips_make_calls(tmp_path: Path, between: str) -> None:
     """What ``make_calls`` has read counts also after runs that did not have to call it."""
     (tmp_path / "data").mkdir()
     (tmp_path / "data" / "2").touch()
@@ -293,7 +293,7 @@ def test_other_files_after_a_run_that_made_no_calls(tmp_path: Path, between: str
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", swept_except(ASKS_IN, "names"))
-def test_whether_a_file_is_there(tmp_path: Path, place: str) -> None:
+def test_file_existence_check_is_tracked(tmp_path: Path, place: str) -> None:
     """A program that only asks for a file makes its calls again when that comes or goes."""
     parts = {"imports": "", "before": "", "input": "number", **ASKS_IN[place]}
     module = "import os\ndef has_more():\n    return os.path.exists('extra')\n"
@@ -312,7 +312,7 @@ def test_whether_a_file_is_there(tmp_path: Path, place: str) -> None:
 
 
 @pytest.mark.slow
-def test_whether_a_result_is_there(tmp_path: Path) -> None:
+def test_existence_check_of_own_output_keeps_inputs(tmp_path: Path) -> None:
     """What a program writes itself is no reason to draw its inputs again."""
     parts = {"imports": "", "before": "old = os.path.exists('report.txt')", "asks": "True"}
     program = ASKS.format(**parts, input="10 * random.random()")
@@ -349,7 +349,7 @@ def square(number):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("looks", swept_except(LOOKS, "exists", "glob"))
-def test_a_file_that_a_slave_had_looked_for(tmp_path: Path, looks: str) -> None:
+def test_creating_file_slave_looked_for_invalidates_results(tmp_path: Path, looks: str) -> None:
     """Its results don't hold when that file is there, although all others are as they were."""
     text = LOOKS_FOR.format(looks=LOOKS[looks])
     call = "\npyboinc_return_output(Output(square(pyboinc_get_input().number)))\n"
@@ -371,7 +371,7 @@ def test_a_file_that_a_slave_had_looked_for(tmp_path: Path, looks: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_table_for_each_input(tmp_path: Path) -> None:
+def test_new_data_file_for_new_input_keeps_results(tmp_path: Path) -> None:
     """One that comes with a new input is no reason to ask: earlier slaves did not look for it."""
     study = Study(tmp_path / "job", "range(2)")
     (study / "tables").mkdir()
@@ -384,7 +384,7 @@ def test_a_table_for_each_input(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_file_that_the_program_makes_once(tmp_path: Path) -> None:
+def test_file_created_by_program_counts_only_when_edited(tmp_path: Path) -> None:
     """The next run only reads it, which is no reason to draw inputs again; an edit is one."""
     before = "cache = Path('cache')\nif not cache.exists(): cache.write_text('5')\n"
     before += "scale = int(cache.read_text())"
@@ -399,7 +399,7 @@ def test_a_file_that_the_program_makes_once(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_another_label(tmp_path: Path) -> None:
+def test_changed_result_handling_recomputes_nothing(tmp_path: Path) -> None:
     """How results are handled is the program's own affair: no question, nothing computed."""
     study = Study(tmp_path, "range(3)")
     study.go()
@@ -410,7 +410,7 @@ def test_another_label(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_equal_calls(tmp_path: Path) -> None:
+def test_equal_calls_stay_separate_jobs_after_change(tmp_path: Path) -> None:
     """N equal calls are N jobs, also when the program was changed."""
     study = Study(tmp_path, "[1, 1]")
     assert study.go()[1] == [1, 1]
@@ -419,7 +419,7 @@ def test_equal_calls(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_inputs_drawn_at_random(tmp_path: Path) -> None:
+def test_random_inputs_are_kept_unless_generation_changes(tmp_path: Path) -> None:
     """They stay what they were; a program that draws them otherwise now is asked."""
     draw = "[__import__('random').randrange(10**9) for _ in range(3)]"
     study = Study(tmp_path, draw)
@@ -467,7 +467,7 @@ main()
 
 
 @pytest.mark.slow
-def test_files_for_results_that_arguments_and_settings_name(tmp_path: Path) -> None:
+def test_writing_to_existing_output_files_is_not_change(tmp_path: Path) -> None:
     """They may be there from before: what the program writes into them is no change."""
     slave = "from pyboinc import *\nfrom settings import SCALE\n"
     slave += "pyboinc_return_output(SCALE * pyboinc_get_input())\n"
@@ -507,7 +507,7 @@ print(sum(results))
 
 
 @pytest.mark.slow
-def test_a_pool_in_a_directory_of_its_own(tmp_path: Path) -> None:
+def test_earlier_pool_counts_as_change_only_if_results_differ(tmp_path: Path) -> None:
     """Before a pyboinc_master: its own files are no change, and other results of it are one."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())"
     study = Place(tmp_path, {"app_master.py": POOL_BEFORE, "app_slave.py": slave})
@@ -523,7 +523,7 @@ def test_a_pool_in_a_directory_of_its_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_another_slave(tmp_path: Path) -> None:
+def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
     """A slave that computes something else: the user decides what happens to the results."""
     study = Study(tmp_path, "range(3)")
     study.go()
@@ -543,7 +543,7 @@ def test_another_slave(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_classes_that_were_moved(tmp_path: Path) -> None:
+def test_results_stay_valid_after_classes_move(tmp_path: Path) -> None:
     """Results and inputs hold where their classes are imported from another module now."""
     study = Study(tmp_path, "range(3)")
     study.go()
@@ -555,7 +555,7 @@ def test_classes_that_were_moved(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_class_that_was_renamed(tmp_path: Path) -> None:
+def test_renamed_class_keeps_results_and_suggests_fix(tmp_path: Path) -> None:
     """Its objects are in earlier results: these stay, and it is said how they can be read."""
     study = Study(tmp_path, "range(3)")
     first = study.go()[0]
@@ -571,7 +571,7 @@ def test_a_class_that_was_renamed(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_a_slave_that_no_job_was_done_by(tmp_path: Path) -> None:
+def test_fixing_slave_without_results_needs_no_confirmation(tmp_path: Path) -> None:
     """Mended: there is no result to lose, so nobody is asked; as often as it takes."""
     study = Study(tmp_path / "job", "range(3)")
     slave = study / "app_slave.py"
@@ -588,7 +588,7 @@ def test_a_slave_that_no_job_was_done_by(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_limit_that_was_too_low(tmp_path: Path) -> None:
+def test_raised_limit_retries_call_and_keeps_results(tmp_path: Path) -> None:
     """What is advised helps: a call with a higher one is tried with that; results stay."""
     study = Study(tmp_path / "job", "range(3)")
     writes = "if pyboinc_get_input().number: open('data', 'wb').write(bytes(20_000_000))\n"
@@ -602,7 +602,7 @@ def test_a_limit_that_was_too_low(tmp_path: Path) -> None:
         assert study.go("--max-errors=1")[:2] == (squares(range(3)), computed)
 
 
-def test_a_slave_that_is_not_called_any_more(tmp_path: Path) -> None:
+def test_unused_slave_can_be_changed_or_removed(tmp_path: Path) -> None:
     """It may be changed, or go: the program does not depend on it."""
     study = Study(tmp_path / "job", "range(2)")
     (study / "other.py").write_text(study.slave)
@@ -616,7 +616,7 @@ def test_a_slave_that_is_not_called_any_more(tmp_path: Path) -> None:
     assert study.go()[:2] == ("squares 1", [])
 
 
-def test_a_comment_in_a_slave(tmp_path: Path) -> None:
+def test_comment_in_slave_is_not_change(tmp_path: Path) -> None:
     """A comment, a moved line and a docstring are no change."""
     study = Study(tmp_path, "range(3)")
     study.go()
@@ -638,7 +638,7 @@ print("second", *sorted(seen))
 
 
 @pytest.mark.slow
-def test_a_slave_changed_in_the_first_phase_and_after_it(tmp_path: Path) -> None:
+def test_slave_replacement_applies_only_to_its_own_jobs(tmp_path: Path) -> None:
     """What took the place of an earlier slave does so for the jobs of that one alone."""
     study = Study(tmp_path, "")
     (tmp_path / "app_master.py").write_text(TWO_PHASES)
@@ -648,7 +648,7 @@ def test_a_slave_changed_in_the_first_phase_and_after_it(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_a_slave_of_a_later_phase(tmp_path: Path) -> None:
+def test_changed_slave_of_later_phase_requires_confirmation(tmp_path: Path) -> None:
     """A changed one does what is not done yet, and the user is asked about it before that."""
     second = MASTER.format(inputs="range(2, 6)", label="second").replace("app_slave", "slave_2")
     study = Study(tmp_path, "")
@@ -668,7 +668,7 @@ def test_a_slave_of_a_later_phase(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("inputs", ["(2, 3)", "(2, 4)"])
-def test_jobs_of_a_later_phase(tmp_path: Path, inputs: str) -> None:
+def test_later_phase_jobs_are_withdrawn_if_first_phase_changes(tmp_path: Path, inputs: str) -> None:
     """Another label leaves hosts at them; they are withdrawn if the first phase is another one."""
     second = MASTER.format(inputs="(6, 7)", label="second")
     study = Study(tmp_path, "")
@@ -681,7 +681,7 @@ def test_jobs_of_a_later_phase(tmp_path: Path, inputs: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_phase_that_is_put_in_front(tmp_path: Path) -> None:
+def test_prepended_phase_keeps_existing_results(tmp_path: Path) -> None:
     """Of the calls of another function none fits: they are new, and those of before keep theirs."""
     study = Study(tmp_path, "(2, 3)")
     assert study.go()[1] == [2, 3]
@@ -694,7 +694,7 @@ def test_a_phase_that_is_put_in_front(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_a_master_killed_and_changed(tmp_path: Path) -> None:
+def test_killed_and_changed_master_reuses_finished_jobs(tmp_path: Path) -> None:
     """Killed half-way, with more inputs afterwards: what was done is not done again."""
     study = Study(tmp_path, "range(6)")
     killed = study.run(environ=crash("handle", number=4))
@@ -707,7 +707,7 @@ def test_a_master_killed_and_changed(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_jobs_that_nobody_calls_for(tmp_path: Path) -> None:
+def test_unrequested_jobs_are_withdrawn_until_requested_again(tmp_path: Path) -> None:
     """They are withdrawn, counted nowhere, and done after all for a program that wants them."""
     study = Study(tmp_path, "range(6)")
     assert study.run(environ=crash("handle", number=2)).killed
@@ -734,7 +734,7 @@ LocalBackend.withdraw = lambda *_: os.kill(os.getpid(), signal.SIGKILL)
 
 
 @pytest.mark.slow
-def test_a_master_killed_before_it_withdraws_jobs(tmp_path: Path) -> None:
+def test_next_run_withdraws_jobs_after_master_is_killed(tmp_path: Path) -> None:
     """The next run does: otherwise the endless ones would hold up those that are called for."""
     study = Study(tmp_path, "range(6)")
     endless = "import time\nwhile 0 < pyboinc_get_input().number < 6: time.sleep(0.1)\n"
@@ -770,7 +770,7 @@ print(*sorted(seen))
 
 
 @pytest.mark.slow
-def test_flags_beside_those_of_a_parser(tmp_path: Path) -> None:
+def test_pyboinc_flags_are_hidden_from_program_parser(tmp_path: Path) -> None:
     """What a message tells to type works: the program's own parser never sees PyBOINC's flags."""
     place = Place(tmp_path / "job", {"app_master.py": PARSING})
     assert place.run("0", "--workers=1").stdout == "0 1 4\n"
@@ -809,7 +809,7 @@ print(*sorted(seen))
 
 
 @pytest.mark.slow
-def test_a_file_that_the_program_writes_for_its_slaves(tmp_path: Path) -> None:
+def test_generated_slave_file_is_part_of_cache_key(tmp_path: Path) -> None:
     """Equal inputs with another file beside the slave are other calls; back again, known ones."""
     place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": WRITING})
     assert place.run("1").stdout == "0.0 1.0 2.0\n"
@@ -837,7 +837,7 @@ for _ in range(3):
 
 
 @pytest.mark.slow
-def test_a_file_that_is_another_one_in_each_phase(tmp_path: Path) -> None:
+def test_run_resumes_with_file_rewritten_in_each_phase(tmp_path: Path) -> None:
     """A program that goes by its results is killed in its second round, and ends as it should."""
     place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": ROUNDS})
     assert place.run(environ=crash("load", "1_4.out")).killed
@@ -867,7 +867,7 @@ for _ in range(3):
 
 
 @pytest.mark.sweep
-def test_a_file_that_handlers_write_for_the_next_phase(tmp_path: Path) -> None:
+def test_run_resumes_with_file_written_by_handlers(tmp_path: Path) -> None:
     """The same, if the file is written by ``handle_result``: nothing is asked, or done again."""
     place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": HANDLERS_WRITE})
     (place / "scale.txt").write_text("1.0")
@@ -949,7 +949,7 @@ print(*sorted(last))
         pytest.param(SKIPS_THE_FIRST, "81 256 625", id="first"),
     ],
 )
-def test_a_phase_that_is_skipped_as_its_answer_is_there(
+def test_phase_after_skipped_phase_gets_its_own_results(
     tmp_path: Path, program: str, answer: str, step: str
 ) -> None:
     """Killed in its second phase, a program begins with that one: it gets no results of others."""
@@ -961,7 +961,7 @@ def test_a_phase_that_is_skipped_as_its_answer_is_there(
 
 
 @pytest.mark.slow
-def test_a_first_phase_that_was_not_ended_is_not_skipped(tmp_path: Path) -> None:
+def test_unfinished_first_phase_is_not_skipped(tmp_path: Path) -> None:
     """Its inputs were drawn at random: they stay, and nothing is asked."""
     program = "import random" + SKIPS_STAGES.replace("+ number", "+ random.random()")
     place = Place(tmp_path / "job", {"app_slave.py": SQUARE, "app_master.py": program})
@@ -971,7 +971,7 @@ def test_a_first_phase_that_was_not_ended_is_not_skipped(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_a_job_has_one_number(tmp_path: Path) -> None:
+def test_job_number_is_consistent_across_commands(tmp_path: Path) -> None:
     """After a change a call is known by its number of now, in all that people see and type."""
     study = Study(tmp_path, "range(4)")
     study.go()
@@ -1015,7 +1015,7 @@ print(*seen)
 
 
 @pytest.mark.slow
-def test_a_handler_that_calls_for_something_else(tmp_path: Path) -> None:
+def test_changed_handler_calls_keep_random_inputs(tmp_path: Path) -> None:
     """Inputs that were drawn stay; what the changed handler calls for is new, or known again."""
     slave = "from pyboinc import *\npyboinc_return_output(2 * pyboinc_get_input())\n"
     place = Place(tmp_path / "job", {"app_slave.py": slave})
@@ -1032,7 +1032,7 @@ def test_a_handler_that_calls_for_something_else(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_slave_with_another_name(tmp_path: Path) -> None:
+def test_renamed_slave_keeps_results(tmp_path: Path) -> None:
     """The same code in a renamed file is the same slave, also where a handler calls it."""
     program = MASTER.replace("lambda output: seen.append(output.value)", "handle").replace(
         "pyboinc_master(",
@@ -1052,7 +1052,7 @@ def test_a_slave_with_another_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_a_slave_that_was_replaced_by_another_file(tmp_path: Path) -> None:
+def test_suggested_commands_work_for_replaced_slave(tmp_path: Path) -> None:
     """Each way out that is printed works: to keep the results, or to do all anew."""
     study = Study(tmp_path, "range(3)")
     first = study.go()[0]
@@ -1066,7 +1066,7 @@ def test_a_slave_that_was_replaced_by_another_file(tmp_path: Path) -> None:
     assert study.go("--fresh")[:2] == ("squares 0 1 8", [0, 1, 2])
 
 
-def test_a_folder_of_data_that_was_renamed(tmp_path: Path) -> None:
+def test_renamed_data_directory_summarizes_missing_files(tmp_path: Path) -> None:
     """The question names a few of the files that are gone, and says how many there are."""
     study = Study(tmp_path, "range(1)")
     (study / "data/1900").mkdir(parents=True)
@@ -1120,7 +1120,7 @@ pyboinc_return_output(pyboinc_get_input() * {factor})
         ("", 2, False),
     ],
 )
-def test_a_slave_that_reads_the_masters_arguments(
+def test_slave_reading_master_arguments_warns(
     tmp_path: Path, args: str, factor: object, is_told: bool
 ) -> None:
     """It has none and takes the defaults, which a line says: in the first run and later ones."""
@@ -1205,7 +1205,7 @@ done = [number for number, in database.execute("select * from done")]
 @pytest.mark.slow
 @pytest.mark.parametrize("has_file", [swept(False), True])
 @pytest.mark.parametrize("parts", [TO_A_TABLE, TO_A_DATABASE], ids=["table", "database"])
-def test_a_file_that_is_open_all_the_time(
+def test_handler_writes_to_already_open_file_are_not_changes(
     tmp_path: Path, parts: dict[str, str], has_file: bool
 ) -> None:
     """What handlers write into a file that was opened before them is no change, either."""
@@ -1243,7 +1243,7 @@ print(*sorted(done.values()))
 
 
 @pytest.mark.sweep
-def test_answers_that_the_user_removes(tmp_path: Path) -> None:
+def test_deleted_answer_file_is_recomputed(tmp_path: Path) -> None:
     """A program that skips what it has in a file computes that anew when the file is gone."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": KEEPS})
@@ -1257,7 +1257,7 @@ def test_answers_that_the_user_removes(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_files_that_handlers_change(tmp_path: Path) -> None:
+def test_files_changed_by_handlers_do_not_drop_results(tmp_path: Path) -> None:
     """A program that skips what it has done still gets all results again, also after a kill."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": SKIPS})
@@ -1274,7 +1274,7 @@ def test_files_that_handlers_change(tmp_path: Path) -> None:
     assert "waiting changed" in place.run().stderr
 
 
-def test_a_slave_that_reads_the_masters_environment(tmp_path: Path) -> None:
+def test_slave_reading_master_environment_warns(tmp_path: Path) -> None:
     """A host has another one, which a line says if the variable is set here."""
     slave = SHARING_SLAVE.format(factor='float(os.environ.get("RATE", "1"))')
     files = {"app_slave.py": f"import os{slave}", "options.py": SHARED_OPTIONS.format(args="")}
@@ -1348,9 +1348,7 @@ options = Options()
         swept("table = Table()\nif table: table.mesh.size = 1", ""),
     ],
 )
-def test_what_the_program_sets_in_a_module_of_its_slave(
-    tmp_path: Path, sets: str, told: str
-) -> None:
+def test_setting_variable_in_slave_module_warns(tmp_path: Path, sets: str, told: str) -> None:
     """The slave has the module as it stands in its file, which a line says."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input().value())\n"
     files = {"app_types.py": SHARED, "app_slave.py": slave}
@@ -1390,7 +1388,7 @@ if __name__ == "__main__":
         ("if len(sys.argv) > 1: number = int(sys.argv[1]) // 2", "", False),
     ],
 )
-def test_what_the_program_sets_for_a_slave_that_imports_it(
+def test_slave_importing_master_variables_warns(
     tmp_path: Path, sets: str, calls: str, told: bool
 ) -> None:
     """The slave has the program's variables without its arguments, which a line says."""
@@ -1447,7 +1445,7 @@ pyboinc_return_output(sum(pyboinc_get_input()))
         swept("rerun", 4, ("\n", "1.0 2.0\n")),
     ],
 )
-def test_a_phase_that_follows_from_results_that_are_computed_again(
+def test_phase_depending_on_recomputed_results_remakes_calls(
     tmp_path: Path, again: str, failed: int, answers: tuple[str, str]
 ) -> None:
     """Its calls are made anew: those of before had only what there was then, if anything."""
@@ -1526,7 +1524,9 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
         *(swept(read, "a phase") for read in READS_A_SCALE if read != "database"),
     ],
 )
-def test_what_a_handler_reads(tmp_path: Path, read: str, after: str) -> None:
+def test_file_read_by_handler_is_tracked_for_later_calls(
+    tmp_path: Path, read: str, after: str
+) -> None:
     """It counts for the calls that follow: what is new there is computed, and nothing else."""
     parts = {"before": "", "read": READS_A_SCALE[read], "after": ""}
     if read == "open database":
@@ -1548,7 +1548,7 @@ def test_what_a_handler_reads(tmp_path: Path, read: str, after: str) -> None:
         assert (run.code, run.stdout) == (0, answers[scale][after != "a phase"]), run.stderr
 
 
-def test_a_job_of_a_later_phase_is_not_counted_before_its_outcome_is_here() -> None:
+def test_later_phase_job_is_not_counted_before_delivery() -> None:
     """Counts: a project is ahead of the job directory, but no more is done than is called for."""
     program = CallJobMap()
     program.add(0, phase=1, count=20)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.unmeasured
 
 
 @pytest.mark.sweep
-def test_killed_in_the_recovery_from_a_kill_it_ends_well(seed: int) -> None:
+def test_kill_during_recovery_loses_nothing(seed: int) -> None:
     """Recovery: killed at any step, and again at any step of the next run, nothing is lost."""
     run = subprocess.run(
         [sys.executable, "-m", "sweep.pairs", str(seed)],

@@ -86,7 +86,7 @@ def test_an_example_can_be_killed_half_way_and_run_again(example: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("example", ["sum_of_squares"], indirect=True)
-def test_a_kill_while_results_are_on_their_way_mixes_nothing_up(example: Path) -> None:
+def test_unreported_instances_rerun_in_own_slots_after_kill(example: Path) -> None:
     """Recovery: instances that ended but are not reported yet run again, each in a slot of its own.
 
     On a slow network many of them once had the same slot; started again side by side there,
@@ -122,7 +122,7 @@ def test_example_passes_all_checks_strictly(example: Path, program: str) -> None
     assert run.returncode == 0, run.stdout + run.stderr
 
 
-def test_the_program_of_the_design_document_is_as_printed() -> None:
+def test_design_document_program_has_no_added_imports() -> None:
     """Design document: the program imports none of the names that the page leaves out."""
     for name in ("app_master.py", "app_slave.py"):
         source = (EXAMPLES / "design_document" / name).read_text()

@@ -60,7 +60,7 @@ GOOD = (Outcome.SUCCESS, ClientState.FILES_UPLOADED, ValidateState.VALID)
 
 
 @pytest.mark.slow
-def test_an_instance_is_struck_as_drawn(place: Place) -> None:
+def test_injected_faults_match_seeded_plan(place: Place) -> None:
     """Faults: what the seed draws is what happens, to each instance, and the answer is right."""
     probabilities = dict.fromkeys(SEEN, 0.08)
     plans = (FaultPlan(0.0, probabilities, seed) for seed in count())
@@ -82,7 +82,7 @@ def first_faults(plan: FaultPlan) -> set[FaultKind]:
 
 
 @pytest.mark.slow
-def test_faults_that_only_take_time(place: Place, seed: int) -> None:
+def test_delay_faults_cost_only_time(place: Place, seed: int) -> None:
     """Faults: a late answer, a second report, a busy host or server cost nothing but time."""
     faults = "late=0.4,duplicate=0.5,suspend=0.5,server_outage=0.3"
     ends_well(place, f"--fault={faults}", f"--seed={seed}")
@@ -93,7 +93,7 @@ def test_faults_that_only_take_time(place: Place, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_all_faults_together(place: Place, seed: int) -> None:
+def test_batch_completes_with_all_faults_combined(place: Place, seed: int) -> None:
     """Faults: the mix, and every fault on the way, with slaves that are spawned."""
     ends_well(
         place,
@@ -159,7 +159,7 @@ pyboinc_return_output(Output(total))
 
 
 @pytest.mark.slow
-def test_a_restarted_host_goes_on_from_the_checkpoint(tmp_path: Path) -> None:
+def test_restarted_host_resumes_from_checkpoint(tmp_path: Path) -> None:
     """Faults: a restart loses no more than the step at hand, and the job is not sent again."""
     place = Place(tmp_path / "job", calls=3)
     slave = STEPPING.replace("PLACE", str(place.path)).replace("STEPS", str(STEPS))
@@ -180,7 +180,7 @@ def test_a_restarted_host_goes_on_from_the_checkpoint(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_slave_goes_on_from_its_checkpoint_when_the_master_was_killed(tmp_path: Path) -> None:
+def test_slave_resumes_from_checkpoint_after_master_is_killed(tmp_path: Path) -> None:
     """Recovery: kill -9 in the middle of a job loses no more than the step at hand."""
     place = Place(tmp_path / "job", calls=2)
     slave = STEPPING.replace("PLACE", str(place.path)).replace("STEPS", str(STEPS))
@@ -211,7 +211,7 @@ def test_a_slave_goes_on_from_its_checkpoint_when_the_master_was_killed(tmp_path
     assert {steps[f"{job} {step}"] for job in (0, 1) for step in range(STEPS)} == {1}
 
 
-def test_the_same_seed_strikes_the_same(tmp_path: Path, seed: int) -> None:
+def test_same_seed_injects_same_faults(tmp_path: Path, seed: int) -> None:
     """Faults: two runs with one seed have the same hosts and outcomes, however many workers."""
     rows = []
     for workers in (1, 2):
@@ -224,7 +224,7 @@ def test_the_same_seed_strikes_the_same(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_latency(place: Place) -> None:
+def test_latency_delays_results(place: Place) -> None:
     """Faults: an answer takes as long as the distribution says, at least."""
     ends_well(place, "--latency=uniform:0.2,0.4")
     spans = results(place, "received_time - sent_time")
@@ -233,7 +233,7 @@ def test_latency(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_job_that_always_fails_is_a_failure(place: Place) -> None:
+def test_always_failing_job_raises_jobs_failed(place: Place) -> None:
     """Faults: when every instance fails the retries end, and JobsFailed tells what happened."""
     run = place.run("--fault=error=1", "--max-errors=1", "--seed=3")
     assert run.code == 1
@@ -245,7 +245,7 @@ def test_a_job_that_always_fails_is_a_failure(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_master_that_is_killed_again_and_again(tmp_path: Path, seed: int) -> None:
+def test_repeatedly_killed_master_finishes_batch(tmp_path: Path, seed: int) -> None:
     """Faults: master_killed strikes at steps as drawn; the same command goes on until the end."""
     place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
     flags = ("--fault=master_killed=0.04", f"--seed={seed}")
@@ -261,7 +261,7 @@ def test_a_master_that_is_killed_again_and_again(tmp_path: Path, seed: int) -> N
 
 
 @pytest.mark.slow
-def test_a_disk_that_is_full_again_and_again(tmp_path: Path, seed: int) -> None:
+def test_repeated_disk_full_is_reported_and_loses_nothing(tmp_path: Path, seed: int) -> None:
     """Faults: disk_full gives the message of a full disk each time, and nothing is lost."""
     place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
     draw = random.Random(seed)

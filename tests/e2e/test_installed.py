@@ -59,13 +59,13 @@ def test_nothing_is_imported_from_the_checkout() -> None:
     assert [Path(path).parent for path in started.stdout.split()] == INSTALLED
 
 
-def test_masters_and_slaves_import_what_was_installed(tmp_path: Path) -> None:
+def test_masters_and_slaves_import_installed_package(tmp_path: Path) -> None:
     """Installed: so do a master, and the slave that its emulated project runs."""
     place = Place(tmp_path, {"app_slave.py": SLAVE, "app_master.py": MASTER})
     assert place.run().stdout.splitlines() == [pyboinc.__file__] * 2
 
 
-def test_what_was_installed_is_this_checkout() -> None:
+def test_installed_files_match_checkout() -> None:
     """Installed: file by file, so that no earlier wheel is tested."""
     for installed, sources in zip(INSTALLED, CHECKOUT, strict=True):
         for path in filter(Path.is_file, sources.rglob("*")):

@@ -91,7 +91,7 @@ def session(tmp_path: Path) -> Iterator[Session]:
     session.close()
 
 
-def test_cells_that_are_edited(session: Session) -> None:
+def test_edited_cells_make_new_calls(session: Session) -> None:
     """Variables, functions and lists that were changed: new calls, and no old answer."""
     assert session.go()[0] == [1, 4, 9]
     seen, said = session.go("inputs.append(4)")
@@ -104,7 +104,7 @@ def test_cells_that_are_edited(session: Session) -> None:
     assert "calls" not in session.go(define)[1]
 
 
-def test_a_slave_that_is_edited(session: Session, tmp_path: Path) -> None:
+def test_edited_slave_is_used_without_prompt(session: Session, tmp_path: Path) -> None:
     """Between two cells a changed slave is another one, without a question, unless accepted."""
     slave = tmp_path / "job/app_slave.py"
     squares = slave.read_text()
@@ -120,7 +120,7 @@ def test_a_slave_that_is_edited(session: Session, tmp_path: Path) -> None:
     assert (seen, "3 of 4 calls were made before" in said) == ([1, 4, 9, 256], True)
 
 
-def test_a_slave_that_is_mended(session: Session, tmp_path: Path) -> None:
+def test_fixed_slave_runs_failed_jobs(session: Session, tmp_path: Path) -> None:
     """Jobs that have failed are done by the slave of now, after ``pyboinc rerun``, too."""
     place = Place(tmp_path / "job")
     slave = place / "app_slave.py"
@@ -132,7 +132,7 @@ def test_a_slave_that_is_mended(session: Session, tmp_path: Path) -> None:
     assert session.go()[0] == [1, 4, 9]
 
 
-def test_an_idle_session_holds_nothing(session: Session, tmp_path: Path) -> None:
+def test_idle_session_releases_directory(session: Session, tmp_path: Path) -> None:
     """While nothing runs in it, others may have the directory; then it goes on."""
     place = Place(tmp_path / "job")
 
@@ -159,7 +159,7 @@ WRONG = {
 
 
 @pytest.mark.parametrize("flags", [["-q"], swept(["-q", "-i"])], ids=" ".join)
-def test_what_goes_wrong_does_not_end_the_session(tmp_path: Path, flags: list[str]) -> None:
+def test_error_does_not_end_session(tmp_path: Path, flags: list[str]) -> None:
     """At a prompt an error is told in a few lines, and all variables are still there."""
     place = Place(tmp_path / "job")
     more = "import signal\ndef fail():\n    pyboinc_call('app_slave.py', Input('no number'))\n\n"
@@ -186,7 +186,7 @@ def test_what_goes_wrong_does_not_end_the_session(tmp_path: Path, flags: list[st
     assert rerun.stdout == "1 job will be done again.  Now run the cell again\n"
 
 
-def test_an_executor_has_no_command(tmp_path: Path) -> None:
+def test_rerun_tells_session_user_to_run_cell_again(tmp_path: Path) -> None:
     """At a prompt no command can be typed to go on: the cell has to be run again."""
     place = Place(tmp_path / "job")
     session = Session(place)

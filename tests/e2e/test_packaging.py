@@ -31,7 +31,7 @@ def requirements(extra: str) -> set[str]:
 
 
 @pytest.mark.slow
-def test_a_plain_install_has_what_every_verb_imports() -> None:
+def test_plain_install_covers_imports_of_every_command() -> None:
     """Packaging: whatever PyBOINC imports is one of its requirements, none an extra's."""
     imported = {each.name.split(".")[0] for module in modules() for each in module.imports}
     others = imported - sys.stdlib_module_names - {PACKAGE.name, SIMULATOR.name} - OPTIONAL
@@ -45,7 +45,7 @@ def test_a_plain_install_has_what_every_verb_imports() -> None:
     assert requirements("") == needed
 
 
-def test_extras_of_before_are_accepted() -> None:
+def test_former_extras_are_accepted() -> None:
     """Packaging: pip warns of an extra that it does not find, in words that look like a failure."""
     known = importlib.metadata.metadata("pyboinc").get_all("Provides-Extra") or []
     assert set(known) >= {"examples", "simulate", "boinc", "build", "compiled", "serve", "dev"}
@@ -53,7 +53,7 @@ def test_extras_of_before_are_accepted() -> None:
         assert requirements(name) == set()
 
 
-def test_messages_name_packages_that_an_index_has() -> None:
+def test_messages_name_only_installable_packages() -> None:
     """Packaging: PyBOINC is installed from its sources, so `pip install pyboinc[...]` fails."""
     told = [path for package in (PACKAGE, SIMULATOR) for path in package.rglob("*.py")]
     told += [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md"), *ROOT.glob("ops/*")]
@@ -84,7 +84,7 @@ def test_the_wheel_holds_every_file_of_the_package(wheel: zipfile.ZipFile) -> No
     assert "pyboinc/py.typed" in shipped
 
 
-def test_the_wheel_says_its_licence_and_its_command(wheel: zipfile.ZipFile) -> None:
+def test_wheel_declares_licence_and_entry_points(wheel: zipfile.ZipFile) -> None:
     """Packaging: LGPL-3.0-or-later with both texts, the command ``pyboinc``, its plugin."""
     (info,) = {name.split("/")[0] for name in wheel.namelist() if ".dist-info/" in name}
     metadata = wheel.read(f"{info}/METADATA").decode()
@@ -97,7 +97,7 @@ def test_the_wheel_says_its_licence_and_its_command(wheel: zipfile.ZipFile) -> N
     assert dict(commands["pytest11"]) == {"pyboinc": "pyboinc.pytest_plugin"}
 
 
-def test_the_sdist_holds_what_is_needed_to_work_on_it(built: Path) -> None:
+def test_sdist_contains_development_files(built: Path) -> None:
     """Packaging: tests, examples, documents and both licence texts are in the sdist."""
     (path,) = built.glob("*.tar.gz")
     with tarfile.open(path) as archive:

@@ -48,7 +48,7 @@ def _run(place: Place, *command: str, **environ: str) -> Run:
     "program",
     [PROGRAMS[0], *(pytest.param(name, marks=pytest.mark.sweep) for name in PROGRAMS[1:])],
 )
-def test_it_prints_the_same_as_with_the_librarys_own_pool(place: Place, program: str) -> None:
+def test_output_matches_librarys_own_pool(place: Place, program: str) -> None:
     """The README has all lines that differ: without them it is a program of the library's own."""
     text = (place / program).read_text()
     for removed, added in re.findall(r"((?:^-.*\n)?)^\+(.*\n)", LINES[program], re.M):
@@ -61,7 +61,7 @@ def test_it_prints_the_same_as_with_the_librarys_own_pool(place: Place, program:
 
 
 @pytest.mark.sweep
-def test_killed_at_half_it_goes_on(place: Place) -> None:
+def test_killed_run_resumes_with_cached_results(place: Place) -> None:
     """Run again, it has at once what was computed."""
     program = PROGRAMS[0]
     killed = _run(place, program, **crash("handled", number=12))
@@ -74,7 +74,7 @@ def test_killed_at_half_it_goes_on(place: Place) -> None:
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_it_stands_volunteers_and_a_master_that_is_killed(place: Place, program: str) -> None:
+def test_output_is_unchanged_by_faults_and_master_kill(place: Place, program: str) -> None:
     """In virtual time, with a kill, it prints what it does without faults."""
     command = "-m", "pyboinc", "simulate", program, "--master-crashes=1", "--seed=1"
     ran = _run(place, *command, "--select=faults", PYBOINC_BACKEND="")

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from masters import Place, Run, crash
 from quick_simulations import quick_simulations
 
@@ -55,7 +55,7 @@ def simulated(place: Place) -> str:
     """Run the script among simulated volunteers, whose jobs begin with a fresh import of it."""
     with quick_simulations():
         flags = ("--select=faults", "--hosts=5", "--processes=1", "--seed=1")
-        result = verb("simulate", place / "fit.py", *flags)
+        result = run_cli("simulate", place / "fit.py", *flags)
     assert result.exit_code == 0, result.output
     return result.output
 
@@ -154,7 +154,7 @@ def scaled(number):
 """
 
 
-def test_what_a_program_has_set(tmp_path: Path) -> None:
+def test_calls_see_settings_made_by_program(tmp_path: Path) -> None:
     """Settings of Python, of packages and of its own, at its top and in functions."""
     run(place_of(tmp_path, SETTINGS, units=UNITS))
 
@@ -280,7 +280,7 @@ WITHOUT_NAMES = """
 """The end of that script at home; ``test_function_for_volunteers.py`` has such calls elsewhere."""
 
 
-def test_functions_of_all_kinds(tmp_path: Path) -> None:
+def test_all_kinds_of_functions_can_be_submitted(tmp_path: Path) -> None:
     """Chosen by an option, wrapped, made in a loop, found by name or type, without a name."""
     run(place_of(tmp_path, FUNCTIONS + WITHOUT_NAMES))
 
@@ -291,7 +291,7 @@ def test_functions_of_all_kinds(tmp_path: Path) -> None:
     [SETTINGS, pytest.param(FUNCTIONS, marks=pytest.mark.sweep)],
     ids=["settings", "functions"],
 )
-def test_volunteers_give_the_same_answers(tmp_path: Path, script: str) -> None:
+def test_volunteers_return_same_results(tmp_path: Path, script: str) -> None:
     """Their computers import the script, and get what it has set since."""
     output = simulated(place_of(tmp_path, script, units=UNITS))
     assert "on this computer's" not in output  # nobody has said how large the jobs are
@@ -413,7 +413,7 @@ with Executor(1) as pool:
 """
 
 
-def test_values_of_all_kinds(tmp_path: Path) -> None:
+def test_all_kinds_of_values_can_be_sent(tmp_path: Path) -> None:
     """Arguments, results and variables: what a pool of processes takes, and more."""
     run(place_of(tmp_path, VALUES + WITH_A_TABLE))
 
@@ -489,7 +489,7 @@ expr "$1" '*' 10
 """
 
 
-def test_files_that_calls_read_and_write(tmp_path: Path) -> None:
+def test_calls_read_and_write_files_at_script_paths(tmp_path: Path) -> None:
     """They lie where the script has them."""
     place = place_of(tmp_path, FILES)
     for folder in ("runs", "lib"):
@@ -521,7 +521,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.sweep
-def test_files_of_one_name_in_each_call(tmp_path: Path) -> None:
+def test_calls_can_use_same_file_names(tmp_path: Path) -> None:
     """As a loop has them, one after the other: a solver's input, and its output."""
     run(place_of(tmp_path, SOLVES))
 
@@ -573,7 +573,7 @@ assert len(open("results/began.txt").readlines()) == 1
 """
 
 
-def test_what_a_process_has(tmp_path: Path) -> None:
+def test_calls_can_use_process_state_of_program(tmp_path: Path) -> None:
     """Threads and their locks, shared memory, random numbers; and no line of it is run twice."""
     ran = run(place_of(tmp_path, PROCESS))
     assert sorted(ran.stdout.splitlines()) == ["found 0", "found 1", "found 2"]
@@ -638,7 +638,7 @@ def rate():
 """
 
 
-def test_arguments_and_variables_of_the_environment(tmp_path: Path) -> None:
+def test_calls_see_and_depend_on_argv_and_environment(tmp_path: Path) -> None:
     """A function has the program's; another value makes other calls where it is read."""
     place = place_of(tmp_path, ARGUMENTS, options=OPTIONS)
     for rate, variable, answers, jobs in [
@@ -679,7 +679,7 @@ if __name__ == "__main__":
 """
 
 
-def test_what_has_changed_between_two_runs(tmp_path: Path) -> None:
+def test_changes_between_runs_invalidate_cache(tmp_path: Path) -> None:
     """Where links and folders lead, an upgraded package, a new file; not the script's own table."""
     place = place_of(tmp_path / "job", COUNTS)
     packages = tmp_path / "lib" / "python3" / "site-packages"
@@ -726,7 +726,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_module_that_is_edited_while_the_program_runs(tmp_path: Path) -> None:
+def test_module_edited_during_run_is_recomputed_next_run(tmp_path: Path) -> None:
     """A run has one version of it, and the next run computes anew."""
     place = place_of(tmp_path, EDITED, model="def energy(x): return x")
     assert run(place, "edit").stdout == "0 1 2\n0 1 2 3 4\n"
@@ -777,7 +777,9 @@ if __name__ == "__main__":
 @pytest.mark.parametrize(
     "command", [("-m", "lab"), pytest.param(("lab/start.py",), marks=pytest.mark.sweep)]
 )
-def test_a_program_in_a_folder_below_its_data(tmp_path: Path, command: tuple[str, ...]) -> None:
+def test_relative_paths_resolve_from_working_directory(
+    tmp_path: Path, command: tuple[str, ...]
+) -> None:
     """As a package, and as a script: relative names are those of the current directory."""
     for folder in ("lab", "data"):
         (tmp_path / folder).mkdir()
@@ -806,7 +808,7 @@ with Executor(1) as pool:
         ("-c", SQUARES),
     ],
 )
-def test_a_program_that_is_not_the_main_file(tmp_path: Path, command: tuple[str, ...]) -> None:
+def test_pool_works_when_program_is_not_main_file(tmp_path: Path, command: tuple[str, ...]) -> None:
     """It is run by a profiler, or has no file at all."""
     assert run(place_of(tmp_path, SQUARES), command=command).stdout == "0 1 4 9\n"
 
@@ -834,7 +836,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.sweep
-def test_a_pool_in_a_process_that_was_spawned(tmp_path: Path) -> None:
+def test_pool_works_in_spawned_process(tmp_path: Path) -> None:
     """There the program's main module has another name."""
     run(place_of(tmp_path, SPAWNED))
 
@@ -871,7 +873,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_data_set_that_many_calls_have(tmp_path: Path) -> None:
+def test_shared_dataset_is_stored_once(tmp_path: Path) -> None:
     """It is kept once, and each call finds it as it was."""
     place = place_of(tmp_path, SHARED)
     run(place)
@@ -892,7 +894,7 @@ if __name__ == "__main__":
 """
 
 
-def test_status_names_the_command_with_its_arguments(tmp_path: Path) -> None:
+def test_status_shows_command_with_its_arguments(tmp_path: Path) -> None:
     """After a script was killed: without them it would do something else, or nothing."""
     place = place_of(tmp_path, KILLED)
     command = [sys.executable, "fit.py", "3", "--name=a b"]
@@ -915,7 +917,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_comment_after_a_kill(tmp_path: Path) -> None:
+def test_killed_run_finishes_after_comment_is_added(tmp_path: Path) -> None:
     """Only a copy of the program as it was then could go on with the jobs that were left."""
     place = place_of(tmp_path, UNFINISHED)
     assert place.run(command=[sys.executable, "fit.py"], environ=crash("handled", number=2)).killed
@@ -947,7 +949,7 @@ if __name__ == "__main__":
 """
 
 
-def test_when_the_program_has_begun(tmp_path: Path) -> None:
+def test_start_time_does_not_invalidate_cache(tmp_path: Path) -> None:
     """That is another time in each run, and makes no other calls of those that only show it."""
     place = place_of(tmp_path, TIMES)
     run(place)
@@ -990,7 +992,7 @@ if __name__ == "__main__":
 """
 
 
-def test_generators_that_calls_are_given(tmp_path: Path) -> None:
+def test_generator_arguments_draw_expected_numbers(tmp_path: Path) -> None:
     """One for all calls draws others in each; one for each call draws what it draws at home."""
     place = place_of(tmp_path / "job", DRAWS)
     first, again = run(place), run(place, "--fresh")
@@ -1016,7 +1018,7 @@ if __name__ == "__main__":
 """
 
 
-def test_memory_that_calls_fill(tmp_path: Path) -> None:
+def test_calls_that_write_shared_memory_are_recomputed(tmp_path: Path) -> None:
     """What they write there is in no result: so they are made again in each run."""
     place = place_of(tmp_path / "job", FILLED)
     for _ in range(2):
@@ -1057,7 +1059,7 @@ if __name__ == "__main__":
     [pytest.param(SETTINGS, marks=pytest.mark.sweep), FUNCTIONS, VALUES, LOGS],
     ids=["settings", "functions", "values", "thread"],
 )
-def test_a_program_that_survives_no_fork(tmp_path: Path, script: str) -> None:
+def test_fork_unsafe_program_is_imported_in_new_process(tmp_path: Path, script: str) -> None:
     """Some packages have threads of their own: then a fresh process imports the script."""
     run(place_of(tmp_path, f"import polars\n{script}", units=UNITS, polars=""))
 
@@ -1112,7 +1114,7 @@ if __name__ == "__main__":
 """
 
 
-def test_what_other_arguments_set(tmp_path: Path) -> None:
+def test_settings_made_by_other_arguments_invalidate_cache(tmp_path: Path) -> None:
     """Precisions, options of packages, variables for other programs: no name leads there."""
     place = place_of(tmp_path, CHOSEN)
     for words in (("area", "2"), ("border", "3")):
@@ -1160,7 +1162,7 @@ if __name__ == "__main__":
 """
 
 
-def test_what_is_compared_of_an_earlier_result(tmp_path: Path) -> None:
+def test_spot_check_compares_files_and_printed_output(tmp_path: Path) -> None:
     """Large files and printed texts; after a comment, nothing."""
     place = place_of(tmp_path, WRITES)
     assert run(place, ",").stdout == "left,right\n" * 3 + "0 1 2 3\n"
@@ -1199,7 +1201,7 @@ if __name__ == "__main__":
 """
 
 
-def test_functions_whose_names_are_put_together(tmp_path: Path) -> None:
+def test_edit_of_dynamically_named_function_is_detected(tmp_path: Path) -> None:
     """An edit of one is seen, though the first call has another one."""
     place = place_of(tmp_path, BY_NAME)
     (tmp_path / "models").mkdir()
@@ -1228,7 +1230,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_log_that_the_program_has_open(tmp_path: Path) -> None:
+def test_open_log_gets_lines_of_all_calls_in_each_run(tmp_path: Path) -> None:
     """It has the lines of all calls in each run, as what they print is shown in each."""
     place = place_of(tmp_path, LOGGED)
     for _ in range(2):
@@ -1268,7 +1270,7 @@ if __name__ == "__main__":
 """
 
 
-def test_files_that_only_others_open(tmp_path: Path) -> None:
+def test_files_opened_by_subprocesses_and_c_code_are_tracked(tmp_path: Path) -> None:
     """Other programs, with their modules, libraries in C, and processes of a call."""
     place = place_of(tmp_path, OTHERS, report="import rate\nprint(rate.RATE)\n", rate="RATE = 1\n")
     (tmp_path / "data").mkdir()
@@ -1321,7 +1323,7 @@ if __name__ == "__main__":
 """
 
 
-def test_files_that_the_program_has_read_or_opened(tmp_path: Path) -> None:
+def test_files_read_or_opened_by_program_are_tracked(tmp_path: Path) -> None:
     """Nobody hears a call read them; and a relative name means another file elsewhere."""
     place, jobs = place_of(tmp_path, EARLIER), []
     for folder, text in (("one", "1"), ("two", "2"), ("two", "3")):

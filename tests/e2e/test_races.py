@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 from backups import Mixture, Moments, scratch, some, try_one
-from cli_apps import verb
+from cli_apps import run_cli
 from crowds import MASTER, crowd
 from masters import MASTER as SUM
 from masters import Place, crash, finish
@@ -36,7 +36,7 @@ BUSY = re.compile(r"pyboinc: process (\d+|unknown) is running in .*\n")
 
 
 @pytest.mark.slow
-def test_of_many_masters_at_once_one_goes_on(tmp_path: Path) -> None:
+def test_only_one_concurrent_master_runs(tmp_path: Path) -> None:
     """Lock: of 8 masters started together one does the batch; the rest say one line."""
     place = Place(tmp_path / "job", {"app_master.py": GATED})
     place.mkfifo("gate")
@@ -51,7 +51,7 @@ def test_of_many_masters_at_once_one_goes_on(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_masters_at_once_in_a_directory_that_is_half_done(tmp_path: Path) -> None:
+def test_only_one_concurrent_master_resumes(tmp_path: Path) -> None:
     """Lock: also when there is a batch to go on with, and leftovers of a killed master."""
     place = Place(tmp_path / "job", {"app_master.py": GATED.replace("open('gate').read()", "pass")})
     assert place.run(environ=crash("retire", number=2)).killed
@@ -65,7 +65,7 @@ def test_masters_at_once_in_a_directory_that_is_half_done(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_verbs_at_the_same_moment_as_masters(tmp_path: Path, seed: int) -> None:
+def test_commands_racing_with_masters_report_conflict(tmp_path: Path, seed: int) -> None:
     """Races: whoever comes second says so in a line; a plain run afterwards ends well."""
     place = Place(tmp_path / "job")
     draw = random.Random(seed)
@@ -82,7 +82,7 @@ def test_verbs_at_the_same_moment_as_masters(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_a_look_at_what_is_half_removed(tmp_path: Path) -> None:
+def test_partly_removed_directory_is_reported_as_in_use(tmp_path: Path) -> None:
     """Races: beside --fresh or clean, what looks damaged is said to be in somebody's hands."""
     place = Place(tmp_path / "job")
     assert place.run().code == 0
@@ -96,7 +96,7 @@ def test_a_look_at_what_is_half_removed(tmp_path: Path) -> None:
     assert (busy.code, f"process {os.getpid()} is changing" in busy.stderr) == (3, True), busy
 
 
-def test_a_look_when_a_removal_has_just_ended(tmp_path: Path) -> None:
+def test_read_during_removal_is_not_reported_as_damage(tmp_path: Path) -> None:
     """Races: what was read in part, before another process removed the rest, is not damaged."""
     place = Place(tmp_path / "job")
     assert place.run().code == 0
@@ -113,7 +113,7 @@ def test_a_look_when_a_removal_has_just_ended(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_look_where_new_and_old_are_gone(tmp_path: Path) -> None:
+def test_reader_tolerates_removal_of_new_and_old(tmp_path: Path) -> None:
     """Races: --fresh and clean remove new/ and old/ while another looks; then none lies there."""
     place = Place(tmp_path / "job")
     assert place.run().code == 0
@@ -124,9 +124,7 @@ def test_a_look_where_new_and_old_are_gone(tmp_path: Path) -> None:
         assert (looked.code, looked.stderr) == (0, ""), looked
 
 
-def test_a_directory_is_cleaned_just_before_it_is_locked(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_locking_survives_concurrent_clean(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Races: what a master has made for its lock may be removed by `pyboinc clean` once more."""
     removed = []
 
@@ -147,7 +145,7 @@ def test_a_directory_is_cleaned_just_before_it_is_locked(
 
 
 @pytest.mark.slow
-def test_a_master_that_comes_while_a_batch_is_cleaned(
+def test_master_started_during_clean_keeps_its_lock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Races: clean removes the lock last; who then gets one finds nothing, and keeps it."""
@@ -162,7 +160,7 @@ def test_a_master_that_comes_while_a_batch_is_cleaned(
             came[0].load()
 
     monkeypatch.setattr(disk, "before_step", come)
-    cleaned = verb("clean", "--yes", str(tmp_path / "job"))
+    cleaned = run_cli("clean", "--yes", str(tmp_path / "job"))
     assert cleaned.exit_code == 0, cleaned.output
     (master,) = came
     assert master.record is None
@@ -244,7 +242,7 @@ print("handled", sorted(seen) == list(range(CALLS)))
 
 
 @pytest.mark.slow
-def test_a_master_started_while_others_write_into_new(tmp_path: Path, seed: int) -> None:
+def test_master_tolerates_concurrent_writes_to_new(tmp_path: Path, seed: int) -> None:
     """Races: results that come well or badly written, twice, or again after they were handled.
 
     Each job is handled once; what is no outcome, or comes too late to be one, is set aside.
@@ -269,7 +267,7 @@ def test_a_master_started_while_others_write_into_new(tmp_path: Path, seed: int)
 
 
 @pytest.mark.slow
-def test_pieces_of_two_moments(tmp_path: Path, seed: int) -> None:
+def test_partial_restore_gives_right_answer_or_clear_error(tmp_path: Path, seed: int) -> None:
     """Backups: restored in part, a directory ends with the right answer or a clear refusal."""
     moments = Moments(tmp_path)
     (tmp_path / "mixtures").mkdir()
@@ -293,7 +291,7 @@ STEPPING = SUM.format(calls=12).replace(
 
 
 @pytest.mark.slow
-def test_the_clock_steps_a_day_either_way(tmp_path: Path, seed: int) -> None:
+def test_clock_jump_loses_no_job_or_time(tmp_path: Path, seed: int) -> None:
     """Clock: set ahead and back in mid-run and between runs, it costs no job and no time."""
     place = Place(tmp_path / "job", {"app_master.py": STEPPING})
     clock = place / "clock"
@@ -313,7 +311,7 @@ def test_the_clock_steps_a_day_either_way(tmp_path: Path, seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_status_when_the_clock_was_set(tmp_path: Path) -> None:
+def test_status_is_never_negative_after_clock_jump(tmp_path: Path) -> None:
     """Clock: a rate and a time left are never negative; what is not known is not guessed."""
     place = Place(tmp_path / "job", {"app_master.py": GATED})
     place.mkfifo("gate")
@@ -342,7 +340,7 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 """
 
 
-def test_all_processes_stand_still_for_a_while(tmp_path: Path) -> None:
+def test_suspended_batch_continues_without_loss(tmp_path: Path) -> None:
     """Clock: a batch that is stopped (^Z, a debugger, a full host) and continued misses nothing.
 
     The slave's time limit passes while it stands still, and is not counted.

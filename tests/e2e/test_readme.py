@@ -82,7 +82,7 @@ def installed_copy(place: Path) -> Path:
 
 
 @pytest.mark.slow
-def test_the_readme_does_what_it_says(tmp_path: Path, tools: dict[str, str]) -> None:
+def test_readme_examples_print_what_is_shown(tmp_path: Path, tools: dict[str, str]) -> None:
     """README: every file and command on it, in order, prints what it shows."""
     count = 0
     for shown, actual in sessions(README.read_text(), tmp_path, tools):
@@ -97,7 +97,7 @@ def test_ellipsis_hides_only_the_lines_in_its_place() -> None:
     assert shortened("a\nb\nc\nd\nx\n", "a\n...\nd\ne\n") == "a\n...\nd\nx\n"
 
 
-def test_the_three_files_are_those_of_pyboinc_init() -> None:
+def test_readme_files_match_pyboinc_init() -> None:
     """README: ``pyboinc init mine`` makes the second example, with more comments."""
     shown = {name_of(content): content for _, content in blocks(README.read_text())}
     for name in init.APP_FILES:

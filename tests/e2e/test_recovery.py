@@ -225,9 +225,7 @@ def chosen(occurrences: int, seed: int) -> list[int]:
 @pytest.mark.parametrize(
     "row", ROWS if EVERY_STEP else swept_except(DISTINCT_ROWS, *LAST_OF_EACH_LINE), ids=str
 )
-def test_killed_before_a_step_the_next_run_ends_as_if_nothing_had_happened(
-    row: Row, stage: Stage, seed: int
-) -> None:
+def test_kill_before_any_step_resumes_to_same_answer(row: Row, stage: Stage, seed: int) -> None:
     """Recovery: same answer to the byte, one job a call, every result handled once and in order."""
     for number in chosen(stage.occurrences(row), seed):
         place = stage.copy()
@@ -261,7 +259,7 @@ def test_the_tables_of_the_protocol_are_complete(row: Row, stage: Stage) -> None
     assert (missing, stale) == (set(), set())
 
 
-def test_killed_again_and_again_it_ends_well(on_disk: Path, seed: int) -> None:
+def test_repeated_kills_resume_to_same_answer(on_disk: Path, seed: int) -> None:
     """Recovery: crashes in the recovery from crashes, at any steps, change nothing."""
     place = Place(on_disk / "job", {"app_master.py": PROGRAM})
     draw = random.Random(seed)
@@ -314,7 +312,7 @@ def waiting(on_disk: Path) -> Place:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ancestor", [swept("slave"), swept("fork server"), "keeper", "server"])
-def test_a_process_behind_the_master_is_killed_at_work(waiting: Place, ancestor: str) -> None:
+def test_killed_child_process_only_costs_time(waiting: Place, ancestor: str) -> None:
     """Recovery: a slave, fork server, keeper or project server that is killed costs time only."""
     master = waiting.start(environ=WHOLE)
     process = int((waiting / "pipe").read_text())
@@ -329,7 +327,7 @@ def test_a_process_behind_the_master_is_killed_at_work(waiting: Place, ancestor:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", swept("spawn")])
-def test_nothing_outlives_a_master_that_is_killed_at_work(waiting: Place, isolation: str) -> None:
+def test_no_process_outlives_killed_master(waiting: Place, isolation: str) -> None:
     """Recovery: kill -9 of the master ends every process behind it, and the next run goes on."""
     master = waiting.start(f"--isolation={isolation}")
     slave = int((waiting / "pipe").read_text())
@@ -343,7 +341,7 @@ def test_nothing_outlives_a_master_that_is_killed_at_work(waiting: Place, isolat
 
 
 @pytest.mark.slow
-def test_all_processes_are_killed_at_once(waiting: Place) -> None:
+def test_run_resumes_after_all_processes_are_killed(waiting: Place) -> None:
     """Recovery: with master, server, keeper, fork server and slave gone, the next run goes on."""
     master = waiting.start(environ=WHOLE)
     process = int((waiting / "pipe").read_text())
@@ -391,7 +389,7 @@ print("The answer is", sum(squares))
 
 
 @pytest.mark.slow
-def test_a_pool_of_the_handlers_outlives_the_master(on_disk: Path) -> None:
+def test_orphaned_handler_pool_holds_no_lock_or_project(on_disk: Path) -> None:
     """Recovery: what the master has forked holds neither its lock nor its project."""
     place = Place(on_disk / "job", {"app_master.py": WITH_A_POOL})
     os.mkfifo(place / "pipe")
@@ -407,7 +405,7 @@ def test_a_pool_of_the_handlers_outlives_the_master(on_disk: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_the_process_group_is_killed(waiting: Place) -> None:
+def test_run_resumes_after_process_group_is_killed(waiting: Place) -> None:
     """Recovery: what a terminal does when it is closed leaves nothing, and the next run goes on."""
     master = waiting.start()
     (waiting / "pipe").read_text()
@@ -420,7 +418,7 @@ def test_the_process_group_is_killed(waiting: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_that_always_dies_is_given_up(tmp_path: Path) -> None:
+def test_crash_looping_server_fails_master(tmp_path: Path) -> None:
     """Recovery: a project server that can not live ends the master with one message, no hang."""
     place = Place(tmp_path / "job")
     run = place.run(environ=crash("write rows", who="server", what="always kill"))
@@ -433,7 +431,7 @@ def test_a_server_that_always_dies_is_given_up(tmp_path: Path) -> None:
     place.check()
 
 
-def test_what_killed_processes_left_is_removed(tmp_path: Path) -> None:
+def test_resume_removes_leftovers_of_killed_processes(tmp_path: Path) -> None:
     """Recovery: half of an unpacked archive and a slot go when the batch goes on."""
     place = Place(tmp_path / "job")
     assert place.run(environ=crash("load")).killed

@@ -14,7 +14,7 @@ pytestmark = pytest.mark.unmeasured
 
 
 @pytest.mark.slow
-def test_kills_all_the_while_leave_nothing_and_nothing_grows(
+def test_repeated_kills_leak_nothing(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Soak: no process, descriptor or temporary file is left, no memory grows, the answer right."""
@@ -26,7 +26,7 @@ def test_kills_all_the_while_leave_nothing_and_nothing_grows(
     assert {"master", "server", "keeper"} <= set(one.growth)
 
 
-def test_every_kind_of_kill_comes_and_half_of_the_jobs_are_one_life(seed: int) -> None:
+def test_all_kill_kinds_occur_and_master_survives_second_half(seed: int) -> None:
     """Soak: masters are killed in the first half of the jobs only; the last one is measured."""
     found = lives(1000, 16, seed)
     moments = [one for life in found for one in life.values()]

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.unmeasured
 
 @pytest.mark.slow
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_a_line_says_what_to_do(program: str) -> None:
+def test_master_on_windows_exits_with_wsl_advice(program: str) -> None:
     """Windows: no traceback, whatever a program imports first, or somebody types."""
     command = [sys.executable, "-c", f"import sys, pyboinc.cli; sys.platform = 'win32'; {program}"]
     run = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -70,7 +70,7 @@ def install(environment: Path, installer: str, factor: int = 2, program: str = "
     return str(site)
 
 
-def test_the_same_package_in_another_environment(tmp_path: Path) -> None:
+def test_cache_is_valid_for_same_package_in_other_environment(tmp_path: Path) -> None:
     """Its results hold, also for arguments of its classes; with other files they don't."""
     place = Place(tmp_path / "job", {"fit.py": WITH_PACKAGE})
     assert run(place, PYTHONPATH=install(tmp_path / "first", "pip")).stdout == "2 4 Bob\n"
@@ -87,7 +87,7 @@ def test_the_same_package_in_another_environment(tmp_path: Path) -> None:
     assert (reasons(rebuilt), reused(rebuilt)) == (changed, 0)
 
 
-def test_a_package_is_known_by_the_hash_that_earlier_versions_stored(tmp_path: Path) -> None:
+def test_package_hash_matches_earlier_versions(tmp_path: Path) -> None:
     """That is the hash of its whole RECORD; with any other their results would be lost."""
     place, site = Place(tmp_path / "job", {"fit.py": WITH_PACKAGE}), install(tmp_path, "pip")
     assert run(place, PYTHONPATH=site).code == 0
@@ -114,7 +114,7 @@ if __name__ == "__main__":
 """
 
 
-def test_after_a_kill_only_finished_calls_count_as_earlier_ones(tmp_path: Path) -> None:
+def test_only_finished_calls_count_as_cached_after_kill(tmp_path: Path) -> None:
     """The jobs that were left unfinished go on, but their calls are yet to be computed."""
     place = Place(tmp_path, {"fit.py": HELD})
     assert run(place, **crash("handled")).killed
@@ -137,7 +137,7 @@ if __name__ == "__main__":
 """
 
 
-def test_the_reason_is_what_has_changed_since_the_last_run(tmp_path: Path) -> None:
+def test_recompute_reason_names_change_since_last_run(tmp_path: Path) -> None:
     """Not an edit before that, whether it was kept, taken back, or its run was killed."""
     place = Place(tmp_path, {"fit.py": EDITED, "first": "0", "second": "0"})
 

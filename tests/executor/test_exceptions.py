@@ -28,7 +28,7 @@ LARGE = 1 << 100
         ("int", (), PyboincError),
     ],
 )
-def test_any_description_is_an_exception(name: str, arguments: Any, kind: type) -> None:
+def test_any_exception_description_can_be_rebuilt(name: str, arguments: Any, kind: type) -> None:
     """A strange one must not end the script's other calls."""
     error = rebuild_exception(("builtins", name, arguments, {"code": 1}, "Traceback\nit failed\n"))
     assert isinstance(error, kind)

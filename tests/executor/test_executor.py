@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from masters import Place, Run, crash, finish
 
 import pyboinc
@@ -285,7 +285,7 @@ class Script(Place):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("runs", [1, pytest.param(2, marks=pytest.mark.sweep)])
-def test_prints_what_a_pool_of_processes_prints(tmp_path: Path, runs: int) -> None:
+def test_output_matches_process_pool_executor(tmp_path: Path, runs: int) -> None:
     """Each kind of function, argument and result, in one script under both executors."""
     lines = [
         "with Executor(2) as pool:",
@@ -328,7 +328,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_changed", [pytest.param(False, marks=pytest.mark.sweep), True])
-def test_a_killed_script_goes_on_in_its_second_step(tmp_path: Path, is_changed: bool) -> None:
+def test_killed_script_resumes_in_second_step(tmp_path: Path, is_changed: bool) -> None:
     """Pool: also if another function was edited meanwhile."""
     script = Script(tmp_path / "job", IN_TWO_STEPS)
     assert script.go(str(tmp_path)).killed
@@ -383,7 +383,7 @@ class Counted(Script):
 
 
 @pytest.mark.slow
-def test_only_what_is_missing_is_computed(tmp_path: Path) -> None:
+def test_only_missing_results_are_computed(tmp_path: Path) -> None:
     """Killed, run again with more, with another label, a comment, and at last another function.
 
     After an edit of the script one earlier result is computed again, and compared: the longest.
@@ -470,7 +470,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_class_counts_for_the_calls_that_hold_it(tmp_path: Path) -> None:
+def test_class_edit_recomputes_only_dependent_calls(tmp_path: Path) -> None:
     """Whenever the pool has come to know it, and whether it was edited, or is gone.
 
     Number 0 is computed again after each edit, to compare its result.
@@ -541,7 +541,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_says_which_value_differs_in_each_run(tmp_path: Path) -> None:
+def test_value_that_differs_in_each_run_is_reported(tmp_path: Path) -> None:
     """Nothing can be used again then, and the user can't guess why."""
     script = Script(tmp_path, ALWAYS_OTHERS)
     assert "recomput" not in script.go().stderr
@@ -602,7 +602,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.sweep
-def test_a_lambda_that_was_set_in_a_function_is_called(tmp_path: Path) -> None:
+def test_jobs_use_lambda_assigned_at_run_time(tmp_path: Path) -> None:
     """Pool: jobs have what the program has chosen, and each choice keeps its results."""
     script = Script(tmp_path, LAMBDAS)
     for arguments, answer in (((), "3"), (("choose",), "9"), ((), "3")):
@@ -611,7 +611,7 @@ def test_a_lambda_that_was_set_in_a_function_is_called(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_says_which_data_file_was_changed(tmp_path: Path) -> None:
+def test_changed_data_file_is_reported(tmp_path: Path) -> None:
     """A line names it."""
     script = Script(tmp_path, READS_A_TABLE)
     (script / "table.csv").write_text("1")
@@ -671,7 +671,7 @@ def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_equal_calls_are_calls_of_their_own(tmp_path: Path) -> None:
+def test_equal_calls_are_computed_separately(tmp_path: Path) -> None:
     """Draws at random differ, also in a second pool; run again, each is the same as before.
 
     The script has no guard, and each slave is started anew: it gets the function alone.
@@ -731,7 +731,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_says_what_can_not_be_called_and_goes_on(tmp_path: Path) -> None:
+def test_unserializable_call_fails_without_affecting_others(tmp_path: Path) -> None:
     """Any function that this computer can call is called; what can't be copied fails alone."""
     ran = Script(tmp_path, ODD).go()
     given = "; arguments are copied: pass plain values, and create the rest in the call"
@@ -782,7 +782,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_verbs_show_results_and_exceptions(tmp_path: Path) -> None:
+def test_commands_show_decoded_results_and_exceptions(tmp_path: Path) -> None:
     """``replay`` and ``errors`` show what a person reads, not how it travels."""
     script = Script(tmp_path, SHOWN)
     ran = script.go()
@@ -798,7 +798,7 @@ def test_verbs_show_results_and_exceptions(tmp_path: Path) -> None:
     errors = script.run(command=[*command, "errors"])
     assert errors.stdout.startswith("2 calls have raised an exception") and errors.code == 1
     assert "1 x ValueError: odd 1" in errors.stdout and "pyboinc replay 2" in errors.stdout
-    status = verb("status", str(tmp_path)).stdout
+    status = run_cli("status", str(tmp_path)).stdout
     assert "these are jobs" in status and "calls that raised: pyboinc errors" in status
 
 
@@ -823,7 +823,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_call_that_never_ends_is_given_up(tmp_path: Path) -> None:
+def test_endless_call_fails_at_time_limit(tmp_path: Path) -> None:
     """After a few tries, of itself alone; the message and ``pyboinc errors`` name the limit."""
     script = Script(tmp_path, ENDLESS)
     ran = script.go()
@@ -862,7 +862,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_lines_for_people_count_the_calls_of_this_pool(tmp_path: Path) -> None:
+def test_progress_counts_only_calls_of_current_pool(tmp_path: Path) -> None:
     """Not the jobs that they share, nor what an earlier pool or run has called or tried again."""
     script = Script(tmp_path / "job", SLOW_CALLS)
     first = script.go(str(tmp_path / "mark"))
@@ -923,7 +923,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_two_scripts_in_a_folder_at_a_time(tmp_path: Path) -> None:
+def test_second_script_in_busy_directory_exits_with_advice(tmp_path: Path) -> None:
     """The second one says what to do, which helps, and the first one goes on."""
     script, path = Script(tmp_path / "job", HELD), str(tmp_path / "gate")
     os.mkfifo(path)
@@ -997,7 +997,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_cancels_and_ends_as_a_pool_of_processes(tmp_path: Path) -> None:
+def test_cancel_and_shutdown_match_process_pool_executor(tmp_path: Path) -> None:
     """What Python's own tests can't show here: see ``test_executor_stdlib.py``."""
     os.mkfifo(tmp_path / "gate")
     ran = Script(tmp_path / "job", ENDS).go(str(tmp_path / "gate"))
@@ -1016,7 +1016,7 @@ def test_cancels_and_ends_as_a_pool_of_processes(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 @pytest.mark.unmeasured
-def test_thousands_of_quick_calls_are_few_jobs(tmp_path: Path) -> None:
+def test_quick_calls_are_grouped_into_few_jobs(tmp_path: Path) -> None:
     """Small calls share a job, whose number follows from the time that they take."""
     text = "from pyboinc import Executor\nprint(sum(Executor(2).map(abs, range(3_000))))"
     script = Script(tmp_path, text)
@@ -1049,13 +1049,13 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_chunk_is_a_job(tmp_path: Path) -> None:
+def test_each_chunk_becomes_one_job(tmp_path: Path) -> None:
     """Also the last one: calls of a chunk may share what takes long to load."""
     assert Script(tmp_path, CHUNKS).go().stdout == "[5, 5, 2]\n"
 
 
 @pytest.mark.sweep
-def test_a_job_has_no_more_than_it_may_hold(tmp_path: Path) -> None:
+def test_jobs_stay_within_size_limits(tmp_path: Path) -> None:
     """Else it could not be sent, or each host would compute all results in vain."""
     ran = Script(tmp_path, CHUNK).go()
     assert ran.stdout == f"{sum(range(35_000))}\n{sum(range(26_000))}\n", ran.stderr
@@ -1086,7 +1086,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_calls_whose_results_are_too_much_for_an_output_get_more_jobs(tmp_path: Path) -> None:
+def test_calls_overflowing_output_move_to_more_jobs(tmp_path: Path) -> None:
     """A job ends when its output is full.  The next run makes none of the calls again."""
     script = Script(tmp_path, LARGE)
     for arguments in [], [], ["parts"]:
@@ -1146,7 +1146,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_variables_and_arguments_are_as_they_were_when_called(tmp_path: Path) -> None:
+def test_calls_see_variables_and_arguments_as_submitted(tmp_path: Path) -> None:
     """A new pool reads variables anew, and what one call changes is as before in the others."""
     ran = Script(tmp_path, CHANGING).go()
     assert ran.stdout.splitlines() == ["[0, 1, 2]", "[0, 3, 6]", "True", "[1, 2, 3]"], ran.stderr
@@ -1168,7 +1168,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_file_that_an_argument_names(tmp_path: Path) -> None:
+def test_file_named_by_argument_is_tracked(tmp_path: Path) -> None:
     """What has failed is tried again, and a changed file is read again."""
     script = Script(tmp_path, READS)
     assert script.go().stdout == "FileNotFoundError\n"
@@ -1219,7 +1219,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_folder_that_an_argument_names(tmp_path: Path) -> None:
+def test_directory_named_by_argument_is_tracked(tmp_path: Path) -> None:
     """A file that has changed, come or gone there counts; what calls have written comes back."""
     script = Script(tmp_path / "job", FOLDERS)
     inner = tmp_path / "data" / "inner"
@@ -1263,7 +1263,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.sweep
-def test_results_of_the_script_in_a_folder_that_an_argument_names(tmp_path: Path) -> None:
+def test_script_output_in_input_directory_recomputes_at_most_once(tmp_path: Path) -> None:
     """What the script writes there after its calls may make them anew, and only once."""
     script, folder = Script(tmp_path / "job", BASE), tmp_path / "data"
     folder.mkdir()
@@ -1314,7 +1314,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_files_that_a_function_does_not_read(tmp_path: Path) -> None:
+def test_unread_files_do_not_invalidate_cache(tmp_path: Path) -> None:
     """Those that it writes, or that only the script uses, are no reason to compute anew.
 
     The folders ``in`` and ``out`` are the user's, although a host has files of these names.
@@ -1345,7 +1345,7 @@ with pyboinc.Executor(1) as pool:
 
 
 @pytest.mark.slow
-def test_ends_where_no_call_is_taken(tmp_path: Path) -> None:
+def test_script_does_not_hang_after_pool_fails_to_start(tmp_path: Path) -> None:
     """A script that goes on after the error does not wait for calls that nobody will do."""
     script = Script(tmp_path, DAMAGED)
     assert script.go().code == 0
@@ -1353,7 +1353,7 @@ def test_ends_where_no_call_is_taken(tmp_path: Path) -> None:
     assert script.go().stdout == "DirectoryDamaged\n" * 2
 
 
-def test_has_the_number_of_workers_that_scripts_read(tmp_path: Path) -> None:
+def test_max_workers_attribute_is_available(tmp_path: Path) -> None:
     """A pool of processes has it, too: ``chunksize=len(items) // pool._max_workers``."""
     assert pyboinc.Executor(3, directory=tmp_path)._max_workers == 3
     assert pyboinc.Executor(directory=tmp_path)._max_workers == os.cpu_count()
@@ -1390,7 +1390,7 @@ def test_a_second_interrupt_changes_nothing(tmp_path: Path) -> None:
     assert ran.stderr.endswith("stopped with 0 of 1 handled; to resume: python fit.py\n")
 
 
-def test_an_initializer_in_the_place_of_the_context(tmp_path: Path) -> None:
+def test_initializer_passed_as_context_raises_type_error(tmp_path: Path) -> None:
     """``multiprocessing.Pool`` has it as its second argument; here it would never be called."""
     with pytest.raises(TypeError, match="write initializer="):
         pyboinc.Executor(4, print, directory=tmp_path)
@@ -1407,7 +1407,7 @@ def test_an_initializer_in_the_place_of_the_context(tmp_path: Path) -> None:
         ({}, {"buffersize": 0}, ValueError),
     ],
 )
-def test_refuses_the_arguments_that_a_pool_of_processes_refuses(
+def test_rejects_same_arguments_as_process_pool_executor(
     tmp_path: Path, made_with: dict[str, Any], mapped_with: dict[str, Any], error: type[Exception]
 ) -> None:
     """The exception is of the same class, and names the argument."""
@@ -1435,6 +1435,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_python_that_was_built_for_old_systems(tmp_path: Path) -> None:
+def test_works_without_pidfd_open_and_memfd_create(tmp_path: Path) -> None:
     """That of conda has no ``os.pidfd_open`` and no ``os.memfd_create``."""
     assert Script(tmp_path, WITHOUT_NEWER_CALLS).go().stdout == "0 1 4\n"

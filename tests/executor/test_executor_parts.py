@@ -81,7 +81,7 @@ def test_a_time_zone_without_a_name_keeps_its_minutes(
     assert zone == f"<{time.tzname[0]}>{offset}"
 
 
-def test_an_archive_claims_only_definitions_that_were_pickled(
+def test_archive_lists_only_pickled_definitions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The master packs in its own thread, while the program may be encoding a call."""

@@ -48,7 +48,7 @@ def both(path: Path, *steps: str) -> Place:
     return Place(path / "job", {"tens.py": SLAVE, "both.py": text})
 
 
-def test_each_gets_its_own_results(tmp_path: Path) -> None:
+def test_pool_and_master_each_get_their_own_results(tmp_path: Path) -> None:
     """Both: in the first run and in the next ones, also if the pool is never shut down."""
     pool = "pool = Executor()", "print(pool.submit(square, 3).result())"
     there = both(tmp_path, *pool, "with_a_master()", "print(pool.submit(square, 4).result())")
@@ -72,7 +72,7 @@ def point(x):
 """
 
 
-def test_a_pool_that_stays_open_over_a_phase(tmp_path: Path) -> None:
+def test_pool_can_stay_open_across_a_phase(tmp_path: Path) -> None:
     """Both: its results may be of the program's classes, and equal calls are calls of their own."""
     there = both(tmp_path, "pool = Executor()", "print(*pool.submit(point, 3).result().x)")
     text = (there / "both.py").read_text().replace("import time\n", f"import time\n{POINTS}")
@@ -84,7 +84,7 @@ def test_a_pool_that_stays_open_over_a_phase(tmp_path: Path) -> None:
     assert there.run(command=[sys.executable, "both.py"]).stdout == run.stdout
 
 
-def test_an_exception_of_a_call_is_shown_without_our_frames(tmp_path: Path) -> None:
+def test_call_traceback_omits_pyboinc_frames(tmp_path: Path) -> None:
     """Pool: the traceback has the line of the function, and that of the program which asked."""
     there = both(tmp_path, "with Executor() as pool:", "    print(*pool.map(square, 'a'))")
     run = there.run(command=[sys.executable, "both.py"])
@@ -92,7 +92,7 @@ def test_an_exception_of_a_call_is_shown_without_our_frames(tmp_path: Path) -> N
     assert "executor.py" not in run.stderr, run
 
 
-def test_a_pool_between_two_phases(tmp_path: Path) -> None:
+def test_pool_between_phases_keeps_their_results_separate(tmp_path: Path) -> None:
     """Both: each phase gets its own results, in the first run and when all are there already."""
     there = both(tmp_path, "with_a_master(3)", "with_the_pool()", "with_a_master(5)")
     wanted = "0 10 20\n0 1 4 9\n0 10 20 30 40\n"
@@ -102,7 +102,7 @@ def test_a_pool_between_two_phases(tmp_path: Path) -> None:
         assert f"another phase of this program: {made_before} calls were made before" in run.stderr
 
 
-def test_a_later_phase_whose_inputs_are_always_others(tmp_path: Path) -> None:
+def test_later_phase_with_changing_inputs_needs_no_confirmation(tmp_path: Path) -> None:
     """Both: a new run of the program begins with its first phase, and has no question."""
     phases = "with_a_master(time.time())", "with_the_pool()", "with_a_master(time.time())"
     there = both(tmp_path, *phases)
@@ -112,7 +112,7 @@ def test_a_later_phase_whose_inputs_are_always_others(tmp_path: Path) -> None:
         assert run.code == 0 and float(first) < float(last), run
 
 
-def test_a_pool_that_is_killed_before_its_first_job(tmp_path: Path) -> None:
+def test_pool_killed_before_first_job_keeps_other_programs_calls(tmp_path: Path) -> None:
     """Both: another program finds its calls as they were, although it would make others now."""
     there = both(tmp_path, "with_a_master(time.time())")
     (there / "pool.py").write_text(BOTH.format(steps="with_the_pool()"))
@@ -148,7 +148,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_pool_handles_a_result_while_a_phase_makes_calls(tmp_path: Path) -> None:
+def test_pool_and_phase_run_concurrently(tmp_path: Path) -> None:
     """Both: each works in a directory of its own, at once."""
     there = Place(tmp_path / "job", {"tens.py": SLAVE, "both.py": AT_ONCE})
     run = there.run(command=[sys.executable, "both.py"])

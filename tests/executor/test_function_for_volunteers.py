@@ -78,7 +78,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_functions_of_all_kinds(tmp_path: Path) -> None:
+def test_all_kinds_of_functions_can_be_sent(tmp_path: Path) -> None:
     """Volunteers: without a name, of an object, in an argument; and classes as arguments."""
     place = Place(tmp_path, {"fit.py": KINDS})
     assert run(place, "fit.py").stdout == "all right\n"
@@ -133,7 +133,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_package_with_modules_elsewhere(tmp_path: Path) -> None:
+def test_package_run_as_module_can_be_sent(tmp_path: Path) -> None:
     """Volunteers: ``python -m package.app``, its classes in results, exceptions and quorums."""
     files = {
         "trip/__init__.py": "",
@@ -212,7 +212,7 @@ for number, cell in enumerate(Path("cells.txt").read_text().split("# %%\\n")):
 
 
 @pytest.mark.slow
-def test_functions_and_classes_of_a_notebook(tmp_path: Path) -> None:
+def test_notebook_functions_and_classes_can_be_sent(tmp_path: Path) -> None:
     """Volunteers: there is no script that they could import."""
     place = Place(tmp_path, {"kernel.py": KERNEL, "cells.txt": CELLS})
     first = "Point(x=3, kind=<Kind.NEAR: 'near'>), Size(width=1), 4"
@@ -222,7 +222,7 @@ def test_functions_and_classes_of_a_notebook(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_stands_behind_a_flag(tmp_path: Path) -> None:
+def test_code_run_with_python_c_can_be_sent(tmp_path: Path) -> None:
     """Volunteers: ``python -c`` has no script either."""
     text = """
 from pyboinc import Executor
@@ -254,7 +254,7 @@ if __name__ == "__main__":
 """
 
 
-def test_the_user_sees_once_all_that_leaves_the_computer(tmp_path: Path) -> None:
+def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     """Volunteers: files with sizes, variables with what they hold, the environment, packages."""
     place = Place(tmp_path, {"fit.py": TOLD, "prices.csv": "1,2\n"})
     environ = {"RATE": "5", "TZ": "Asia/Tokyo", "PYBOINC_ALLOW_CREDENTIALS": "fit.py,password"}
@@ -314,7 +314,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_files_that_calls_read_and_write(tmp_path: Path) -> None:
+def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     """Volunteers: those that the first call has read, those that calls name, and started programs.
 
     A function that finds files by itself is refused, until the user includes them.
@@ -370,7 +370,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_what_is_not_as_at_home_is_said_before_it_is_sent(tmp_path: Path) -> None:
+def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) -> None:
     """Volunteers: what can't come back, what is set below the guard, a file that only I have."""
     script = REFUSED.replace("HOME", str(tmp_path))
     place = Place(tmp_path, {"fit.py": script, "table.txt": "1"})
@@ -408,7 +408,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_first_call_that_takes_long(tmp_path: Path) -> None:
+def test_slow_first_call_is_stopped_and_sent_to_hosts(tmp_path: Path) -> None:
     """Volunteers: it is ended, and begun as theirs; what it has read until then travels.
 
     That holds for a program that survives no fork, too.  A call that no signal ends is killed.
@@ -440,7 +440,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_what_fails_only_for_volunteers_is_not_sent(tmp_path: Path) -> None:
+def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
     """Volunteers: not if results vary anyway, nor if calls wait for an earlier one's repetition."""
     place = Place(tmp_path, {"fit.py": FAILS_ELSEWHERE})
     assert run(place, "fit.py", ONLY_HERE="1").stdout == "NoneType NoneType ConfigurationError\n"
@@ -464,7 +464,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_database_that_calls_open(tmp_path: Path) -> None:
+def test_database_opened_by_calls_is_sent(tmp_path: Path) -> None:
     """Volunteers: it travels, though they change such a file in place; at home it is the same."""
     place = Place(tmp_path, {"fit.py": DATABASE})
     with closing(sqlite3.connect(place / "prices.db")) as database, database:
@@ -493,7 +493,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_where_the_program_can_not_be_copied(tmp_path: Path) -> None:
+def test_without_fork_only_named_or_included_files_are_sent(tmp_path: Path) -> None:
     """Volunteers: on a Mac nothing is tried; files travel that calls name or the user includes."""
     place = Place(tmp_path, {"fit.py": ELSEWHERE, "bias.txt": "5", "one.txt": "1", "two.txt": "2"})
     assert run(place, "fit.py").stdout == "6 7\n"
@@ -523,7 +523,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_equal_results_that_are_not_built_alike(tmp_path: Path) -> None:
+def test_equal_results_match_despite_internal_layout(tmp_path: Path) -> None:
     """A table that came back is equal to that at home, though pandas holds it in another way."""
     pytest.importorskip("pandas")
     assert run(Place(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "6\n"
@@ -556,7 +556,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_generators_of_the_users_own_classes(tmp_path: Path) -> None:
+def test_generator_subclasses_keep_methods_and_numbers(tmp_path: Path) -> None:
     """They have their methods and attributes, and each call draws what it draws at home."""
     ran = run(Place(tmp_path / "away", {"dice.py": SUBCLASSES}), "dice.py")
     home = Place(tmp_path / "home", {"dice.py": SUBCLASSES})

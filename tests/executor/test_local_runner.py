@@ -59,7 +59,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_call_that_spoils_its_process_fails_alone(tmp_path: Path) -> None:
+def test_call_that_breaks_its_process_fails_alone(tmp_path: Path) -> None:
     """Its future names cause and next step; others have results, which the next run has at once."""
     log = tmp_path / "log"
     place = Place(tmp_path / "job", {"fit.py": BAD.format(log=log)})
@@ -110,7 +110,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_after_an_edit_one_earlier_result_is_compared(tmp_path: Path) -> None:
+def test_edit_triggers_spot_check_of_one_cached_result(tmp_path: Path) -> None:
     """An unrelated edit costs one call; what no key sees is found; random numbers stay the same.
 
     What a call has printed is shown in each run, once.
@@ -174,7 +174,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_files_that_are_edited_while_a_call_reads_them(tmp_path: Path) -> None:
+def test_file_edited_during_call_invalidates_result(tmp_path: Path) -> None:
     """The result of what they were before does not count for what they are now."""
     gates = [str(tmp_path / f"gate {number}") for number in range(4)]
     for gate in gates:
@@ -201,7 +201,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_server_that_answers_differently_next_time(tmp_path: Path) -> None:
+def test_changed_server_response_recomputes_all_calls(tmp_path: Path) -> None:
     """One call asks it again in each run; if the answer is another one, all do."""
     prices, asked = {"/tea": 3, "/milk": 1, "/bread": 4}, []
 
@@ -285,7 +285,7 @@ def run():
         pytest.param("shared memory", marks=pytest.mark.sweep),
     ],
 )
-def test_calls_that_work_on_the_same_thing(tmp_path: Path, what: str) -> None:
+def test_calls_sharing_a_resource_run_once_per_run(tmp_path: Path, what: str) -> None:
     """They do so as in any pool, in each run, and nothing is done twice."""
     place = Place(tmp_path / "job", {"fit.py": IMPORTS + TOGETHER[what]})
     name = f"pyboinc-test-{os.getpid()}"
@@ -319,7 +319,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.sweep
-def test_a_lock_that_a_thread_holds_most_of_the_time(tmp_path: Path) -> None:
+def test_lock_held_by_program_thread_is_free_in_jobs(tmp_path: Path) -> None:
     """Jobs find it free, although they have no such thread."""
     ran = run(Place(tmp_path, {"fit.py": LOCKED}))
     assert ran.stdout.split() == list("012"), ran
@@ -345,7 +345,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_nothing_outlives_a_program_that_is_killed(tmp_path: Path) -> None:
+def test_no_process_outlives_killed_program(tmp_path: Path) -> None:
     """Neither its copy nor job servers, jobs, and what these have started."""
     gates = [str(tmp_path / name) for name in ("one", "two")]
     for gate in gates:
@@ -360,7 +360,7 @@ def copy_without_jobs() -> ProgramCopy:
     return ProgramCopy("archive", runner, WorkerOptions(), [], lambda *_: 0)
 
 
-def test_another_users_process_gets_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_program_fork_rejects_other_users(monkeypatch: pytest.MonkeyPatch) -> None:
     """It may connect to the copy, as anybody may; the copy forks no server for it."""
     with monkeypatch.context() as patch:
         patch.setattr(os, "getuid", lambda: 12_345)  # to the copy, we are somebody else then
@@ -374,7 +374,7 @@ def test_another_users_process_gets_nothing(monkeypatch: pytest.MonkeyPatch) -> 
         copy.stop()
 
 
-def test_the_copy_ends_with_its_pool() -> None:
+def test_program_fork_exits_with_its_pool() -> None:
     """It takes no ^C, which is for the program, and leaves nothing to wait for."""
     copy = copy_without_jobs()
     process = copy._pid
@@ -398,7 +398,7 @@ with Executor(1) as pool:
 
 
 @pytest.mark.slow
-def test_pyboinc_is_installed_in_the_programs_folder(on_disk: Path) -> None:
+def test_job_succeeds_with_pyboinc_in_program_directory(on_disk: Path) -> None:
     """Python writes its bytecode there, as a file of the job; the job still returns its result."""
     place = Place(on_disk, {"fit.py": IMPORTS_LATE})
     packages = on_disk / "environment/site-packages"
@@ -409,7 +409,7 @@ def test_pyboinc_is_installed_in_the_programs_folder(on_disk: Path) -> None:
     assert (ran.stdout, ran.code) == ("3\n", 0), ran
 
 
-def test_logs_are_the_only_files_that_may_stay_without_a_word(tmp_path: Path) -> None:
+def test_only_log_files_are_omitted_silently(tmp_path: Path) -> None:
     """A catalogue is no log, nor is everything in the folder of a biologist."""
     folder = tmp_path / "biology"
     (folder / "logs").mkdir(parents=True)

@@ -34,7 +34,7 @@ UNIT = st.floats(0, 1, exclude_max=True)
 
 
 @each_distribution
-def test_every_form_is_read_and_written(text: str) -> None:
+def test_every_documented_form_round_trips(text: str) -> None:
     """Each documented text is read as what it says, and is what the distribution is written as."""
     assert parse(text) == Distribution(*TEXTS[text])
     assert str(parse(text)) == text
@@ -51,13 +51,13 @@ def test_every_form_is_read_and_written(text: str) -> None:
         ("empirical:0=12h,1=1 week", "empirical:0=0.5,1=7"),
     ],
 )
-def test_a_distribution_may_be_written_in_other_ways(text: str, same: str) -> None:
+def test_units_and_decimal_commas_are_accepted(text: str, same: str) -> None:
     """Numbers may have the unit of what is drawn, and decimal commas between semicolons."""
     assert str(parse(text, DAYS)) == same
 
 
 @each_distribution
-def test_the_mean_is_that_of_its_parameters(text: str) -> None:
+def test_sample_mean_matches_formula(text: str) -> None:
     """The mean of what is drawn is that of the formula, to two in a thousand."""
     distribution, parts = parse(text), 20_000
     drawn = fmean(distribution.quantile((i + 0.5) / parts) for i in range(parts))
@@ -65,7 +65,7 @@ def test_the_mean_is_that_of_its_parameters(text: str) -> None:
 
 
 @given(text=st.sampled_from(list(TEXTS)), one=UNIT, other=UNIT)
-def test_quantiles_are_finite_and_rise(text: str, one: float, other: float) -> None:
+def test_quantiles_are_finite_and_monotonic(text: str, one: float, other: float) -> None:
     """A larger draw is never a smaller value, and no draw is infinite."""
     distribution = parse(text)
     low, high = distribution.quantile(min(one, other)), distribution.quantile(max(one, other))
@@ -73,7 +73,7 @@ def test_quantiles_are_finite_and_rise(text: str, one: float, other: float) -> N
     assert -math.inf < first <= low <= high <= last < math.inf
 
 
-def test_the_document_has_every_form() -> None:
+def test_every_distribution_is_documented() -> None:
     """docs/configuration.md: its table names each distribution that can be written."""
     document = (ROOT / "docs" / "configuration.md").read_text("utf-8")
     table = document.partition("| Syntax | Distribution |")[2]
@@ -94,7 +94,7 @@ def test_the_hyperexponential_inverts_its_distribution_function(x: float) -> Non
 
 
 @pytest.mark.parametrize("u", [1e-6, 0.01, 0.3, 0.5, 0.9, 0.999, 1 - 1e-9])
-def test_gamma_is_the_exponential_where_it_must_be(u: float) -> None:
+def test_gamma_matches_known_special_cases(u: float) -> None:
     """Gamma of shape 1 is exponential, of shape 1/2 a squared normal, of shape 2 a sum of two."""
     assert parse("gamma:1,3").quantile(u) == pytest.approx(exponential(3).quantile(u), 1e-4)
     squared = parse("normal:0,1").quantile((1 + u) / 2) ** 2
@@ -139,7 +139,7 @@ def test_clipped_values_stay_in_their_range() -> None:
         ("empirical:0=1,0.5=0.5,1=2", "quantiles that rise"),
     ],
 )
-def test_a_distribution_that_can_not_be_is_refused(text: str, says: str) -> None:
+def test_invalid_distribution_is_rejected(text: str, says: str) -> None:
     """A wrong text is one clear message, with what is allowed."""
     with pytest.raises(ConfigurationError, match=says):
         parse(text)

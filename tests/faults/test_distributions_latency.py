@@ -33,7 +33,7 @@ UNIT = st.floats(0, 1, exclude_max=True)
         ("Uniform:1min,1h", "uniform", (60.0, 3600.0)),
     ],
 )
-def test_a_latency_is_written_in_seconds_or_with_a_unit(
+def test_latency_is_parsed_from_seconds_or_unit(
     text: str, family: str, parameters: tuple[float, ...]
 ) -> None:
     """Each documented form is read as what it says."""
@@ -41,7 +41,7 @@ def test_a_latency_is_written_in_seconds_or_with_a_unit(
 
 
 @given(LATENCIES)
-def test_the_text_of_a_latency_reads_back(latency: Latency) -> None:
+def test_latency_text_round_trips(latency: Latency) -> None:
     """What `pyboinc config` prints can be given again and means exactly the same."""
     assert Latency.parse(str(latency)) == latency
 
@@ -56,7 +56,7 @@ def test_the_text_of_a_latency_reads_back(latency: Latency) -> None:
         ("2000 weeks", "a delay of 1.2096e\\+09 seconds is impossible"),
     ],
 )
-def test_a_latency_that_can_not_be_is_refused(text: str, says: str) -> None:
+def test_invalid_latency_is_rejected(text: str, says: str) -> None:
     """A wrong latency is one clear message, with what is allowed."""
     with pytest.raises(ConfigurationError, match=says):
         Latency.parse(text)

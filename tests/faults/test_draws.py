@@ -13,7 +13,7 @@ from pyboinc.faults import draws
 PARTS = st.integers() | st.text()
 
 
-def test_draws_are_frozen() -> None:
+def test_draws_are_stable_across_versions() -> None:
     """A recorded seed means the same in every later version: these values never change."""
     assert draws.words(7) == (
         11295294539889148408,

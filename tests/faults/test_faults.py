@@ -38,7 +38,7 @@ def draws_of(plan: FaultPlan, jobs: int) -> Counter[FaultKind]:
     return Counter(kind for i in range(jobs) for kind in plan.draw(i, i % 3))
 
 
-def test_faults_of_a_seed_are_frozen() -> None:
+def test_faults_for_a_seed_are_stable_across_versions() -> None:
     """A run can be repeated years later from the seed that it printed."""
     plan = FaultPlan(
         0.3, {FaultKind.WRONG: 0.1, FaultKind.DUPLICATE: 0.2, FaultKind.RESTART: 0.1}, seed=7
@@ -52,12 +52,12 @@ def test_faults_of_a_seed_are_frozen() -> None:
     )
 
 
-def test_a_fault_ends_an_instance_or_accompanies_it() -> None:
+def test_fault_kind_is_either_terminal_or_accompanying() -> None:
     """No kind does both, and none is listed twice."""
     assert len({*ENDING_KINDS, *ACCOMPANYING_KINDS}) == len(ENDING_KINDS) + len(ACCOMPANYING_KINDS)
 
 
-def test_the_mix_keeps_the_right_answer() -> None:
+def test_default_fault_mix_has_no_wrong_results() -> None:
     """A failure rate costs time, never the answer: no wrong results, which quorum 1 lets pass."""
     assert FaultKind.WRONG not in FAILURE_MIX_PERCENT
     assert set(FAILURE_MIX_PERCENT) <= set(ENDING_KINDS)
@@ -102,7 +102,7 @@ def test_a_higher_failure_rate_only_adds_failures() -> None:
 
 
 @given(SMALL, st.floats(0, 0.04), st.integers(0, 10**9), st.integers(0, 30))
-def test_an_instance_ends_once(
+def test_instance_gets_at_most_one_terminal_fault(
     faults: dict[FaultKind, float], rate: float, sequence: int, attempt: int
 ) -> None:
     """At most one ending kind, in front; and only kinds that were asked for."""
@@ -117,27 +117,27 @@ def test_an_instance_ends_once(
 
 
 @pytest.mark.parametrize("kind", [*ENDING_KINDS, *ACCOMPANYING_KINDS])
-def test_a_certain_fault_strikes_every_instance(kind: FaultKind) -> None:
+def test_probability_one_affects_every_instance(kind: FaultKind) -> None:
     """A probability of 1 leaves no instance out; that of 0 strikes none."""
     assert all(FaultPlan(0, {kind: 1.0}).draw(i, 0) == (kind,) for i in range(50))
     assert not any(FaultPlan(0, {kind: 0.0}).draw(i, 0) for i in range(50))
 
 
-def test_retries_are_drawn_anew() -> None:
+def test_retries_draw_faults_independently() -> None:
     """A job whose first instance fails is not doomed."""
     plan = FaultPlan(0.5, seed=2)
 
     assert any(plan.draw(i, 0) and not plan.draw(i, 1) for i in range(20))
 
 
-def test_without_faults_nothing_strikes() -> None:
+def test_no_faults_are_injected_unless_requested() -> None:
     """Nor do faults around the instances strike one of them."""
     assert FaultPlan().draw(0, 0) == ()
     assert FaultPlan(0, {FaultKind.SERVER_OUTAGE: 1.0}).draw(0, 0) == ()
     assert FaultPlan().kinds == set()
 
 
-def test_surrounding_faults_strike_by_occasion() -> None:
+def test_environment_faults_are_deterministic_per_occasion() -> None:
     """An outage depends on the occasion that is named, not on how often one asks."""
     plan = FaultPlan(0, {FaultKind.SERVER_OUTAGE: 0.3}, seed=4)
 
@@ -148,7 +148,7 @@ def test_surrounding_faults_strike_by_occasion() -> None:
     assert not plan.strikes(FaultKind.DISK_FULL, "poll", 1)
 
 
-def test_details_are_independent_of_which_fault_it_is() -> None:
+def test_fault_details_are_independent_of_fault_kind() -> None:
     """How far a slave gets does not tell whether it fails."""
     plan = FaultPlan(0.5, seed=5)
     failed = [plan.details(i, 0)[0] for i in range(4_000) if plan.draw(i, 0)]
@@ -157,7 +157,7 @@ def test_details_are_independent_of_which_fault_it_is() -> None:
     assert all(0 <= u < 1 for u in plan.details(1, 1))
 
 
-def test_what_backends_of_others_ask_a_plan() -> None:
+def test_fault_plan_api_for_third_party_backends_is_stable() -> None:
     """Released: it stays what it was, tells all, and refuses what a backend can't bring about."""
     plan = FaultPlan(0.25, {FaultKind.LATE: 0.1}, seed=9)
     with pytest.raises(AttributeError, match="failure_rate"):
@@ -173,7 +173,7 @@ def test_what_backends_of_others_ask_a_plan() -> None:
 # ---------------------------------------------------------------- reading
 
 
-def test_faults_are_read_from_text() -> None:
+def test_faults_are_parsed_from_text() -> None:
     """The form of --fault and PYBOINC_FAULT, with blanks, - for _, and capitals allowed."""
     assert parse_faults("crash=0.05,late=.02") == {FaultKind.CRASH: 0.05, FaultKind.LATE: 0.02}
     assert parse_faults(" Lost-Upload = 1 , ") == {FaultKind.LOST_UPLOAD: 1.0}
@@ -181,7 +181,7 @@ def test_faults_are_read_from_text() -> None:
 
 
 @given(SMALL)
-def test_the_text_of_faults_reads_back(faults: dict[FaultKind, float]) -> None:
+def test_fault_text_round_trips(faults: dict[FaultKind, float]) -> None:
     """What is printed can be given again and means exactly the same."""
     assert parse_faults(format_faults(faults)) == faults
 
@@ -200,13 +200,13 @@ def test_the_text_of_faults_reads_back(faults: dict[FaultKind, float]) -> None:
         ("crash=0.6,late=0.5", "crash, late sum to 1.1"),
     ],
 )
-def test_faults_that_can_not_be_are_refused(text: str, says: str) -> None:
+def test_invalid_faults_are_rejected(text: str, says: str) -> None:
     """A wrong fault is one clear message naming it and what is allowed."""
     with pytest.raises(ConfigurationError, match=says):
         parse_faults(text)
 
 
-def test_a_plan_that_can_not_be_is_refused() -> None:
+def test_plan_with_total_probability_above_one_is_rejected() -> None:
     """The rate and the endings are one instance's fate: together at most 1."""
     with pytest.raises(ConfigurationError, match=r"failure_rate, wrong sum to 1\.2"):
         FaultPlan(0.5, {FaultKind.WRONG: 0.7})
@@ -230,7 +230,7 @@ def test_every_variant_of_garbage_occurs() -> None:
 
 
 @given(st.integers(0, 10**6), st.integers(0, 10), st.binary(max_size=40))
-def test_garbage_is_what_its_variant_says(sequence: int, attempt: int, output: bytes) -> None:
+def test_garbage_matches_its_variant(sequence: int, attempt: int, output: bytes) -> None:
     """Each variant is wrong in its own way, and never the output itself."""
     drawn = make_garbage(3, sequence, attempt, output, max_output=100)
 
@@ -260,7 +260,7 @@ def test_no_garbage_is_ever_loaded(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert not Path(EVIDENCE_FILE).exists()
 
 
-def test_the_hostile_pickles_are_real_ones() -> None:
+def test_hostile_pickles_are_well_formed() -> None:
     """Those that call something are well-formed: pickle itself would have run them."""
     for sample in HOSTILE_SAMPLES[:3]:
         assert [opcode.name for opcode, _, _ in pickletools.genops(sample)][-1] == "STOP"

@@ -26,9 +26,7 @@ def order_of(handled: list[HandledOutcome]) -> HandledLog:
 
 
 @given(OUTCOMES, st.sets(NUMBERS, max_size=3))
-def test_an_order_is_the_list_that_it_stands_for(
-    handled: list[HandledOutcome], others: set[int]
-) -> None:
+def test_order_behaves_like_list(handled: list[HandledOutcome], others: set[int]) -> None:
     """Order: every outcome in its place, with its kind and the calls made; forgotten ones gone."""
     order = order_of(handled)
     assert (list(order), len(order)) == (handled, len(handled))
@@ -47,7 +45,7 @@ def test_an_order_is_the_list_that_it_stands_for(
         (1, "out", 0, -1),
     ],
 )
-def test_what_can_not_be_leaves_an_order_as_it_was(one: tuple[int, str, int, int]) -> None:
+def test_invalid_entry_leaves_order_unchanged(one: tuple[int, str, int, int]) -> None:
     """Order: a number or a kind that can not be is an error, and changes nothing."""
     order = order_of([HandledOutcome(7, "error", 2, 5)])
     with pytest.raises((ValueError, OverflowError)):
@@ -56,7 +54,7 @@ def test_what_can_not_be_leaves_an_order_as_it_was(one: tuple[int, str, int, int
 
 
 @given(st.lists(st.integers(0, 2_000)), st.integers(0, 2_005))
-def test_jobs_are_the_set_that_they_stand_for(numbers: list[int], other: int) -> None:
+def test_jobs_behave_like_set(numbers: list[int], other: int) -> None:
     """Jobs: added once or more often, in any order, they are in it once."""
     jobs, wanted = JobSet(), set(numbers)
     for number in numbers:
@@ -78,7 +76,7 @@ def jobs() -> object:
 
 
 @pytest.mark.parametrize(("make", "most"), [(orders, 35), (jobs, 2)])
-def test_a_million_jobs_are_a_few_megabytes(make: Callable[[], object], most: float) -> None:
+def test_million_jobs_use_few_megabytes(make: Callable[[], object], most: float) -> None:
     """Memory: bytes for each job, as the module's head promises, not hundreds."""
     tracemalloc.start()
     try:

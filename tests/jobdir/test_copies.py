@@ -61,7 +61,9 @@ def copy(directory: Path, name: str) -> Path:
 # ---------------------------------------------------------------- one batch, one directory
 
 
-def test_a_copy_leaves_the_batch_of_its_original_alone(project: Project, directory: Path) -> None:
+def test_master_in_copy_stops_without_touching_original_batch(
+    project: Project, directory: Path
+) -> None:
     """Copies: a master in one stops before it says a word to the project, and changes nothing."""
     half_done(directory)
     other = copy(directory, "copy")
@@ -81,7 +83,7 @@ def test_a_copy_leaves_the_batch_of_its_original_alone(project: Project, directo
     assert names(directory / "old") == ["1_0.out", "1_1.out"]
 
 
-def test_a_copy_can_be_gone_on_with_when_that_is_meant(project: Project, directory: Path) -> None:
+def test_accept_copy_resumes_batch_in_copy(project: Project, directory: Path) -> None:
     """Copies: --accept-copy goes on here, once and for all."""
     half_done(directory)
     other = copy(directory, "copy")
@@ -93,7 +95,7 @@ def test_a_copy_can_be_gone_on_with_when_that_is_meant(project: Project, directo
     assert names(other / "old") == ["1_0.out", "1_1.out"]
 
 
-def test_a_copy_can_begin_anew(project: Project, directory: Path) -> None:
+def test_fresh_in_copy_starts_separate_batch(project: Project, directory: Path) -> None:
     """Copies: --fresh begins a batch of its own, and cancels nothing of the original."""
     half_done(directory)
     other = copy(directory, "copy")
@@ -105,7 +107,7 @@ def test_a_copy_can_begin_anew(project: Project, directory: Path) -> None:
     assert names(directory / "old") == ["1_0.out", "1_1.out"]
 
 
-def test_fresh_in_an_accepted_copy_cancels(project: Project, directory: Path) -> None:
+def test_fresh_in_accepted_copy_cancels_original_jobs(project: Project, directory: Path) -> None:
     """Copies: where the original is gone, --accept-copy --fresh gives its jobs up as well."""
     half_done(directory)
     other = copy(directory, "copy")
@@ -114,7 +116,9 @@ def test_fresh_in_an_accepted_copy_cancels(project: Project, directory: Path) ->
     assert ("cancel",) in project.log
 
 
-def test_a_copy_in_the_place_of_its_original(project: Project, directory: Path) -> None:
+def test_copy_at_old_path_resumes_and_moved_original_is_rejected(
+    project: Project, directory: Path
+) -> None:
     """Copies: of an original that was moved and a copy at its old path, one goes on."""
     half_done(directory)
     moved = directory.rename(directory.with_name("moved"))
@@ -125,7 +129,7 @@ def test_a_copy_in_the_place_of_its_original(project: Project, directory: Path) 
     assert names(directory / "old") == ["1_0.out", "1_1.out"]
 
 
-def test_a_directory_that_is_moved_and_moved_again(project: Project, directory: Path) -> None:
+def test_repeatedly_moved_directory_resumes(project: Project, directory: Path) -> None:
     """Moves: what was only renamed goes on without a question, also under another path."""
     half_done(directory)
     moved = directory.rename(directory.with_name("moved"))
@@ -139,7 +143,7 @@ def test_a_directory_that_is_moved_and_moved_again(project: Project, directory: 
     assert names(again / "old") == ["1_0.out", "1_1.out"]
 
 
-def test_another_path_to_a_disk_with_another_number(project: Project, directory: Path) -> None:
+def test_changed_device_number_is_not_mistaken_for_copy(project: Project, directory: Path) -> None:
     """Moves: a directory is no copy of itself, though a restart numbers its disk anew."""
     half_done(directory)
     run_json = directory / ".pyboinc/run.json"
@@ -152,7 +156,7 @@ def test_another_path_to_a_disk_with_another_number(project: Project, directory:
 
 
 @pytest.mark.slow
-def test_a_restored_backup_goes_on(project: Project, directory: Path) -> None:
+def test_restored_backup_resumes(project: Project, directory: Path) -> None:
     """Backups: restored where it was, a directory goes on, older than the project or not."""
     half_done(directory)
     backup = copy(directory, "backup")
@@ -165,7 +169,9 @@ def test_a_restored_backup_goes_on(project: Project, directory: Path) -> None:
     assert list(project.batches.values()) == ["1"]
 
 
-def test_what_lies_at_the_old_path_may_be_anything(project: Project, directory: Path) -> None:
+def test_unrelated_content_at_old_path_is_not_the_original(
+    project: Project, directory: Path
+) -> None:
     """Moves: a file, another batch or a damaged one at the old path is no original."""
     half_done(directory)
     moved = directory.rename(directory.with_name("moved"))
@@ -203,7 +209,7 @@ def pyboinc(place: Place, *words: str) -> Run:
 
 
 @pytest.mark.slow
-def test_the_verbs_leave_the_batch_of_an_original_alone(prepared: Place, tmp_path: Path) -> None:
+def test_commands_in_copy_do_not_change_original_batch(prepared: Place, tmp_path: Path) -> None:
     """Copies: what changes a batch is refused, what looks at it is not, and clean is local."""
     place = copied(prepared, tmp_path / "copy")
     for words in (["cancel"], ["rerun", "--job", "0"]):
@@ -220,7 +226,7 @@ def test_the_verbs_leave_the_batch_of_an_original_alone(prepared: Place, tmp_pat
 
 
 @pytest.mark.slow
-def test_a_real_copy(prepared: Place, tmp_path: Path) -> None:
+def test_copy_exits_with_code_4_until_accepted(prepared: Place, tmp_path: Path) -> None:
     """Copies: exit code 4 and the choices; accepted, it ends with the right answer."""
     place = copied(prepared, tmp_path / "copy")
     refused = place.run(environ=ITSELF)
@@ -246,7 +252,7 @@ pyboinc_return_output(Output(number ** 2))
 
 @pytest.mark.slow
 @pytest.mark.parametrize("replaced", [False, True])
-def test_a_directory_is_moved_under_a_running_master(tmp_path: Path, replaced: bool) -> None:
+def test_moving_directory_stops_master_and_batch_resumes(tmp_path: Path, replaced: bool) -> None:
     """Moves: the master at work ends with one message, no job suffers, and it goes on there.
 
     Also if a copy was put in its place, of which it must not touch anything.
@@ -281,7 +287,7 @@ def test_a_directory_is_moved_under_a_running_master(tmp_path: Path, replaced: b
     assert moved.select("select count(*) from workunit where error_mask != 0") == [(0,)]
 
 
-def test_a_directory_is_moved_in_the_midst_of_a_step(
+def test_directory_moved_mid_step_is_reported(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Moves: whatever of the disk fails then, it is said why."""
@@ -303,7 +309,7 @@ def test_a_directory_is_moved_in_the_midst_of_a_step(
 
 
 @pytest.mark.slow
-def test_the_lock_is_removed_under_a_running_master(tmp_path: Path) -> None:
+def test_removing_lock_file_stops_running_master(tmp_path: Path) -> None:
     """Lock: without its file it would keep nobody out, so the master at work stops."""
     place = Place(tmp_path / "job", {"app_slave.py": SLOW.replace("PLACE", str(tmp_path / "job"))})
     place.mkfifo("pipe")

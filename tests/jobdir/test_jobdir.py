@@ -80,13 +80,13 @@ def quarantined(directory: JobDirectory) -> set[str]:
 # ---------------------------------------------------------------- opening
 
 
-def test_a_directory_that_is_none(tmp_path: Path) -> None:
+def test_missing_job_directory_is_rejected(tmp_path: Path) -> None:
     """Opening: a job directory must be there."""
     with pytest.raises(JobDirectoryError, match="nowhere is not a directory; name the job's"):
         JobDirectory(tmp_path / "nowhere").lock()
 
 
-def test_only_one_opens_it(directory: JobDirectory) -> None:
+def test_only_one_master_can_open_directory(directory: JobDirectory) -> None:
     """Opening: one master at a time; the next one when that has closed it."""
     with pytest.raises(DirectoryBusy):
         JobDirectory(directory.path).lock()
@@ -97,7 +97,7 @@ def test_only_one_opens_it(directory: JobDirectory) -> None:
     other.close()
 
 
-def test_what_was_saved_is_loaded(directory: JobDirectory) -> None:
+def test_saved_state_round_trips(directory: JobDirectory) -> None:
     """Opening: record, calls and journal come back."""
     directory.journal.add_handled(2, "out", 3)
     directory.journal.sync()
@@ -110,7 +110,7 @@ def test_what_was_saved_is_loaded(directory: JobDirectory) -> None:
     again.close()
 
 
-def test_the_checkpoint_is_for_people(directory: JobDirectory) -> None:
+def test_checkpoint_is_human_readable(directory: JobDirectory) -> None:
     """Opening: the first line is the batch, then key and value; anybody can read it."""
     assert directory.checkpoint.read_text().splitlines() == [
         "1",
@@ -122,7 +122,7 @@ def test_the_checkpoint_is_for_people(directory: JobDirectory) -> None:
     ]
 
 
-def test_locking_removes_what_killed_masters_were_writing(directory: JobDirectory) -> None:
+def test_locking_removes_leftover_temporary_files(directory: JobDirectory) -> None:
     """Opening: temporary files go, files of the user's own stay."""
     directory.close()
     for name in ("quarantine", "bundles"):
@@ -142,7 +142,7 @@ def test_locking_removes_what_killed_masters_were_writing(directory: JobDirector
     assert own.exists()
 
 
-def test_every_file_has_its_place(directory: JobDirectory) -> None:
+def test_file_layout_matches_module_docstring(directory: JobDirectory) -> None:
     """Opening: the state of a batch lies where the head of jobdir.py says, in plain files."""
     directory.archives.add("ab" * 32, b"zip")
     put(directory.new, "foreign")
@@ -166,7 +166,7 @@ def test_every_file_has_its_place(directory: JobDirectory) -> None:
     assert locks.lock_holder(directory.path / ".pyboinc/lock") == os.getpid()
 
 
-def test_the_record_is_for_people(directory: JobDirectory) -> None:
+def test_run_record_is_human_readable(directory: JobDirectory) -> None:
     """Opening: run.json has one field in a line, sorted, and ends like any text file."""
     text = (directory.state / "run.json").read_text()
     names_of_fields = re.findall(r'^ "(\w+)": .*,?$', text, re.MULTILINE)
@@ -181,7 +181,7 @@ def looked_at(path: Path) -> JobDirectory:
     return seen
 
 
-def test_nothing_is_there_yet(tmp_path: Path) -> None:
+def test_loading_empty_directory_creates_nothing(tmp_path: Path) -> None:
     """Opening: an empty directory has no record, and looking makes nothing."""
     assert looked_at(tmp_path).record is None
     assert names(tmp_path) == set()
@@ -190,7 +190,7 @@ def test_nothing_is_there_yet(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "text", ["", "nonsense", "[]", "null", '"format"', '{"format": 1}', '{"format": 1, "x": 2}']
 )
-def test_a_damaged_record(directory: JobDirectory, text: str) -> None:
+def test_damaged_run_record_is_rejected(directory: JobDirectory, text: str) -> None:
     """Opening: a run.json that is not one of ours is damage."""
     (directory.state / "run.json").write_text(text)
     with pytest.raises(DirectoryDamaged, match="run.json is not a checkpoint of PyBOINC"):
@@ -198,14 +198,14 @@ def test_a_damaged_record(directory: JobDirectory, text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "1", "1\n", "1\nformat: x\n", "1\nformat: 0\n", "\n\n"])
-def test_a_damaged_checkpoint(directory: JobDirectory, text: str) -> None:
+def test_damaged_checkpoint_is_rejected(directory: JobDirectory, text: str) -> None:
     """Opening: a pyboinc_checkpoint that is not one of ours is damage."""
     directory.checkpoint.write_text(text)
     with pytest.raises(DirectoryDamaged, match="pyboinc_checkpoint is not a checkpoint"):
         looked_at(directory.path)
 
 
-def test_what_a_newer_version_wrote(directory: JobDirectory) -> None:
+def test_newer_format_is_rejected(directory: JobDirectory) -> None:
     """Opening: a newer format is refused in both files, never guessed at."""
     fields = json.loads((directory.state / "run.json").read_text())
     (directory.state / "run.json").write_text(json.dumps({**fields, "format": 3, "new": 3}))
@@ -216,7 +216,7 @@ def test_what_a_newer_version_wrote(directory: JobDirectory) -> None:
         looked_at(directory.path)
 
 
-def test_a_link_in_the_place_of_the_record(directory: JobDirectory) -> None:
+def test_symlinked_run_record_is_rejected(directory: JobDirectory) -> None:
     """Opening: a file of PyBOINC's own that became a link is damage."""
     (directory.state / "run.json").rename(directory.state / "real")
     (directory.state / "run.json").symlink_to("real")
@@ -224,7 +224,7 @@ def test_a_link_in_the_place_of_the_record(directory: JobDirectory) -> None:
         looked_at(directory.path)
 
 
-def test_a_record_that_is_gone(directory: JobDirectory) -> None:
+def test_missing_run_record_is_reported_as_damage(directory: JobDirectory) -> None:
     """Opening: a checkpoint or a journal without run.json is damage, not a new batch."""
     (directory.state / "run.json").unlink()
     with pytest.raises(
@@ -236,7 +236,7 @@ def test_a_record_that_is_gone(directory: JobDirectory) -> None:
         looked_at(directory.path)
 
 
-def test_a_journal_that_is_too_short(directory: JobDirectory) -> None:
+def test_truncated_journal_is_reported_as_damage(directory: JobDirectory) -> None:
     """Opening: fewer calls than the checkpoint says, or none of a batch that was begun."""
     directory.close()
     journal = directory.state / "journal"
@@ -253,7 +253,7 @@ def test_a_journal_that_is_too_short(directory: JobDirectory) -> None:
     assert len(looked_at(directory.path).spool) == 3
 
 
-def test_a_journal_shorter_than_the_checkpoint_says(directory: JobDirectory) -> None:
+def test_journal_with_fewer_calls_than_checkpoint_is_rejected(directory: JobDirectory) -> None:
     """Opening: jobs that the checkpoint counts have calls, or the journal is damaged."""
     text = directory.checkpoint.read_text()
     directory.checkpoint.write_text(text.replace("jobs: 3", "jobs: 4"))
@@ -262,7 +262,7 @@ def test_a_journal_shorter_than_the_checkpoint_says(directory: JobDirectory) -> 
 
 
 @pytest.mark.parametrize("jobs", ["", "jobs: many\n", "jobs: -1\n"])
-def test_a_checkpoint_without_a_number_of_jobs(directory: JobDirectory, jobs: str) -> None:
+def test_job_count_in_checkpoint_is_optional(directory: JobDirectory, jobs: str) -> None:
     """Opening: the number of jobs is a check more; without it the journal alone says."""
     directory.close()
     (directory.state / "journal").unlink()
@@ -272,14 +272,14 @@ def test_a_checkpoint_without_a_number_of_jobs(directory: JobDirectory, jobs: st
     assert (seen.record is not None, len(seen.spool)) == (True, 0)
 
 
-def test_a_checkpoint_of_strange_bytes(directory: JobDirectory) -> None:
+def test_binary_checkpoint_is_reported_as_damage(directory: JobDirectory) -> None:
     """Opening: a checkpoint that is no text is damage, told like any other."""
     directory.checkpoint.write_bytes(b"\xff\nformat: \xfe\n")
     with pytest.raises(DirectoryDamaged, match="pyboinc_checkpoint is not a checkpoint"):
         looked_at(directory.path)
 
 
-def test_what_a_user_reads_of_damage(directory: JobDirectory) -> None:
+def test_damage_message_names_file_cause_and_fixes(directory: JobDirectory) -> None:
     """Opening: each message names the file, what is wrong with it, and both ways out."""
     state, path = directory.state, directory.path
     directory.close()
@@ -316,7 +316,7 @@ def test_what_a_user_reads_of_damage(directory: JobDirectory) -> None:
     }
 
 
-def test_a_format_that_is_no_number(directory: JobDirectory) -> None:
+def test_non_integer_format_is_reported_as_damage(directory: JobDirectory) -> None:
     """Opening: only a greater number is a newer version; a fraction or a word is damage."""
     for form in ("1.5", "-2", "two", "0", "true"):
         directory.checkpoint.write_text(f"1\nformat: {form}\n")
@@ -327,7 +327,7 @@ def test_a_format_that_is_no_number(directory: JobDirectory) -> None:
 # ---------------------------------------------------------------- beginning anew
 
 
-def test_a_new_batch_takes_no_files_for_its_own(directory: JobDirectory) -> None:
+def test_files_named_like_outcomes_block_new_batch(directory: JobDirectory) -> None:
     """Beginning: files that are called as its outcomes will be stop it, and stay."""
     directory.begin(record())
     assert not names(directory.state) & {"spool", "journal"}
@@ -343,7 +343,7 @@ def test_a_new_batch_takes_no_files_for_its_own(directory: JobDirectory) -> None
     assert names(directory.old) == {"7_0.out", "8_3.error", "8_5.out"}
 
 
-def test_setting_aside_keeps_everything(directory: JobDirectory) -> None:
+def test_fresh_moves_whole_batch_to_previous(directory: JobDirectory) -> None:
     """--fresh: everything of the batch lies in previous/N, and nothing where it was."""
     put(directory.new, "1_0.out")
     put(directory.old, "1_1.out")
@@ -382,7 +382,7 @@ def test_a_signature_outlives_its_batch(directory: JobDirectory) -> None:
     assert read_signed(archive) == b"with the new key", "pyboinc clean changes nothing"
 
 
-def test_nothing_to_set_aside(tmp_path: Path) -> None:
+def test_fresh_without_batch_keeps_nothing(tmp_path: Path) -> None:
     """--fresh: where there is nothing, nothing is kept."""
     directory = JobDirectory(tmp_path)
     (tmp_path / ".pyboinc").mkdir()
@@ -402,7 +402,7 @@ def steps_of(directory: JobDirectory, monkeypatch: pytest.MonkeyPatch) -> list[t
     return done
 
 
-def test_setting_aside_goes_in_the_safe_order(
+def test_fresh_moves_run_record_last(
     directory: JobDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """--fresh: what says that the batch is given up moves last, when all else is durable there."""
@@ -418,7 +418,7 @@ def test_setting_aside_goes_in_the_safe_order(
     assert steps[last + 1 : last + 4] == synced
 
 
-def test_the_steps_of_moving_outcomes(
+def test_outcome_moves_sync_only_for_previous_and_quarantine(
     directory: JobDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Outcomes: the disk is not waited for, but where something is set aside or refused."""
@@ -483,7 +483,7 @@ def test_arrivals_are_sorted_and_late_ones_are_set_aside(
     ) in told
 
 
-def test_outcomes_go_to_old_and_back(directory: JobDirectory) -> None:
+def test_retiring_and_restoring_outcomes_is_idempotent(directory: JobDirectory) -> None:
     """Outcomes: retired they are in old/, restored in new/; both can be repeated."""
     put(directory.new, "1_0.out", "1_2.out")
     put(directory.old, "mine.txt")
@@ -516,7 +516,7 @@ def test_handled_outcomes_stay_in_old(directory: JobDirectory) -> None:
     assert directory.read(directory.outcome(0, "out"), 99) == b"1_0.out"
 
 
-def test_outcomes_that_nobody_calls_for_stay_in_old(directory: JobDirectory) -> None:
+def test_outcomes_without_current_call_stay_in_old(directory: JobDirectory) -> None:
     """Outcomes: they are there if the program calls for them again; those of no job are not."""
     put(directory.old, "1_0.out", "1_1.out", "1_3.out")
     directory.journal.program = CallJobMap()
@@ -526,7 +526,7 @@ def test_outcomes_that_nobody_calls_for_stay_in_old(directory: JobDirectory) -> 
     assert "1_3.out" in quarantined(directory)
 
 
-def test_outcomes_are_discarded_in_both_places(directory: JobDirectory) -> None:
+def test_outcomes_are_discarded_from_new_and_old(directory: JobDirectory) -> None:
     """Outcomes: the project may deliver one once more whose job is to be done again."""
     put(directory.old, "1_0.out", "1_1.out")
     put(directory.new, "1_0.out")
@@ -534,7 +534,7 @@ def test_outcomes_are_discarded_in_both_places(directory: JobDirectory) -> None:
     assert (names(directory.old), names(directory.new)) == ({"1_1.out"}, set())
 
 
-def test_a_second_outcome_that_came_meanwhile_is_kept(directory: JobDirectory) -> None:
+def test_duplicate_outcome_is_kept_separately(directory: JobDirectory) -> None:
     """Outcomes: the one handled before is handled again, the other one is set aside, not lost."""
     put(directory.new, "1_0.out")
     directory.move_to_old([directory.outcome(0, "out")])
@@ -546,7 +546,7 @@ def test_a_second_outcome_that_came_meanwhile_is_kept(directory: JobDirectory) -
     assert "a second outcome" in kept.with_name("1_0.out.reason").read_text()
 
 
-def test_an_outcome_that_is_in_both_places_is_one(directory: JobDirectory) -> None:
+def test_half_moved_outcome_counts_once(directory: JobDirectory) -> None:
     """Power cuts: half of a move leaves a file in new/ and in old/, and nothing is set aside."""
     put(directory.old, "1_0.out")
     os.link(directory.old / "1_0.out", directory.new / "1_0.out")
@@ -565,7 +565,7 @@ def test_reading_is_bounded(directory: JobDirectory) -> None:
     assert len(directory.read(directory.outcome(1, "error"), 6)) == 5000
 
 
-def test_an_output_is_found_while_a_master_begins_again(
+def test_output_is_found_during_master_restart(
     directory: JobDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever reads beside a master finds an output that it moves from old/ back to new/."""
@@ -581,7 +581,7 @@ def test_an_output_is_found_while_a_master_begins_again(
     assert read_outcome(directory.path, "1_0.out", 100) == b"1_0.out"
 
 
-def test_no_outcome_is_hidden_while_a_master_begins_again(
+def test_outcomes_are_counted_during_master_restart(
     directory: JobDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whoever counts beside a master sees an outcome that it moves from old/ back to new/."""
@@ -598,7 +598,7 @@ def test_no_outcome_is_hidden_while_a_master_begins_again(
     assert directory.outcomes() == {OutcomeFile("1_0.error", 0, "error"): directory.new}
 
 
-def test_outcomes_are_put_by(directory: JobDirectory) -> None:
+def test_rerun_moves_outcomes_to_previous(directory: JobDirectory) -> None:
     """Rerun: outcomes of jobs that are done again are kept in previous/N."""
     put(directory.new, "1_0.out")
     put(directory.old, "1_1.error")
@@ -631,13 +631,15 @@ def test_quarantine_loses_nothing(directory: JobDirectory) -> None:
     assert names(directory.new) == set()
 
 
-def test_quarantine_of_what_is_gone(directory: JobDirectory) -> None:
+def test_quarantine_of_vanished_file_leaves_no_reason_file(directory: JobDirectory) -> None:
     """Quarantine: a file that somebody takes away in this moment leaves no reason behind."""
     directory.quarantine("it was there", "gone")
     assert quarantined(directory) == set()
 
 
-def test_a_bundle_is_kept_once(directory: JobDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_archive_is_stored_once_per_content(
+    directory: JobDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Archives: one file for each content, named by it."""
     directory.archives.add("ab" * 32, b"zip")
     steps: list[str] = []

@@ -63,14 +63,14 @@ def loaded(path: Path, calls: int) -> list[bytes]:
 
 
 @given(INPUTS)
-def test_what_is_spooled_is_read_again(new: New, inputs: list[bytes]) -> None:
+def test_spool_round_trips_calls(new: New, inputs: list[bytes]) -> None:
     """Spool: every call comes back as it was made, any bytes in its input."""
     path = new()
     spooled(path, inputs)
     assert loaded(path, len(inputs)) == inputs
 
 
-def test_a_record_says_all_of_its_call(new: New) -> None:
+def test_record_contains_all_fields_of_call(new: New) -> None:
     """Spool: slave, archive, phase and own limits stand in the record."""
     path = new()
     spooled(path, [b"a", b"bc", b"", b"d"])
@@ -104,7 +104,7 @@ def test_each_call_has_its_own_limits(new: New) -> None:
     spool.close()
 
 
-def test_a_record_with_a_long_head(new: New) -> None:
+def test_record_supports_long_slave_path(new: New) -> None:
     """Spool: a slave of a very long path has its place, too."""
     path = new()
     spool = Spool(path)
@@ -115,7 +115,7 @@ def test_a_record_with_a_long_head(new: New) -> None:
 
 
 @given(INPUTS.filter(bool), st.data())
-def test_calls_that_nothing_counts_are_cut_off(
+def test_uncommitted_calls_are_truncated(
     new: New, inputs: list[bytes], data: st.DataObject
 ) -> None:
     """Spool: however much of the last calls a crash left, the committed ones are there."""
@@ -135,7 +135,9 @@ def test_calls_that_nothing_counts_are_cut_off(
 
 @pytest.mark.slow
 @given(INPUTS.filter(bool), st.data())
-def test_a_spool_that_is_cut_is_damaged(new: New, inputs: list[bytes], data: st.DataObject) -> None:
+def test_truncated_spool_is_reported_as_damaged(
+    new: New, inputs: list[bytes], data: st.DataObject
+) -> None:
     """Spool: if a committed call is not whole, the spool is damaged, and says where."""
     path = new()
     spooled(path, inputs)
@@ -163,7 +165,7 @@ def test_a_flipped_bit_in_a_spool_is_noticed(
     assert found == inputs, "the line feed after an input means nothing"
 
 
-def test_limits_of_their_own_cost_no_memory(new: New) -> None:
+def test_per_call_limits_use_no_memory(new: New) -> None:
     """Spool: a call with limits that no other has leaves nothing behind in memory."""
     path = new()
     spool = Spool(path)
@@ -181,7 +183,7 @@ def test_limits_of_their_own_cost_no_memory(new: New) -> None:
     assert kept / 5_000 < 50
 
 
-def test_calls_can_be_taken_back(new: New) -> None:
+def test_calls_can_be_rolled_back(new: New) -> None:
     """Spool: what a handler called for before it raised is forgotten, in the file as well."""
     path = new()
     spooled(path, [b"a", b"b", b"c"])
@@ -198,7 +200,7 @@ def test_calls_can_be_taken_back(new: New) -> None:
     assert loaded(path, 2) == [b"a", b"e"]
 
 
-def test_the_format_of_a_spool(new: New) -> None:
+def test_spool_format_is_stable(new: New) -> None:
     """Spool: format 1, byte for byte: what this version writes, the next one will read."""
     path = new()
     spool = Spool(path)
@@ -227,7 +229,7 @@ def with_crc(text: bytes) -> bytes:
     return b"%s %08x\n" % (text, zlib.crc32(text))
 
 
-def test_phases_can_be_counted(new: New) -> None:
+def test_journal_tracks_phase_of_each_call(new: New) -> None:
     """Journal: a call is of the phase that made it, or whose handler did; there may be many."""
     path = new()
     journal = Journal(path)
@@ -241,7 +243,7 @@ def test_phases_can_be_counted(new: New) -> None:
         assert [program.count_up_to(phase) for phase in (0, 1, 39_999, 65_535)] == [0, 3, 4, 6]
 
 
-def test_what_damage_is_called(new: New) -> None:
+def test_damage_message_names_file_position_and_fixes(new: New) -> None:
     """Logs: a message names the file, the call or the byte, and both ways out."""
     path = new()
     spooled(path, [b"a", b"b"])
@@ -309,7 +311,7 @@ def read(path: Path) -> State:
 
 
 @given(FACTS)
-def test_a_journal_is_read_as_it_was_written(new: New, facts: list[tuple[str, int, str]]) -> None:
+def test_journal_round_trips(new: New, facts: list[tuple[str, int, str]]) -> None:
     """Journal: opened again it knows what it knew, and reading changes nothing."""
     path = new()
     states, _ = written(path, facts)
@@ -319,7 +321,7 @@ def test_a_journal_is_read_as_it_was_written(new: New, facts: list[tuple[str, in
 
 
 @given(FACTS, st.data())
-def test_a_torn_journal_is_what_it_was_before(
+def test_torn_journal_keeps_durable_entries(
     new: New, facts: list[tuple[str, int, str]], data: st.DataObject
 ) -> None:
     """Journal: cut off anywhere, it is as it was after some fact, with all that was durable."""
@@ -337,7 +339,7 @@ def test_a_torn_journal_is_what_it_was_before(
 
 @pytest.mark.slow
 @given(FACTS, st.data())
-def test_a_flipped_bit_in_a_journal(
+def test_flipped_bit_in_journal_is_damage_or_torn_tail(
     new: New, facts: list[tuple[str, int, str]], data: st.DataObject
 ) -> None:
     """Journal: damage is named, or it is in what was written last and taken for torn."""
@@ -369,7 +371,7 @@ def test_a_damaged_line_feed_before_the_last_mark_is_noticed(new: New) -> None:
 
 
 @given(st.integers(1, 4), st.binary(max_size=60))
-def test_a_journal_goes_on_after_a_crash(new: New, crashes: int, rubbish: bytes) -> None:
+def test_journal_can_be_appended_to_after_crash(new: New, crashes: int, rubbish: bytes) -> None:
     """Journal: written on after a torn end it is whole again, any number of times."""
     path = new()
     journal = Journal(path)
@@ -386,7 +388,7 @@ def test_a_journal_goes_on_after_a_crash(new: New, crashes: int, rubbish: bytes)
     assert [one.sequence for one in read(path)[1]] == list(range(crashes))
 
 
-def test_the_format_of_a_journal(new: New) -> None:
+def test_journal_format_is_stable(new: New) -> None:
     """Journal: format 1, byte for byte: what this version writes, the next one will read."""
     path = new()
     journal = Journal(path)
@@ -401,7 +403,7 @@ def test_the_format_of_a_journal(new: New) -> None:
     assert path.read_bytes() == b"".join(with_crc(fact.encode()) for fact in facts)
 
 
-def test_a_fact_of_another_version_is_not_skipped(new: New) -> None:
+def test_unknown_journal_entry_is_damage(new: New) -> None:
     """Journal: a whole line that means nothing here is damage: it may mean something elsewhere."""
     path = new()
     for text in (b"postponed 17", b"handled 17 half 3", b"handled 17 out -1"):
@@ -410,7 +412,7 @@ def test_a_fact_of_another_version_is_not_skipped(new: New) -> None:
             Journal(path)
 
 
-def test_made_calls_are_known(new: New) -> None:
+def test_journal_records_call_count_of_handler(new: New) -> None:
     """Journal: how many calls a handler made is what the next run compares with."""
     journal = Journal(new())
     journal.commit_calls(1, 2)
@@ -426,7 +428,7 @@ def test_made_calls_are_known(new: New) -> None:
     journal.close()
 
 
-def test_a_long_journal_is_read_in_parts(new: New, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_journal_is_read_in_chunks(new: New, monkeypatch: pytest.MonkeyPatch) -> None:
     """Journal: a line that is cut by the end of a part is read as a whole."""
     path = new()
     journal = Journal(path)
@@ -439,7 +441,7 @@ def test_a_long_journal_is_read_in_parts(new: New, monkeypatch: pytest.MonkeyPat
     assert [one.sequence for one in read(path)[1]] == list(range(50))
 
 
-def test_many_jobs_are_forgotten_at_once(new: New, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_many_jobs_are_forgotten_in_one_pass(new: New, monkeypatch: pytest.MonkeyPatch) -> None:
     """Journal: what pyboinc rerun forgot costs the next start one pass, not one for each job."""
     path = new()
     journal = Journal(path)
@@ -463,7 +465,7 @@ def test_many_jobs_are_forgotten_at_once(new: New, monkeypatch: pytest.MonkeyPat
     assert passes == [50]
 
 
-def test_both_can_be_read_beside_their_writer(new: New) -> None:
+def test_spool_and_journal_can_be_read_while_written(new: New) -> None:
     """Logs: who only looks sees what was synced and cuts nothing off."""
     path, other = new(), new()
     journal, spool = Journal(path), Spool(other)
@@ -481,7 +483,7 @@ def test_both_can_be_read_beside_their_writer(new: New) -> None:
         one.close()
 
 
-def test_a_checksum() -> None:
+def test_checksum_is_standard_crc32() -> None:
     """Checksums: the CRC-32 that every tool knows, in eight digits."""
     assert checksum(b"") == "00000000"
     assert checksum(b"123456789") == "cbf43926"

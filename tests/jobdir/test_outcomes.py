@@ -12,7 +12,7 @@ from pyboinc.jobdir.outcomes import gunzip_if_compressed
 TEXT = b"\x80\x04 some output " * 100
 
 
-def test_what_is_compressed_is_expanded() -> None:
+def test_compressed_output_is_decompressed() -> None:
     """Outputs: the first bytes tell; what is not compressed is left as it is."""
     assert gunzip_if_compressed(gzip.compress(TEXT), 10_000) == TEXT
     assert gunzip_if_compressed(TEXT, 1) is TEXT
@@ -20,7 +20,7 @@ def test_what_is_compressed_is_expanded() -> None:
 
 
 @pytest.mark.slow
-def test_a_bomb_is_refused_before_it_goes_off() -> None:
+def test_decompression_bomb_is_rejected() -> None:
     """Outputs: much in little is refused, and no more than the limit is ever made of it."""
     bomb = gzip.compress(bytes(50_000_000))
     with pytest.raises(RejectedResult, match="more than 1000 bytes when it is expanded"):
@@ -29,7 +29,7 @@ def test_a_bomb_is_refused_before_it_goes_off() -> None:
 
 
 @pytest.mark.parametrize("cut", [1, 5, 20])
-def test_what_is_damaged_is_refused(cut: int) -> None:
+def test_corrupt_compressed_output_is_rejected(cut: int) -> None:
     """Outputs: a compressed file that was cut short or changed is refused, with the reason."""
     whole = gzip.compress(TEXT)
     with pytest.raises(RejectedResult, match="cut short"):

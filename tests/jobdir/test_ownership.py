@@ -87,7 +87,7 @@ def finished(original: Path, tmp_path: Path) -> Place:
 
 
 @pytest.mark.slow
-def test_a_run_a_restart_and_a_new_batch(place: Place) -> None:
+def test_run_resume_and_fresh_keep_user_files(place: Place) -> None:
     """Ownership: runs that end, are killed, go on or begin anew leave the user's files alone."""
     assert place.run(environ=crash("retire", "*_2.out")).killed
     place.wait_for_processes()
@@ -102,7 +102,7 @@ def test_a_run_a_restart_and_a_new_batch(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_rerun_cancel_and_clean(place: Place) -> None:
+def test_rerun_cancel_and_clean_keep_user_files(place: Place) -> None:
     """Ownership: rerun, cancel and clean, too; clean leaves nothing else behind."""
     before = set(place.names("old"))
     assert place.run().code == 0
@@ -118,7 +118,7 @@ def test_rerun_cancel_and_clean(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_clean_removes_the_folders_that_pyboinc_has_made(tmp_path: Path) -> None:
+def test_clean_removes_only_directories_pyboinc_created(tmp_path: Path) -> None:
     """Ownership: an empty folder of the user's stays, PyBOINC's own goes, also after a restart."""
     place = Place(tmp_path / "job")
     (place / "old").mkdir()
@@ -131,7 +131,7 @@ def test_clean_removes_the_folders_that_pyboinc_has_made(tmp_path: Path) -> None
     assert not (place / "new").exists()
 
 
-def test_clean_after_a_version_that_did_not_write_what_it_made(finished: Place) -> None:
+def test_clean_without_manifest_removes_empty_directories(finished: Place) -> None:
     """Ownership: without a list of what was made, empty folders are PyBOINC's, as they were."""
     place = finished
     (place / ".pyboinc/made").unlink()
@@ -140,7 +140,7 @@ def test_clean_after_a_version_that_did_not_write_what_it_made(finished: Place) 
     assert not (place / "old").exists() and not (place / "new").exists()
 
 
-def test_clean_gives_back_what_earlier_versions_have_set_aside(finished: Place) -> None:
+def test_clean_restores_files_moved_by_earlier_versions(finished: Place) -> None:
     """Ownership: files of the user's in quarantine and previous/ come back to their folders."""
     place = finished
     assert place.run("--fresh").code == 0
@@ -162,7 +162,7 @@ def test_clean_gives_back_what_earlier_versions_have_set_aside(finished: Place) 
 
 
 @pytest.mark.slow
-def test_a_folder_that_is_a_link(on_disk: Path) -> None:
+def test_results_follow_symlinked_directory(on_disk: Path) -> None:
     """Ownership: results go where a link leads, also into another file system; it stays a link."""
     place = Place(on_disk / "job")
     for name, where in (("new", on_disk), ("old", Path("/dev/shm"))):
@@ -189,7 +189,7 @@ def test_a_folder_that_is_a_link(on_disk: Path) -> None:
     ],
     ids=["file", "dangling"],
 )
-def test_what_can_hold_no_results(
+def test_unusable_results_directory_is_rejected(
     tmp_path: Path, name: str, make: Callable[[Path], object], told: str
 ) -> None:
     """Ownership: a file called old is left as it is, and nothing is written beside it."""
@@ -202,7 +202,7 @@ def test_what_can_hold_no_results(
     assert set(os.listdir(place.path)) == before
 
 
-def test_clean_where_a_file_lies_in_the_place_of_a_folder(finished: Place) -> None:
+def test_clean_keeps_file_in_place_of_directory(finished: Place) -> None:
     """Ownership: the rest is removed, the file stays."""
     place = finished
     shutil.rmtree(place / "old")
@@ -214,7 +214,7 @@ def test_clean_where_a_file_lies_in_the_place_of_a_folder(finished: Place) -> No
 
 
 @pytest.mark.slow
-def test_outcomes_of_a_batch_whose_records_are_gone(finished: Place) -> None:
+def test_outcomes_without_records_are_kept_but_not_reused(finished: Place) -> None:
     """Ownership: who removes .pyboinc by hand gets no old answer, and loses no old result."""
     place = finished
     before = contents(place / "old")
@@ -228,7 +228,7 @@ def test_outcomes_of_a_batch_whose_records_are_gone(finished: Place) -> None:
     assert known_batches(place.path) == {"2"}
 
 
-def test_batches_are_known_from_whatever_is_whole(tmp_path: Path) -> None:
+def test_known_batches_come_from_intact_records(tmp_path: Path) -> None:
     """Ownership: the checkpoint or run.json, of the present batch and of those before."""
     state = tmp_path / ".pyboinc"
     (state / "previous/1").mkdir(parents=True)
@@ -243,7 +243,7 @@ def test_batches_are_known_from_whatever_is_whole(tmp_path: Path) -> None:
     assert known_batches(tmp_path) == set()
 
 
-def test_looking_at_a_directory_makes_nothing(tmp_path: Path) -> None:
+def test_inspecting_directory_creates_nothing(tmp_path: Path) -> None:
     """Ownership: who only looks finds no outcomes where there is no folder."""
     directory = JobDirectory(tmp_path, read_only=True)
     assert cleaning.outcome_paths(directory) == []
@@ -254,7 +254,7 @@ def test_looking_at_a_directory_makes_nothing(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "listed", ['os.listdir("new")', swept('map(os.path.basename, glob("new/*"))')]
 )
-def test_a_program_that_lists_its_data_in_new(tmp_path: Path, listed: str) -> None:
+def test_user_file_in_new_adds_call_but_outcomes_do_not(tmp_path: Path, listed: str) -> None:
     """User's files: one that is added to new/ is another call; outcomes that come are not."""
     master = MASTER.format(calls=0).replace(
         "for number in range(0):",

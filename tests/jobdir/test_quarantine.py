@@ -19,7 +19,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from cli_apps import make_app, python, typed, verb
+from cli_apps import make_app, python, run_cli, typed
 from displays import Clock, Terminal, counts, display
 from emulator_bench import Bench
 from masters import PROGRAM, Place, crash
@@ -78,7 +78,7 @@ def looks_harmless(text: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_thousand_foreign_files(
+def test_many_foreign_files_are_quarantined_cheaply(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Quarantine: very many at once cost a few syncs and a few lines, and each has its reason."""
@@ -98,7 +98,7 @@ def test_a_thousand_foreign_files(
     assert (tmp_path / "quarantine/foreign 17.reason").read_text() == "'foreign'\n"
 
 
-def test_a_host_that_sends_junk_for_ever(
+def test_quarantine_limits_files_per_name(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Quarantine: of one name a dozen files are kept; the rest is removed, and counted."""
@@ -143,7 +143,7 @@ def test_the_quarantine_does_not_fill_the_disk(
 
 
 @pytest.mark.slow
-def test_a_directory_that_does_not_leave(open_place: Path) -> None:
+def test_unmovable_directory_does_not_stop_batch(open_place: Path) -> None:
     """Quarantine: one without permissions can not be moved elsewhere, and stops nothing."""
 
     def act() -> None:
@@ -159,7 +159,7 @@ def test_a_directory_that_does_not_leave(open_place: Path) -> None:
 
 
 @pytest.mark.parametrize("what", ["fifo", "socket", "closed", "setuid", "linked", "dangling"])
-def test_kinds_of_file(open_place: Path, what: str) -> None:
+def test_special_files_are_rejected_or_read_without_blocking(open_place: Path, what: str) -> None:
     """Names and kinds: whatever is called like an outcome is refused or read, without waiting."""
 
     def act() -> None:
@@ -187,7 +187,7 @@ def test_kinds_of_file(open_place: Path, what: str) -> None:
     unprivileged(act)
 
 
-def test_a_folder_that_may_not_be_written_to(open_place: Path) -> None:
+def test_read_only_directory_is_reported_early(open_place: Path) -> None:
     """Kinds of file: that old/ is read-only is said before anything is made; it stays so."""
     (open_place / "old").mkdir()
     (open_place / "old").chmod(0o555)
@@ -217,7 +217,7 @@ NAMES = (
 
 
 @pytest.mark.slow
-def test_names_and_kinds_in_new(tmp_path: Path) -> None:
+def test_hostile_entries_in_new_do_not_stop_batch(tmp_path: Path) -> None:
     """Names and kinds: none of them stops the batch, or gets a character onto the terminal."""
     place = Place(tmp_path / "job")
     assert place.run(environ=crash("load", "*")).killed
@@ -255,7 +255,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     bench.emulator.store.close()
 
 
-def test_a_directory_where_an_outcome_is_to_go(bench: Bench) -> None:
+def test_directory_at_outcome_path_is_moved_aside(bench: Bench) -> None:
     """Delivery: what lies in its way is moved aside, in new/ as in old/."""
     bench.create(1)
     (bench.path / "new/1_0.out").mkdir()
@@ -268,7 +268,7 @@ def test_a_directory_where_an_outcome_is_to_go(bench: Bench) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("place", ["new", "old"])
-def test_a_directory_in_the_way_of_a_master(tmp_path: Path, place: str) -> None:
+def test_directory_named_like_outcome_loses_no_outcome(tmp_path: Path, place: str) -> None:
     """Delivery: a directory under an outcome's name costs no outcome, wherever it lies."""
     job = Place(tmp_path / "job")
     assert job.run(environ=crash("load", "*_3.out")).killed
@@ -299,7 +299,7 @@ OUTPUTS: dict[str, Callable[[Path], object]] = {
 
 
 @pytest.mark.parametrize("what", OUTPUTS)
-def test_what_a_slave_leaves_for_an_output(open_place: Path, what: str) -> None:
+def test_non_regular_output_file_is_rejected(open_place: Path, what: str) -> None:
     """Uploads: of what is no plain file nothing is taken, nothing waits, and the batch goes on."""
 
     def act() -> None:
@@ -319,7 +319,7 @@ def test_what_a_slave_leaves_for_an_output(open_place: Path, what: str) -> None:
     unprivileged(act)
 
 
-def test_strange_files_among_the_uploads(bench: Bench) -> None:
+def test_stray_upload_files_are_removed_or_overwritten(bench: Bench) -> None:
     """Uploads: what a slave has put there is removed by the next server, or written over."""
     bench.create(2)
     upload = bench.path / "upload"
@@ -403,7 +403,7 @@ print("The answer is", total, "without", sorted(failed))
 
 
 @pytest.mark.slow
-def test_hostile_slaves(open_place: Path) -> None:
+def test_hostile_slave_does_not_affect_other_jobs(open_place: Path) -> None:
     """Slaves: whatever they make of their slot, the others' jobs are done and nothing stays."""
     place = Place(open_place / "job")
     place.path.chmod(0o777)
@@ -425,7 +425,7 @@ def test_hostile_slaves(open_place: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_tree_that_is_hard_to_remove(tmp_path: Path) -> None:
+def test_deep_or_unreadable_tree_is_removed(tmp_path: Path) -> None:
     """Slots: neither depth nor missing permissions keep a tree from being removed."""
     top = os.open(tmp_path, os.O_RDONLY)
     here = top
@@ -456,7 +456,7 @@ def bomb() -> bytes:
 
 
 @pytest.mark.slow
-def test_an_archive_that_was_replaced(tmp_path: Path) -> None:
+def test_replaced_archive_is_restored_not_unpacked(tmp_path: Path) -> None:
     """Archives: what was put in the place of a slave's archive is never unpacked, and mended."""
     place = Place(tmp_path / "job")
     assert place.run(environ=crash("make jobs")).killed
@@ -477,7 +477,7 @@ def test_an_archive_that_was_replaced(tmp_path: Path) -> None:
     place.check()
 
 
-def test_an_output_that_is_packed() -> None:
+def test_compressed_output_is_rejected() -> None:
     """Packed files: never unpacked."""
     with pytest.raises(RejectedResult, match="not a pickle"):
         codec.decode(gzip.compress(bytes(10**6)), codec.Registry({}))
@@ -495,7 +495,7 @@ def evil_failure(index: int = 0) -> Failure:
     return Failure(index, f"1_{index}", forged, attempts=(attempt,))
 
 
-def test_hostile_text_in_reports() -> None:
+def test_reports_escape_hostile_text() -> None:
     """Text: reports show escapes, and no text of a stranger's begins a line of ours."""
     told = describe_failures([evil_failure(), evil_failure(1)], 2, "")
     looks_harmless(told)
@@ -504,7 +504,7 @@ def test_hostile_text_in_reports() -> None:
     looks_harmless(str(JobsFailed(told)))
 
 
-def test_hostile_text_in_a_traceback() -> None:
+def test_forged_traceback_is_sanitized() -> None:
     """Text: frames of a forged traceback are shown in one line each; huge numbers are none."""
     evil = EVIL.replace("\x85", "")  # which ends a line
     text = "Traceback (most recent call last):\n"
@@ -519,7 +519,7 @@ def test_hostile_text_in_a_traceback() -> None:
 
 
 @pytest.mark.parametrize("live", [False, True])
-def test_hostile_text_in_the_display(live: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_display_escapes_hostile_text(live: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     """Text: neither escapes nor rich's markup in a first error have any effect."""
     monkeypatch.delenv("CI", raising=False)
     stream, clock = Terminal(), Clock()
@@ -552,14 +552,14 @@ WRONG_REPORTS = (
 
 
 @pytest.mark.parametrize("data", WRONG_REPORTS, ids=range(len(WRONG_REPORTS)))
-def test_failure_reports_that_are_none(data: bytes) -> None:
+def test_malformed_failure_report_is_rejected(data: bytes) -> None:
     """Text: a report that is not what we write is refused, before a handler can stumble on it."""
     with pytest.raises(RejectedResult):
         failure_from_bytes(data)
 
 
 @pytest.mark.parametrize("name", [*Attempt.__slots__])
-def test_failure_reports_with_a_wrong_type(name: str) -> None:
+def test_failure_report_with_wrong_type_is_rejected(name: str) -> None:
     """Text: each field of an attempt has its type; with the right ones it comes back as it was."""
     right = evil_failure()
     assert failure_from_bytes(failure_to_bytes(right)) == right
@@ -570,7 +570,7 @@ def test_failure_reports_with_a_wrong_type(name: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_report_of_another_job(tmp_path: Path) -> None:
+def test_failure_report_of_another_job_is_rejected(tmp_path: Path) -> None:
     """Text: a failure report that names another job than its file does is refused."""
     place = Place(tmp_path / "job")
     assert place.run(environ=crash("load", "*_3.out")).killed
@@ -582,7 +582,7 @@ def test_a_report_of_another_job(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [-1, 0, 37, 64, 65, 10**30])
-def test_numbers_of_signals(number: int) -> None:
+def test_out_of_range_signal_has_no_name(number: int) -> None:
     """Text: an exit status or signal that is out of range has no name, and is no error."""
     assert "killed by" in describe_ending(Attempt(0, "h", "client error", number, True))
 
@@ -598,7 +598,7 @@ pyboinc_return_output(0)
 
 
 @pytest.mark.slow
-def test_verbs_show_any_text_on_any_terminal(tmp_path: Path) -> None:
+def test_commands_work_with_ascii_stdout(tmp_path: Path) -> None:
     """Text: errors, status and replay work where stdout knows no letter but ASCII's."""
     master = """
 from app_types import Input
@@ -615,7 +615,7 @@ pyboinc_master(make_calls, print)
         assert "Traceback" not in told.stderr, told
         assert told.stdout
         looks_harmless(told.stdout)
-    assert "killed by signal 37" in verb("errors", app).output
+    assert "killed by signal 37" in run_cli("errors", app).output
     replayed = subprocess.run(
         [sys.executable, "-m", "pyboinc", "replay", "3"], cwd=app, capture_output=True
     )

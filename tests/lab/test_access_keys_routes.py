@@ -234,7 +234,7 @@ SPELLINGS = [
 
 
 @pytest.mark.slow
-def test_no_spelling_of_a_path_shows_a_job(server: Server) -> None:
+def test_path_variants_do_not_bypass_job_access_control(server: Server) -> None:
     project = server.values["project"]
     (readers,) = (keys for row, keys in server.rows if row.route == "GET P/api/jobs/{sequence}")
     paths = [f"{project}{spelling}api/jobs/0" for spelling in SPELLINGS]

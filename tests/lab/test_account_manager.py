@@ -18,7 +18,7 @@ from pyboinc.lab.account_manager import (
 )
 
 
-def test_a_request_is_read() -> None:
+def test_account_manager_request_is_parsed() -> None:
     """A client names itself, and the projects to which the lab has attached it."""
     projects = [
         PROJECT.format(url=f"http://lab/{number}/", running=number - 1.0) for number in (1, 2)
@@ -35,7 +35,7 @@ def test_a_request_is_read() -> None:
     assert parse_request(b"nonsense").projects == ()
 
 
-def test_an_answer_is_signed() -> None:
+def test_reply_has_signed_project_urls() -> None:
     """Each address has the lab's signature; one project is chosen, and one is left."""
     key = generate_key()
     projects = [
@@ -57,7 +57,7 @@ def test_an_answer_is_signed() -> None:
     assert shares[3] > shares[0] > shares[1] == 0, "what a computer has left is done first"
 
 
-def test_when_computers_work() -> None:
+def test_preferences_set_working_hours_and_idle_use() -> None:
     """Preferences: at night, and not while somebody uses them."""
     found = ElementTree.fromstring(preferences_xml((19, 7), False, 5.0, 0.25))
     assert (found.findtext("start_hour"), found.findtext("end_hour")) == ("19", "7")
@@ -68,7 +68,7 @@ def test_when_computers_work() -> None:
     )
 
 
-def test_keys_are_kept(tmp_path: Path) -> None:
+def test_password_persists_and_invitation_keys_are_hashed(tmp_path: Path) -> None:
     """A lab has the same word each time; of invitations there are digests alone."""
     people = AccessKeys(tmp_path)
     key = people.invite("ann")

@@ -52,7 +52,9 @@ def begin(manager: BatchManager, person: str) -> LabBatch:
     return batch
 
 
-def test_waiting_jobs_go_before_backups(manager: BatchManager, monkeypatch: pytest.MonkeyPatch):
+def test_queued_jobs_are_sent_before_backup_instances(
+    manager: BatchManager, monkeypatch: pytest.MonkeyPatch
+):
     ann, bob = begin(manager, "ann"), begin(manager, "bob")
     projects = {batch: Mock(url=batch.person) for batch in (ann, bob)}
     monkeypatch.setattr(manager, "projects", lambda: projects)

@@ -41,7 +41,7 @@ def shares(
     st.lists(st.integers(1, 16), min_size=1, max_size=6),
     st.lists(st.integers(1, 3), min_size=2, max_size=4),
 )
-def test_equal_parts_for_people(cores: list[int], programs: list[int]) -> None:
+def test_users_get_equal_shares(cores: list[int], programs: list[int]) -> None:
     """Sharing: each person has the same, however many programs and whatever computers there are."""
     computers = {str(number): each for number, each in enumerate(cores)}
     waiting = [
@@ -54,14 +54,14 @@ def test_equal_parts_for_people(cores: list[int], programs: list[int]) -> None:
     assert max(people) < 1.1 * min(people)
 
 
-def test_a_new_program_begins_soon() -> None:
+def test_new_program_gets_next_available_host() -> None:
     """Sharing: ten programs that come one after the other each get the next computer that asks."""
     waiting = [LabProgram(str(n), "abc"[n % 3]) for n in range(10)]
     _, begun = shares({"x": 4, "y": 4}, lambda now: waiting[: 1 + now // 600], 0, 2 * HOUR)
     assert all(begun[str(n)] <= 600 * n + SECONDS for n in range(10))
 
 
-def test_nobody_saves_up_computers() -> None:
+def test_idle_user_accumulates_no_share() -> None:
     """Sharing: who comes back after hours without work gets half from then on, and not all."""
     ann, bob = LabProgram("1", "ann"), LabProgram("2", "bob")
 
@@ -72,14 +72,14 @@ def test_nobody_saves_up_computers() -> None:
     assert had["ann"] == pytest.approx(had["bob"], rel=0.1)
 
 
-def test_without_work_a_computer_is_free() -> None:
+def test_idle_host_goes_to_first_user_with_work() -> None:
     """Sharing: it works for nobody, and for the first who comes."""
     sharing = FairShare()
     assert sharing.choose("x", 2, [], [], 0.0) is None
     assert sharing.choose("x", 2, [], [program := LabProgram("1", "ann")], 20.0) == program
 
 
-def test_a_computer_that_gets_no_job_is_charged_to_nobody() -> None:
+def test_host_without_job_is_not_charged_to_user() -> None:
     """Sharing: who is chosen, but has no job for it, loses nothing; another program helps out."""
     sharing, waiting = FairShare(), [LabProgram("1", "ann"), LabProgram("2", "bob")]
     for now in range(0, HOUR, SECONDS):

@@ -19,7 +19,7 @@ from urllib.error import URLError
 from urllib.parse import urljoin
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from lab_site import LabSite, OfficeComputer, begin, key_of, kill, program
 from masters import Place, Run, finish
 from reverse_proxy import Proxy
@@ -64,7 +64,7 @@ def check(place: Place, run: Run, answer: str) -> None:
 
 
 @pytest.mark.slow
-def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> None:
+def test_several_users_share_the_same_hosts(tmp_path: Path) -> None:
     """Together: nobody touches a computer again, and each program gets its results.
 
     Clients ask new projects in any order, so at first a computer gets only the chosen one.  The lab
@@ -94,7 +94,7 @@ def test_programs_of_several_people_on_the_same_computers(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_a_proxy_with_a_path_of_its_own(tmp_path: Path) -> None:
+def test_lab_works_behind_proxy_with_path_prefix(tmp_path: Path) -> None:
     """Proxy: it may remove its path or pass it on; no link, cookie or redirect leads outside."""
     port = free_port()
     lab = LabSite(tmp_path, f"--serve=127.0.0.1:{port}", "--public-url=https://a.test/science/")
@@ -130,7 +130,7 @@ def test_a_proxy_with_a_path_of_its_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_laptop_that_is_away(shared_lab: LabSite, tmp_path: Path) -> None:
+def test_hosts_keep_working_while_master_is_offline(shared_lab: LabSite, tmp_path: Path) -> None:
     """Away: the computers go on without it; all results are there when it comes back.
 
     While it is at work, the same program on a second laptop is refused.
@@ -157,7 +157,7 @@ def test_a_laptop_that_is_away(shared_lab: LabSite, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_lab_that_is_killed(lab: LabSite, tmp_path: Path) -> None:
+def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path) -> None:
     """Killed: masters and computers go on by themselves, and no job is done twice.
 
     Computers that ask meanwhile are told to come again soon, and their transfers wait.  A lab
@@ -204,7 +204,7 @@ def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_computer_that_has_lost_its_jobs(shared_lab: LabSite, tmp_path: Path) -> None:
+def test_jobs_lost_by_host_are_recomputed(shared_lab: LabSite, tmp_path: Path) -> None:
     """Computer: a project that was removed there comes back, and its jobs are done again."""
     place = program(tmp_path / "job", 2)
     master = begin(place, shared_lab.invite("bob"))
@@ -221,7 +221,7 @@ def test_a_computer_that_has_lost_its_jobs(shared_lab: LabSite, tmp_path: Path) 
     check(place, finish(master), "The answer is 1\n")
 
 
-def test_only_the_own_results_are_seen(lab: LabSite, tmp_path: Path) -> None:
+def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
     """Keys: the office's word and another invitation read no job; the administrator reads all."""
     ann, bob, place = lab.invite("ann"), lab.invite("bob"), program(tmp_path / "job", 4)
     master = begin(place, ann)
@@ -276,19 +276,21 @@ def _check_overview(lab: LabSite) -> None:
 
 
 @pytest.mark.slow
-def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_keys_are_reported_with_next_step(
+    lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Bad input: one line each, and the next step."""
     ann, place = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}, program(tmp_path / "job", 4)
     monkeypatch.setenv("XDG_CONFIG_HOME", ann["XDG_CONFIG_HOME"])
-    join = verb("lab", lab.place.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
+    join = run_cli("lab", lab.place.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
     join[1] = join[1].replace("127.0.0.1", "localhost")  # only BOINC's projects need a dot
-    assert verb(*join).exit_code == 0
+    assert run_cli(*join).exit_code == 0
     stranger = finish(begin(place, {"XDG_CONFIG_HOME": str(tmp_path)}))
     assert "you have not joined a lab yet: run the command" in stranger.stderr
     assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("Wrong name or password") == 1
-    assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 0
+    assert run_cli("lab", lab.place.path, "--withdraw", "ann").exit_code == 0
     assert "the lab does not know your key, or has withdrawn it" in finish(begin(place, ann)).stderr
-    assert verb("lab", lab.place.path, "--withdraw", "ann").exit_code == 2
+    assert run_cli("lab", lab.place.path, "--withdraw", "ann").exit_code == 2
     lab.kill(signal.SIGTERM)
     away = finish(begin(place, ann))
     assert (away.code, "can't be reached: Connection refused" in away.stderr) == (3, True)
@@ -305,17 +307,19 @@ def test_bad_keys(lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         (["lab", ".", "--invite=ann"], "has no address yet"),
     ],
 )
-def test_bad_flags(
+def test_invalid_flags_are_rejected_and_create_nothing(
     words: list[str], message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Bad input: one line, and nothing is made."""
     monkeypatch.chdir(tmp_path)
-    result = verb(*words)
+    result = run_cli(*words)
     assert (result.exit_code, message in result.output) == (2, True), result.output
     assert os.listdir(tmp_path) == []
 
 
-def test_a_quorum_without_the_authors_code(shared_lab: LabSite, tmp_path: Path) -> None:
+def test_lab_validates_quorum_without_running_authors_code(
+    shared_lab: LabSite, tmp_path: Path
+) -> None:
     """Quorum: the lab compares values; the author's own function is called when they are back."""
     lab = shared_lab
     cyd, place = lab.invite("cyd"), program(tmp_path / "job", 2)

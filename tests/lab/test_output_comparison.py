@@ -112,7 +112,7 @@ def comparer(rule: str) -> OutputComparer:
         lambda x: {"table": np.array([x, 2.0])},
     ],
 )
-def test_when_two_outputs_agree(make: Callable[[float], object]) -> None:
+def test_equal_or_close_values_agree_regardless_of_class(make: Callable[[float], object]) -> None:
     """Quorum: the same values, or numbers that are close, whatever classes hold them."""
     first, near, far = (encoded(make(x)) for x in (1.0, SLIGHTLY, 1.5))
     exactly, close = comparer(""), comparer("1e-09 0.0")
@@ -120,7 +120,7 @@ def test_when_two_outputs_agree(make: Callable[[float], object]) -> None:
     assert [close.same(first, other) for other in (first, near, far)] == [True, True, False]
 
 
-def test_what_can_not_be_read_agrees_with_the_same_bytes() -> None:
+def test_undecodable_outputs_agree_only_if_bytes_match() -> None:
     """Quorum: garbage of two hosts is no agreement, unless it is the same."""
     outputs = comparer("")
     assert outputs.same(b"garbage", b"garbage")
@@ -207,7 +207,7 @@ def test_lab_and_emulator_reach_the_same_verdict(values: tuple[Any, Any], header
         assert at_lab == in_emulator, rule
 
 
-def test_stand_ins_nest_as_deeply_as_instances() -> None:
+def test_placeholders_nest_as_deeply_as_instances() -> None:
     value: object = 1
     for _ in range(codec.DEFAULT.depth - 1):
         value = Plain(value)

@@ -91,7 +91,7 @@ def stop_at(monkeypatch: pytest.MonkeyPatch, step: str, about: str = "", number:
 
 
 @pytest.mark.slow
-def test_the_first_line(
+def test_banner_shows_version_backend_seed_and_progress(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """First line: version, backend and who chose it, seed, and how far a resumed run is."""
@@ -113,7 +113,7 @@ def test_the_first_line(
         (["--backend", "scripted"], {"PYBOINC_BACKEND": "local"}, "--backend"),
     ],
 )
-def test_who_chose_the_backend(
+def test_banner_shows_origin_of_backend_setting(
     project: Project,
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -130,7 +130,7 @@ def test_who_chose_the_backend(
     assert f"backend=scripted ({origin})" in capsys.readouterr().err
 
 
-def test_a_flag_that_is_nearly_one(
+def test_misspelled_flag_is_reported_before_banner(
     project: Project,
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -146,7 +146,7 @@ def test_a_flag_that_is_nearly_one(
 
 
 @pytest.mark.slow
-def test_the_seed_is_drawn_once(project: Project, directory: Path) -> None:
+def test_seed_is_generated_once_per_job_directory(project: Project, directory: Path) -> None:
     """Seed: drawn for a job directory and kept; a given one is recorded and replaces it."""
     run(directory, two_calls, ignore)
     drawn = record(directory).seed
@@ -157,7 +157,7 @@ def test_the_seed_is_drawn_once(project: Project, directory: Path) -> None:
     assert record(directory).seed == drawn + 1
 
 
-def test_the_seed_outlives_a_run_without_calls(
+def test_seed_survives_kill_in_make_calls(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Seed: a run that is killed in make_calls leaves its seed, and a token of its own."""
@@ -173,7 +173,7 @@ def test_the_seed_outlives_a_run_without_calls(
     assert second.token != first.token
 
 
-def test_what_a_batch_was_begun_with(project: Project, directory: Path) -> None:
+def test_record_stores_initial_batch_settings(project: Project, directory: Path) -> None:
     """Record: limits, included files, backend and place are those of the run that began it."""
     (directory / "data.csv").touch()
     run(directory, two_calls, ignore, quorum=2, include=["*.csv"], seed=11)
@@ -185,7 +185,7 @@ def test_what_a_batch_was_begun_with(project: Project, directory: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_limit_that_is_given_later_holds_from_then_on(
+def test_limit_given_on_resume_persists(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Record: by argument, variable or file; what is not given again stays as it was."""
@@ -200,9 +200,7 @@ def test_a_limit_that_is_given_later_holds_from_then_on(
 
 
 @pytest.mark.slow
-def test_a_file_that_is_sent_along_later_is_no_change_of_the_program(
-    project: Project, directory: Path
-) -> None:
+def test_include_added_on_resume_is_not_program_change(project: Project, directory: Path) -> None:
     """Record: ``include`` holds from then on, also for a run that does not give it again."""
     run(directory, two_calls, ignore)
     (directory / "data.csv").write_text("1")
@@ -241,7 +239,7 @@ def test_every_start_is_counted(
 
 
 @pytest.mark.slow
-def test_another_backend(project: Project, directory: Path) -> None:
+def test_different_backend_on_resume_is_rejected(project: Project, directory: Path) -> None:
     """Going on: a batch stays where it was begun."""
     run(directory, two_calls, ignore)
     with pytest.raises(CheckpointMismatch) as caught:
@@ -253,7 +251,7 @@ def test_another_backend(project: Project, directory: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_moved_directory(
+def test_moved_directory_is_reported_once(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Going on: a directory that was moved is recognised, and says so once."""
@@ -266,7 +264,7 @@ def test_a_moved_directory(
 
 
 @pytest.mark.slow
-def test_a_changed_program(project: Project, directory: Path) -> None:
+def test_changed_program_stops_master(project: Project, directory: Path) -> None:
     """Going on: a changed file stops the master, until it is told what is meant."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").write_text("import pyboinc, json\n")
@@ -288,9 +286,7 @@ def test_a_changed_program(project: Project, directory: Path) -> None:
     assert project.log == [("use program", "app_slave.py")] * 2
 
 
-def test_a_question_about_a_change_keeps_the_limits_of_the_command(
-    project: Project, directory: Path
-) -> None:
+def test_limits_are_recorded_despite_checkpoint_mismatch(project: Project, directory: Path) -> None:
     """Going on: the command that is advised need not repeat a limit of this one."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").write_text("import pyboinc, json\n")
@@ -300,7 +296,7 @@ def test_a_question_about_a_change_keeps_the_limits_of_the_command(
 
 
 @pytest.mark.slow
-def test_a_slave_that_is_gone(project: Project, directory: Path) -> None:
+def test_missing_slave_is_reported(project: Project, directory: Path) -> None:
     """Going on: a file of the program that is missing is named."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").unlink()
@@ -311,7 +307,7 @@ def test_a_slave_that_is_gone(project: Project, directory: Path) -> None:
 
 
 @pytest.mark.slow
-def test_another_master_beside_it(
+def test_two_masters_in_directory_share_only_common_calls(
     project: Project,
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -350,7 +346,9 @@ def test_another_master_beside_it(
 
 
 @pytest.mark.slow
-def test_fresh(project: Project, directory: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_fresh_cancels_and_keeps_earlier_batch(
+    project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """--fresh: the earlier batch is cancelled and kept, and a new one begins."""
     run(directory, two_calls, ignore)
     project.log.clear()
@@ -365,7 +363,7 @@ def test_fresh(project: Project, directory: Path, capsys: pytest.CaptureFixture[
 
 
 @pytest.mark.slow
-def test_fresh_with_a_file_in_a_linked_directory(project: Project, directory: Path) -> None:
+def test_fresh_accepts_real_path_in_symlinked_directory(project: Project, directory: Path) -> None:
     """--fresh: a file may be named by the real path of a directory that was reached by a link."""
     (directory / "table.csv").touch()
     link = directory.with_name("link")
@@ -375,7 +373,7 @@ def test_fresh_with_a_file_in_a_linked_directory(project: Project, directory: Pa
     assert names(directory / "old") == ["2_0.out", "2_1.out"]
 
 
-def test_fresh_where_nothing_was(
+def test_fresh_in_new_directory_is_first_run(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """--fresh: in a new directory it is a first run."""
@@ -385,7 +383,7 @@ def test_fresh_where_nothing_was(
 
 
 @pytest.mark.slow
-def test_fresh_that_is_cut_short_is_finished(
+def test_interrupted_fresh_is_completed_by_next_run(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """--fresh: once it is decided, any next run finishes it, wherever it was stopped."""
@@ -406,7 +404,7 @@ def test_fresh_that_is_cut_short_is_finished(
 
 
 @pytest.mark.slow
-def test_fresh_over_what_is_damaged(project: Project, directory: Path) -> None:
+def test_fresh_works_on_corrupt_directory(project: Project, directory: Path) -> None:
     """--fresh: it works on a directory that can not be read any more."""
     run(directory, two_calls, ignore)
     (directory / ".pyboinc/run.json").write_text("nonsense")
@@ -417,7 +415,7 @@ def test_fresh_over_what_is_damaged(project: Project, directory: Path) -> None:
 
 
 @pytest.mark.slow
-def test_fresh_when_the_project_is_not_there(
+def test_fresh_warns_and_continues_if_cancel_fails(
     project: Project,
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -437,7 +435,7 @@ def test_fresh_when_the_project_is_not_there(
     assert "kept in" not in capsys.readouterr().err
 
 
-def test_fresh_before_there_was_a_batch(
+def test_fresh_without_batch_cancels_nothing(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """--fresh: a run that was killed before it had a batch has nothing to cancel, or to keep."""
@@ -454,7 +452,7 @@ def test_fresh_before_there_was_a_batch(
 # ---------------------------------------------------------------- backends by name
 
 
-def test_a_backend_of_a_third_party(
+def test_third_party_backend_is_loaded_from_entry_point(
     tmp_path: Path, project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Backends: an installed package adds one by the entry point group pyboinc.backends."""
@@ -477,7 +475,7 @@ def open_it(directory, settings):
         find_backend("their")
 
 
-def test_an_older_backend_that_inherits_is_told_of_new_archives(tmp_path: Path) -> None:
+def test_legacy_backend_subclass_gets_use_program_call(tmp_path: Path) -> None:
     """Backends: its use_program is called, and not the empty use_archives that it inherits."""
     told = []
 
@@ -531,7 +529,7 @@ def test_third_party_backend_named_lab_coexists_with_the_lab(
     assert " --lab" in StoredMaster(stored, edition=0).command
 
 
-def test_a_backend_that_is_not_there() -> None:
+def test_unknown_backend_is_rejected() -> None:
     """Backends: an unknown one is refused, with the names of those that there are."""
     with pytest.raises(ConfigurationError, match=r"no backend 'xyz' \(there is: boinc, lab, local"):
         find_backend("xyz")

@@ -48,7 +48,7 @@ WAYS = {
 @pytest.mark.parametrize(
     "way", swept_except(WAYS, "by a roundabout path", "under a profiler", "from -c")
 )
-def test_the_directory_is_that_of_the_program(tmp_path: Path, way: str) -> None:
+def test_job_directory_is_program_directory(tmp_path: Path, way: str) -> None:
     """Nothing is written where the shell happens to be, or where a profiler lies."""
     place = Place(tmp_path / "study", {"app_master.py": WITH_GUARD, "test_study.py": TEST})
     elsewhere = Place(tmp_path)
@@ -65,7 +65,7 @@ def test_the_directory_is_that_of_the_program(tmp_path: Path, way: str) -> None:
     assert recorded == str(place.path)
 
 
-def test_a_program_in_a_command_line_is_the_same_again(tmp_path: Path) -> None:
+def test_dash_c_program_is_unchanged_across_hash_seeds(tmp_path: Path) -> None:
     """`python -c` has no file to compare, and its sets have another order in each process."""
     chosen = 'if number in {0, "one", "two", "three", "four"}:\n            '
     program = MASTER.format(calls=3).replace("pyboinc_call(", chosen + "pyboinc_call(")
@@ -78,7 +78,7 @@ def test_a_program_in_a_command_line_is_the_same_again(tmp_path: Path) -> None:
         assert "changed" not in ran.stderr
 
 
-def test_a_changed_program_from_standard_input_gets_a_new_answer(tmp_path: Path) -> None:
+def test_changed_stdin_program_gets_new_result(tmp_path: Path) -> None:
     """`python -` leaves no file that could be compared in the next run."""
     place = Place(tmp_path)
     for calls, answer in ((3, 5), (4, 14)):
@@ -109,7 +109,7 @@ WITHOUT_FILE = {
 
 
 @pytest.mark.parametrize("way", swept_except(WITHOUT_FILE, "in a command line"))
-def test_a_program_without_a_file_has_phases(tmp_path: Path, way: str) -> None:
+def test_program_without_file_supports_phases(tmp_path: Path, way: str) -> None:
     """All calls of `python -` and `python -c` are one batch, in the current directory."""
     place = Place(tmp_path, {"app_master.py": PHASES})
 
@@ -121,7 +121,7 @@ def test_a_program_without_a_file_has_phases(tmp_path: Path, way: str) -> None:
     assert json.loads(typed("status", "--json", cwd=place.path).stdout)["jobs"]["handled"] == 3
 
 
-def test_a_changed_slave_is_asked_about(tmp_path: Path) -> None:
+def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
     """Results cost volunteers' time, wherever Python has the program from."""
     command = WITHOUT_FILE["in a command line"]
     place = Place(tmp_path, {"app_master.py": PHASES})
@@ -149,7 +149,7 @@ exec(compile(open(sys.argv[0]).read(), sys.argv[0], "exec"), names)
 """
 
 
-def test_users_own_profiler_is_not_the_program(tmp_path: Path) -> None:
+def test_custom_profiler_is_not_taken_for_program(tmp_path: Path) -> None:
     """The program keeps its directory and its own flags, and an edit of it is noticed."""
     place, tool = Place(tmp_path / "study"), Place(tmp_path, {"profiler.py": PROFILER})
     own_flag = 'import sys; print(sys.argv.index("--seed"))'

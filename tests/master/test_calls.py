@@ -45,7 +45,7 @@ def calls(directory: JobDirectory) -> Calls:
     return Calls(directory, ())
 
 
-def test_calls_count_from_0_in_phase_1(calls: Calls, directory: JobDirectory) -> None:
+def test_calls_are_numbered_from_0_in_phase_1(calls: Calls, directory: JobDirectory) -> None:
     """Calls: each gets the next number, and stands in the spool with its phase."""
     assert [calls.record_call("one_slave.py", value, {}) for value in (5, 6)] == [0, 1]
     calls.continue_at(2, 2)
@@ -64,7 +64,7 @@ def test_calls_count_from_0_in_phase_1(calls: Calls, directory: JobDirectory) ->
 @pytest.mark.parametrize(
     "slave", [["one_slave.py"], {"one_slave.py"}, 3, None, b"one_slave.py", print]
 )
-def test_what_is_no_name_of_a_slave(calls: Calls, slave: Any) -> None:
+def test_invalid_slave_name_is_rejected(calls: Calls, slave: Any) -> None:
     """Calls: whatever stands in the place of the slave's name, it is said what belongs there."""
     with pytest.raises(
         ConfigurationError, match="is not the file name of a slave; write a program"
@@ -89,7 +89,7 @@ def test_a_slave_is_packed_once(
     assert directory.bundle_path(digest).read_bytes() == calls.archives.pack("one_slave.py").data
 
 
-def test_included_files_travel(directory: JobDirectory) -> None:
+def test_included_files_are_in_every_archive(directory: JobDirectory) -> None:
     """Archives: what the settings include is in every slave's archive."""
     (directory.path / "data.csv").write_text("1,2\n")
     packed = Calls(directory, ("*.csv",)).archives.pack("one_slave.py")
@@ -97,7 +97,7 @@ def test_included_files_travel(directory: JobDirectory) -> None:
         assert {"one_slave.py", "data.csv"} <= set(archive.namelist())
 
 
-def test_calls_taken_back_are_made_anew(calls: Calls, directory: JobDirectory) -> None:
+def test_dropped_calls_can_be_recorded_again(calls: Calls, directory: JobDirectory) -> None:
     """Calls: after a handler that raised the numbers go on from where they were; what is
     committed stays."""
     for value in range(2):
@@ -112,7 +112,7 @@ def test_calls_taken_back_are_made_anew(calls: Calls, directory: JobDirectory) -
     assert calls.input_of(2) == 20
 
 
-def test_an_input_that_the_slave_does_not_know(calls: Calls) -> None:
+def test_input_class_unknown_to_slave_is_rejected(calls: Calls) -> None:
     """Calls: a class that the slave can not import is refused at once, with the call's number."""
 
     class Mine:
@@ -125,7 +125,7 @@ def test_an_input_that_the_slave_does_not_know(calls: Calls) -> None:
         calls.record_call("one_slave.py", RunRecord("t", "b", 7, "p"), {})
 
 
-def test_a_class_that_the_slave_knows(calls: Calls, directory: JobDirectory) -> None:
+def test_class_from_slave_modules_round_trips(calls: Calls, directory: JobDirectory) -> None:
     """Calls: classes of the slave's own modules travel, and come back as what they are."""
     sys.path.insert(0, str(directory.path))
     from types_of_calls import Input  # type: ignore[import-not-found]  # made by the fixture
@@ -141,7 +141,7 @@ def test_a_class_that_the_slave_knows(calls: Calls, directory: JobDirectory) -> 
         Calls(directory, ()).record_call("one_slave.py", Input(6), {})
 
 
-def test_how_large_an_output_may_be(calls: Calls) -> None:
+def test_output_size_limit_is_configurable(calls: Calls) -> None:
     """Outputs: what is loaded is as large as the caller allows, less or more than usually."""
     data = codec.encode("x" * 100)
     assert (
@@ -159,7 +159,7 @@ def test_how_large_an_output_may_be(calls: Calls) -> None:
         calls.classes.decode(data)
 
 
-def test_names_the_packages_that_inputs_need(calls: Calls) -> None:
+def test_preload_lists_packages_that_inputs_need(calls: Calls) -> None:
     """Speed: a slave need not import numpy for its input to have something of it."""
     calls.record_call("one_slave.py", {"steps": 5}, {})
     assert calls.archives.preload() == []
@@ -169,9 +169,7 @@ def test_names_the_packages_that_inputs_need(calls: Calls) -> None:
     assert calls.archives.preload()[:2] == ["numpy", "pandas"]
 
 
-def test_inputs_need_the_same_packages_in_a_later_run(
-    calls: Calls, directory: JobDirectory
-) -> None:
+def test_input_packages_are_remembered_across_runs(calls: Calls, directory: JobDirectory) -> None:
     """Speed: their recorded inputs are not read again."""
     calls.record_call("one_slave.py", numpy.float64(0.5), {})
     later = Calls(directory, ())

@@ -77,7 +77,7 @@ def half(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Half:
     return Half(tmp_path / "job", signs)
 
 
-def test_a_checkpoint_of_the_old_slave(half: Half) -> None:
+def test_changed_slave_ignores_old_checkpoint(half: Half) -> None:
     """A changed slave begins each job from its beginning."""
     half.stop()
     half.write("new")
@@ -85,7 +85,7 @@ def test_a_checkpoint_of_the_old_slave(half: Half) -> None:
     assert printed == "old nothing, old nothing, new nothing, new nothing"
 
 
-def test_a_change_that_is_undone(half: Half) -> None:
+def test_reverted_slave_runs_remaining_jobs(half: Half) -> None:
     """The slave that lies there does the jobs, also if it is the one of the first run."""
     half.stop()
     half.write("other")
@@ -94,7 +94,7 @@ def test_a_change_that_is_undone(half: Half) -> None:
     assert half.go_on() == "old nothing, old nothing, old nothing, old nothing"
 
 
-def test_a_server_that_stands_hears_of_it_before_calls_are_made(half: Half) -> None:
+def test_running_server_switches_slave_before_make_calls(half: Half) -> None:
     """``pyboinc serve DIR`` goes on with the old slave until then, and not while they are made."""
     server, _ = serve(half, "--workers=1")
     master = half.start(command=ALONE)
@@ -117,7 +117,7 @@ def test_a_server_that_stands_hears_of_it_before_calls_are_made(half: Half) -> N
     stop(server)
 
 
-def test_phases_with_slaves_of_their_own(half: Half) -> None:
+def test_changed_slave_reads_data_of_each_phase(half: Half) -> None:
     """The slave reads what the master writes for each phase: the changed one does so, too."""
     (half / "app_master.py").write_text(PHASES)
     half.write("old", WITH_CENTRE)
@@ -145,7 +145,7 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 """
 
 
-def test_new_data_with_a_changed_slave(tmp_path: Path) -> None:
+def test_accept_changes_uses_new_data_and_reports_kept_results(tmp_path: Path) -> None:
     """What is advised gives no answer for the data of before, and says what stays."""
     files = {"app_master.py": READS_NUMBERS, "app_slave.py": SQUARE, "numbers.csv": "1\n2\n3\n"}
     place = Place(tmp_path / "job", files)
@@ -176,7 +176,7 @@ pyboinc_return_output(pyboinc_get_input() * FACTOR)
 """
 
 
-def test_a_job_of_a_later_phase_is_done_again(tmp_path: Path) -> None:
+def test_later_phase_job_reruns_with_current_slave(tmp_path: Path) -> None:
     """By the slave of now, also where the one before was never that of the first phase's call."""
     place = Place(tmp_path / "job", {"app_master.py": TWO_PHASES, "app_slave.py": TIMES})
     assert place.run().code  # there is no FACTOR
@@ -206,7 +206,7 @@ pyboinc_master(make_calls, handle_result)
 """
 
 
-def test_inputs_have_the_default_of_a_new_field(tmp_path: Path) -> None:
+def test_new_input_field_with_default_keeps_results(tmp_path: Path) -> None:
     """They are the same then: earlier results hold, also those of calls that followed from them."""
     point = "from dataclasses import dataclass\n\n@dataclass\nclass Point:\n    x: int\n"
     slave = (

@@ -46,7 +46,7 @@ def failure(index: int, stderr: str = "", *attempts: Attempt) -> Failure:
     return Failure(index, f"1_{index}", "too many errors", 8, attempts or (attempt(stderr),))
 
 
-def test_frames_are_the_slaves_own_innermost_last() -> None:
+def test_frames_list_only_slave_code_innermost_last() -> None:
     """Own frames: files of the job directory count, those of libraries do not."""
     frames = own_frames(OWN.format(number=3))
     assert [(one.file, one.line, one.function) for one in frames] == [
@@ -60,32 +60,32 @@ def test_frames_are_the_slaves_own_innermost_last() -> None:
 
 
 @pytest.mark.parametrize("root", ["C:\\Python", "d:/Python", "\\\\server\\Python"])
-def test_library_frames_from_windows_are_not_the_slaves_own(root: str) -> None:
+def test_windows_library_frames_are_excluded(root: str) -> None:
     """Own frames: an absolute path is a library's, whichever system the host runs."""
     text = THROUGH_A_LIBRARY.replace("/usr/lib/python3.11", root)
     assert [frame.file for frame in own_frames(text)] == ["app_slave.py"]
     assert "  at app_slave.py, line 5" in describe_cause(group_by_cause([failure(0, text)])[0])
 
 
-def test_of_several_tracebacks_the_last_counts() -> None:
+def test_last_traceback_is_used() -> None:
     """Own frames: an error raised while another was handled is the one that ended the slave."""
     text = OWN.format(number=1) + "\nDuring handling of the above...\n\n" + THROUGH_A_LIBRARY
     assert [frame.file for frame in own_frames(text)] == ["app_slave.py"]
 
 
-def test_a_frame_at_the_end_of_cut_text_has_no_code() -> None:
+def test_truncated_traceback_is_parsed() -> None:
     """Own frames: stderr that was cut off inside a traceback is read as far as it goes."""
     assert own_frames('  File "app_slave.py", line 2')[0] == ("app_slave.py", 2, "", "")
 
 
-def test_what_varies_does_not_make_a_new_cause() -> None:
+def test_varying_numbers_are_grouped_as_one_cause() -> None:
     """Grouping: a thousand numbers in the same message of the same line are one cause."""
     causes = group_by_cause(failure(n, OWN.format(number=n)) for n in (7, 5, 9))
     assert [cause.jobs for cause in causes] == [[5, 7, 9]]
     assert causes[0].text == "ValueError: no root of 7"
 
 
-def test_a_cancelled_job_was_cancelled_whatever_its_slave_said() -> None:
+def test_cancellation_overrides_slave_error_as_cause() -> None:
     """Grouping: that an instance had failed before the batch was cancelled is not why."""
     cancelled = [
         Failure(n, f"1_{n}", "cancelled", 16, (attempt(stderr),))
@@ -96,7 +96,7 @@ def test_a_cancelled_job_was_cancelled_whatever_its_slave_said() -> None:
     assert "no root" not in describe_cause(group_by_cause(cancelled[1:])[0])
 
 
-def test_another_line_or_another_message_is_another_cause() -> None:
+def test_different_line_or_message_is_separate_cause() -> None:
     """Grouping: the most frequent cause comes first."""
     failures = [failure(0, THROUGH_A_LIBRARY)]
     failures += [failure(n, OWN.format(number=n)) for n in (1, 2)]
@@ -104,7 +104,7 @@ def test_another_line_or_another_message_is_another_cause() -> None:
     assert [cause.jobs for cause in group_by_cause(failures)] == [[1, 2], [0], [3]]
 
 
-def test_silent_deaths_are_told_apart_by_how_they_ended() -> None:
+def test_silent_failures_are_grouped_by_signal_or_status() -> None:
     """Grouping: without a word on stderr, the signal or the exit status is the cause."""
     killed = failure(1, "", attempt(exit_status=9, signal=True))
     failed = failure(2, "", attempt(exit_status=3))
@@ -114,7 +114,7 @@ def test_silent_deaths_are_told_apart_by_how_they_ended() -> None:
     }
 
 
-def test_a_job_that_never_ran_has_the_projects_reason() -> None:
+def test_job_without_instances_uses_project_reason() -> None:
     """Grouping: without any instance the project's own word is the cause."""
     never = Failure(4, "1_4", "cancelled")
     (cause,) = group_by_cause([never])
@@ -122,7 +122,7 @@ def test_a_job_that_never_ran_has_the_projects_reason() -> None:
     assert "no host ever ran it" in describe_cause(cause)
 
 
-def test_a_job_that_was_cancelled_while_it_ran_is_just_that() -> None:
+def test_unfinished_instance_is_not_part_of_cancel_cause() -> None:
     """Grouping: an instance that had no time to end is no part of the cause."""
     running = failure(1, "", attempt(outcome="in progress", exit_status=0))
     (cause,) = group_by_cause([running])
@@ -139,7 +139,7 @@ def test_a_job_that_was_cancelled_while_it_ran_is_just_that() -> None:
         (attempt(outcome="no reply", exit_status=0), "no reply"),
     ],
 )
-def test_how_an_instance_ended_in_words(one: Attempt, words: str) -> None:
+def test_instance_ending_is_described_by_signal_or_status(one: Attempt, words: str) -> None:
     """Reports: signals have names, and only an exit status that is one is told."""
     assert describe_ending(one) == words
 
@@ -163,7 +163,7 @@ def test_a_description_begins_with_the_slaves_own_lines() -> None:
     ]
 
 
-def test_attempts_at_a_job_that_is_tried_again_are_counted() -> None:
+def test_retries_count_as_attempts_of_one_job() -> None:
     """Reports: each of them is an error by itself, and they are attempts at one job."""
     tries = [attempt(OWN.format(number=1)) for _ in range(3)]
     withdrawn = attempt("aborted by project - no longer usable", exit_status=202)
@@ -177,14 +177,14 @@ def test_attempts_at_a_job_that_is_tried_again_are_counted() -> None:
     assert "at most 3 attempts at a job" in describe_cause(cause)
 
 
-def test_a_traceback_of_own_lines_alone_is_shown_once() -> None:
+def test_traceback_with_only_slave_frames_is_shown_once() -> None:
     """Reports: where the traceback is all the slave's own, it is not told twice."""
     (cause,) = group_by_cause([failure(1, OWN.format(number=1))])
     assert "  at " not in describe_cause(cause)
     assert '    |   File "lib/steps.py", line 4, in step' in describe_cause(cause)
 
 
-def test_a_flood_of_stderr_is_shown_from_its_end() -> None:
+def test_long_stderr_shows_only_its_tail() -> None:
     """Reports: of a long stderr the end is shown, and how much was left out is said."""
     (cause,) = group_by_cause([failure(1, "".join(f"line {n}\n" for n in range(100)))])
     shown = [line for line in describe_cause(cause).splitlines() if line.startswith("    | ")]
@@ -205,7 +205,7 @@ def test_many_jobs_and_hosts_are_abridged() -> None:
     assert len(text) < 600
 
 
-def test_the_message_of_a_failed_batch_ends_with_what_to_do() -> None:
+def test_failed_batch_message_ends_with_next_command() -> None:
     """JobsFailed: how many of how many, each cause once, and the next command."""
     message = describe_failures([failure(n, OWN.format(number=n)) for n in range(3)], 10, "mend it")
     assert message.startswith("3 of 10 jobs can not be done")
@@ -221,13 +221,13 @@ def test_the_message_of_a_failed_batch_ends_with_what_to_do() -> None:
         (3, "2 of 3 jobs can not be done; the other results were handled."),
     ],
 )
-def test_whether_there_are_other_results(total: int, head: str) -> None:
+def test_other_results_are_not_mentioned_if_all_jobs_failed(total: int, head: str) -> None:
     """Failures: nothing is said of other results if every job has failed."""
     failures = [failure(n, OWN.format(number=n)) for n in range(2)]
     assert describe_failures(failures, total, "mend it").splitlines()[0] == head
 
 
-def test_a_cause_as_data_is_complete_and_json() -> None:
+def test_cause_json_is_complete() -> None:
     """errors --json: everything the text says, and raw stderr, which JSON escapes."""
     hostile = THROUGH_A_LIBRARY + "\x1b[2J"
     (cause,) = group_by_cause([failure(2, hostile), failure(1, hostile)])
@@ -250,7 +250,7 @@ def test_a_cause_as_data_is_complete_and_json() -> None:
     assert data["replay"] == "pyboinc replay 2"
 
 
-def test_attempts_that_were_made_good_are_failures_of_their_own() -> None:
+def test_failed_attempts_of_successful_jobs_are_listed() -> None:
     """errors --all: each failed attempt of a job that is done, and no other."""
     attempts = [
         attempt(OWN.format(number=1)),

@@ -25,7 +25,7 @@ def stopped(run: Run) -> bool:
 
 
 @pytest.mark.slow
-def test_typed_again_it_tries_every_job(tmp_path: Path) -> None:
+def test_running_same_command_again_tries_every_job(tmp_path: Path) -> None:
     """First jobs: who types the command again, with the same slave, wants every job tried.
 
     The others wait: on a quick computer they are done before the master looks.  The file's name is
@@ -86,7 +86,7 @@ print(sum(values))
 
 
 @pytest.mark.slow
-def test_a_master_killed_while_it_stops(tmp_path: Path) -> None:
+def test_fixed_slave_runs_all_jobs_after_kill_during_stop(tmp_path: Path) -> None:
     """First jobs: with journal and record half-way written, a mended slave does all jobs."""
     # Those that fail are tried again before the others, so that some are given up by then.
     fails = "import signal; number < 12 or signal.pause(); raise ValueError(number)"
@@ -97,14 +97,14 @@ def test_a_master_killed_while_it_stops(tmp_path: Path) -> None:
     assert (run.code, run.stdout) == (0, f"{sum(n**2 for n in range(16))}\n"), run
 
 
-def test_when_there_is_no_rest(tmp_path: Path) -> None:
+def test_batch_with_no_jobs_left_fails_instead_of_stopping(tmp_path: Path) -> None:
     """First jobs: a batch whose jobs were all tried to the end has failed, and was not stopped."""
     run = place(tmp_path, "raise ValueError(number)", calls=4).run("--max-errors=3")
     assert run.code == 1 and not stopped(run)
     assert "4 of 4 jobs can not be done" in run.stderr
 
 
-def test_a_mend_that_mends_nothing(tmp_path: Path) -> None:
+def test_changed_slave_that_still_fails_is_stopped_again(tmp_path: Path) -> None:
     """First jobs: a slave that was changed, and still fails in all, is stopped again."""
     there = place(tmp_path, "raise ValueError(f'no data for station {number}')")
     assert stopped(there.run())
@@ -114,7 +114,7 @@ def test_a_mend_that_mends_nothing(tmp_path: Path) -> None:
     assert stopped(run) and "KeyError" in run.stderr and "ValueError" not in run.stderr
 
 
-def test_a_slave_that_prints_its_answer(tmp_path: Path) -> None:
+def test_slave_without_output_stops_batch(tmp_path: Path) -> None:
     """First jobs: a slave that returns no output does so on every host, and is stopped."""
     there = place(tmp_path, "print(number ** 2); raise SystemExit")
     run = there.run()
@@ -122,7 +122,7 @@ def test_a_slave_that_prints_its_answer(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_validate_that_is_wrong_itself(tmp_path: Path) -> None:
+def test_broken_validate_stops_batch_until_fixed(tmp_path: Path) -> None:
     """First jobs: a forgotten return or an error in ``validate`` stops the batch; mended, all pass.
 
     A ``validate`` that says no may be right, and other hosts do the job.
@@ -152,14 +152,14 @@ def test_a_validate_that_is_wrong_itself(tmp_path: Path) -> None:
     ],
     ids=["one is done", "two causes", "without a word"],
 )
-def test_what_does_not_stop_a_batch(tmp_path: Path, slave: str) -> None:
+def test_input_or_host_failures_do_not_stop_batch(tmp_path: Path, slave: str) -> None:
     """First jobs: as long as it may be the inputs' or the hosts' fault, every job is tried."""
     run = place(tmp_path, slave).run("--max-errors=1")
     assert run.code == 1 and not stopped(run)
     assert "of 10 jobs can not be done" in run.stderr
 
 
-def test_a_program_that_handles_errors(tmp_path: Path) -> None:
+def test_handle_error_disables_early_stop(tmp_path: Path) -> None:
     """First jobs: a program with handle_error is told of every job, as it asked to be."""
     master = MASTER.format(calls=10).replace(
         "handle_result)", "handle_result, lambda failure: print(failure.index))"
@@ -170,7 +170,7 @@ def test_a_program_that_handles_errors(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_outputs_that_never_agree(tmp_path: Path) -> None:
+def test_outputs_that_never_agree_stop_batch(tmp_path: Path) -> None:
     """First jobs: random numbers without a seed stop a batch with a quorum; with one, all pass."""
     output = "Output(random.getrandbits(60))"
     there = place(
@@ -187,7 +187,7 @@ def test_outputs_that_never_agree(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_limit_that_all_hit(tmp_path: Path) -> None:
+def test_limit_hit_by_all_jobs_stops_batch_until_raised(tmp_path: Path) -> None:
     """First jobs: a limit is named with its number and its flag; given a larger one, it goes on."""
     slave = "memory = bytearray(120_000_000); import time; time.sleep(0.3)"
     there = place(tmp_path, slave, calls=6)

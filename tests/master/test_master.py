@@ -90,9 +90,7 @@ def test_every_result_is_handled_once(project: Project, directory: Path) -> None
     assert names(directory / "old") == sorted(f"1_{number}.out" for number in range(200))
 
 
-def test_make_calls_is_called_once_in_the_life_of_a_directory(
-    project: Project, directory: Path
-) -> None:
+def test_make_calls_runs_once_per_job_directory(project: Project, directory: Path) -> None:
     """Creation: a second run makes no calls and no jobs, and handles all results again."""
     run(directory, calls(3), lambda output: None)
     project.log.clear()
@@ -114,7 +112,7 @@ def test_results_are_replayed_in_the_recorded_order(project: Project, directory:
     assert again == first
 
 
-def test_the_one_safe_order(
+def test_commit_order_is_calls_journal_jobs_then_old(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Protocol: calls of handlers, then the journal, then their jobs, then old/."""
@@ -153,7 +151,7 @@ def test_calls_are_committed_before_any_job_is_made(
     assert [step for step in reached if step in wanted][:4] == wanted
 
 
-def test_the_directory_is_listed_once_for_many(
+def test_directory_is_listed_once_for_many_results(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Handling: what has arrived is handled in groups, and looked for again when it is done."""
@@ -177,7 +175,7 @@ def test_the_directory_is_listed_once_for_many(
     assert moved == [0, OUTCOMES_PER_COMMIT, OUTCOMES_PER_COMMIT, 1]
 
 
-def test_going_on_reads_the_handled_jobs_a_few_times_only(
+def test_resume_does_not_reread_handled_jobs_for_each_job(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Speed: a copy of their list for each job would keep a large batch waiting for minutes."""
@@ -190,7 +188,7 @@ def test_going_on_reads_the_handled_jobs_a_few_times_only(
     assert len(copies) < 10
 
 
-def test_how_far_it_is_told(
+def test_progress_is_reported_for_replay_and_handling(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Progress: the display is told how much is replayed, and how much is handled in groups."""
@@ -212,7 +210,7 @@ def test_how_far_it_is_told(
     assert replayed == [(number, total) for number in range(1, total + 1)]
 
 
-def test_no_calls_are_no_batch(
+def test_zero_calls_create_no_batch(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Zero calls: it says so, and the next run asks make_calls again."""
@@ -224,7 +222,9 @@ def test_no_calls_are_no_batch(
     assert handled == [0, 1]
 
 
-def test_a_slave_that_only_a_handler_calls(project: Project, directory: Path) -> None:
+def test_slave_called_only_by_handler_is_added_to_program(
+    project: Project, directory: Path
+) -> None:
     """Calls in handlers: a further slave program belongs to the program from then on."""
 
     def handle(output: int) -> None:
@@ -263,7 +263,7 @@ def test_phases_follow_each_other_and_replay(project: Project, directory: Path) 
     assert runs[1] == runs[0]
 
 
-def test_a_phase_is_begun_by_a_later_run(project: Project, directory: Path) -> None:
+def test_unstarted_phase_begins_after_replay(project: Project, directory: Path) -> None:
     """Phases: one that was not begun makes its calls when the phases before are replayed."""
     run(directory, calls(2), lambda output: None)
     log: list[int] = []
@@ -293,7 +293,7 @@ def test_results_of_a_later_phase_wait(project: Project, directory: Path) -> Non
     assert log == [(1, 0), (1, 1), (2, 0), (2, 1)]
 
 
-def test_a_phase_after_failures(project: Project, directory: Path) -> None:
+def test_next_phase_runs_after_jobs_failed_is_caught(project: Project, directory: Path) -> None:
     """Phases: a program that catches JobsFailed goes on with its next phase."""
     project.answer = lambda sequence, value: (
         Failure(sequence, f"1_{sequence}", "too many errors") if sequence == 1 else value
@@ -308,7 +308,7 @@ def test_a_phase_after_failures(project: Project, directory: Path) -> None:
         assert (first, second) == ([0, 2], [0, 1, 2])
 
 
-def test_a_job_of_an_earlier_phase_is_done_again(project: Project, directory: Path) -> None:
+def test_rerun_job_of_earlier_phase_appends_its_calls(project: Project, directory: Path) -> None:
     """Phases: a job done again when a later phase has begun makes its calls behind all others."""
     failed = Failure(1, "1_1", "too many errors")
     project.answer = lambda sequence, value: failed if sequence == 1 else value
@@ -354,7 +354,9 @@ def test_only_the_first_phase_takes_settings(project: Project, directory: Path) 
     scripted.forget()
 
 
-def test_two_directories_at_once(project: Project, directory: Path, tmp_path: Path) -> None:
+def test_masters_of_two_directories_are_independent(
+    project: Project, directory: Path, tmp_path: Path
+) -> None:
     """Phases: masters of two job directories in one program know nothing of each other."""
     other = scripted.place(tmp_path / "other")
     log: list[int] = []
@@ -365,7 +367,7 @@ def test_two_directories_at_once(project: Project, directory: Path, tmp_path: Pa
     assert names(other / "old") == ["2_0.out", "2_1.out", "2_2.out"]
 
 
-def test_a_master_in_a_handler(project: Project, directory: Path) -> None:
+def test_master_inside_handler_is_rejected(project: Project, directory: Path) -> None:
     """Phases: pyboinc_master inside a handler is refused."""
 
     def handle(output: int) -> None:
@@ -396,7 +398,7 @@ def test_a_handler_of_two_arguments_gets_the_job(project: Project, directory: Pa
     assert seen[1] == (1, "1_1", 1, "host-2", 3.0, 4.0, "<Job 1 (1_1)>")
 
 
-def test_a_job_of_which_nothing_is_known() -> None:
+def test_job_without_known_host_has_empty_details() -> None:
     """Handlers: of a job whose host the backend does not know, the rest is empty."""
     job = Job(3, "1_3", lambda name: (), lambda index: None)
     assert (job.host, job.sent, job.received, job.attempts) == ("", 0.0, 0.0, ())
@@ -420,7 +422,9 @@ def _with_default(output: int, job: Job | None = None) -> Job | None:
         (dict, False),
     ],
 )
-def test_who_gets_the_job(handler: Callable[..., object], wants: bool) -> None:
+def test_job_is_passed_if_parameter_is_required_or_named_job(
+    handler: Callable[..., object], wants: bool
+) -> None:
     """Handlers: a second parameter is given the job if it must be given, or is called so."""
     assert outcome_handling.wants_job(handler) == wants
 
@@ -441,7 +445,9 @@ def test_handle_error_gets_failures(project: Project, directory: Path) -> None:
         ]
 
 
-def test_failures_without_handle_error(project: Project, directory: Path) -> None:
+def test_jobs_failed_is_raised_after_other_results_are_handled(
+    project: Project, directory: Path
+) -> None:
     """Handlers: without handle_error the others are handled first; then JobsFailed has them all."""
     project.answer = lambda sequence, value: (
         Failure(sequence, f"1_{sequence}", "too many errors") if value == 0 else value
@@ -454,7 +460,9 @@ def test_failures_without_handle_error(project: Project, directory: Path) -> Non
     assert "pyboinc replay 0" in str(caught.value)
 
 
-def test_a_handler_that_bears_no_result_twice(project: Project, directory: Path) -> None:
+def test_handler_error_on_replay_explains_repeated_result(
+    project: Project, directory: Path
+) -> None:
     """Handlers: one that inserts rows, say, is told why it gets a result again."""
     rows: list[int] = []
 
@@ -470,7 +478,7 @@ def test_a_handler_that_bears_no_result_twice(project: Project, directory: Path)
     assert "the output of job 0, which was handled before: a restarted master" in note
 
 
-def test_a_handler_that_raises_unmakes_its_calls(project: Project, directory: Path) -> None:
+def test_calls_of_raising_handler_are_discarded(project: Project, directory: Path) -> None:
     """Handlers: what a handler called for before it raised is no job, and its result stays."""
     fail = True
 
@@ -494,7 +502,7 @@ def test_a_handler_that_raises_unmakes_its_calls(project: Project, directory: Pa
     assert [spool.data(spool.call(n)) for n in (3, 4)] == [codec.encode(n) for n in (100, 101)]
 
 
-def test_an_error_in_a_handler_is_shown_without_our_frames(
+def test_handler_traceback_omits_pyboinc_frames(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Handlers: who reads the traceback finds his own lines, and none of this package."""
@@ -507,7 +515,7 @@ def test_an_error_in_a_handler_is_shown_without_our_frames(
     assert str(Path(master.__file__).parent) not in shown
 
 
-def test_handle_error_that_raises(project: Project, directory: Path) -> None:
+def test_exception_in_handle_error_is_reported(project: Project, directory: Path) -> None:
     """Handlers: an error in handle_error is told like one in handle_result."""
     project.answer = lambda sequence, value: Failure(sequence, "1_0", "too many errors")
 
@@ -521,7 +529,9 @@ def test_handle_error_that_raises(project: Project, directory: Path) -> None:
     )
 
 
-def test_a_handler_that_exits(project: Project, directory: Path) -> None:
+def test_exit_in_handler_ends_program_and_next_run_resumes(
+    project: Project, directory: Path
+) -> None:
     """Handlers: sys.exit in a handler ends the program, and the next run goes on."""
     with pytest.raises(SystemExit):
         run(directory, calls(2), lambda output: sys.exit(5))
@@ -530,7 +540,7 @@ def test_a_handler_that_exits(project: Project, directory: Path) -> None:
     assert handled == [0, 1]
 
 
-def test_calls_belong_into_functions(project: Project) -> None:
+def test_call_outside_make_calls_or_handler_is_rejected(project: Project) -> None:
     """Calls: outside of make_calls and handlers there is nobody to call."""
     with pytest.raises(ConfigurationError) as caught:
         pyboinc_call("app_slave.py", 1)
@@ -553,7 +563,7 @@ def test_calls_belong_into_functions(project: Project) -> None:
         ((calls(1), print, lambda: None), "handle_error() cannot be called with 1 argument:"),
     ],
 )
-def test_functions_that_can_not_be_called(
+def test_unusable_callbacks_are_rejected_up_front(
     project: Project, directory: Path, functions: tuple[Any, ...], message: str
 ) -> None:
     """Handlers: what can not be called as it will be is refused before anything is made."""
@@ -563,7 +573,7 @@ def test_functions_that_can_not_be_called(
     assert not (directory / ".pyboinc").exists()
 
 
-def test_a_call_tells_its_number(project: Project, directory: Path) -> None:
+def test_pyboinc_call_returns_job_index(project: Project, directory: Path) -> None:
     """Calls: pyboinc_call returns the job's index; a call that can not be made is none."""
     numbers: list[int] = []
 
@@ -583,7 +593,7 @@ def test_a_call_tells_its_number(project: Project, directory: Path) -> None:
 # ---------------------------------------------------------------- replay that differs
 
 
-def test_a_replay_that_makes_fewer_calls(project: Project, directory: Path) -> None:
+def test_replay_with_fewer_calls_is_reported(project: Project, directory: Path) -> None:
     """Replay: the job whose handler made other calls than recorded is named."""
     run(directory, calls(1), lambda output: output == 0 and pyboinc_call("app_slave.py", 7))
     with pytest.raises(ReplayMismatch) as caught:
@@ -594,7 +604,7 @@ def test_a_replay_that_makes_fewer_calls(project: Project, directory: Path) -> N
     )
 
 
-def test_a_replay_that_makes_another_call(project: Project, directory: Path) -> None:
+def test_replay_with_different_input_is_reported(project: Project, directory: Path) -> None:
     """Replay: a call with another input than recorded is named."""
     run(directory, calls(1), lambda output: output == 0 and pyboinc_call("app_slave.py", 7))
     advice = (
@@ -625,7 +635,7 @@ def test_a_replay_that_makes_another_call(project: Project, directory: Path) -> 
     )
 
 
-def test_a_replay_that_makes_its_calls_in_another_order(project: Project, directory: Path) -> None:
+def test_replay_accepts_reordered_calls(project: Project, directory: Path) -> None:
     """Replay: a handler may go through a set, which has another order in each process."""
     got: dict[int, int] = {}
 
@@ -648,7 +658,7 @@ def test_a_replay_that_makes_its_calls_in_another_order(project: Project, direct
         run(directory, no_calls, make_more([9, 8, 7, 7, 8]))
 
 
-def test_a_replay_with_equal_values_in_other_bytes(project: Project, directory: Path) -> None:
+def test_replay_compares_inputs_by_value(project: Project, directory: Path) -> None:
     """Replay: what counts is the value of an input: a set may come in another order."""
     run(
         directory,
@@ -670,7 +680,7 @@ def test_a_replay_with_equal_values_in_other_bytes(project: Project, directory: 
 # ---------------------------------------------------------------- outcomes refused, lost, twice
 
 
-def test_a_refused_outcome_is_done_again(project: Project, directory: Path) -> None:
+def test_rejected_outcome_is_recomputed(project: Project, directory: Path) -> None:
     """Refusals: a file that does not load is set aside, and the job is done again."""
     answers = iter([b"nonsense", b"", 5])
     project.answer = lambda sequence, value: next(answers)
@@ -705,7 +715,7 @@ def validate(output):
 """
 
 
-def test_a_project_that_does_not_ask_the_app(project: Project, directory: Path) -> None:
+def test_master_validates_output_if_project_does_not(project: Project, directory: Path) -> None:
     """Validation: where the project has another validator, the master asks the app's own word."""
     (directory / "app_types.py").write_text(RULE)
     answers = iter([-1, 7, 5])
@@ -718,7 +728,7 @@ def test_a_project_that_does_not_ask_the_app(project: Project, directory: Path) 
     assert "says that it is not valid" in reasons[1]
 
 
-def test_an_outcome_that_grows_too_big(project: Project, directory: Path) -> None:
+def test_outcome_above_max_output_is_rejected(project: Project, directory: Path) -> None:
     """Refusals: more than max_output is not read."""
     project.answer = lambda sequence, value: b"x" * 1001
     failures: list[Failure] = []
@@ -727,7 +737,7 @@ def test_an_outcome_that_grows_too_big(project: Project, directory: Path) -> Non
 
 
 @pytest.mark.slow
-def test_an_output_larger_than_usual(project: Project, directory: Path) -> None:
+def test_max_output_allows_outputs_above_default_limit(project: Project, directory: Path) -> None:
     """Refusals: max_output allows outputs of more than the codec takes without being asked."""
     project.answer = lambda sequence, value: (
         b"\x80\x04\x8e%s%s."
@@ -744,7 +754,7 @@ def test_an_output_larger_than_usual(project: Project, directory: Path) -> None:
     assert sizes == [68_000_000] * 2
 
 
-def test_a_lost_outcome_is_done_again(project: Project, directory: Path) -> None:
+def test_lost_outcome_is_recomputed(project: Project, directory: Path) -> None:
     """Losses: an outcome that was handled before and is gone is had again, in its place."""
     first: list[int] = []
     run(directory, calls(4), first.append)
@@ -756,7 +766,7 @@ def test_a_lost_outcome_is_done_again(project: Project, directory: Path) -> None
     assert [one for one in project.log if one[0] == "reissue"] == [("reissue", 2), ("reissue", 3)]
 
 
-def test_a_lost_outcome_whose_job_fails_now(
+def test_lost_outcome_is_reported_if_recomputation_fails(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Losses: if it can not be had again, the file that is missing is named."""
@@ -773,7 +783,7 @@ def test_a_lost_outcome_whose_job_fails_now(
     assert "1_0.out was handled before and is gone; doing it again\n" in told
 
 
-def test_a_failure_that_the_user_removes(project: Project, directory: Path) -> None:
+def test_deleting_failure_file_reruns_job(project: Project, directory: Path) -> None:
     """Losses: its job is done again, and may have an output now."""
     project.answer = lambda sequence, value: Failure(1, "1_1", "bad") if value else value
     outcomes: list[object] = []
@@ -786,7 +796,7 @@ def test_a_failure_that_the_user_removes(project: Project, directory: Path) -> N
     assert outcomes == [0, 1]
 
 
-def test_the_only_outcome_disappears(
+def test_lost_outcome_of_single_job_batch_is_recomputed(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Losses: also a batch of one job is done again when its outcome has gone, and it says so."""
@@ -809,7 +819,7 @@ def test_the_only_outcome_disappears(
     assert "the outcomes of 1 jobs are gone; doing them again\n" in capsys.readouterr().err
 
 
-def test_outcomes_that_come_just_after_the_master_has_looked(
+def test_outcomes_arriving_after_listing_are_not_lost(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Losses: the project counts them as done, and nothing is lost."""
@@ -834,7 +844,7 @@ def test_outcomes_that_come_just_after_the_master_has_looked(
     assert [entry for entry in project.log if entry[0] == "reissue"] == []
 
 
-def test_an_outcome_that_disappears_before_it_is_handled(
+def test_outcome_lost_before_handling_is_recomputed(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Losses: a file that is gone when it is opened, or when the master looks, is done again."""
@@ -853,7 +863,7 @@ def test_an_outcome_that_disappears_before_it_is_handled(
     assert [one for one in project.log if one[0] == "reissue"] == [("reissue", 1, 2)]
 
 
-def test_a_second_outcome_of_a_job(project: Project, directory: Path) -> None:
+def test_duplicate_outcome_is_handled_once(project: Project, directory: Path) -> None:
     """Losses: of two outcomes of one job one is handled, and the other is set aside."""
 
     def answer(sequence: int, value: int) -> int:
@@ -875,7 +885,7 @@ def test_a_second_outcome_of_a_job(project: Project, directory: Path) -> None:
 # ---------------------------------------------------------------- ^C
 
 
-def test_one_interrupt_finishes_what_is_at_hand(
+def test_first_interrupt_lets_current_handler_finish(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """^C: the handler that runs is finished, committed, and nothing more is begun."""
@@ -912,7 +922,7 @@ def test_an_interrupt_at_the_end_of_a_phase_stops_the_program(
     assert handled == [0, 1]
 
 
-def test_two_interrupts_stop_now(project: Project, directory: Path) -> None:
+def test_second_interrupt_stops_immediately(project: Project, directory: Path) -> None:
     """^C: the second one stops inside the handler, whose result will be handled again."""
 
     def handle(output: int) -> None:
@@ -926,14 +936,14 @@ def test_two_interrupts_stop_now(project: Project, directory: Path) -> None:
     assert names(directory / "new") == ["1_0.out", "1_1.out", "1_2.out"]
 
 
-def test_an_interrupt_in_a_replay(project: Project, directory: Path) -> None:
+def test_interrupt_stops_replay_after_current_result(project: Project, directory: Path) -> None:
     """^C: a replay is stopped, too, after the result that it is at."""
     run(directory, calls(3), lambda output: None)
     with pytest.raises(Interrupted, match="stopped with 1 of 3"):
         run(directory, no_calls, lambda output: os.kill(os.getpid(), signal.SIGINT))
 
 
-def test_an_interrupt_in_make_calls(
+def test_interrupt_in_make_calls_stops_immediately(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """^C: in make_calls one is enough, and there is nothing to go on with."""
@@ -954,7 +964,7 @@ def test_an_interrupt_in_make_calls(
     assert project.log == []
 
 
-def test_an_interrupt_before_the_lock_is_had(
+def test_interrupt_before_locking_changes_nothing(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """^C: who does not have the lock yet says so, and touches nothing of the master who has it."""
@@ -976,7 +986,7 @@ def test_an_interrupt_before_the_lock_is_had(
     assert journal.read_bytes() == written
 
 
-def test_a_master_in_another_thread(project: Project, directory: Path) -> None:
+def test_master_runs_in_non_main_thread(project: Project, directory: Path) -> None:
     """^C: a master that does not run in the main thread leaves ^C alone and works."""
     handled: list[int] = []
     thread = threading.Thread(target=run, args=(directory, calls(2), handled.append))
@@ -988,7 +998,7 @@ def test_a_master_in_another_thread(project: Project, directory: Path) -> None:
 # ---------------------------------------------------------------- where and how
 
 
-def test_where_a_program_lies_is_its_job_directory(
+def test_job_directory_defaults_to_program_directory(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Job directory: that of the master program (tests/master/test_caller.py has all others)."""
@@ -1000,7 +1010,7 @@ def test_where_a_program_lies_is_its_job_directory(
     assert names(directory / "old") == ["1_0.out"]
 
 
-def test_the_lock_is_given_back_when_a_master_fails(project: Project, directory: Path) -> None:
+def test_lock_is_released_when_master_fails(project: Project, directory: Path) -> None:
     """Lock: a program that catches an error may start again; two at once are refused."""
 
     def fail() -> None:
@@ -1016,7 +1026,7 @@ def test_the_lock_is_given_back_when_a_master_fails(project: Project, directory:
     run(directory, calls(1), print)
 
 
-def test_quiet_says_nothing(
+def test_quiet_run_prints_nothing(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Quiet: a run that goes well writes nothing."""
@@ -1033,7 +1043,7 @@ def test_quiet_says_nothing(
         ("if 'PYBOINC_SLOT' in os.environ: signal.pause()", {"rate": 0.5}, False),
     ],
 )
-def test_what_is_set_in_a_module_of_volunteers(
+def test_module_variable_set_only_in_master_is_reported(
     project: Project,
     directory: Path,
     monkeypatch: pytest.MonkeyPatch,

@@ -59,7 +59,7 @@ def typed(place: Place, command: str) -> tuple[int, str]:
 
 
 @pytest.mark.slow
-def test_a_file_that_some_jobs_miss(tmp_path: Path) -> None:
+def test_advice_fixes_file_missing_in_some_jobs(tmp_path: Path) -> None:
     """Some jobs fail for want of a file: two commands, in their order, have them done."""
     slave = READS.format(which="> 4")
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
@@ -75,7 +75,7 @@ def test_a_file_that_some_jobs_miss(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_program_in_another_folder(tmp_path: Path) -> None:
+def test_advice_includes_path_of_program_in_other_directory(tmp_path: Path) -> None:
     """What is printed has the name of that folder, as it has to be typed where the user is."""
     slave = READS.format(which="> 4")
     program = f"import os\nos.chdir(os.path.dirname(__file__))\n{MASTER}"
@@ -95,7 +95,7 @@ def test_a_program_in_another_folder(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_file_that_all_jobs_miss(tmp_path: Path) -> None:
+def test_advice_fixes_file_missing_in_all_jobs(tmp_path: Path) -> None:
     """The first jobs all fail for want of a file: what is said to be typed has them done.
 
     That are two commands if all were tried to the end before the master looked.  The results are
@@ -126,7 +126,7 @@ def missing(name: str) -> str:
     return f'(a slave has the files that are sent with it: include = ["{name}"] in pyboinc.toml)'
 
 
-def test_the_highest_limit_and_all_files(tmp_path: Path) -> None:
+def test_advice_suggests_highest_limit_and_existing_files(tmp_path: Path) -> None:
     """Settings: one flag for each limit, high enough for all, and the files that are there."""
     (tmp_path / "b.csv").touch()
     failures = [
@@ -151,7 +151,7 @@ def test_a_host_suggests_only_valid_resource_limits(tmp_path: Path, advice: str)
     assert suggested_settings([failure(f"oops; give {advice}")], JobDirectory(tmp_path)) == {}
 
 
-def test_many_files_that_are_alike(tmp_path: Path) -> None:
+def test_advice_suggests_pattern_for_similar_files(tmp_path: Path) -> None:
     """Settings: jobs that name a file each need a pattern, as those not tried name others."""
     there = JobDirectory(tmp_path)
     (tmp_path / "März [1]").mkdir()
@@ -164,7 +164,7 @@ def test_many_files_that_are_alike(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["{outside}/secret", "../secret", "red\x1b[31m", ".env", "id_rsa"])
-def test_a_stranger_names_no_file_of_the_users(tmp_path: Path, name: str) -> None:
+def test_untrusted_host_cannot_get_private_file_suggested(tmp_path: Path, name: str) -> None:
     """Settings: a volunteer gets no command printed that sends him what is private, or outside."""
     there = JobDirectory(tmp_path / "job")
     there.path.mkdir()
@@ -175,7 +175,7 @@ def test_a_stranger_names_no_file_of_the_users(tmp_path: Path, name: str) -> Non
 
 
 @pytest.mark.slow
-def test_a_slave_that_was_mended(tmp_path: Path) -> None:
+def test_advice_after_slave_fix_reruns_failed_jobs(tmp_path: Path) -> None:
     """The same command after a repair says how the failed jobs are done, and that works."""
     slave = READS.format(which="> 4")
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
@@ -191,7 +191,7 @@ def test_a_slave_that_was_mended(tmp_path: Path) -> None:
 
 
 @pytest.mark.sweep
-def test_a_new_batch_needs_the_files_of_before(tmp_path: Path) -> None:
+def test_advice_for_new_batch_keeps_files_and_limits(tmp_path: Path) -> None:
     """The command for a new batch brings the files and limits that were given before."""
     slave = READS.format(which=">= 0")
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
@@ -215,7 +215,7 @@ def test_a_new_batch_needs_the_files_of_before(tmp_path: Path) -> None:
     ],
     ids=["of the design document", "in a package"],
 )
-def test_a_program_that_python_does_not_run_by_its_name(
+def test_advice_runs_program_that_cannot_be_run_as_script(
     tmp_path: Path, imports: str, command: str
 ) -> None:
     """The next command runs it, too: one without imports of pyboinc, or with relative ones."""
@@ -238,7 +238,7 @@ GIVEN = "--memory 2000000000 --max-output 100000000 --include 'my table'"
 
 
 @pytest.mark.parametrize("case", ["a copy", swept("other calls")])
-def test_each_question_keeps_what_was_given(tmp_path: Path, case: str) -> None:
+def test_every_fresh_start_advice_keeps_earlier_settings(tmp_path: Path, case: str) -> None:
     """Whoever is asked, and begins anew, types the limits and files of before with it."""
     slave = READS.format(which=">= 0")
     place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
@@ -254,7 +254,7 @@ def test_each_question_keeps_what_was_given(tmp_path: Path, case: str) -> None:
     assert code == 4 and f"  python app_master.py {GIVEN} --fresh\n" in said, said
 
 
-def test_in_a_notebook_there_are_no_flags(tmp_path: Path) -> None:
+def test_notebook_advice_uses_keywords_instead_of_flags(tmp_path: Path) -> None:
     """A cell gets keywords, in the question about copies and from doctor."""
     record = RunRecord("token", "local", 1, "", limits={"memory": 2e9})
     assert (
@@ -280,7 +280,7 @@ with Executor(directory="run") as pool:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", STUDIES)
-def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
+def test_advice_locates_program_outside_job_directory(tmp_path: Path, kind: str) -> None:
     """It is named as it has to be typed, also when both were moved, and with an older record."""
     above = Place(tmp_path / "first", {"study.py": STUDIES[kind]})
     slave = READS.format(which="> 4")
@@ -301,7 +301,7 @@ def test_a_program_beside_its_job_directory(tmp_path: Path, kind: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_limit_that_the_program_sets(tmp_path: Path) -> None:
+def test_advice_names_keyword_for_limit_set_in_program(tmp_path: Path) -> None:
     """A keyword beats the flag, so that people are told to change the keyword."""
     master = MASTER.replace("seen.append)", 'seen.append, memory="100MB")').replace("(7)", "(1)")
     slave = READS.format(which="< 0") + "data = bytearray(400_000_000)\n"

@@ -47,7 +47,7 @@ def place(path: Path, rest: str) -> Place:
 
 
 @pytest.mark.slow
-def test_a_handler_is_told_of_its_job(tmp_path: Path) -> None:
+def test_handler_receives_job_details(tmp_path: Path) -> None:
     """Handlers: handle_result(output, job) has index, input, attempts, host and times."""
     there = place(
         tmp_path,
@@ -73,7 +73,7 @@ pyboinc_master(make_calls, handle_result, lambda failure: None)
 
 
 @pytest.mark.slow
-def test_a_handler_of_failures(tmp_path: Path) -> None:
+def test_handle_error_receives_failure_and_program_succeeds(tmp_path: Path) -> None:
     """Handlers: with handle_error(failure) the program ends well, and knows what went wrong."""
     there = place(
         tmp_path,
@@ -100,7 +100,7 @@ print(sorted(output.value for output in results))
 
 
 @pytest.mark.slow
-def test_what_jobs_failed_says(tmp_path: Path) -> None:
+def test_jobs_failed_lists_causes_hosts_and_next_command(tmp_path: Path) -> None:
     """Failures: each distinct cause once, the slave's own frames first, hosts, and what to type."""
     there = place(tmp_path, "pyboinc_master(make_calls, lambda output: None)\n")
     run = there.run()
@@ -146,7 +146,9 @@ print(len(open("results.csv").readlines()))
         swept(HOLDS.replace('"a"', '"w"'), 3, id="holds a new one open"),
     ],
 )
-def test_a_handler_that_appends_to_a_file(tmp_path: Path, program: str, lines: int) -> None:
+def test_duplicate_results_in_appended_file_are_reported(
+    tmp_path: Path, program: str, lines: int
+) -> None:
     """Handlers: if a file has the earlier results twice, a line says so, and what to do."""
     there = place(tmp_path, program)
     assert "twice" not in there.run().stderr
@@ -157,7 +159,7 @@ def test_a_handler_that_appends_to_a_file(tmp_path: Path, program: str, lines: i
 
 
 @pytest.mark.slow
-def test_a_handler_that_appends_to_many_files(tmp_path: Path) -> None:
+def test_duplicate_results_warning_lists_only_some_files(tmp_path: Path) -> None:
     """Handlers: some of the files that have results twice are named, not hundreds."""
     handler = (
         "def handle_result(_):\n    [print(n, file=open(f'{n}.csv', 'a')) for n in range(9)]\n"
@@ -212,7 +214,7 @@ print(json.loads(Path("sum.json").read_text())["sum"])
 
 
 @pytest.mark.slow
-def test_a_handler_that_keeps_a_sum_in_a_file(tmp_path: Path) -> None:
+def test_double_counted_sum_in_file_is_reported(tmp_path: Path) -> None:
     """Handlers: if a sum has the earlier results twice, a line names its file, and no others."""
     there = place(tmp_path, KEEPS)
     (there / "settings.json").write_text("{}")
@@ -252,7 +254,7 @@ print(*database.execute("select total from sums").fetchone())
         ("update sums set total = total + ?", "database.execute('update sums set total = 0')", 20),
     ],
 )
-def test_a_handler_that_adds_up_in_a_database(
+def test_double_counted_sum_in_database_is_reported(
     tmp_path: Path, change: str, first: str, total: int
 ) -> None:
     """Handlers: if a sum in a table has the earlier results twice, a line says so."""
@@ -290,7 +292,7 @@ print(*database.execute("select count(*) from results").fetchone())
         pytest.param("journal_mode = wal", "unique", "replace", "", 3, id="other ids and times"),
     ],
 )
-def test_the_rows_tell_whether_a_database_has_results_twice(
+def test_duplicate_database_results_are_detected_from_rows(
     tmp_path: Path, pragma: str, key: str, verb: str, commit: str, rows: int
 ) -> None:
     """Handlers: it is said once, whatever the SQL looks like, and never because of new results."""
@@ -307,7 +309,7 @@ def test_the_rows_tell_whether_a_database_has_results_twice(
 
 
 @pytest.mark.slow
-def test_notes_on_a_slave_of_several_phases(tmp_path: Path) -> None:
+def test_sent_files_are_reported_once_across_phases(tmp_path: Path) -> None:
     """Notes: which files a slave is sent with is said once, not in each phase."""
     phases = "for _ in range(3):\n    pyboinc_master(make_calls, print, lambda failure: None)\n"
     there = place(tmp_path, phases)
@@ -319,7 +321,7 @@ def test_notes_on_a_slave_of_several_phases(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_slaves_that_only_handlers_call(tmp_path: Path) -> None:
+def test_slave_called_only_by_handler_can_use_own_classes(tmp_path: Path) -> None:
     """Calls in handlers: a second slave with classes of a module of its own is known in time."""
     there = place(
         tmp_path,
@@ -365,14 +367,14 @@ def seam(monkeypatch: pytest.MonkeyPatch) -> list[tuple[str, str]]:
     return seen
 
 
-def test_without_mishaps_the_seam_is_left_alone(seam: list[tuple[str, str]]) -> None:
+def test_plan_without_master_faults_installs_no_hook(seam: list[tuple[str, str]]) -> None:
     """Mishaps: a plan without any costs nothing."""
     before = disk.before_step
     master_faults.install(FaultPlan(0.5, {FaultKind.CRASH: 0.1}, 1), 0)
     assert disk.before_step is before
 
 
-def test_a_killed_master(
+def test_master_killed_fault_fires_at_seeded_steps(
     seam: list[tuple[str, str]],
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
@@ -396,7 +398,7 @@ def test_a_killed_master(
     assert ("handle", "1_0.out") in seam
 
 
-def test_a_full_disk(
+def test_disk_full_fault_affects_only_write_steps(
     seam: list[tuple[str, str]], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Mishaps: only steps that write find the disk full; the message is that of a full disk."""
@@ -412,7 +414,7 @@ def test_a_full_disk(
 
 
 @pytest.mark.slow
-def test_mishaps_come_from_the_settings(
+def test_master_faults_are_installed_from_settings(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seam: list[tuple[str, str]]
 ) -> None:
     """Mishaps: a master installs those that its settings ask for, once its batch is open."""

@@ -31,9 +31,7 @@ TEST = Path(__file__)
 # Lines, where stderr is no terminal.
 
 
-def test_without_a_terminal_there_is_a_line_each_five_percent_or_seconds_whichever_is_later() -> (
-    None
-):
+def test_progress_lines_are_throttled_by_percent_and_time() -> None:
     """Lines: quick jobs are told of each few seconds, slow ones each five percent."""
     stream, clock = io.StringIO(), Clock()
     run(display(stream, clock), clock, 50, rate=2)
@@ -45,7 +43,7 @@ def test_without_a_terminal_there_is_a_line_each_five_percent_or_seconds_whichev
     assert len(slow) == pytest.approx(20, abs=1)
 
 
-def test_a_line_says_how_far_how_fast_and_how_long_still() -> None:
+def test_line_shows_counts_rate_and_time_left() -> None:
     """Lines: handled, done, failed, running, queued, retries, rate and time left in each."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -58,7 +56,7 @@ def test_a_line_says_how_far_how_fast_and_how_long_still() -> None:
     )
 
 
-def test_lines_go_on_when_there_are_more_jobs() -> None:
+def test_lines_continue_when_jobs_are_added() -> None:
     """Lines: a handler that calls for a next generation makes what was done a smaller part."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -68,7 +66,7 @@ def test_lines_go_on_when_there_are_more_jobs() -> None:
     assert [line.split()[1] for line in stream.getvalue().splitlines()] == ["90", "200"]
 
 
-def test_a_batch_that_stands_still_is_told_of_at_times() -> None:
+def test_stalled_batch_prints_periodic_lines() -> None:
     """Lines: a log shows that the master lives: soon in a young run, seldom in an old one."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -84,7 +82,7 @@ def test_a_batch_that_stands_still_is_told_of_at_times() -> None:
     assert stream.getvalue().endswith("100 queued, 0 retries, - jobs/s, - left\n")
 
 
-def test_a_very_large_batch_soon_has_a_line_with_its_rate() -> None:
+def test_large_batch_prints_rate_early() -> None:
     """Lines: five percent of a million jobs take long, and the first line knows no rate."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -98,7 +96,7 @@ def test_a_very_large_batch_soon_has_a_line_with_its_rate() -> None:
     )
 
 
-def test_the_last_line_comes_always() -> None:
+def test_final_line_is_always_printed() -> None:
     """Lines: a batch of a fifth of a second ends with a line, too, and with the time it took."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -118,7 +116,7 @@ def test_an_interrupted_batch_has_no_last_line() -> None:
     assert stream.getvalue() == ""
 
 
-def test_each_phase_is_measured_anew() -> None:
+def test_each_phase_is_timed_separately() -> None:
     """Lines: a second pyboinc_master has a last line of its own, and its own time."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -134,7 +132,7 @@ def test_each_phase_is_measured_anew() -> None:
     ]
 
 
-def test_a_long_replay_is_told_of() -> None:
+def test_long_replay_shows_progress() -> None:
     """Lines: handling ten thousand earlier results again is not silence."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -146,7 +144,7 @@ def test_a_long_replay_is_told_of() -> None:
     assert re.fullmatch(r"pyboinc: [\d,]+ of 10,000 earlier results handled again", lines[0])
 
 
-def test_making_many_calls_is_told_of() -> None:
+def test_submitting_many_calls_shows_progress() -> None:
     """Lines: a program that makes a million calls says how many there are."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -164,7 +162,7 @@ def test_making_many_calls_is_told_of() -> None:
 @pytest.mark.parametrize(
     ("flags", "notes"), [(("--quiet",), ""), (("--no-progress",), "pyboinc: attention\n")]
 )
-def test_silence_can_be_asked_for(flags: tuple[str, ...], notes: str) -> None:
+def test_quiet_and_no_progress_suppress_output(flags: tuple[str, ...], notes: str) -> None:
     """--quiet says nothing at all; --no-progress only what is no progress."""
     for stream in (io.StringIO(), Terminal()):
         clock = Clock()
@@ -179,7 +177,7 @@ def test_silence_can_be_asked_for(flags: tuple[str, ...], notes: str) -> None:
 # First errors.
 
 
-def test_a_cause_is_told_of_once_while_the_batch_goes_on() -> None:
+def test_each_error_cause_is_reported_once() -> None:
     """First errors: the first of each cause, made safe, at most a few; the list is emptied."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -193,7 +191,7 @@ def test_a_cause_is_told_of_once_while_the_batch_goes_on() -> None:
     assert len(lines) == MAX_CAUSES_SHOWN
 
 
-def test_a_last_attempt_is_told_of_as_that() -> None:
+def test_last_attempt_is_reported_as_given_up() -> None:
     """First errors: nobody waits for a job that is not tried again."""
     stream = io.StringIO()
     display(stream, Clock()).show_first_errors([f"1_4_8{GIVEN_UP}: KeyError: 7"])
@@ -233,9 +231,7 @@ class Broken(io.StringIO):
 @pytest.mark.parametrize("after", [0, 2])
 @pytest.mark.parametrize("terminal", [False, True])
 @pytest.mark.parametrize("error", [BrokenPipeError(), OSError(5, "EIO"), ValueError("closed")])
-def test_a_stream_that_is_gone_never_stops_the_master(
-    error: Exception, terminal: bool, after: int
-) -> None:
+def test_broken_stream_does_not_stop_master(error: Exception, terminal: bool, after: int) -> None:
     """Robust: a terminal that was closed makes the display silent, once and for all.
 
     Whatever it had taken for itself, it has given back.
@@ -254,7 +250,7 @@ def test_a_stream_that_is_gone_never_stops_the_master(
     assert sys.stderr is stderr
 
 
-def test_a_terminal_that_fails_once_is_not_tried_again() -> None:
+def test_failed_terminal_is_not_retried() -> None:
     """Robust: also if it would work again, there is no live display on it, and no error."""
 
     class Hiccup(Broken):
@@ -271,7 +267,7 @@ def test_a_terminal_that_fails_once_is_not_tried_again() -> None:
     assert stream.writes < 20
 
 
-def test_a_closed_stream_is_no_terminal() -> None:
+def test_closed_stream_gets_no_output() -> None:
     """Robust: a display made for a closed stream says nothing."""
     stream = io.StringIO()
     stream.close()
@@ -280,7 +276,7 @@ def test_a_closed_stream_is_no_terminal() -> None:
     shown.close()
 
 
-def test_without_stderr_there_is_nothing_to_say(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_master_runs_without_stderr(monkeypatch: pytest.MonkeyPatch) -> None:
     """Robust: a master started without any stderr runs."""
     monkeypatch.setattr(sys, "stderr", None)
     shown = Display(settings())
@@ -289,7 +285,7 @@ def test_without_stderr_there_is_nothing_to_say(monkeypatch: pytest.MonkeyPatch)
     shown.close()
 
 
-def test_show_does_next_to_nothing_until_it_is_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_show_computes_nothing_between_updates(monkeypatch: pytest.MonkeyPatch) -> None:
     """Speed: between two looks nothing is computed, however often the master calls."""
     clock = Clock()
     shown = display(io.StringIO(), clock)
@@ -303,7 +299,7 @@ def test_show_does_next_to_nothing_until_it_is_time(monkeypatch: pytest.MonkeyPa
 # A terminal.
 
 
-def test_a_quick_run_on_a_terminal_never_waits_for_rich(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_run_does_not_wait_for_rich(monkeypatch: pytest.MonkeyPatch) -> None:
     """Quick start: what ends within a second shows its last line and no more."""
     bar = "pyboinc.master.terminal_bar.TerminalBar"
     monkeypatch.setattr(bar, lambda *_: pytest.fail("rich was imported"))
@@ -339,7 +335,7 @@ def test_on_a_terminal_the_display_is_live() -> None:
     assert last.startswith("pyboinc: 100 of 100 handled")
 
 
-def test_no_color_has_no_color_but_still_moves() -> None:
+def test_no_color_keeps_live_display() -> None:
     """NO_COLOR: the display is live, in one colour."""
     stream, clock = Terminal(), Clock()
     run(display(stream, clock, NO_COLOR="1"), clock, 3, rate=10)
@@ -351,7 +347,7 @@ def test_no_color_has_no_color_but_still_moves() -> None:
 @pytest.mark.parametrize(
     "environ", [{"CI": "true"}, {"TERM": "dumb"}, {}], ids=["CI", "dumb terminal", "no rich"]
 )
-def test_where_nothing_can_move_there_are_lines(
+def test_plain_lines_are_used_without_live_display(
     environ: dict[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Lines: in CI, on a dumb terminal, and where rich is not installed."""
@@ -427,7 +423,7 @@ def on_a_terminal(stdout: int | None, **environ: str) -> tuple[str, str]:
 
 
 @pytest.mark.slow
-def test_on_a_real_terminal_the_masters_own_output_stays_whole() -> None:
+def test_live_display_keeps_master_output_intact() -> None:
     """Live: what handlers print appears above the display; the cursor is never left hidden."""
     shown, _ = on_a_terminal(None)
     assert "\x1b[2K" in shown
@@ -443,7 +439,7 @@ def test_on_a_real_terminal_the_masters_own_output_stays_whole() -> None:
 
 
 @pytest.mark.slow
-def test_a_redirected_answer_is_not_touched_by_the_display() -> None:
+def test_display_does_not_write_to_redirected_stdout() -> None:
     """Live: ``app_master.py > answer`` gets the program's output, and nothing else."""
     shown, answer = on_a_terminal(subprocess.PIPE)
     assert "handled" in shown
@@ -465,7 +461,7 @@ def test_in_ci_a_terminal_gets_plain_text() -> None:
 # Numbers.
 
 
-def test_a_rate_is_unknown_until_something_is_known() -> None:
+def test_rate_is_unknown_without_enough_data() -> None:
     """Honest numbers: before a second and three jobs there is no rate, and no time left."""
     rate = RateEstimator()
     assert rate.value is None
@@ -477,7 +473,7 @@ def test_a_rate_is_unknown_until_something_is_known() -> None:
     assert BatchProgress(counts(1), 1, None, 3.0).time_left is None
 
 
-def test_a_rate_follows_a_change_of_pace() -> None:
+def test_rate_weights_recent_jobs_more() -> None:
     """Honest numbers: the recent past counts more than what was long ago."""
     rate = RateEstimator()
     for second in range(600):
@@ -488,7 +484,7 @@ def test_a_rate_follows_a_change_of_pace() -> None:
     assert rate.value == pytest.approx(1, rel=0.3)
 
 
-def test_the_rate_of_long_jobs_does_not_jump_from_job_to_job() -> None:
+def test_rate_of_long_jobs_is_stable() -> None:
     """Honest numbers: two jobs each ten minutes are 0.2 a minute, whenever one looks."""
     rate = RateEstimator()
     seen = []
@@ -520,7 +516,7 @@ def test_a_resumed_run_does_not_count_what_was_handled_before() -> None:
         (0.00001, "0.0 jobs/h"),
     ],
 )
-def test_rates_in_words(rate: float | None, text: str) -> None:
+def test_rate_is_formatted_in_suitable_unit(rate: float | None, text: str) -> None:
     """Numbers in words: per second, minute or hour, whichever reads best."""
     assert rate_text(rate) == text
 
@@ -537,12 +533,12 @@ def test_rates_in_words(rate: float | None, text: str) -> None:
         (200_000, "2 d 7 h"),
     ],
 )
-def test_spans_in_words(seconds: float | None, text: str) -> None:
+def test_duration_is_formatted_in_suitable_unit(seconds: float | None, text: str) -> None:
     """Numbers in words: seconds, minutes, hours, days."""
     assert span_text(seconds) == text
 
 
-def test_time_left_and_counts() -> None:
+def test_time_left_and_counts_are_formatted() -> None:
     """Numbers in words: nothing left is 0 s also at no rate; one retry is no retries."""
     assert time_left(0, None) == 0.0
     assert time_left(10, 0.0) is None

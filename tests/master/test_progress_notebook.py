@@ -48,7 +48,7 @@ def cell(monkeypatch: pytest.MonkeyPatch) -> Cell:
 
 
 @pytest.mark.parametrize("stream", [io.StringIO, Terminal])
-def test_the_display_is_a_bar_in_the_cell(cell: Cell, stream: type[io.StringIO]) -> None:
+def test_progress_bar_updates_in_cell(cell: Cell, stream: type[io.StringIO]) -> None:
     """Notebook: one output that changes, without an escape of terminals; at the end one line."""
     written, clock = stream(), Clock()
     shown = display(written, clock)
@@ -80,7 +80,7 @@ def test_a_replay_in_a_notebook_is_shown_too(cell: Cell) -> None:
     assert cell.shows[-1]["text/plain"].endswith(" of 2,000 earlier results handled again")
 
 
-def test_ipython_in_a_terminal_is_a_terminal(cell: Cell) -> None:
+def test_terminal_ipython_is_not_treated_as_notebook(cell: Cell) -> None:
     """Notebook: only where there is a kernel, and a cell to draw in."""
     ipython: Any = sys.modules["IPython"]
     ipython.get_ipython = lambda: SimpleNamespace()
@@ -89,7 +89,7 @@ def test_ipython_in_a_terminal_is_a_terminal(cell: Cell) -> None:
     assert "\x1b[2K" in stream.getvalue() and cell.shows == []
 
 
-def test_an_error_is_shown_without_a_traceback_through_this_package() -> None:
+def test_error_traceback_omits_pyboinc_frames() -> None:
     """Notebook: IPython asks the exception what to show; a wrong call is shown with its line."""
     with pytest.raises(ConfigurationError) as wrong:
         pyboinc_call("app_slave.py", 1)
@@ -137,7 +137,7 @@ print("copies of the program:", len(children(os.getpid())) - before + 1)
 
 
 @pytest.mark.slow
-def test_a_pool_has_what_the_cells_before_have_made(tmp_path: Path) -> None:
+def test_pool_uses_definitions_from_earlier_cells(tmp_path: Path) -> None:
     """Notebook: its variables and functions as they are now; run again, all is there already."""
     place = Place(tmp_path, {"kernel.py": KERNEL, "cells.py": CELLS})
     for known in False, True:
@@ -196,7 +196,9 @@ def make(): return study.rate
 
 
 @pytest.mark.parametrize("cell", MAKES_CALLS.values(), ids=list(MAKES_CALLS))
-def test_a_cell_that_makes_other_calls_now(monkeypatch: pytest.MonkeyPatch, cell: str) -> None:
+def test_cell_edit_changes_key_but_rerun_does_not(
+    monkeypatch: pytest.MonkeyPatch, cell: str
+) -> None:
     """Notebook: whatever the function uses counts, and a cell that is run once more is the same."""
     main: Any = ModuleType("__main__")
     monkeypatch.setitem(sys.modules, "__main__", main)

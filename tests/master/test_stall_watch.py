@@ -27,7 +27,9 @@ LAST = Counts(total=6, running=1, done=5)
         (Counts(total=6, queued=1, done=5), 1000, False),
     ],
 )
-def test_when_a_job_is_late(counts: Counts, waited: float, is_late: bool) -> None:
+def test_job_is_late_after_long_wait_without_progress(
+    counts: Counts, waited: float, is_late: bool
+) -> None:
     """Late: nothing comes for long, although a host is at work and doesn't say how far it is."""
     now = 0.0
     jobs = StallWatch(0, lambda: now)
@@ -77,7 +79,7 @@ pyboinc_return_output(number)
 
 
 @pytest.mark.slow
-def test_a_job_that_does_not_end(tmp_path: Path) -> None:
+def test_hanging_job_is_reported(tmp_path: Path) -> None:
     """Late: a line says which job it is, and how to look at it; the master waits on.
 
     Another job may wait for its worker.
@@ -92,7 +94,7 @@ def test_a_job_that_does_not_end(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_job_that_does_not_come_back(tmp_path: Path) -> None:
+def test_job_stuck_on_client_is_reported(tmp_path: Path) -> None:
     """Late: a client keeps the limit that it was told; said is how another one gets the job."""
     place = place_of(tmp_path / "job", 4)
     (place / "app_master.py").write_text(IMPATIENT)

@@ -51,7 +51,7 @@ PLACE = Path("a.txt")
         ("5k", 5000),
     ],
 )
-def test_numbers_are_read_as_they_are_typed(text: str, number: float) -> None:
+def test_common_number_formats_are_parsed(text: str, number: float) -> None:
     """Grouped or not, with a point or a comma, in any script, and to the last digit."""
     assert parse_number(text, whole=True) == number
 
@@ -74,12 +74,12 @@ def test_numbers_are_read_as_they_are_typed(text: str, number: float) -> None:
         "nan",
     ],
 )
-def test_what_is_no_number_is_none(text: str) -> None:
+def test_invalid_number_returns_none(text: str) -> None:
     """No digit is left out, or put together with one that it does not belong to."""
     assert parse_number(text) is None
 
 
-def test_a_number_without_end_is_one() -> None:
+def test_infinity_is_parsed_but_huge_numbers_are_not() -> None:
     """Some limits may be infinite; no text is too long to be refused at once."""
     assert parse_number("inf") == math.inf
     assert parse_number("9" * 5_000) is None
@@ -96,13 +96,13 @@ def test_a_number_without_end_is_one() -> None:
         ("1,500 GB", True, "can be 1.5 or 1500"),
     ],
 )
-def test_a_thousand_or_one_is_asked(text: str, whole: bool, says: str) -> None:
+def test_ambiguous_separator_is_rejected(text: str, whole: bool, says: str) -> None:
     """A mark before three digits is a decimal one here, and groups thousands there."""
     with pytest.raises(ValueError, match=says):
         parse_number(text, quantities.BYTES, whole=whole)
 
 
-def test_a_point_is_a_decimal_point_where_fractions_have_a_sense() -> None:
+def test_point_is_decimal_where_fractions_are_allowed() -> None:
     """1.125 seconds are no thousand."""
     assert parse_number("1.125") == 1.125
 
@@ -138,7 +138,7 @@ def test_units_are_exact(text: str, units: Units, number: float) -> None:
 
 @pytest.mark.slow
 @given(st.floats(allow_nan=False))
-def test_what_python_prints_is_read_back(number: float) -> None:
+def test_python_number_repr_round_trips(number: float) -> None:
     """A number that a program wrote means exactly the same."""
     assert float(parse_number(repr(number)) or 0) == number
 
@@ -154,12 +154,12 @@ def test_what_python_prints_is_read_back(number: float) -> None:
         ("it's", "it's"),
     ],
 )
-def test_quotes_around_a_text_are_taken_off(text: str, without: str) -> None:
+def test_surrounding_quotes_are_stripped(text: str, without: str) -> None:
     """A pair around all of it, and no other."""
     assert unquoted(text) == without
 
 
-def test_letters_that_do_not_matter_stay_the_same() -> None:
+def test_non_utf8_text_falls_back_to_latin1_or_is_rejected() -> None:
     """Names in an old encoding can be compared; else the line is named, and a secret not shown."""
     data = b"a\n caf\xe9\n"
 
@@ -170,7 +170,7 @@ def test_letters_that_do_not_matter_stay_the_same() -> None:
         decode_text(data, PLACE, secret=True)
 
 
-def test_a_misspelt_name_is_found_and_another_word_is_not() -> None:
+def test_only_close_misspellings_get_suggestion() -> None:
     """The nearest of several counts, and capitals do not."""
     assert find_misspelt("SEED", ["speed", "seed"]) == "seed"
     assert find_misspelt("s", ["seed"]) is None

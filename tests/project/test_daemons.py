@@ -27,7 +27,7 @@ from pyboinc.project import (
 )
 
 
-def test_timing_the_transitioner_looks_at_the_deadline_and_not_before() -> None:
+def test_transitioner_runs_exactly_at_deadline() -> None:
     """A caller may sleep until transition_time, exactly."""
     job = Story(max_total_results=2, delay_bound=60.0).sends(0)
     deadline = job.workunit.transition_time
@@ -41,12 +41,12 @@ def test_timing_the_transitioner_looks_at_the_deadline_and_not_before() -> None:
 
 
 @pytest.mark.parametrize(("delay_bound", "days"), [(7 * DAY, 10.5), (1 * DAY, 10)])
-def test_timing_the_safety_net(delay_bound: float, days: float) -> None:
+def test_undecided_workunit_is_rechecked_periodically(delay_bound: float, days: float) -> None:
     """An undecided workunit that nobody asks for is looked at now and then."""
     assert Story(delay_bound=delay_bound).workunit.transition_time == days * DAY
 
 
-def test_timing_a_deadline_beyond_the_safety_net_does_not_move_it() -> None:
+def test_distant_deadline_does_not_delay_periodic_check() -> None:
     """The project's report_grace_period may be longer than ten days."""
     job = Story(delay_bound=1 * DAY, max_total_results=2)
     max_seconds_between_passes = job.workunit.transition_time
@@ -58,7 +58,7 @@ def test_timing_a_deadline_beyond_the_safety_net_does_not_move_it() -> None:
     assert job.workunit.transition_time == max_seconds_between_passes
 
 
-def test_a_quorum_above_the_target_waits_for_ever() -> None:
+def test_quorum_above_target_never_completes() -> None:
     """A trap of BOINC's that create_work lets pass: the safety net comes round in vain."""
     job = Story(min_quorum=2).sends(0).succeeds(0)
 
@@ -68,7 +68,7 @@ def test_a_quorum_above_the_target_waits_for_ever() -> None:
     assert job.workunit.transition_time == job.now + 10.5 * DAY
 
 
-def test_rows_that_do_not_change_are_the_same_objects() -> None:
+def test_unchanged_rows_keep_their_identity() -> None:
     """A caller writes back only what is not identical to what it had."""
     job = Story(target_nresults=2, max_total_results=4, max_success_results=4).sends(0, 1)
     before = job.results
@@ -85,7 +85,7 @@ def test_rows_that_do_not_change_are_the_same_objects() -> None:
     assert looked[1] is job.results
 
 
-def test_each_daemon_says_whether_it_has_work() -> None:
+def test_each_daemon_reports_whether_it_has_work() -> None:
     """A simulator with poll intervals runs them one at a time."""
     workunit = create_workunit(1, "job", 5.0)
     assert not has_work(Daemon.TRANSITIONER, workunit, (), 4.9)
@@ -98,7 +98,7 @@ def test_each_daemon_says_whether_it_has_work() -> None:
     assert all(has_work(daemon, workunit, (), 5.0) for daemon in Daemon)
 
 
-def test_assimilating_without_a_decision_is_an_error_of_its_own() -> None:
+def test_assimilating_undecided_workunit_sets_error_mask() -> None:
     """Rows changed by hand: the owner is told, rather than given nothing."""
     workunit = Workunit(1, "job", assimilate_state=AssimilateState.READY)
 
@@ -108,7 +108,7 @@ def test_assimilating_without_a_decision_is_an_error_of_its_own() -> None:
     assert (after.error_mask, after.assimilate_state, after.transition_time) == (32, 2, 7.0)
 
 
-def test_a_canonical_result_that_is_not_there_is_said_so() -> None:
+def test_missing_canonical_result_is_reported() -> None:
     """A database that lost rows does not go unnoticed."""
     workunit = Workunit(1, "job", canonical_instance=3, transition_time=0.0)
 
@@ -116,7 +116,7 @@ def test_a_canonical_result_that_is_not_there_is_said_so() -> None:
         settle(workunit, (), 1.0)
 
 
-def test_a_time_out_whose_deadline_was_moved_on_is_not_over() -> None:
+def test_extended_deadline_keeps_files_after_timeout() -> None:
     """BOINC keeps the files for it until then; only an administrator's update leads here."""
     job = Story(target_nresults=2, max_total_results=4, max_success_results=4)
     job.sends(0, 1).times_out(1).succeeds(0)
@@ -131,7 +131,7 @@ def test_a_time_out_whose_deadline_was_moved_on_is_not_over() -> None:
     assert after[1].validate_state == ValidateState.INIT
 
 
-def test_the_delay_of_deleting_without_any_report() -> None:
+def test_delete_delay_starts_at_zero_without_reports() -> None:
     """A workunit that was cancelled before it had results: the delay runs from time 0."""
     cancelled = ErrorMask.CANCELLED
     workunit = Workunit(1, "job", error_mask=cancelled, assimilate_state=AssimilateState.DONE)
@@ -146,7 +146,7 @@ def test_the_delay_of_deleting_without_any_report() -> None:
     assert beside.file_delete_state == FileDeleteState.READY
 
 
-def test_too_many_that_do_not_agree_wake_the_transitioner() -> None:
+def test_too_many_disagreeing_results_trigger_transitioner() -> None:
     """Also where more instances are still wanted: the workunit is given up at once."""
     workunit = Workunit(1, "job", min_quorum=2, target_nresults=9, max_success_results=1)
     workunit.error_mask = ErrorMask.CANCELLED

@@ -32,7 +32,7 @@ NUMBERS = {
 
 
 @pytest.mark.parametrize("column", NUMBERS, ids=lambda column: column.__name__)
-def test_the_numbers_of_the_states(column: type[IntEnum] | type[IntFlag]) -> None:
+def test_state_numbers_match_boinc(column: type[IntEnum] | type[IntFlag]) -> None:
     """A row from a real project's database means the same here."""
     members = ", ".join(f"{one.value} {one.name}" for one in column)
 
@@ -60,7 +60,7 @@ def test_each_rule_has_tests_and_each_test_a_rule() -> None:
 
 
 @pytest.mark.parametrize("name", recorded_histories.FILES)
-def test_the_counts(name: str) -> None:
+def test_documented_history_counts_are_correct(name: str) -> None:
     """How many histories there are, and how many steps."""
     histories = recorded_histories.histories(name)
     steps = sum(len(each["steps"]) for each in histories)

@@ -299,7 +299,7 @@ def verdicts_by_hand(quorum: int, outputs: list[str | None]) -> list[str]:
     quorum=st.integers(1, 7),
     outputs=st.lists(st.sampled_from(["A", "B", "C", None]), min_size=1, max_size=9),
 )
-def test_a_quorum_decides_as_counted_by_hand(quorum: int, outputs: list[str | None]) -> None:
+def test_quorum_decision_matches_reference_count(quorum: int, outputs: list[str | None]) -> None:
     """The lowest instance that enough agree with wins, those that differ are INVALID."""
     count = len(outputs)
     workunit = create_workunit(
@@ -332,7 +332,7 @@ ANSWERS = st.one_of(OUTPUTS.map(lambda output: Report.success(0, output)), FAILU
 
 
 @given(limits=limits(), order=ORDERS, answers=st.lists(ANSWERS, min_size=1, max_size=20))
-def test_it_ends_as_long_as_somebody_computes(
+def test_workunit_terminates_while_hosts_compute(
     limits: dict[str, int], order: tuple[Daemon, ...], answers: list[Report | None]
 ) -> None:
     """No workunit hangs: each instance is an answer or a time-out, and they are numbered."""
@@ -357,7 +357,7 @@ def test_it_ends_as_long_as_somebody_computes(
 
 
 @given(limits=limits(), order=ORDERS, failures=st.integers(0, 9))
-def test_run_again_gives_as_many_attempts_as_at_first(
+def test_reissue_restores_attempt_budget(
     limits: dict[str, int], order: tuple[Daemon, ...], failures: int
 ) -> None:
     """After reissue() errors up to the limit are forgiven, and honest hosts succeed."""

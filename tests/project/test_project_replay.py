@@ -31,7 +31,7 @@ def test_all_recorded_histories_agree(name: str, count: int) -> None:
     assert [str(each) for each in differences if each] == []
 
 
-def test_the_histories_show_every_kind_of_event() -> None:
+def test_histories_cover_every_event_kind() -> None:
     """Agreement means something: nothing that can happen is missing from the recordings."""
     steps = [step for each in histories() for step in each["steps"]]
 
@@ -44,7 +44,7 @@ def test_the_histories_show_every_kind_of_event() -> None:
     }
 
 
-def test_another_order_of_the_daemons_matters() -> None:
+def test_daemon_order_affects_histories() -> None:
     """The histories of the other orders would not agree in the usual one."""
     others = histories("histories_other_order.jsonl.gz")
     usual = ["transitioner", "validator", "assimilator", "file_deleter"]
@@ -64,7 +64,9 @@ def test_another_order_of_the_daemons_matters() -> None:
         ("result", "instance", 5, "the list of instances is [0], on the server [5]"),
     ],
 )
-def test_a_difference_is_named(row: str, field: str, wrong: object, said: str) -> None:
+def test_mismatch_report_names_step_and_field(
+    row: str, field: str, wrong: object, said: str
+) -> None:
     """The line says which history, step, event and field, what was expected and what came."""
     changed = history("one-success")
     after = changed["steps"][0]["after"]
@@ -76,7 +78,7 @@ def test_a_difference_is_named(row: str, field: str, wrong: object, said: str) -
     assert said in line
 
 
-def test_a_transition_time_is_shown_as_histories_say_it() -> None:
+def test_transition_time_is_shown_in_history_notation() -> None:
     """A time that none of their words fits would be a fault, and is shown as it is."""
     running = Result(1, "job", 0, ServerState.IN_PROGRESS, report_deadline=60.0)
     at = {NEVER: "NEVER", 60.0: "AT_DEADLINE", 864002.0: "SAFETY_NET", 864006.0: 864006.0, 5.0: 5.0}
@@ -103,7 +105,7 @@ def breakages() -> dict[str, dict]:
 
 
 @pytest.mark.parametrize("name", breakages())
-def test_a_history_that_is_not_of_the_format_is_refused(name: str) -> None:
+def test_malformed_history_is_rejected(name: str) -> None:
     """It is named, rather than counted among those that differ or agree."""
     with pytest.raises(ConfigurationError, match="history detach-q1 is malformed"):
         replay(breakages()[name])
@@ -117,14 +119,14 @@ def test_a_history_that_is_not_of_the_format_is_refused(name: str) -> None:
         ("kind", "ValueError: there is no event 'explode'"),
     ],
 )
-def test_what_is_not_of_the_format_is_said(name: str, cause: str) -> None:
+def test_format_error_shows_offending_value(name: str, cause: str) -> None:
     """The message ends with what was found."""
     with pytest.raises(ConfigurationError) as caught:
         replay(breakages()[name])
     assert str(caught.value) == f"history detach-q1 is malformed: {cause}"
 
 
-def test_the_command_line_helps(
+def test_cli_help_describes_usage_and_exit_status(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """--help says what it does, what it takes and what its exit status means."""
@@ -141,14 +143,16 @@ def test_the_command_line_helps(
         assert f"{line}\n" in told
 
 
-def test_the_command_line_all_agree(capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_exits_0_when_all_histories_agree(capsys: pytest.CaptureFixture[str]) -> None:
     """A compressed file is read; exit status 0 says that all agree."""
     assert main([str(DATA / "histories_other_order.jsonl.gz")]) == 0
 
     assert capsys.readouterr().out.endswith(": 59 of 59 histories agree\n")
 
 
-def test_the_command_line_some_differ(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_cli_exits_1_when_histories_differ(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Exit status 1, a line for each that differs, and how many agree."""
     good, bad = history("one-success"), history("one-success")
     bad["id"], bad["steps"][-1]["after"]["workunit"]["need_validate"] = "odd", True
@@ -173,7 +177,7 @@ def test_the_command_line_some_differ(tmp_path: Path, capsys: pytest.CaptureFixt
         (b"\xff\xfe\n", "line 1: can not be read"),
     ],
 )
-def test_the_command_line_bad_file(
+def test_cli_exits_2_on_malformed_file(
     content: bytes, message: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Exit status 2, and the message names the file and the line."""
@@ -184,7 +188,7 @@ def test_the_command_line_bad_file(
     assert f"{path}, {message}" in capsys.readouterr().err
 
 
-def test_the_command_line_damaged_or_missing_file(
+def test_cli_reports_damaged_or_missing_file(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A truncated archive, something that is no archive, and nothing at all."""
@@ -198,7 +202,7 @@ def test_the_command_line_damaged_or_missing_file(
         assert f"{path}: can not be read: " in capsys.readouterr().err
 
 
-def test_the_command_as_users_type_it(tmp_path: Path) -> None:
+def test_cli_runs_as_module(tmp_path: Path) -> None:
     """python -m pyboinc.project.replay FILE ends with the exit status."""
     path = tmp_path / "none.jsonl"
     path.write_bytes(b"")

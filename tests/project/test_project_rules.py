@@ -26,7 +26,7 @@ TWO = {"min_quorum": 2, "target_nresults": 2}
 THREE = {"min_quorum": 3, "target_nresults": 3}
 
 
-def test_a_plain_success() -> None:
+def test_successful_workunit_completes_lifecycle() -> None:
     """The life that most workunits have: sent, computed, valid, handed over, cleaned up."""
     job = Story().sends(0).succeeds(0, "42")
 
@@ -48,7 +48,7 @@ def test_rule_1_aborts_timeouts_and_detaches_are_no_errors() -> None:
     assert job.mask == 0
 
 
-def test_rule_1_they_use_up_instances_all_the_same() -> None:
+def test_rule_1_non_errors_count_toward_max_total_results() -> None:
     """... but somebody must answer before max_total_results are spent."""
     job = Story(max_total_results=2).sends(0).aborts(0).sends(1).times_out(1)
 
@@ -66,14 +66,14 @@ def test_rule_2_max_error_results_is_the_number_of_errors_allowed() -> None:
     assert job.assimilations == [Assimilation(None, None, ErrorMask.TOO_MANY_ERROR_RESULTS)]
 
 
-def test_rule_2_both_limits_may_be_passed_at_once() -> None:
+def test_rule_2_exceeding_both_limits_sets_both_masks() -> None:
     """With one instance more than errors allowed, failing gives both masks."""
     job = Story(max_error_results=1, max_total_results=2).sends(0).fails(0).sends(1).fails(1)
 
     assert job.mask == ErrorMask.TOO_MANY_ERROR_RESULTS | ErrorMask.TOO_MANY_TOTAL_RESULTS
 
 
-def test_rule_2_new_instances_are_numbered_on() -> None:
+def test_rule_2_retries_are_numbered_consecutively() -> None:
     """A retry is a new instance of the same workunit, named after it."""
     job = Story(max_error_results=2, max_total_results=3).sends(0).fails(0)
 
@@ -93,7 +93,7 @@ def test_rule_2_an_instance_that_could_not_be_sent_ends_the_workunit() -> None:
     assert results[1].outcome == Outcome.DIDNT_NEED
 
 
-def test_rule_3_nothing_is_looked_at_before_the_quorum() -> None:
+def test_rule_3_nothing_is_validated_before_quorum() -> None:
     """A missing output counts as a success until there are enough to compare."""
     job = Story(**TWO, max_total_results=4).sends(0, 1).succeeds(0, None)
     assert (job.outcomes, job.verdicts) == ("SUCCESS IN_PROGRESS", "INIT INIT")
@@ -114,7 +114,7 @@ def test_rule_4_a_quorum_of_three_needs_only_two_that_agree() -> None:
     assert (job.outcomes, job.verdicts) == ("SUCCESS SUCCESS SUCCESS", "INVALID VALID VALID")
 
 
-def test_rule_4_quorum_1_takes_the_lowest_number_against_a_majority() -> None:
+def test_rule_4_quorum_1_accepts_lowest_instance_over_majority() -> None:
     """Without a quorum nobody outvotes anybody."""
     job = Story(target_nresults=3, max_success_results=3).sends(0, 1, 2)
 
@@ -123,7 +123,7 @@ def test_rule_4_quorum_1_takes_the_lowest_number_against_a_majority() -> None:
     assert (job.canonical, job.verdicts) == (0, "VALID INVALID INVALID")
 
 
-def test_rule_4_the_validator_leaves_waking_the_transitioner_to_the_assimilator() -> None:
+def test_rule_4_assimilator_not_validator_wakes_transitioner() -> None:
     """BOINC's two daemons would race for the row otherwise."""
     job = Story().sends(0)
     workunit, results, _ = report(job.workunit, job.results, Report.success(0, "A"), 9.0)
@@ -142,7 +142,7 @@ def test_rule_4_unsent_instances_are_not_needed_any_more() -> None:
     assert job.outcomes == "DIDNT_NEED SUCCESS"
 
 
-def test_rule_4_the_hooks_decide_what_is_usable_and_what_agrees() -> None:
+def test_rule_4_hooks_decide_validity_and_agreement() -> None:
     """An application may compare as it likes: here, by length, and shouting is refused."""
     job = Story(**TWO, max_total_results=6).sends(0, 1)
     rows = [row.copy() for row in job.results]
@@ -159,7 +159,7 @@ def test_rule_4_the_hooks_decide_what_is_usable_and_what_agrees() -> None:
     assert [row.outcome.name for row in refused] == ["SUCCESS", "VALIDATE_ERROR"]
 
 
-def test_rule_4_a_quorum_raised_meanwhile_is_waited_for() -> None:
+def test_rule_4_validator_waits_for_raised_quorum() -> None:
     """A validator that is asked too early, by the quorum of now, compares nothing."""
     job = Story(target_nresults=2, max_success_results=2).sends(0)
     workunit, results, _ = report(job.workunit, job.results, Report.success(0, "A"), 9.0)
@@ -172,7 +172,7 @@ def test_rule_4_a_quorum_raised_meanwhile_is_waited_for() -> None:
     assert (after.need_validate, after.canonical_instance, rows) == (False, None, results)
 
 
-def test_rule_5_without_consensus_one_more_is_asked() -> None:
+def test_rule_5_disagreement_adds_an_instance() -> None:
     """Two that differ are INCONCLUSIVE, and a third decides."""
     job = Story(**TWO, max_total_results=6, max_success_results=6).sends(0, 1)
     job.succeeds(0, "A").succeeds(1, "B")
@@ -183,7 +183,7 @@ def test_rule_5_without_consensus_one_more_is_asked() -> None:
     assert (job.canonical, job.verdicts) == (1, "INVALID VALID VALID")
 
 
-def test_rule_5_too_many_that_never_agree() -> None:
+def test_rule_5_exceeding_max_success_results_fails_workunit() -> None:
     """max_success_results=3 fails at the fourth; the target is raised even then."""
     job = Story(**TWO, max_total_results=9, max_success_results=3).sends(0, 1)
     job.succeeds(0, "A").succeeds(1, "B").sends(2).succeeds(2, "C")
@@ -217,7 +217,7 @@ def test_rule_6_stragglers_are_compared_with_the_canonical_result(
     assert (job.credited, len(job.assimilations)) == (credited, 1)
 
 
-def test_rule_6_a_late_success_is_too_late_when_the_file_has_gone() -> None:
+def test_rule_6_success_after_file_deletion_is_too_late() -> None:
     """It can not be judged: no credit, no error."""
     job = Story(target_nresults=2, max_total_results=4, max_success_results=4)
     job.sends(0, 1).times_out(1).succeeds(0)
@@ -228,7 +228,7 @@ def test_rule_6_a_late_success_is_too_late_when_the_file_has_gone() -> None:
     assert (job.verdicts.split()[1], job.credited, job.mask) == ("TOO_LATE", [0], 0)
 
 
-def test_rule_6_delete_delay_keeps_the_file_for_the_late() -> None:
+def test_rule_6_delete_delay_allows_late_validation() -> None:
     """With the project's delete_delay a late success can still be compared."""
     job = Story(target_nresults=2, max_total_results=4, max_success_results=4)
     job.delete_delay = 3600.0
@@ -243,7 +243,7 @@ def test_rule_6_delete_delay_keeps_the_file_for_the_late() -> None:
     assert job.files == "DONE DONE INIT DONE"
 
 
-def test_rule_6_a_file_deleted_under_the_validators_hands_costs_the_straggler() -> None:
+def test_rule_6_deletion_race_gives_straggler_validate_error() -> None:
     """The order of the daemons can make an honest volunteer's answer a VALIDATE_ERROR."""
     job = Story(target_nresults=2, max_success_results=2).sends(0, 1).succeeds(0)
     canonical, straggler = (row.copy() for row in job.results)
@@ -256,7 +256,7 @@ def test_rule_6_a_file_deleted_under_the_validators_hands_costs_the_straggler() 
     assert rows[1].outcome == Outcome.VALIDATE_ERROR
 
 
-def test_rule_7_a_good_workunit_may_get_a_mask() -> None:
+def test_rule_7_successful_workunit_may_get_error_mask() -> None:
     """Instances that were not needed reopen the count; so ask for the canonical result first."""
     job = Story(target_nresults=2, max_total_results=2).sends(0).succeeds(0)
 
@@ -275,7 +275,7 @@ def test_rule_7_stragglers_that_fail_add_a_mask() -> None:
     assert len(job.assimilations) == 1
 
 
-def test_rule_8_a_workunit_that_is_given_up_sends_and_checks_nothing_more() -> None:
+def test_rule_8_failed_workunit_stops_sending_and_validating() -> None:
     """Unsent instances are dropped, successes go unchecked, and running ones go on."""
     job = Story(min_quorum=3, target_nresults=4, max_success_results=4, max_total_results=8)
 
@@ -287,7 +287,7 @@ def test_rule_8_a_workunit_that_is_given_up_sends_and_checks_nothing_more() -> N
     assert job.workunit.transition_time == job.results[1].report_deadline
 
 
-def test_rule_9_a_success_after_the_failure_is_delivered_after_all() -> None:
+def test_rule_9_success_after_failure_is_delivered() -> None:
     """The workunit keeps its mask, and is assimilated a second time, now with an output."""
     job = Story(max_total_results=1).sends(0).times_out(0)
     assert job.assimilations == [Assimilation(None, None, ErrorMask.TOO_MANY_TOTAL_RESULTS)]
@@ -298,7 +298,7 @@ def test_rule_9_a_success_after_the_failure_is_delivered_after_all() -> None:
     assert (job.canonical, job.credited, job.mask) == (0, [0], 8)
 
 
-def test_rule_9_a_quorum_is_lost_when_its_files_are() -> None:
+def test_rule_9_deleted_outputs_prevent_late_quorum() -> None:
     """Outputs that went unchecked are deleted; a late one finds nobody to agree with."""
     job = Story(**TWO, max_total_results=2).sends(0, 1).succeeds(0).times_out(1)
     assert (job.mask, job.files) == (8, "DONE INIT DONE")
@@ -317,7 +317,7 @@ def test_rule_9_a_quorum_is_lost_when_its_files_are() -> None:
         ("transitioner file_deleter validator assimilator", None),
     ],
 )
-def test_rule_9_the_daemons_race_for_the_file(order: str, canonical: int | None) -> None:
+def test_rule_9_validator_and_file_deleter_race(order: str, canonical: int | None) -> None:
     """One pass asks for validation and releases the output: who comes first decides."""
     job = Story(max_total_results=1, order=order).sends(0).times_out(0)
 
@@ -326,7 +326,7 @@ def test_rule_9_the_daemons_race_for_the_file(order: str, canonical: int | None)
     assert job.canonical == canonical
 
 
-def test_rule_9_the_assimilator_may_find_the_file_gone() -> None:
+def test_rule_9_output_may_be_deleted_before_assimilation() -> None:
     """A quick file deleter: there is a canonical result, and nothing to hand over."""
     order = "transitioner validator file_deleter assimilator"
     job = Story(max_total_results=1, order=order).sends(0).times_out(0)
@@ -337,7 +337,7 @@ def test_rule_9_the_assimilator_may_find_the_file_gone() -> None:
     assert job.assimilations == [Assimilation(None, None, mask), Assimilation(0, None, mask)]
 
 
-def test_rule_10_cancel() -> None:
+def test_rule_10_cancelled_job_is_assimilated_as_failed() -> None:
     """A cancelled job is assimilated as failed at once, even while instances run."""
     job = Story(target_nresults=2, max_total_results=4).sends(0).is_cancelled()
 
@@ -357,7 +357,7 @@ def test_rule_10_cancel_after_success_changes_the_mask_and_denies_stragglers() -
     assert (job.verdicts, job.credited) == ("VALID NO_CHECK", [0])
 
 
-def test_rule_12_files_that_are_never_released() -> None:
+def test_rule_12_files_of_some_outcomes_are_never_released() -> None:
     """Those of VALIDATE_ERROR, NO_REPLY and DIDNT_NEED stay; the inputs go with the last one."""
     job = Story(min_quorum=2, target_nresults=4, max_success_results=4, max_total_results=4)
 
@@ -379,7 +379,7 @@ def test_rule_12_inputs_stay_while_an_instance_runs() -> None:
     assert job.files == "DONE DONE DONE"
 
 
-def test_a_lower_quorum_may_be_there_already() -> None:
+def test_lowered_quorum_validates_waiting_results() -> None:
     """Limits given later: the successes that waited for others are judged at once."""
     job = Story(max_total_results=8, max_success_results=8, **THREE).sends(0, 1, 2).succeeds(0)
     assert job.canonical is None
@@ -389,7 +389,7 @@ def test_a_lower_quorum_may_be_there_already() -> None:
     assert (job.canonical, job.assimilations) == (0, [Assimilation(0, "A", ErrorMask.NONE)])
 
 
-def test_a_higher_quorum_needs_more_instances() -> None:
+def test_raised_quorum_creates_more_instances() -> None:
     """Limits given later: those that miss are made, and a job is tried as often as is said now."""
     job = Story().sends(0).gets(quorum=2, max_errors=1)
     assert job.outcomes == "IN_PROGRESS UNSENT"
@@ -399,7 +399,7 @@ def test_a_higher_quorum_needs_more_instances() -> None:
     assert (job.canonical, job.mask) == (0, 0)
 
 
-def test_a_later_deadline_holds_for_who_computes() -> None:
+def test_running_instance_deadline_is_extended_not_shortened() -> None:
     """Limits given later: he is waited for longer, but never shorter than he was told."""
     job = Story(delay_bound=100, max_total_results=8).sends(0).gets(quorum=1, delay_bound=1000)
     assert job.waits_until(900).outcomes == "IN_PROGRESS"

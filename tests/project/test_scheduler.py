@@ -50,7 +50,7 @@ def test_only_an_unsent_instance_can_be_sent() -> None:
     )
 
 
-def test_an_instance_that_is_not_there_is_named() -> None:
+def test_unknown_instance_error_names_it() -> None:
     """Whoever asks for it, the message names workunit and instance, and what may have happened."""
     job = Story(max_total_results=2)
     lost = job.workunit.copy()
@@ -72,7 +72,7 @@ def test_an_instance_that_is_not_there_is_named() -> None:
         )
 
 
-def test_what_a_report_says() -> None:
+def test_report_constructors_set_all_fields() -> None:
     """Each way of making a report says which instance, output, state, exit status and host."""
     uploaded, aborted = ClientState.FILES_UPLOADED, ClientState.ABORTED
     assert Report.success(3, "A", "bob") == Report(3, "A", uploaded, 0, "bob")
@@ -83,7 +83,7 @@ def test_what_a_report_says() -> None:
     assert Report.aborted_by_project(3, "bob") == Report(3, None, aborted, 202, "bob")
 
 
-def test_may_send() -> None:
+def test_may_send_requires_unsent_instance_and_no_failure() -> None:
     """There is something unsent, and the workunit has not been given up."""
     job = Story(max_error_results=2, max_total_results=4)
     assert may_send("bob", job.workunit, job.results)
@@ -110,9 +110,7 @@ def test_one_result_per_host() -> None:
     ("state", "exit_status"),
     [("COMPUTE_ERROR", 0), ("FILES_UPLOADED", 1), ("UPLOAD_FAILED", 0), ("ABORTED", 202)],
 )
-def test_rule_11_success_takes_uploaded_files_and_exit_status_0(
-    state: str, exit_status: int
-) -> None:
+def test_rule_11_success_requires_upload_and_exit_status_0(state: str, exit_status: int) -> None:
     """Anything else is an error, also what the project itself had asked to abort."""
     job = Story(max_error_results=2, max_total_results=3).sends(0)
 
@@ -123,7 +121,7 @@ def test_rule_11_success_takes_uploaded_files_and_exit_status_0(
 
 
 @pytest.mark.parametrize("cancelled", [False, True])
-def test_rule_11_a_timed_out_result_is_taken_for_ever(cancelled: bool) -> None:
+def test_rule_11_timed_out_result_is_still_accepted(cancelled: bool) -> None:
     """A late answer is better than none, even to a question that was withdrawn."""
     job = Story(max_total_results=2).sends(0).times_out(0)
     if cancelled:
@@ -135,7 +133,7 @@ def test_rule_11_a_timed_out_result_is_taken_for_ever(cancelled: bool) -> None:
     assert job.assimilations[-1].output == "late"
 
 
-def test_rule_11_reports_that_are_ignored() -> None:
+def test_rule_11_ignored_reports_are_acknowledged() -> None:
     """They are acknowledged, or the client would repeat them for ever, and change nothing."""
     job = Story(target_nresults=5, max_error_results=5, max_total_results=6, max_success_results=6)
     job.sends(0, 1, 2).fails(1).detaches(2).succeeds(0, "A")
@@ -154,7 +152,7 @@ def test_rule_11_reports_that_are_ignored() -> None:
     assert job.results is before[1]
 
 
-def test_rule_11_what_was_never_sent_and_what_the_validator_refused() -> None:
+def test_rule_11_unsent_or_rejected_instance_report_is_ignored() -> None:
     """VALIDATE_ERROR is final: the host does not get a second try at the upload."""
     job = Story(target_nresults=1, max_error_results=2, max_total_results=3)
     job.sends(0).succeeds(0, None)
@@ -167,7 +165,7 @@ def test_rule_11_what_was_never_sent_and_what_the_validator_refused() -> None:
     }
 
 
-def test_rule_11_only_the_host_that_has_it_may_report_it() -> None:
+def test_rule_11_only_assigned_host_or_its_user_may_report() -> None:
     """Or another host of the same user, who may have moved the client's directory."""
     job = Story().sends(0)
 
@@ -179,7 +177,7 @@ def test_rule_11_only_the_host_that_has_it_may_report_it() -> None:
     assert (job.ignored, job.canonical, job.results[0].host) == ((), 0, "laptop")
 
 
-def test_one_request_that_reports_an_instance_twice_loses_it() -> None:
+def test_duplicate_report_in_one_request_is_lost() -> None:
     """BOINC acknowledges both and records neither; the instance runs into its deadline."""
     job = Story(target_nresults=2, max_total_results=4).sends(0, 1)
 
@@ -191,7 +189,7 @@ def test_one_request_that_reports_an_instance_twice_loses_it() -> None:
     assert job.canonical == 0
 
 
-def test_one_request_that_repeats_an_old_report_twice_wipes_its_exit_status() -> None:
+def test_duplicated_old_report_clears_exit_status() -> None:
     """So an abort, which is no error, becomes one: BOINC writes back a status it never read."""
     job = Story(max_error_results=1, max_total_results=9).sends(0).aborts(0).sends(1).fails(1)
     assert job.mask == 0
@@ -202,7 +200,7 @@ def test_one_request_that_repeats_an_old_report_twice_wipes_its_exit_status() ->
     assert job.mask == ErrorMask.TOO_MANY_ERROR_RESULTS
 
 
-def test_detaching_ends_all_that_a_host_has_and_nothing_else() -> None:
+def test_detach_ends_only_that_hosts_instances() -> None:
     """A host that attaches anew has lost its instances; their replacements are made at once."""
     job = Story(target_nresults=3, max_success_results=3, max_total_results=9).sends(0, 1)
     workunit, rows = job.workunit, tuple(row.copy() for row in job.results)
@@ -219,7 +217,7 @@ def test_detaching_ends_all_that_a_host_has_and_nothing_else() -> None:
     assert unmoved[0] is workunit
 
 
-def test_abort_requests() -> None:
+def test_unneeded_instances_get_abort_requests() -> None:
     """What a client hears about work that is no use any more."""
     job = Story(target_nresults=2, max_total_results=4, max_success_results=4).sends(0, 1)
     assert abort_request(job.workunit, job.results[1]) is AbortRequest.NONE
@@ -258,14 +256,14 @@ ADVICE = "max_total_results, 1; lower the one or raise the other"
         ({"max_success_results": 2}, f"max_success_results is 2, more than {ADVICE}"),
     ],
 )
-def test_create_work_refuses_limits_that_contradict(limits: dict[str, int], message: str) -> None:
+def test_create_work_rejects_contradictory_limits(limits: dict[str, int], message: str) -> None:
     """What create_work would refuse is refused here, by name and value."""
     with pytest.raises(ConfigurationError) as caught:
         create_workunit(1, "job", 0.0, **limits)
     assert str(caught.value) == f"workunit job: {message}"
 
 
-def test_cancel_changes_what_is_unsent_and_the_mask() -> None:
+def test_cancel_updates_unsent_instances_and_mask() -> None:
     """The rest follows when the daemons run."""
     job = Story(target_nresults=2, max_success_results=2).sends(0)
 
@@ -277,7 +275,7 @@ def test_cancel_changes_what_is_unsent_and_the_mask() -> None:
     assert rows[0] is job.results[0]
 
 
-def test_expire_moves_deadlines_only_into_the_past_and_only_of_what_is_in_progress() -> None:
+def test_expire_only_shortens_deadlines_in_progress() -> None:
     """A host known to be gone need not be waited for."""
     job = Story(target_nresults=2, max_success_results=2, delay_bound=10.0).sends(0)
 
@@ -322,7 +320,7 @@ def test_reissue_of_a_delivered_workunit_discards_its_output() -> None:
     assert job.credited == [0, 1, 2, 3]
 
 
-def test_reissue_counts_only_errors_and_takes_another_target() -> None:
+def test_reissue_counts_only_errors_and_accepts_new_target() -> None:
     """An abort had not been an error; more instances may be asked for than the quorum."""
     job = Story(max_error_results=1, max_total_results=3)
     job.sends(0).aborts(0).sends(1).succeeds(1, None).sends(2).fails(2)
@@ -336,7 +334,7 @@ def test_reissue_counts_only_errors_and_takes_another_target() -> None:
     assert all(row is before for row, before in zip(rows, job.results, strict=True))
 
 
-def test_reissue_judges_nothing_but_outputs() -> None:
+def test_reissue_leaves_instances_without_output_unchanged() -> None:
     """What never had an output stays as it was: nobody has found it invalid."""
     job = Story(max_error_results=1, max_total_results=3).sends(0).times_out(0)
     job.sends(1).fails(1).sends(2).fails(2)
@@ -357,7 +355,7 @@ def test_reissue_leaves_a_running_workunit_alone() -> None:
     assert again[0] is job.workunit
 
 
-def test_reports_do_not_change_the_rows_that_they_are_given() -> None:
+def test_reports_do_not_mutate_input_rows() -> None:
     """A caller compares old rows with new ones."""
     job = Story().sends(0)
     before = job.results[0].copy()

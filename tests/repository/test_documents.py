@@ -16,7 +16,7 @@ DOCUMENTS = sorted(document for place in PLACES for document in ROOT.glob(f"{pla
 
 
 @pytest.mark.parametrize("module", modules(), ids=lambda module: module.name)
-def test_every_file_says_what_it_is(module: Module) -> None:
+def test_every_module_has_a_docstring(module: Module) -> None:
     """Documents: each module has a docstring, and its first line is a whole sentence or name."""
     first = (ast.get_docstring(module.tree) or "").partition("\n")[0]
     assert first.endswith((".", "?", '"'))
@@ -24,7 +24,7 @@ def test_every_file_says_what_it_is(module: Module) -> None:
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))
-def test_links_lead_somewhere(document: Path) -> None:
+def test_relative_links_resolve(document: Path) -> None:
     """Documents: a relative link names a file of the repository, and a heading that is there."""
     text = re.sub(r"```.*?```", "", document.read_text(), flags=re.DOTALL)
     for target in re.findall(r"\]\(([^)\s]+)\)", text):

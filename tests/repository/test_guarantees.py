@@ -24,7 +24,7 @@ def shown_by_tests(page: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("page", PAGES)
-def test_each_sentence_of_the_page_has_its_tests(page: str) -> None:
+def test_documented_guarantees_match_test_list(page: str) -> None:
     """Guarantees: the page and the file with the tests say the same, in the same order."""
     text = (ROOT / PAGES[page]).read_text("utf-8")
     guaranteed, _, _ = text.partition("## What is not guaranteed")

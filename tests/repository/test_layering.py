@@ -1,4 +1,4 @@
-"""Who may know whom: the picture in CONTRIBUTING.md, held against the source."""
+"""Who may know whom: the diagram in CONTRIBUTING.md, held against the source."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from graphlib import CycleError, TopologicalSorter
 
 import pytest
-from layers import FLOORS, MODULES, SLAVE_HALF, room_of
+from layers import LAYERS, MODULES, SLAVE_HALF, package_of
 from source import Import, Module
 
 THIRD_PARTY = {
@@ -30,7 +30,7 @@ THIRD_PARTY = {
     "pyboinc.pytest_plugin": {"pytest"},
     "pyboinc.joblib_backend": {"joblib"},
 }
-"""Which room may import what from a package index."""
+"""Which package may import what from a package index."""
 
 WHEN_USED = {
     "pyboinc.codec",
@@ -39,7 +39,7 @@ WHEN_USED = {
     "pyboinc.archive",
     "pyboinc.app_versions",
 }
-"""The rooms that may do so only in a function; the others at their start."""
+"""The packages that may do so only in a function; the others at their start."""
 
 OURS = ("pyboinc", "pyboinc_simulator")
 
@@ -54,26 +54,27 @@ def own_imports(module: Module) -> Iterator[tuple[str, int]]:
             yield found.name, found.line
 
 
-def test_every_module_has_a_room() -> None:
-    """Layout: each file is in a room of the picture; a new room gets a line there."""
+def test_every_module_has_a_package() -> None:
+    """Layout: each file is in a package of the diagram; a new package gets a line there."""
     names = {module.name for module in MODULES} - {"pyboinc"}
-    assert {name for name in names if room_of(name) not in FLOORS} == set()
+    assert {name for name in names if package_of(name) not in LAYERS} == set()
 
 
 @pytest.mark.slow
-def test_imports_point_downward() -> None:
-    """Layout: a room imports only what is on a lower floor of the picture in CONTRIBUTING.md."""
+def test_packages_import_only_from_lower_layers() -> None:
+    """Layout: a package imports only from lower layers of the diagram in CONTRIBUTING.md."""
     wrong = [
         f"{module.name}, line {line}: {name}"
         for module in MODULES
         if module.name != "pyboinc"  # it looks its names up when they are used
         for name, line in own_imports(module)
-        if room_of(name) != (room := room_of(module.name)) and FLOORS[room_of(name)] <= FLOORS[room]
+        if package_of(name) != (own := package_of(module.name))
+        and LAYERS[package_of(name)] <= LAYERS[own]
     ]
     assert wrong == []
 
 
-def test_there_is_no_circle() -> None:
+def test_there_are_no_import_cycles() -> None:
     """Layout: no module imports itself by way of others, be it late or for type checkers alone."""
     graph = {module.name: {name for name, _ in own_imports(module)} for module in MODULES}
     try:
@@ -82,35 +83,35 @@ def test_there_is_no_circle() -> None:
         pytest.fail("a circle: " + " -> ".join(error.args[1]))
 
 
-def test_the_slave_half_is_standard_library_alone() -> None:
-    """Volunteers: what travels imports the standard library and what travels, no more."""
+def test_slave_side_imports_only_standard_library() -> None:
+    """Volunteers: the modules that are sent import only each other and the standard library."""
     wrong = []
     for module, found in imports_of(SLAVE_HALF):
         top = found.name.split(".")[0]
-        travels = top == "pyboinc" and room_of(found.name) in SLAVE_HALF
+        is_sent = top == "pyboinc" and package_of(found.name) in SLAVE_HALF
         by_the_data = found.when_used and top in ("numpy", "pandas")
-        if not (top in sys.stdlib_module_names or travels or by_the_data):
+        if not (top in sys.stdlib_module_names or is_sent or by_the_data):
             wrong.append(f"{module.name}, line {found.line}: {found.name}")
     assert wrong == []
 
 
-def test_third_parties_are_imported_where_they_are_needed() -> None:
+def test_third_party_imports_are_restricted_and_lazy() -> None:
     """Quick start: what comes from an index is imported by few, and by most only when used."""
     wrong = []
-    for module, found in imports_of({room_of(module.name) for module in MODULES}):
-        room, top = room_of(module.name), found.name.split(".")[0]
+    for module, found in imports_of({package_of(module.name) for module in MODULES}):
+        package, top = package_of(module.name), found.name.split(".")[0]
         if top in OURS or top in sys.stdlib_module_names:
             continue
-        if top not in THIRD_PARTY.get(room, set()):
+        if top not in THIRD_PARTY.get(package, set()):
             wrong.append(f"{module.name}, line {found.line}: {found.name}")
-        elif room in WHEN_USED and not found.when_used:
+        elif package in WHEN_USED and not found.when_used:
             wrong.append(f"{module.name}, line {found.line}: {found.name} at start")
     assert wrong == []
 
 
-def imports_of(rooms: Collection[str]) -> Iterator[tuple[Module, Import]]:
-    """Everything that is imported in these *rooms*."""
+def imports_of(packages: Collection[str]) -> Iterator[tuple[Module, Import]]:
+    """Everything that is imported in these *packages*."""
     for module in MODULES:
-        if room_of(module.name) in rooms:
+        if package_of(module.name) in packages:
             for found in module.imports:
                 yield module, found

@@ -61,7 +61,7 @@ def run(path: Path, environ: Mapping[str, str]) -> None:
 
 
 @pytest.mark.slow
-def test_every_branch_is_seen_that_coverage_sees(tmp_path: Path) -> None:
+def test_measured_branches_match_coverage_py(tmp_path: Path) -> None:
     """Measuring: the same branches of the same files, in threads and in forked processes, too."""
     (tmp_path / "coveragerc").write_text(CONFIGURATION)
     where = {"COVERAGE_FILE": str(tmp_path / "data")}

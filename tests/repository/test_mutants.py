@@ -44,7 +44,7 @@ made = outer(1)
         ("value + 1", "value + 2"),
     ],
 )
-def test_exchanged_code_is_what_runs(tmp_path: Path, before: str, after: str) -> None:
+def test_swapped_code_reaches_existing_references(tmp_path: Path, before: str, after: str) -> None:
     """Mutants: whoever holds a function, a method or a closure calls the changed one."""
     path = tmp_path / "changed.py"
     path.write_text(SOURCE)
@@ -65,7 +65,7 @@ def test_exchanged_code_is_what_runs(tmp_path: Path, before: str, after: str) ->
 
 
 @pytest.mark.parametrize("before", ["LIMIT = 5", "more=1", "size = 2", "outer(1)"])
-def test_what_exchanged_code_can_not_show_is_known(before: str) -> None:
+def test_import_time_change_is_detected_as_not_swappable(before: str) -> None:
     """Mutants: what was done when the module was imported is not undone by exchanging code."""
     changed = SOURCE.replace(before, before[:-1] + "9" + before[-1:] * (before[-1] == ")"))
     assert changed != SOURCE
@@ -83,7 +83,9 @@ def test_what_exchanged_code_can_not_show_is_known(before: str) -> None:
         ([None, 1], True, "killed"),
     ],
 )
-def test_only_a_fair_time_kills(codes: list[int | None], slower: bool, expected: str) -> None:
+def test_timed_out_mutant_is_retried_if_baseline_is_slower(
+    codes: list[int | None], slower: bool, expected: str
+) -> None:
     """Mutants: one that takes long is tried again if the tests without it take longer by now."""
     limits, runs = [], iter(codes)
 
@@ -97,7 +99,7 @@ def test_only_a_fair_time_kills(codes: list[int | None], slower: bool, expected:
     assert by_now == limits[-1] and len(limits) == len(codes)
 
 
-def test_tests_that_fail_anyway_kill_nothing() -> None:
+def test_failing_baseline_kills_no_mutants() -> None:
     """Mutants: if the tests fail without any mutant, nothing is said of those with one."""
     with pytest.raises(SystemExit, match="fail in a process of their own, without any"):
         fair_limit(lambda limit: 1)
@@ -121,7 +123,7 @@ def test_results_are_recorded_target_by_target(tmp_path: Path) -> None:
     assert "9 of 10 killed (1 by the time they took), 1 survive" in section(score)
 
 
-def test_a_statement_is_run_as_a_whole() -> None:
+def test_tests_of_any_line_cover_whole_statement() -> None:
     """Mutants: the tests that reach any line of a statement reach a change in it."""
     function = "def f(\n    a=1,\n):\n"
     statements = Statements(

@@ -57,13 +57,13 @@ def both(place: Place, *flags: str, **how: str) -> Iterator[Run]:
 
 
 @pytest.mark.parametrize("name", ENDS)
-def test_it_ends_as_a_started_one(tmp_path: Path, name: str) -> None:
+def test_output_and_exit_code_match_real_interpreter(tmp_path: Path, name: str) -> None:
     """The tests: stdout, stderr with its traceback, and exit code are those of an interpreter."""
     forked, whole = both(Place(tmp_path / "job", {"app_master.py": ENDS[name]}))
     assert forked == whole
 
 
-def test_it_sees_what_a_started_one_sees(tmp_path: Path) -> None:
+def test_process_state_matches_real_interpreter(tmp_path: Path) -> None:
     """The tests: arguments, environment, streams, signals, descriptors and where imports look."""
     place = Place(tmp_path / "job")
     (place / "app_master.py").write_text(SEEN.replace("PLACE", repr(str(place.path))))
@@ -94,7 +94,7 @@ pyboinc_master(lambda: pyboinc_call("app_slave.py", 0), print)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", pytest.param("spawn", marks=pytest.mark.sweep)])
-def test_a_slave_sees_what_others_see(tmp_path: Path, isolation: str) -> None:
+def test_forked_keeper_gives_slave_same_environment(tmp_path: Path, isolation: str) -> None:
     """The tests: keepers that are forks give a slave the same modules, environment and files."""
     place = Place(tmp_path / "job", {"app_slave.py": OF_A_SLAVE, "app_master.py": SHOWS})
     flags = f"--isolation={isolation}", "--fresh", "--quiet", "--seed=7"
@@ -103,7 +103,7 @@ def test_a_slave_sees_what_others_see(tmp_path: Path, isolation: str) -> None:
     assert len(forked.stdout) > 1000, forked
 
 
-def test_a_verb_is_called_as_a_started_one(tmp_path: Path) -> None:
+def test_command_gets_arguments_stdin_and_environment(tmp_path: Path) -> None:
     """The tests: ``python -m pyboinc`` has its words, its stdin and its environment."""
     command = [sys.executable, "-m", "pyboinc", "config", "--json"]
     forked = starter.run(command, tmp_path, {**os.environ, "PYBOINC_SEED": "7"})
@@ -112,7 +112,7 @@ def test_a_verb_is_called_as_a_started_one(tmp_path: Path) -> None:
     assert (forked.stdout, forked.stderr) == (whole.stdout, whole.stderr)
 
 
-def test_it_is_a_process_that_can_be_waited_for(tmp_path: Path) -> None:
+def test_process_supports_poll_wait_and_kill(tmp_path: Path) -> None:
     """The tests: poll, wait with a limit, kill, and a number that is nobody else's meanwhile."""
     place = Place(tmp_path / "job", {"app_master.py": "import time\nprint('on', flush=True)\n" * 1})
     (place / "app_master.py").write_text("print('on', flush=True)\nopen('pipe').read()\n")
@@ -131,7 +131,7 @@ def test_it_is_a_process_that_can_be_waited_for(tmp_path: Path) -> None:
     assert process.poll() == -15
 
 
-def test_a_zombie_until_it_was_asked_for(tmp_path: Path) -> None:
+def test_exited_process_keeps_pid_until_reaped(tmp_path: Path) -> None:
     """The tests: an ended process keeps its number until somebody has its exit code."""
     place = Place(tmp_path / "job", {"app_master.py": "print('x')"})
     process = place.start()

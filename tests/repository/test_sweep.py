@@ -16,7 +16,7 @@ def stand_in(monkeypatch: pytest.MonkeyPatch, failures: list[str]) -> None:
     monkeypatch.setattr(__main__, "run", lambda name, seed, only: (done, 0.0))
 
 
-def test_a_sweep_without_failures_ends_well(
+def test_sweep_without_failures_succeeds(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Sweep: it prints its seed, the counts of each part, and the number of failures."""
@@ -27,7 +27,7 @@ def test_a_sweep_without_failures_ends_well(
     assert all(f"{name}: 1 things: 0 failures, 0 s\n" in printed for name in PARTS)
 
 
-def test_a_failure_is_shown_and_is_the_exit_code(
+def test_failure_is_printed_and_fails_command(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Sweep: one failure of one part is printed, and the command fails."""

@@ -46,7 +46,7 @@ if __name__ == "__main__":
         ("seen = []", "seen = []  # what there is"),
     ],
 )
-def test_a_change_of_the_handling(then: str, now: str) -> None:
+def test_handler_edit_keeps_hash(then: str, now: str) -> None:
     """What comes after the results, and what only that uses, is not what the calls come from."""
     assert then in PROGRAM
     assert (
@@ -67,7 +67,7 @@ def test_a_change_of_the_handling(then: str, now: str) -> None:
         ("pyboinc_master(make_calls, handle)", "pyboinc_master(draw, handle)"),
     ],
 )
-def test_a_change_of_the_calls(then: str, now: str) -> None:
+def test_calling_code_edit_changes_hash(then: str, now: str) -> None:
     """All that make_calls names, and what may change something unseen, is."""
     assert then in PROGRAM
     assert hash_of_calling_code(PROGRAM.replace(then, now)) not in (
@@ -80,13 +80,13 @@ def test_a_change_of_the_calls(then: str, now: str) -> None:
     "more",
     ["pyboinc_master(make_calls, handle)", "globals()['make_calls']()", "def"],
 )
-def test_what_can_not_be_told(more: str) -> None:
+def test_unanalyzable_program_has_no_hash(more: str) -> None:
     """A second phase may go by the results of the first, and names may be made of texts."""
     assert hash_of_calling_code(f"{PROGRAM}{more}\n") is None
 
 
 @pytest.mark.slow
-def test_a_formula_of_many_terms() -> None:
+def test_deeply_nested_formula_is_hashed() -> None:
     """Algebra systems write formulas that are nested more deeply than people's code."""
     terms = " + ".join(f"{number} * output" for number in range(1_000))
     program = PROGRAM.replace("random.random()", f"random.random() + (lambda output: {terms})(1)")
@@ -117,7 +117,7 @@ def test_a_star_import_may_define_what_the_calls_use() -> None:
         ("@twice\ndef main(): step()\nmain()", False),
     ],
 )
-def test_a_master_in_a_function(use: str, is_known: bool) -> None:
+def test_master_in_reused_function_has_no_hash(use: str, is_known: bool) -> None:
     """If the function is called again, the second phase may depend on the handler's work."""
     program = f"def step():\n    pyboinc_master(make_calls, handle)\n{use}\n"
     assert (hash_of_calling_code(program) is not None) == is_known

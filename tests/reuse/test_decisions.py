@@ -144,7 +144,7 @@ CASES = {case.name: case for case in (*SLAVE_CASES, *PROGRAM_CASES, *CALL_CASES)
 
 @pytest.mark.slow
 @pytest.mark.parametrize("name", [name for name in CASES if name not in ON_THE_WAY.values()])
-def test_each_case_is_reached(tmp_path: Path, name: str) -> None:
+def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> None:
     """Changed programs: the log names the row that has decided, and the user reads its message."""
     if name in BY_FIRST_RELEASE:
         released = Released(FIRST, "killed_before_jobs", tmp_path)
@@ -161,7 +161,7 @@ def test_each_case_is_reached(tmp_path: Path, name: str) -> None:
             assert words in last_run.stderr
 
 
-def test_who_wants_the_calls_of_now_gets_them(tmp_path: Path) -> None:
+def test_keep_results_takes_new_calls_when_inputs_are_random(tmp_path: Path) -> None:
     """Also if the program draws them, and else goes on with those of before."""
     place = Place(tmp_path, {"app_slave.py": SQUARE})
     draw, _ = STEPS["other inputs were drawn"]
@@ -186,7 +186,7 @@ def table() -> str:
     return "\n".join(lines) + "\n\n"
 
 
-def test_the_page_has_the_table() -> None:
+def test_documented_decision_table_matches_code() -> None:
     """Documents: what is said of changes is what decides."""
     text = PAGE.read_text()
     assert _TABLE.sub(lambda found: f"{found[1]}{table()}{found[2]}", text) == text
@@ -194,7 +194,7 @@ def test_the_page_has_the_table() -> None:
 
 
 @pytest.mark.slow
-def test_what_may_be_discarded_can_be_undone() -> None:
+def test_variables_are_saved_if_calls_may_be_discarded() -> None:
     """Decisions: variables are saved before make_calls wherever a row may discard its calls."""
     names = [field.name for field in fields(CallFacts)]
     for values in product((False, True), repeat=len(names)):

@@ -33,7 +33,7 @@ def key(value: Any, protocol: int = 4) -> bytes:
     return key_of_value(decode(pickle.dumps(value, protocol), CLASSES))
 
 
-def test_each_value_has_a_key_of_its_own() -> None:
+def test_distinct_values_have_distinct_keys() -> None:
     """Values: 1, 1.0 and True differ, and so do arrays of another type or shape."""
     names: dict[bytes, list[str]] = {}
     for name, value in VALUES.items():
@@ -48,7 +48,7 @@ def test_each_value_has_a_key_of_its_own() -> None:
 @pytest.mark.slow
 @settings(max_examples=60, deadline=None)
 @given(values, values)
-def test_two_values_have_one_key_if_they_are_the_same(one: Any, other: Any) -> None:
+def test_equal_values_have_equal_keys(one: Any, other: Any) -> None:
     """Values: whatever Hypothesis thinks of; shared parts and the protocol do not count."""
     assert key(one, 4) == key(one, 5)
     same = same_value(pickle.dumps(one, 4), pickle.dumps(other, 4), CLASSES)
@@ -56,7 +56,7 @@ def test_two_values_have_one_key_if_they_are_the_same(one: Any, other: Any) -> N
 
 
 @pytest.mark.parametrize("count", [3, 1_200])
-def test_the_order_of_a_dictionary_counts(count: int) -> None:
+def test_dict_order_affects_key(count: int) -> None:
     """Values: a slave that goes over it may return another output."""
     pairs = [(number, str(number)) for number in range(count)]
     for kind in (dict, OrderedDict, codec_types.Table):
@@ -66,7 +66,7 @@ def test_the_order_of_a_dictionary_counts(count: int) -> None:
     assert key(first) == key(second), "attributes have no order"
 
 
-def test_long_containers_have_keys_of_their_own() -> None:
+def test_long_containers_have_distinct_keys() -> None:
     """Values: they are spelled at once, and type for type all the same."""
     rows = [[1] * 1000, [1.0] * 1000, [True] * 1000, ["1"] * 1000, [0.0] * 1000, [-0.0] * 1000]
     unique: list[Any] = [range(1000), map(float, range(1000)), map(str, range(1000))]
@@ -127,7 +127,7 @@ OTHER = {
 
 
 @pytest.mark.parametrize("name", SAME)
-def test_what_is_no_change_of_a_program(name: str) -> None:
+def test_cosmetic_edit_is_not_a_program_change(name: str) -> None:
     """Sources: what does not change what a program does."""
     assert source_digest("slave.py", SAME[name].encode()) == source_digest(
         "slave.py", PROGRAM.encode()
@@ -135,13 +135,13 @@ def test_what_is_no_change_of_a_program(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", OTHER)
-def test_what_is_a_change_of_a_program(name: str) -> None:
+def test_behaviour_edit_is_a_program_change(name: str) -> None:
     """Sources: whatever may give another result."""
     keys = {source_digest("slave.py", text.encode()) for text in (OTHER[name], PROGRAM)}
     assert len(keys) == 2
 
 
-def test_other_files_count_by_their_bytes() -> None:
+def test_other_files_are_compared_by_bytes() -> None:
     """Sources: a table with one more line feed is another one."""
     assert source_digest("table.csv", b"1,2\n") != source_digest("table.csv", b"1,2\n\n")
     assert source_digest("table.csv", b"1,2\n") == source_digest("other.csv", b"1,2\n")

@@ -69,7 +69,7 @@ assert len(noted()) >= 300 + len(WAYS) - 1
 
 
 @pytest.mark.slow
-def test_each_way_of_reading_is_noticed(tmp_path: Path) -> None:
+def test_every_kind_of_read_is_tracked(tmp_path: Path) -> None:
     """Files, folders and patterns, also by descriptor, from threads, and code that is no module."""
     tmp_path /= ".work"  # the project itself may be in a hidden directory
     (tmp_path / "asked").mkdir(parents=True)
@@ -87,7 +87,7 @@ def test_each_way_of_reading_is_noticed(tmp_path: Path) -> None:
     assert (done.stdout, done.stderr, done.returncode) == ("", "", 0)
 
 
-def test_files_are_read_once_to_see_whether_they_have_changed(
+def test_files_are_read_once_for_change_detection(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Each phase asks for all of them; only what was changed a moment ago is read again."""
@@ -110,7 +110,7 @@ def test_files_are_read_once_to_see_whether_they_have_changed(
     assert file_digests.file_fingerprint(str(path)) != keys[0]
 
 
-def test_a_file_that_was_changed_just_before_it_was_read(
+def test_recently_modified_file_is_read_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It may have changed while it was read, and have the same dates: it is read once more."""
@@ -130,7 +130,7 @@ def test_a_file_that_was_changed_just_before_it_was_read(
     assert len(read) == 2
 
 
-def test_a_database_that_was_changed_just_before_a_handler_is_called(tmp_path: Path) -> None:
+def test_handler_change_to_just_modified_database_is_detected(tmp_path: Path) -> None:
     """Its dates tell whether the handler changes it: their clock has gone on when it is called."""
     path = tmp_path / "done.db"
     (tmp_path / ".pyboinc").mkdir()
@@ -142,7 +142,7 @@ def test_a_database_that_was_changed_just_before_a_handler_is_called(tmp_path: P
 
 
 @pytest.mark.parametrize("is_replaced", [False, True])
-def test_what_is_written_after_a_directory_was_moved(tmp_path: Path, is_replaced: bool) -> None:
+def test_writes_after_directory_move_are_not_recorded(tmp_path: Path, is_replaced: bool) -> None:
     """Moves: the program goes on writing files, and nothing is noted in what lies there now."""
     batch = tmp_path / "batch"
     (batch / ".pyboinc").mkdir(parents=True)
@@ -155,7 +155,7 @@ def test_what_is_written_after_a_directory_was_moved(tmp_path: Path, is_replaced
     assert [*tmp_path.rglob("changed_by_handlers")] == []
 
 
-def test_a_database_keeps_its_lock(tmp_path: Path) -> None:
+def test_tracking_database_does_not_release_its_lock(tmp_path: Path) -> None:
     """To look at a file that the program has open is not to let others write into it."""
     path = tmp_path / "done.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
@@ -198,7 +198,7 @@ print([name for name in read if name.startswith(str(Path.cwd()))])
 
 
 @pytest.mark.slow
-def test_a_large_file_is_read_once_in_many_runs(tmp_path: Path) -> None:
+def test_large_file_is_read_once_across_runs(tmp_path: Path) -> None:
     """A data set of 100 GB would take minutes at each start; what has changed is noticed."""
     slave = "import pyboinc\npyboinc.pyboinc_return_output(pyboinc.pyboinc_get_input())"
     place = Place(tmp_path / "job", {"app_master.py": LARGE, "app_slave.py": slave})
@@ -210,7 +210,7 @@ def test_a_large_file_is_read_once_in_many_runs(tmp_path: Path) -> None:
     place.check()
 
 
-def test_a_tree_is_removed_by_relative_names(tmp_path: Path) -> None:
+def test_rmtree_is_recorded_with_correct_paths(tmp_path: Path) -> None:
     """shutil.rmtree names each file relative to its directory, not to the working directory."""
     (tmp_path / "scratch").mkdir()
     (tmp_path / "scratch/data.csv").touch()
@@ -221,7 +221,7 @@ def test_a_tree_is_removed_by_relative_names(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["written notes.txt", "the files x", "the link y", "$data"])
-def test_a_file_named_like_another_kind_of_read(tmp_path: Path, name: str) -> None:
+def test_file_named_like_another_read_kind_is_tracked(tmp_path: Path, name: str) -> None:
     """A call that read it is out of date when it changes."""
     (tmp_path / name).write_text("1")
     recorder = CallRecorder(str(tmp_path), None)
@@ -241,7 +241,9 @@ def test_a_file_named_like_another_kind_of_read(tmp_path: Path, name: str) -> No
         (lambda argv: argv and argv[0], False),
     ],
 )
-def test_uses_of_the_arguments(use: Callable[[list[str]], object], is_read: bool) -> None:
+def test_counting_or_searching_argv_is_tracked(
+    use: Callable[[list[str]], object], is_read: bool
+) -> None:
     """A call depends on the program's arguments if it only counts or searches them, too."""
     reports: list[bool] = []
     use(_ReportingArgv(["program.py"], lambda: reports.append(True)))

@@ -86,7 +86,7 @@ MAKERS: dict[str, Callable[[Any], Any]] = {
 
 
 @pytest.mark.parametrize("name", MAKERS)
-def test_a_value_has_its_key_wherever_it_is(name: str) -> None:
+def test_key_depends_on_value_wherever_it_is_nested(name: str) -> None:
     """Made again it is the same; with another value in it, it is not."""
     make = MAKERS[name]
     assert key_of(make(3)) == key_of(make(3)) != key_of(make(4))
@@ -104,7 +104,7 @@ def test_values_of_other_types_differ() -> None:
     assert key_of([shared, shared]) == key_of([[1], [1]])
 
 
-def test_what_is_nested_too_deeply_is_never_the_same() -> None:
+def test_too_deeply_nested_value_never_matches() -> None:
     """Nobody has looked at it, so an earlier result can't count."""
     nested: list[Any] = []
     for _ in range(100_000):
@@ -184,13 +184,13 @@ def key(monkeypatch: pytest.MonkeyPatch) -> Callable[..., bytes]:
 
 
 @pytest.mark.parametrize("name", SAME)
-def test_what_is_no_other_function(name: str, key: Callable[..., bytes]) -> None:
+def test_equivalent_edit_keeps_function_key(name: str, key: Callable[..., bytes]) -> None:
     """An edit after which it does the same."""
     assert key() == key(*SAME[name])
 
 
 @pytest.mark.parametrize("name", OTHER)
-def test_what_is_another_function(name: str, key: Callable[..., bytes]) -> None:
+def test_edit_to_function_or_dependency_changes_key(name: str, key: Callable[..., bytes]) -> None:
     """An edit anywhere in what it leads to."""
     assert key() != key(*OTHER[name])
 
@@ -235,7 +235,7 @@ def by_text(text: str) -> Any:
     ("make", "first", "other", "last"),
     [(power, 1, 2, 3), (fixed, 1, 2, 3), (by_text, "x", "2*x", "x*x"), (by_text, "x", "y", "z")],
 )
-def test_functions_and_classes_that_were_made_alike(
+def test_each_factory_made_function_or_class_affects_key(
     make: Callable[[Any], Any], first: Any, other: Any, last: Any
 ) -> None:
     """Each counts, wherever it stands among them."""
@@ -245,7 +245,7 @@ def test_functions_and_classes_that_were_made_alike(
     assert key != key_of([make(other), make(first), make(last)])
 
 
-def test_a_class_whose_objects_were_copied() -> None:
+def test_copying_instances_does_not_change_class_key() -> None:
     """Python notes something in it then, which makes no difference."""
     cls = fixed(1)
     key = key_of(cls)
@@ -262,7 +262,7 @@ def test_a_large_buffer_has_the_same_key_each_time() -> None:
 @pytest.mark.parametrize(
     "body", ["return list(x + 'a' for x in xs)", "return [x + 'a' for x in xs]", "'a'; return 'a'"]
 )
-def test_a_first_constant_that_is_used_is_no_docstring(body: str) -> None:
+def test_first_constant_in_use_is_not_mistaken_for_docstring(body: str) -> None:
     """A changed text in a comprehension changes the results."""
 
     def key(text: str) -> bytes:

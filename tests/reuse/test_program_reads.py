@@ -113,7 +113,7 @@ FILES = {
         FILES, "link", "folder called new", "by a library in C, beside files that are listed"
     ),
 )
-def test_another_file(tmp_path: Path, what: str) -> None:
+def test_changed_file_is_detected(tmp_path: Path, what: str) -> None:
     """Wherever it lies, whatever it is called, and by which link it is found."""
     numbers, before, change = FILES[what]
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
@@ -141,7 +141,7 @@ VARIABLES = {
 
 
 @pytest.mark.parametrize("way", swept_except(VARIABLES, "one", "in a path"))
-def test_another_variable(tmp_path: Path, way: str) -> None:
+def test_changed_environment_variable_is_detected(tmp_path: Path, way: str) -> None:
     """However the program asks for it; another terminal's own make no difference."""
     files = {"app_master.py": PROGRAM.format(numbers=VARIABLES[way]), "app_slave.py": SQUARE}
     place = Place(tmp_path / "job", files)
@@ -151,7 +151,7 @@ def test_another_variable(tmp_path: Path, way: str) -> None:
     assert place.run(environ={"UP_TO": "4"}).stdout == "0 1 4 9\n"
 
 
-def test_a_variable_that_is_new(tmp_path: Path) -> None:
+def test_new_environment_variable_is_detected(tmp_path: Path) -> None:
     """For a program that looks which there are."""
     numbers = "[int(os.environ[name]) for name in os.environ if name.startswith('SIZE_')]"
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
@@ -178,7 +178,7 @@ print(word)
 
 
 @pytest.mark.slow
-def test_a_password(tmp_path: Path) -> None:
+def test_password_is_not_stored_in_readable_records(tmp_path: Path) -> None:
     """What the program was given is in no record that others can read, also of earlier batches."""
     slave = SQUARE.replace("pyboinc_get_input() ** 2", "pyboinc_get_input()[0]")
     place = Place(tmp_path / "job", {"app_master.py": SECRET, "app_slave.py": slave})
@@ -204,7 +204,7 @@ RANDOM = {
 
 
 @pytest.mark.parametrize("how", swept_except(RANDOM, "at the top", "clock"))
-def test_inputs_that_differ_each_time(tmp_path: Path, how: str) -> None:
+def test_nondeterministic_inputs_are_kept_on_resume(tmp_path: Path, how: str) -> None:
     """They stay what they were: the same command goes on, also after an edit of a label."""
     top, number = RANDOM[how]
     program = PROGRAM.format(numbers=f"[{number}]").replace("squares = []", f"squares = []\n{top}")
@@ -217,7 +217,7 @@ def test_inputs_that_differ_each_time(tmp_path: Path, how: str) -> None:
     assert (last.code, last.stdout) == (0, f"squares {first.stdout}"), last
 
 
-def test_a_variable_that_python_reads_for_itself(tmp_path: Path) -> None:
+def test_variable_read_by_python_itself_is_ignored(tmp_path: Path) -> None:
     """Each job of a cluster has another folder for temporary files: a program goes on there."""
     numbers = "[random.random() + len(__import__('tempfile').gettempdir())]"
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
@@ -229,7 +229,7 @@ def test_a_variable_that_python_reads_for_itself(tmp_path: Path) -> None:
     assert len(answers) == 1 and answers != {""}, answers
 
 
-def test_a_file_read_by_a_package_for_itself(tmp_path: Path) -> None:
+def test_file_read_by_package_on_import_is_ignored(tmp_path: Path) -> None:
     """Its hidden settings are no matter of the program's, if it looks at them when imported."""
     package = tmp_path / "site-packages/settled.py"
     package.parent.mkdir()
@@ -253,7 +253,7 @@ def install(site: Path, version: str, factor: int) -> None:
     write(f"swinging_things-{version}.dist-info/RECORD", record)(site)
 
 
-def test_an_upgraded_package_of_the_master(tmp_path: Path) -> None:
+def test_upgraded_master_package_is_detected(tmp_path: Path) -> None:
     """Also if only make_calls imports it; to install the same version again is no change."""
     site = tmp_path / "site-packages"
     program = PROGRAM.format(numbers="range(__import__('pendulum').FACTOR)")
@@ -269,7 +269,7 @@ def test_an_upgraded_package_of_the_master(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_an_upgraded_package_of_the_slave(tmp_path: Path) -> None:
+def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
     """On this computer it is a changed slave: results of both versions are not mixed unasked."""
     site = tmp_path / "site-packages"
     slave = "from pendulum import FACTOR" + SQUARE.replace("** 2", "* FACTOR")
@@ -316,7 +316,9 @@ print(*sorted(squares))
     ],
     ids=["read by the master", "read by the slave"],
 )
-def test_new_data_where_a_handler_has_moved_a_file(tmp_path: Path, given: str, number: str) -> None:
+def test_new_data_at_path_moved_by_handler_is_detected(
+    tmp_path: Path, given: str, number: str
+) -> None:
     """The file that is there now is the user's, and not a change by the handler."""
     slave = SQUARE.replace("pyboinc_get_input() **", f"{number} **")
     place = Place(tmp_path, {"app_master.py": INBOX.format(given=given), "app_slave.py": slave})
@@ -351,7 +353,7 @@ print(*table.execute("select sum(square) from squares").fetchone())
 
 
 @pytest.mark.slow
-def test_a_removed_database_of_results(tmp_path: Path) -> None:
+def test_removed_results_database_resubmits_calls(tmp_path: Path) -> None:
     """What it had is called for again, although the program has made an empty one meanwhile."""
     place = Place(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})
     assert place.run("3").stdout == "5\n"

@@ -48,7 +48,7 @@ def printed(place: Place, line: str, number: int) -> str:
 @pytest.mark.parametrize(
     "read", ["input()", swept("open('/dev/stdin').read()"), swept("os.read(0, 9)")]
 )
-def test_a_redirected_file_counts_by_its_content(tmp_path: Path, read: str) -> None:
+def test_redirected_file_is_compared_by_content(tmp_path: Path, read: str) -> None:
     """It is compared before the next run has read it."""
     place = place_that_reads(tmp_path, read)
     runs = [printed(place, FROM_FILE, number) for number in (5, 5, 6)]
@@ -58,34 +58,34 @@ def test_a_redirected_file_counts_by_its_content(tmp_path: Path, read: str) -> N
 @pytest.mark.parametrize(
     "read", ["os.read(0, 9)", swept("input()"), swept("sys.stdin.read()"), swept("open(0).read()")]
 )
-def test_a_pipe_can_not_be_compared(tmp_path: Path, read: str) -> None:
+def test_piped_input_reruns_calls(tmp_path: Path, read: str) -> None:
     """So the calls are made in each run."""
     place = place_that_reads(tmp_path, read)
     assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
 @pytest.mark.sweep
-def test_a_pipe_that_an_argument_names(tmp_path: Path) -> None:
+def test_pipe_named_by_argument_reruns_calls(tmp_path: Path) -> None:
     """As the shell gives it for ``<(echo 5)``."""
     place = place_that_reads(tmp_path, "open(sys.argv[-1]).read()")
     line = "echo {} | {} /dev/fd/7 7<&0 < /dev/null"
     assert [printed(place, line, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
-def test_a_pipe_that_is_read_before_pyboinc_is_imported(tmp_path: Path) -> None:
+def test_pipe_read_before_import_is_compared_by_variable(tmp_path: Path) -> None:
     """Nobody hears that, but the variable is compared."""
     place = place_that_reads(tmp_path, "given", early="given = sys.stdin.read()")
     assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
-def test_what_nobody_reads_counts_for_nothing(tmp_path: Path) -> None:
+def test_unread_stdin_is_ignored(tmp_path: Path) -> None:
     """Though the program has the word in its text."""
     place = place_that_reads(tmp_path, "3 + sys.stdin.isatty()")
     runs = [printed(place, *run) for run in ((FROM_FILE, 5), (FROM_FILE, 6), (FROM_PIPE, 7))]
     assert runs == ["called 9", "9", "9"]
 
 
-def test_a_digest_that_an_earlier_version_has_recorded(tmp_path: Path) -> None:
+def test_digest_from_earlier_version_is_honoured(tmp_path: Path) -> None:
     """It is the last of what was typed."""
     place = place_that_reads(tmp_path, "sys.stdin.read()")
     printed(place, FROM_FILE, 5)

@@ -409,7 +409,7 @@ def place(path: Path, program: str) -> Place:
         pytest.param(FOR_THE_WHOLE_PROCESS, id="for the whole process"),
     ],
 )
-def test_variables_that_make_calls_has_changed(tmp_path: Path, program: str) -> None:
+def test_variables_changed_by_make_calls_are_restored(tmp_path: Path, program: str) -> None:
     """The same command prints the same again, and computes nothing."""
     study = place(tmp_path, program)
     first = study.run()
@@ -454,7 +454,7 @@ open("place", "w").write(place)
 
 
 @pytest.mark.slow
-def test_numbers_drawn_before_make_calls(tmp_path: Path) -> None:
+def test_random_values_drawn_before_make_calls_are_restored(tmp_path: Path) -> None:
     """They are those of the recorded calls, and a line names them; a text is that of this run."""
     study = place(tmp_path, DRAWN_BEFORE)
     first = study.run()
@@ -489,7 +489,7 @@ print(sorted(results), seen)
 
 
 @pytest.mark.slow
-def test_files_that_handlers_have_moved(tmp_path: Path) -> None:
+def test_file_list_is_restored_after_handlers_move_files(tmp_path: Path) -> None:
     """A list of files is that of the recorded calls, whose results are handled again."""
     study = place(tmp_path, MOVES_FILES)
     (study / "inbox").mkdir()
@@ -529,7 +529,7 @@ print(held["names"] is names, held["drawn"] is drawn)
 
 
 @pytest.mark.slow
-def test_variables_of_calls_that_are_not_used(tmp_path: Path) -> None:
+def test_accepted_change_keeps_variables_of_recorded_calls(tmp_path: Path) -> None:
     """If a changed program goes on with its earlier calls, it has the variables of these."""
     study = place(tmp_path, DRAWS_FOR_A_STUDY)
     first = study.run()
@@ -555,7 +555,7 @@ stream = None
 
 
 @pytest.mark.slow
-def test_a_folder_that_is_gone(tmp_path: Path) -> None:
+def test_missing_working_directory_is_reported(tmp_path: Path) -> None:
     """A folder that make_calls went to may be moved with its program; if gone, a line says so."""
     study = place(tmp_path, FOR_THE_WHOLE_PROCESS)
     assert study.run().code == 0
@@ -596,7 +596,7 @@ GENERATOR = "(number for number in numbers())"
         (EARLIER_PHASE, AT_RANDOM, "numbers()"),
     ],
 )
-def test_a_variable_that_can_not_be_kept(
+def test_unserializable_variable_reruns_make_calls(
     tmp_path: Path, before: str, drawn: str, counted: str
 ) -> None:
     """An open file, a counter, a generator: make_calls is called again, and recorded calls hold."""
@@ -629,7 +629,7 @@ print(results, grid[0])
 
 
 @pytest.mark.sweep
-def test_much_data(tmp_path: Path) -> None:
+def test_large_variables_are_stored_and_restored(tmp_path: Path) -> None:
     """Megabytes in variables of each phase are kept, and a directory that has them is opened."""
     study = place(tmp_path, MUCH_DATA)
     first = study.run()
@@ -657,7 +657,7 @@ def test_two_closures_from_one_factory_are_both_found() -> None:
 
 
 @pytest.mark.parametrize(("value", "is_fresh"), [("1", True), ("0", False)])
-def test_a_variable_that_is_off_asks_for_no_new_draws(
+def test_disabled_fresh_variable_keeps_random_draws(
     monkeypatch: pytest.MonkeyPatch, value: str, is_fresh: bool
 ) -> None:
     """With PYBOINC_FRESH=0 the batch is resumed, so the program must draw what it drew before."""

@@ -86,7 +86,7 @@ def assert_asks(place: Place, change: str) -> None:
     ],
     ids=["heard", "named"],
 )
-def test_a_changed_file_is_a_changed_slave(data: Path, slave: str, given: str) -> None:
+def test_changed_file_counts_as_slave_change(data: Path, slave: str, given: str) -> None:
     place = finished(data, slave, given)
     data.write_text("5")
     assert_asks(place, f"{data} changed")
@@ -94,7 +94,7 @@ def test_a_changed_file_is_a_changed_slave(data: Path, slave: str, given: str) -
     assert place.run().stdout == "0 5 10\n"
 
 
-def test_an_accepted_change_is_not_asked_about_again_but_the_next_one_is(data: Path) -> None:
+def test_accepted_change_is_remembered_but_next_one_prompts(data: Path) -> None:
     place = finished(data, READS)
     data.write_text("5")
     assert_goes_on(place, "--accept-changes")
@@ -105,7 +105,7 @@ def test_an_accepted_change_is_not_asked_about_again_but_the_next_one_is(data: P
     assert_goes_on(place)
 
 
-def test_a_link_that_leads_elsewhere_is_a_change(data: Path) -> None:
+def test_retargeted_symlink_is_a_change(data: Path) -> None:
     data.symlink_to(data.rename(data.with_name("first")))
     place = finished(data, READS_IN_FOLDER, "folder")
     data.with_name("second").write_text("5")
@@ -114,7 +114,7 @@ def test_a_link_that_leads_elsewhere_is_a_change(data: Path) -> None:
     assert_asks(place, f"{data} changed")
 
 
-def test_a_file_of_the_job_directory_is_compared_where_that_is_now(data: Path) -> None:
+def test_files_are_compared_in_moved_job_directory(data: Path) -> None:
     (data.parent.parent / "job").mkdir()
     data.rename(data.parent.parent / "job" / "data")
     place = finished(data, READS, "os.path.abspath('da' + 'ta')")
@@ -133,11 +133,11 @@ def test_a_file_of_the_job_directory_is_compared_where_that_is_now(data: Path) -
         "if number == 0: open(given).read(); shutil.rmtree(os.path.dirname(given))",
     ],
 )
-def test_what_slaves_write_is_no_change(data: Path, slave: str) -> None:
+def test_files_written_by_slaves_are_not_changes(data: Path, slave: str) -> None:
     assert_goes_on(finished(data, slave))
 
 
-def test_a_database_counts_until_a_slave_is_killed_that_may_write_to_it(data: Path) -> None:
+def test_database_is_tracked_until_possible_writer_is_killed(data: Path) -> None:
     data.write_text("")
     place = finished(data, "sqlite3.connect(given + '/da' + 'ta').execute('select 1')", "folder")
     data.write_text("5")
@@ -164,13 +164,15 @@ def test_a_database_counts_until_a_slave_is_killed_that_may_write_to_it(data: Pa
         {"before": "import atexit; atexit.register(os.rename, data, data + '.done')"},
     ],
 )
-def test_what_the_program_writes_or_moves_is_no_change(data: Path, program: dict[str, str]) -> None:
+def test_files_written_or_moved_by_program_are_not_changes(
+    data: Path, program: dict[str, str]
+) -> None:
     place = finished(data, READS, **program)
     assert_goes_on(place, "--keep-results")
     assert_goes_on(place)
 
 
-def test_only_digests_are_kept_where_nobody_else_can_read_them(data: Path) -> None:
+def test_only_digests_are_stored_and_privately(data: Path) -> None:
     data.write_text("my password")
     place = finished(data, "open(given).read(); open(os.__file__).read()")
     folder = place / ".pyboinc" / "read_by_slaves"

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from click.testing import Result
 from masters import MASTER, SLAVE, Place
 from pyboinc_simulator.campaign.campaign import Campaign
@@ -50,7 +50,7 @@ def place(tmp_path: Path) -> Place:
 def simulate(place: Place, *flags: str, hosts: int | str = 20, processes: int = 1) -> Result:
     """Run only the check *faults*; ``test_checks.py`` has the others."""
     own = ("--select=faults", f"--hosts={hosts}", f"--processes={processes}")
-    return verb("simulate", str(place / "app_master.py"), *own, *flags)
+    return run_cli("simulate", str(place / "app_master.py"), *own, *flags)
 
 
 def report(place: Place, *flags: str, hosts: int | str = 20) -> dict[str, Any]:
@@ -71,7 +71,7 @@ def program(place: Place, before: str = "", handler: str = "", call: str = "numb
 # ---------------------------------------------------------------- the same answer
 
 
-def test_a_program_that_stands_it(place: Place) -> None:
+def test_robust_program_keeps_answer_under_faults(place: Place) -> None:
     """Simulate: with faults the same answer as without; the user's own directory is left alone."""
     (place / "new").mkdir()
     (place / "new" / "1_0.out").write_text("of a real run")
@@ -83,7 +83,7 @@ def test_a_program_that_stands_it(place: Place) -> None:
     assert {path: path.stat().st_mtime_ns for path in place.path.rglob("*")} == before
 
 
-def test_the_time_on_this_computer(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_line_compares_with_local_time(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     """Simulate: if one says how large the jobs are, the last line compares the times."""
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.measure_gflops", lambda: 5.0)
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 2)
@@ -92,7 +92,7 @@ def test_the_time_on_this_computer(place: Place, monkeypatch: pytest.MonkeyPatch
 
 
 @pytest.mark.slow
-def test_data_in_the_folder_above(tmp_path: Path) -> None:
+def test_program_reads_data_from_parent_directory(tmp_path: Path) -> None:
     """Simulate: a program in scripts/ reads ../data, and what it writes there stays a copy."""
     place = Place(tmp_path / "project" / "scripts", calls=6)
     (tmp_path / "project" / "data").mkdir()
@@ -122,7 +122,9 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_data_where_the_program_is_started(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_program_reads_data_from_working_directory(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Simulate: ``python scripts/fit.py`` reads data/, and so does its function on hosts.
 
     The pool stands a kill, too.
@@ -137,7 +139,7 @@ def test_data_where_the_program_is_started(tmp_path: Path, monkeypatch: pytest.M
 
 
 @pytest.mark.sweep
-def test_data_that_are_named_by_an_argument(
+def test_program_reads_data_named_by_argument(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Simulate: ``python scripts/fit.py data/counts.txt`` reads a file of the current directory."""
@@ -196,7 +198,9 @@ _PACKAGES = (".", "common", "scripts")
         ),
     ],
 )
-def test_modules_in_the_folder_above(program: str, packages: Sequence[str], tmp_path: Path) -> None:
+def test_program_imports_modules_from_parent_directory(
+    program: str, packages: Sequence[str], tmp_path: Path
+) -> None:
     """Simulate: a program in scripts/ finds ../common, as it does when it is run."""
     project = tmp_path / "project"
     files = {
@@ -217,7 +221,7 @@ def test_modules_in_the_folder_above(program: str, packages: Sequence[str], tmp_
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_text(text)
     flags = ("--select=faults", "--seed=7", "--json")
-    result = verb("simulate", project / "scripts" / "run.py", *flags)
+    result = run_cli("simulate", project / "scripts" / "run.py", *flags)
     assert result.exit_code == 0, result.output
     (run,) = json.loads(result.stdout)["runs"]
     assert run["compared"] == ["what it printed"]
@@ -241,7 +245,9 @@ def test_seed_is_added_if_no_fault_strikes(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_seed_gets_requested_number_of_kills(
+    place: Place, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Kills: as many as asked for, at points of the seed's, in each of many runs, side by side.
 
     The progress bar counts the starts of all processes, and none of the run without faults.
@@ -265,7 +271,9 @@ def test_many_seeds_and_kills(place: Place, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 @pytest.mark.slow
-def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_crash_point_gives_same_answer(
+    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Kills: at each step in turn, the end of the process included; the same answer from each.
 
     Here at the first one, at the last one and at one between; ``make sweep PARTS=simulated`` has
@@ -296,7 +304,7 @@ def test_every_crash_point(tmp_path: Path, seed: int, monkeypatch: pytest.Monkey
         pytest.param("suspend", marks=pytest.mark.sweep),
     ],
 )
-def test_what_costs_time_alone(place: Place, fault: str) -> None:
+def test_delay_faults_slow_batch_without_failures(place: Place, fault: str) -> None:
     """Faults: a reboot, a suspension, an outage; nothing fails, and all takes longer."""
     simulate_with = partial(report, place, "--seed=1", "--fpops=80e12", hosts="reference:1")
     # Four and a half hours each; so the second request comes soon after a report.
@@ -307,20 +315,20 @@ def test_what_costs_time_alone(place: Place, fault: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_deadline_that_is_far_away_is_waited_for(place: Place) -> None:
+def test_vanished_hosts_job_is_reassigned_after_deadline(place: Place) -> None:
     """Faults: a host that vanishes is waited for, and after the deadline another has its job."""
     found = report(place, "--fault=vanish=0.5", "--delay-bound=150d", "--seed=1")
     assert found["same"]
     assert found["runs"][0]["days"] > 150
 
 
-def test_a_step_that_the_program_has_not(place: Place) -> None:
+def test_crash_point_beyond_last_step_kills_at_end(place: Place) -> None:
     """Kills: a master with fewer steps is killed at its end, and that is what is said."""
     result = simulate(place, "--seed=1", "--crash-at=9", "--crash-at=99999")
     assert "seed 1, killed at step 9, at its end: 6 jobs" in result.stdout
 
 
-def test_the_master_kills_itself(place: Place) -> None:
+def test_master_killed_by_own_faults_is_restarted(place: Place) -> None:
     """Faults: one that is killed by its own faults is started again, as often as it takes."""
     found = report(place, "--fault=master_killed=0.05", "--seed=1")
     assert found["same"]
@@ -343,7 +351,7 @@ def test_the_same_seed_gives_the_same_trace(place: Place, tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_the_names_of_the_design_document_are_there(tmp_path: Path) -> None:
+def test_design_document_program_can_be_simulated(tmp_path: Path) -> None:
     """Design document: its program, which imports none of our names, can be simulated."""
     example = ROOT / "examples" / "design_document"
     files = {path.name: path.read_text() for path in example.glob("*.py")}
@@ -364,7 +372,7 @@ def test_repeat_command_keeps_the_programs_arguments(place: Place) -> None:
     assert (first["same"], finding["check"]) == (False, "order")
     for command in (run["repeat"], finding["repeat"]):
         assert command.startswith("pyboinc simulate ") and command.endswith(" -- --deep 'a b'")
-    again = verb("simulate", "--json", *shlex.split(run["repeat"])[2:])
+    again = run_cli("simulate", "--json", *shlex.split(run["repeat"])[2:])
     assert (again.exit_code, json.loads(again.stdout)["runs"]) == (1, [run])
 
 
@@ -399,7 +407,7 @@ def test_answer_that_differs_in_every_run_is_a_finding(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_a_clock_read_by_a_handler(place: Place) -> None:
+def test_clock_dependent_handler_is_reported(place: Place) -> None:
     """Replay: a handler whose call has another input after a kill; the call and field are named."""
     more = "    if output.value == 4: pyboinc_call('app_slave.py', Input(time.time_ns()))\n"
     program(place, before="import time\n", handler=more)
@@ -415,7 +423,7 @@ def test_a_clock_read_by_a_handler(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_the_order_of_a_set(place: Place) -> None:
+def test_set_order_in_handler_does_not_change_answer(place: Place) -> None:
     """Replay: each start of a master has another hash seed, and calls may come in its order."""
     words = "'a bb ccc dddd eeeee ffffff ggggggg'.split()"
     more = (
@@ -429,7 +437,7 @@ def test_the_order_of_a_set(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_wrong_results_without_a_quorum(place: Place) -> None:
+def test_wrong_results_change_answer_only_without_quorum(place: Place) -> None:
     """Wrong values: at quorum 1 they change the answer, at quorum 3 they are outvoted."""
     found = report(place, "--fault=wrong=0.5", "--seed=2")
     (finding,) = found["findings"]
@@ -439,7 +447,7 @@ def test_wrong_results_without_a_quorum(place: Place) -> None:
     assert found["same"], found
 
 
-def test_wrong_results_that_change_nothing(place: Place) -> None:
+def test_accepted_wrong_results_are_noted_if_answer_is_same(place: Place) -> None:
     """Wrong values: the same answer says little if some were accepted, and that is said."""
     text = (place / "app_master.py").read_text()
     (place / "app_master.py").write_text(text.replace("total += output.value", "total += 1"))
@@ -484,7 +492,7 @@ def test_a_slave_that_raises_fails_as_on_the_emulator(place: Place) -> None:
         campaign.close()
 
 
-def test_jobs_that_fail_for_good(place: Place) -> None:
+def test_permanent_job_failure_is_reported(place: Place) -> None:
     """Failures: a program that fails without faults fails here; what it said is shown."""
     (place / "app_slave.py").write_text(FEARFUL)
     result = simulate(place, "--seed=1")
@@ -495,7 +503,7 @@ def test_jobs_that_fail_for_good(place: Place) -> None:
         assert command not in result.output
 
 
-def test_a_program_that_can_not_run(place: Place) -> None:
+def test_broken_program_fails_simulation(place: Place) -> None:
     """Failures: a mistake that stops the program without faults is no answer that is the same."""
     program(place)
     text = (place / "app_master.py").read_text().replace("app_slave.py", "app_slab.py")
@@ -510,7 +518,9 @@ def test_a_program_that_can_not_run(place: Place) -> None:
 @pytest.mark.parametrize(
     "number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.sweep)]
 )
-def test_a_simulation_that_is_told_to_end(place: Place, tmp_path: Path, number: int) -> None:
+def test_terminated_simulation_leaves_nothing_behind(
+    place: Place, tmp_path: Path, number: int
+) -> None:
     """Nothing is left: by a job of CI that is cancelled, say, in the memory of its computer."""
     scratch = tmp_path / "scratch"
     scratch.mkdir()
@@ -537,14 +547,14 @@ def stops(result: Result, code: int, *told: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_program_that_is_not_there(place: Place) -> None:
+def test_missing_program_is_rejected(place: Place) -> None:
     """Bad input: no program of this name, a directory, none at all."""
-    stops(verb("simulate", str(place / "app_mister.py")), 2, "did you mean app_master.py?")
+    stops(run_cli("simulate", str(place / "app_mister.py")), 2, "did you mean app_master.py?")
     (place / "app_master.py").unlink()
-    stops(verb("simulate", str(place.path)), 2, "is a directory")
+    stops(run_cli("simulate", str(place.path)), 2, "is a directory")
 
 
-def test_a_program_that_never_calls_pyboinc_master(place: Place) -> None:
+def test_program_without_pyboinc_master_is_rejected(place: Place) -> None:
     """Bad input: there is nothing to simulate, and what the program said is shown."""
     (place / "app_master.py").write_text("import nonsense_that_is_not_there\n")
     said = ["before it called pyboinc_master", "No module named 'nonsense_that"]
@@ -553,7 +563,7 @@ def test_a_program_that_never_calls_pyboinc_master(place: Place) -> None:
     stops(simulate(place), 2, "ended with exit code 0 and never called pyboinc_master")
 
 
-def test_a_program_that_makes_no_job(place: Place) -> None:
+def test_program_without_jobs_is_rejected(place: Place) -> None:
     """Bad input: results that are there already let nothing be tested, which is no success."""
     program(place, "import os\n")
     text = (place / "app_master.py").read_text()
@@ -571,7 +581,7 @@ def test_a_program_that_makes_no_job(place: Place) -> None:
     assert "app_master.py made no job, so there is nothing to simulate. If it" in result.stderr
 
 
-def test_a_program_whose_data_lie_beside_its_directory(place: Place) -> None:
+def test_missing_data_outside_copy_is_explained(place: Place) -> None:
     """Bad input: the program works where it lies, and not in a copy without what is beside it."""
     (place.path.parent / "3.txt").write_text("1 2 3")
     reads = "open(f'../{len([1, 2, 3])}.txt')"
@@ -583,7 +593,7 @@ def test_a_program_whose_data_lie_beside_its_directory(place: Place) -> None:
         assert f'File "{place.path}/app_master.py", line ' in result.output
 
 
-def test_a_program_that_works_elsewhere(place: Place, tmp_path: Path) -> None:
+def test_external_job_directory_is_rejected(place: Place, tmp_path: Path) -> None:
     """Bad input: another job directory is not touched by a simulation."""
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
@@ -615,13 +625,13 @@ def test_a_program_that_works_elsewhere(place: Place, tmp_path: Path) -> None:
         (["--trace=/nowhere/at/all"], "--trace /nowhere/at/all cannot be written"),
     ],
 )
-def test_flags_that_can_not_be(place: Place, flags: list[str], told: str) -> None:
+def test_invalid_flags_are_rejected(place: Place, flags: list[str], told: str) -> None:
     """Bad input: a fault that virtual time does not know, numbers that make no sense."""
     stops(simulate(place, *flags), 2, told)
 
 
 @pytest.mark.slow
-def test_a_worker_that_was_left_closes_nothing_twice(
+def test_forgotten_worker_does_not_close_descriptors_twice(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Many runs: a fork that forgets its parent's workers keeps what it has opened since."""
@@ -645,7 +655,7 @@ def test_a_worker_that_was_left_closes_nothing_twice(
         os.close(number)
 
 
-def test_a_master_whose_output_can_not_be_read_is_not_waited_for_twice(
+def test_unreadable_master_output_does_not_hang(
     place: Place, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Never a hang: what fails after a master's end is told; nobody waits for its end again."""

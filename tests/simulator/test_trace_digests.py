@@ -20,13 +20,13 @@ AT_A_TIME = 16
 
 @pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, scenarios.SCENARIOS, AT_A_TIME))
-def test_all_happens_as_recorded(first: int) -> None:
+def test_trace_matches_recording(first: int) -> None:
     """DESIGN 3.6: the same seed gives the same trace to the byte, also after the engine changed."""
     numbers = range(first, first + AT_A_TIME)
     assert list(map(scenarios.digest, numbers)) == scenarios.recorded()[first : first + AT_A_TIME]
 
 
-def test_the_command_that_compiled_is_accepted(
+def test_legacy_compile_command_is_accepted(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Released: it says that there is nothing to do, and removes what it made earlier."""
@@ -39,7 +39,7 @@ def test_the_command_that_compiled_is_accepted(
     assert not (tmp_path / "pyboinc-simulator").exists()
 
 
-def test_policies_are_of_their_types() -> None:
+def test_policies_have_correct_types() -> None:
     """A policy that counts is a whole number, and one that is yes or no is a bool."""
     rules = Policies().with_values(daily_result_quota=3.0, deadline_check=0)
     assert (type(rules.daily_result_quota), rules.deadline_check) == (int, False)

@@ -79,7 +79,7 @@ def status(slot: Path) -> dict[str, float] | None:
 # -- files
 
 
-def test_a_soft_link_names_the_real_file(slot: Path) -> None:
+def test_soft_link_resolves_to_real_file(slot: Path) -> None:
     """Files: input and output are where the client's soft links say, relative to the link."""
     assert os.path.samefile(boinc_api.resolve(str(slot / "in")), project_file(slot, "pyb_12_1_in"))
     wanted = os.path.realpath(project_file(slot, "pyb_12_1_out"))
@@ -87,7 +87,7 @@ def test_a_soft_link_names_the_real_file(slot: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"", b"data <soft_link>x</soft_link>", b"\xff" * 600, None])
-def test_what_is_no_soft_link_is_meant_itself(tmp_path: Path, content: bytes | None) -> None:
+def test_non_link_path_resolves_to_itself(tmp_path: Path, content: bytes | None) -> None:
     """Files: a real file, one that is not there yet and a directory are meant themselves."""
     path = tmp_path / "in"
     if content is not None:
@@ -96,7 +96,7 @@ def test_what_is_no_soft_link_is_meant_itself(tmp_path: Path, content: bytes | N
     assert boinc_api.resolve(str(tmp_path)) == str(tmp_path)
 
 
-def test_init_data_is_read_around_the_users_own_text() -> None:
+def test_init_data_parsing_ignores_user_preferences() -> None:
     """Init data: the user's preferences, pasted in raw, do not count."""
     data = InitData(INIT_DATA)
     assert data["wu_name"] == "pyb_12_1"
@@ -108,7 +108,7 @@ def test_init_data_is_read_around_the_users_own_text() -> None:
 # -- the channels
 
 
-def test_a_message_waits_until_it_is_read(slot: Path) -> None:
+def test_unread_message_is_kept_unless_overwritten(slot: Path) -> None:
     """Channels: a message that the client has not read stays, unless it is overwritten."""
     channels = Channels(memory_of(slot))
     channels.send("trickle_up", "first")
@@ -121,7 +121,7 @@ def test_a_message_waits_until_it_is_read(slot: Path) -> None:
     assert message(slot, "trickle_up") is None
 
 
-def test_a_message_stays_in_its_channel(slot: Path) -> None:
+def test_long_message_is_truncated_to_its_channel(slot: Path) -> None:
     """Channels: text that is too long is cut, and the next channel left alone."""
     Channels(memory_of(slot)).send("heartbeat", "x" * 5000)
     memory = (slot / "boinc_mmap_file").read_bytes()
@@ -132,7 +132,7 @@ def test_a_message_stays_in_its_channel(slot: Path) -> None:
 # -- the task
 
 
-def test_progress_carries_all_three_numbers(slot: Path) -> None:
+def test_status_message_has_progress_and_both_cpu_times(slot: Path) -> None:
     """Status: every message has both CPU times, those of earlier episodes included."""
     task = Task(str(slot))
     task.report_progress(0.25)
@@ -143,7 +143,7 @@ def test_progress_carries_all_three_numbers(slot: Path) -> None:
     assert told["current_cpu_time"] > 100.5
 
 
-def test_a_checkpoint_moves_the_checkpoints_cpu_time(slot: Path) -> None:
+def test_checkpoint_updates_checkpoint_cpu_time(slot: Path) -> None:
     """Status: a checkpoint is told even if the message before was not read."""
     task = Task(str(slot))
     task.report_progress(0.5)
@@ -170,7 +170,7 @@ def test_a_task_without_shared_memory_works(slot: Path) -> None:
     assert (slot / "boinc_finish_called").exists()
 
 
-def test_an_end_that_can_not_be_told_is_an_error(slot: Path) -> None:
+def test_unwritable_finish_file_raises(slot: Path) -> None:
     """End: if the finish file can not be written, the slave says so."""
     (slot / "boinc_finish_called").mkdir()
     with pytest.raises(SlaveError, match="cannot tell the BOINC client"):
@@ -210,7 +210,7 @@ def install(slot: Path, archived: bool) -> list[str]:
 
 
 @pytest.mark.parametrize("archived", [False, True], ids=["by itself", "in an archive"])
-def test_a_slave_under_a_client(slot: Path, archived: bool) -> None:
+def test_slave_under_client_uses_soft_links_and_finishes(slot: Path, archived: bool) -> None:
     """Volunteers: a slave under a client reads and writes through soft links and finishes."""
     ended = run(slot, *install(slot, archived))
     assert (ended.returncode, ended.stderr) == (0, "")
@@ -226,7 +226,7 @@ def test_a_slave_under_a_client(slot: Path, archived: bool) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("archived", [False, True], ids=["by itself", "in an archive"])
-def test_a_slave_that_fails_under_a_client(slot: Path, archived: bool) -> None:
+def test_failing_slave_under_client_does_not_finish(slot: Path, archived: bool) -> None:
     """Volunteers: a slave that fails has not finished; its parent, if it has one, tells why."""
     project_file(slot, "pyb_12_1_in").write_bytes(codec.encode(8))
     ended = run(slot, *install(slot, archived))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from clients import Client, cpu_seconds, state_of, until
-from computers import PATIENCE, Signpost
+from computers import TIMEOUT, Signpost
 
 from pyboinc import codec
 from pyboinc.slave import boinc_api, posix
@@ -66,7 +66,7 @@ class Place:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("work", ["in threads", "in a process of its own"])
-def test_a_task_that_must_quit_ends_well(client: Client, work: str) -> None:
+def test_quit_exits_0_without_finishing(client: Client, work: str) -> None:
     """Quit: a task at work ends with status 0, not as one that has finished."""
     place = Place(client, COMPUTE[work])
     process, _ = place.start()
@@ -76,7 +76,7 @@ def test_a_task_that_must_quit_ends_well(client: Client, work: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_task_goes_on_from_where_it_quit(client: Client) -> None:
+def test_task_resumes_from_state_at_quit(client: Client) -> None:
     """Quit: the last state is kept, though the volunteer lets the disk be used once an hour only.
 
     The client learns the CPU time up to which nothing is lost, and the next process counts on.
@@ -117,7 +117,7 @@ thread.join()
 
 
 @pytest.mark.slow
-def test_a_task_ends_above_its_memory(client: Client) -> None:
+def test_task_exceeding_memory_limit_is_stopped(client: Client) -> None:
     """Memory: BOINC's clients let a task take whatever it likes; here its own limit holds."""
     client.tell(rsc_memory_bound=2e8)
     process, _ = Place(client, HUNGRY_CHILD_OF_A_THREAD).start()
@@ -164,7 +164,7 @@ def test_the_processes_of_a_suspended_task_stop_too(client: Client) -> None:
 
 
 @pytest.mark.slow
-def test_a_suspended_task_still_hears(client: Client) -> None:
+def test_suspended_task_obeys_exit_request(client: Client) -> None:
     """Suspend: an order to end is obeyed without a resume before."""
     process, _ = Place(client, COMPUTE["in Python"]).start()
     client.send("<suspend/>")
@@ -177,7 +177,7 @@ def test_a_suspended_task_still_hears(client: Client) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("suspended", [False, True])
-def test_a_task_whose_client_is_gone_ends(client: Client, suspended: bool) -> None:
+def test_task_exits_when_client_is_gone(client: Client, suspended: bool) -> None:
     """Orphans: a task ends when its client is gone, also one that is suspended."""
     other = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     client.tell(client_pid=other.pid)
@@ -192,7 +192,7 @@ def test_a_task_whose_client_is_gone_ends(client: Client, suspended: bool) -> No
 
 
 @pytest.mark.slow
-def test_a_task_whose_parent_is_gone_ends(client: Client) -> None:
+def test_task_exits_when_parent_is_gone(client: Client) -> None:
     """Orphans: a self-contained runtime's outer process may be killed alone; the inner one ends."""
     place = Place(client, COMPUTE["in Python"])
     script = f"{sys.executable} app_slave.py & read forever"
@@ -223,7 +223,9 @@ def test_an_orphan_writes_nothing(client: Client, monkeypatch: pytest.MonkeyPatc
     assert not (client.slot / "boinc_finish_called").exists()
 
 
-def test_a_client_of_another_user_is_there(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_of_another_user_counts_as_alive(
+    client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Orphans: a client that may not be signalled is one that lives."""
 
     def refuse(pid: int, number: int) -> None:
@@ -234,7 +236,7 @@ def test_a_client_of_another_user_is_there(client: Client, monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-def test_cpu_time_is_told_without_the_slaves_help(client: Client) -> None:
+def test_cpu_time_is_reported_automatically(client: Client) -> None:
     """Status: a slave that reports nothing has its CPU time told all the same, and no fraction."""
     client.tell(wu_cpu_time=50)
     process, _ = Place(client, COMPUTE["in C, with Python's lock"]).start()
@@ -248,7 +250,7 @@ def test_cpu_time_is_told_without_the_slaves_help(client: Client) -> None:
 
 
 @pytest.mark.slow
-def test_a_later_process_waits_for_the_slot(client: Client) -> None:
+def test_restarted_task_waits_for_slot(client: Client) -> None:
     """Orphans: a task that is started again waits until its earlier process has left the slot."""
     place = Place(client, COMPUTE["in Python"])
     first, _ = place.start()
@@ -295,9 +297,7 @@ def poll_and_end(task: Task) -> None:
 
 
 @pytest.mark.parametrize("order", ["<quit/>", "<abort/>"])
-def test_what_is_being_written_is_not_cut_short(
-    client: Client, ends: list[int], order: str
-) -> None:
+def test_quit_and_abort_wait_for_writes(client: Client, ends: list[int], order: str) -> None:
     """Quit and abort: they wait while a checkpoint or an output is written."""
     task = Task(str(client.slot))
     client.send(order)
@@ -307,11 +307,11 @@ def test_what_is_being_written_is_not_cut_short(
         until(lambda: not client.is_unread("process_control_request"))
         thread.join(0.05)
         assert ends == []
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert ends == [0 if order == "<quit/>" else 194]
 
 
-def test_a_task_that_has_finished_hears_nothing_more(client: Client, ends: list[int]) -> None:
+def test_finished_task_ignores_client_messages(client: Client, ends: list[int]) -> None:
     """End: after the finish file no order changes how the task ends."""
     task = Task(str(client.slot))
     task.finish()
@@ -322,7 +322,7 @@ def test_a_task_that_has_finished_hears_nothing_more(client: Client, ends: list[
     thread.join(0.05)
     assert ends == []
     task.critical.__exit__()
-    thread.join(PATIENCE)
+    thread.join(TIMEOUT)
     assert ends == [194]
 
 
@@ -362,7 +362,7 @@ def test_preferences_may_change_while_a_task_runs(client: Client) -> None:
     assert task.init_data["wu_name"] == "pyb_1_0"
 
 
-def test_a_look_ends_an_orphan(
+def test_poll_detects_orphan_and_exits(
     client: Client, ends: list[int], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Orphans: the look once a second finds out that the parent is another."""
@@ -381,7 +381,7 @@ def test_a_look_ends_an_orphan(
 
 
 @pytest.mark.parametrize(("due_in", "allowed"), [(1_000, 1_000), (-1_000, 86_400)])
-def test_a_task_ends_when_nobody_waits_for_it(
+def test_hung_task_exits_after_deadline(
     client: Client,
     ends: list[int],
     monkeypatch: pytest.MonkeyPatch,
@@ -406,7 +406,9 @@ def test_a_task_ends_when_nobody_waits_for_it(
     assert capsys.readouterr().err == "deadline missed: the project no longer waits for this\n"
 
 
-def test_naps_get_longer(client: Client, monkeypatch: pytest.MonkeyPatch, ends: list[int]) -> None:
+def test_poll_interval_backs_off(
+    client: Client, monkeypatch: pytest.MonkeyPatch, ends: list[int]
+) -> None:
     """Suspend: a task that is suspended for long looks less and less often, and hears resume.
 
     At first it looks often: a client that allows 50 % of the time suspends every other second.
@@ -438,7 +440,7 @@ def test_new_preferences_reach_a_suspended_task(
     assert task.init_data is not before
 
 
-def test_a_child_of_the_slave_says_nothing(client: Client) -> None:
+def test_forked_child_does_not_report_status(client: Client) -> None:
     """Status: what the slave forks is not the task; it neither reports nor counts as an orphan."""
     task = Task(str(client.slot), is_subprocess=True)
     task._parent_pid += 1
@@ -447,7 +449,7 @@ def test_a_child_of_the_slave_says_nothing(client: Client) -> None:
     assert not task.is_orphan()
 
 
-def test_without_shared_memory_nothing_is_heard(client: Client) -> None:
+def test_task_runs_without_shared_memory(client: Client) -> None:
     """Status: where there is no shared memory, a task runs deaf and looks whether it is alone."""
     (client.slot / "boinc_mmap_file").unlink()
     Watcher(Task(str(client.slot))).poll()

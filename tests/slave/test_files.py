@@ -40,7 +40,7 @@ def test_a_name_may_begin_with_two_dots(tmp_path: Path) -> None:
     assert placed(program_of(tmp_path, {"..a": "1"}), tmp_path / "slot") == {"..a": "1"}
 
 
-def test_a_slave_in_a_folder_finds_what_is_beside_it_and_above(tmp_path: Path) -> None:
+def test_slave_in_subdirectory_finds_sibling_and_parent_data(tmp_path: Path) -> None:
     """By its path from the job directory, and from the slave's own; the former goes first."""
     files = {"slaves/a.csv": "a", "slaves/both.csv": "inner", "both.csv": "outer", "x/b.csv": "b"}
     program = program_of(tmp_path, files, "slaves/app_slave.py")
@@ -54,14 +54,14 @@ def test_a_slave_in_a_folder_finds_what_is_beside_it_and_above(tmp_path: Path) -
     }
 
 
-def test_a_module_that_is_started_as_a_program_is_there(tmp_path: Path) -> None:
+def test_module_run_as_subprocess_is_available(tmp_path: Path) -> None:
     """``subprocess.run([sys.executable, "solver.py"])`` works: the text names the file."""
     files = {"app_slave.py": "run(['python', 'solver.py'])", "solver.py": "1", "other.py": ""}
 
     assert placed(program_of(tmp_path, files), tmp_path / "slot") == {"solver.py": "1"}
 
 
-def test_what_is_there_stays(tmp_path: Path) -> None:
+def test_existing_slot_files_are_kept(tmp_path: Path) -> None:
     """It is what a slave that was restarted has changed."""
     program = program_of(tmp_path, {"a.csv": "a", "c/d": "d", "b": "b"})
     directory = tmp_path / "files"
@@ -89,7 +89,7 @@ def test_a_program_stays_executable(
 
 
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
-def test_a_slave_opens_its_data_as_at_home(tmp_path: Path, isolation: str) -> None:
+def test_slave_opens_data_by_relative_path(tmp_path: Path, isolation: str) -> None:
     """By the relative name, whatever slave the computer ran before."""
     with closing(Computer(tmp_path, isolation)) as computer:
         program = "pyboinc_return_output(open('power.txt').read())"
@@ -107,7 +107,7 @@ def test_a_slave_opens_its_data_as_at_home(tmp_path: Path, isolation: str) -> No
         "try: open('data/power.txt')\nexcept OSError as e: raise ValueError('no power') from e",
     ],
 )
-def test_a_file_that_was_not_sent_is_named_with_what_sends_it(tmp_path: Path, program: str) -> None:
+def test_unsent_file_error_says_how_to_include_it(tmp_path: Path, program: str) -> None:
     """The last line, which is shown as the cause, says what to write where."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run(program).exit_status == 1
@@ -115,7 +115,7 @@ def test_a_file_that_was_not_sent_is_named_with_what_sends_it(tmp_path: Path, pr
         assert computer.stderr().splitlines()[-1].endswith(wanted)
 
 
-def test_a_file_that_a_program_can_do_without_is_not_the_cause(tmp_path: Path) -> None:
+def test_missing_optional_file_is_not_blamed(tmp_path: Path) -> None:
     """Of an error in what it does instead."""
     program = "def made(): return 1 / 0\ntry: open('cache.txt')\nexcept OSError: made()"
     with closing(Computer(tmp_path)) as computer:
@@ -124,7 +124,7 @@ def test_a_file_that_a_program_can_do_without_is_not_the_cause(tmp_path: Path) -
 
 
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
-def test_users_files_may_have_the_names_of_files_in_a_slot(tmp_path: Path, isolation: str) -> None:
+def test_user_files_may_share_names_with_slot_files(tmp_path: Path, isolation: str) -> None:
     """Those that a slave reads, and those that it writes: ``out`` is a usual folder for results."""
     names = ["in/a", "out/a", "checkpoint", "program/a", "stderr.txt", "init_data.xml", "files/a"]
     program = (
@@ -140,7 +140,7 @@ def test_users_files_may_have_the_names_of_files_in_a_slot(tmp_path: Path, isola
             assert answer == (names, 7)
 
 
-def test_a_file_that_was_sent_and_is_elsewhere(tmp_path: Path) -> None:
+def test_sent_file_missing_after_chdir_gets_hint(tmp_path: Path) -> None:
     """A slave that has gone to another directory is told how to find its files everywhere."""
     with closing(Computer(tmp_path)) as computer:
         program = "import os\nos.mkdir('x')\nos.chdir('x')\nopen('table.txt')"
@@ -148,7 +148,7 @@ def test_a_file_that_was_sent_and_is_elsewhere(tmp_path: Path) -> None:
         assert computer.stderr().endswith("as Path(__file__).parent / 'table.txt')\n")
 
 
-def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> None:
+def test_slave_specific_errors_suggest_fix(tmp_path: Path) -> None:
     """As a package that is missing, and writing beside the program."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run("import orbits.earth").exit_status == 1
@@ -177,9 +177,7 @@ def test_errors_that_come_from_being_a_slave_say_what_to_do(tmp_path: Path) -> N
         ("open('results/1.txt')", 'include = ["results/1.txt"]'),
     ],
 )
-def test_a_file_in_a_folder_that_a_slave_does_not_have(
-    tmp_path: Path, program: str, advice: str
-) -> None:
+def test_file_in_missing_directory_gets_hint(tmp_path: Path, program: str, advice: str) -> None:
     """What it would have written there can't be sent with it."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run(program).exit_status == 1
@@ -189,7 +187,7 @@ def test_a_file_in_a_folder_that_a_slave_does_not_have(
 @pytest.mark.parametrize(
     "command", ["['ising', '5']", "'./ising 5'", "['./script']", "['./ising']"]
 )
-def test_a_program_that_can_not_be_started(tmp_path: Path, command: str) -> None:
+def test_failed_subprocess_gets_include_hint_only_if_useful(tmp_path: Path, command: str) -> None:
     """Sending a file is advised only where that would help."""
     script = "import os\nopen('script', 'w').write('#!/bin/sh\\r\\n')\nos.chmod('script', 0o700)\n"
     with closing(Computer(tmp_path)) as computer:
@@ -206,9 +204,7 @@ def test_a_program_that_can_not_be_started(tmp_path: Path, command: str) -> None
         ("there is no table", "FILE"),
     ],
 )
-def test_a_file_that_only_the_message_names_is_advised_of(
-    tmp_path: Path, message: str, name: str
-) -> None:
+def test_file_named_only_in_message_gets_hint(tmp_path: Path, message: str, name: str) -> None:
     """As numpy and h5py do it."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run(f"raise FileNotFoundError({message!r})").exit_status == 1
@@ -231,7 +227,7 @@ def test_a_file_that_only_the_message_names_is_advised_of(
         ),
     ],
 )
-def test_a_file_outside_is_told_with_what_to_do(tmp_path: Path, program: str, name: str) -> None:
+def test_file_outside_job_directory_gets_hint(tmp_path: Path, program: str, name: str) -> None:
     """Nothing sends it along from there: it has to be beside the slave."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run(program).exit_status == 1
@@ -242,7 +238,7 @@ def test_a_file_outside_is_told_with_what_to_do(tmp_path: Path, program: str, na
 
 
 @pytest.mark.parametrize("program", ["open('/usr/no/such/file')", "open('/proc/0')", "1 / 0"])
-def test_what_can_not_be_sent_is_not_advised(tmp_path: Path, program: str) -> None:
+def test_unsendable_file_gets_no_hint(tmp_path: Path, program: str) -> None:
     """Files of the system, and other errors, are told as Python tells them."""
     with closing(Computer(tmp_path)) as computer:
         assert computer.run(program).exit_status == 1

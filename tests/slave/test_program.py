@@ -46,7 +46,7 @@ def run(directory: Path, **files: str) -> Run:
 
 
 @pytest.mark.slow
-def test_a_module_is_not_imported_just_to_look(tmp_path: Path) -> None:
+def test_master_does_not_import_slave_modules_to_inspect_them(tmp_path: Path) -> None:
     """What a slave's module does when it is imported, it does in slaves alone."""
     helper = HELPER.format(above="", below=EFFECTS)
 
@@ -57,7 +57,7 @@ def test_a_module_is_not_imported_just_to_look(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_class_is_found_in_a_module_that_fails_below_it(tmp_path: Path) -> None:
+def test_class_is_found_in_partially_imported_module(tmp_path: Path) -> None:
     """An output of such a class needs the module here, as far as it goes."""
     helper = HELPER.format(above="", below="")
 
@@ -67,7 +67,7 @@ def test_a_class_is_found_in_a_module_that_fails_below_it(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_a_class_that_can_not_be_had_is_named_with_the_reason(tmp_path: Path) -> None:
+def test_unimportable_class_is_reported_with_reason(tmp_path: Path) -> None:
     """Class, module, what stopped the import, and where the class should be."""
     helper = HELPER.format(above="here = open('../in').name", below="")
 
@@ -149,7 +149,7 @@ def test_a_statement_that_failed_is_not_run_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None:
+def test_failing_master_line_in_slave_is_reported(tmp_path: Path) -> None:
     """A master reads its data at home: a slave that wants what comes of that hears the reason."""
     master = "power = open('powers.txt').read\n" + MASTER.format(calls=3)
     (tmp_path / "powers.txt").touch()
@@ -172,7 +172,9 @@ def test_what_does_not_work_in_the_masters_file_is_named(tmp_path: Path) -> None
         ),
     ],
 )
-def test_a_slave_is_no_master(tmp_path: Path, program: str, said: str) -> None:
+def test_slave_calling_master_functions_exits_with_error(
+    tmp_path: Path, program: str, said: str
+) -> None:
     """A slave that calls the master's functions itself ends at once and says why."""
     ran = run(tmp_path, app_slave=program)
 

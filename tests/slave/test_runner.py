@@ -48,7 +48,9 @@ def computer(
         ("import os; os.execv('/bin/true', ['true'])", 1, "ended without an output"),
     ],
 )
-def test_exit_statuses(computer: Computer, program: str, status: int, message: str) -> None:
+def test_exit_status_0_requires_output_and_clean_exit(
+    computer: Computer, program: str, status: int, message: str
+) -> None:
     """Slave: only an output and a good end give status 0; the reason is on stderr."""
     ended = computer.run(program)
     assert (ended.exit_status, ended.signal, ended.reason) == (status, False, None)
@@ -56,20 +58,20 @@ def test_exit_statuses(computer: Computer, program: str, status: int, message: s
     assert bool(message) == bool(computer.stderr())
 
 
-def test_a_signal_is_told(computer: Computer) -> None:
+def test_fatal_signal_is_reported(computer: Computer) -> None:
     """Slave: one that dies by a signal is told by the signal's number."""
     ended = computer.run("import os; os.kill(os.getpid(), 15)")
     assert (ended.exit_status, ended.signal, ended.reason) == (15, True, None)
 
 
-def test_an_output_counts_only_with_a_good_end(computer: Computer) -> None:
+def test_failure_after_output_fails_instance(computer: Computer) -> None:
     """Slave: what fails after it has returned its output has failed."""
     ended = computer.run(HEAD + "pyboinc_return_output(1); raise ValueError('late')")
     assert ended.exit_status == 1
     assert computer.stderr().endswith("ValueError: late\n")
 
 
-def test_times_are_told(computer: Computer) -> None:
+def test_elapsed_time_is_reported(computer: Computer) -> None:
     """Slave: elapsed time is measured."""
     ended = computer.run(HEAD + "sum(range(10**6)); pyboinc_return_output(1)")
     assert ended.elapsed > 0
@@ -114,27 +116,27 @@ def test_errors_of_the_library_point_to_the_users_line(
     assert "/pyboinc/" not in stderr
 
 
-def test_a_program_with_a_syntax_error_shows_it(computer: Computer) -> None:
+def test_syntax_error_shows_source_line(computer: Computer) -> None:
     """Errors: a slave that can not be compiled shows the line."""
     assert computer.run("def f(:\n    pass\n").exit_status == 1
     assert 'File "app_slave.py", line 1' in computer.stderr()
     assert "SyntaxError" in computer.stderr()
 
 
-def test_a_slave_that_is_not_there_is_named(computer: Computer) -> None:
+def test_missing_slave_is_reported(computer: Computer) -> None:
     """Errors: a program that the archive lacks is named."""
     assert computer.run(slave="other.py").exit_status == 1
     assert "other.py" in computer.stderr()
 
 
-def test_the_programs_own_hook_shows_its_errors(computer: Computer) -> None:
+def test_custom_excepthook_is_called(computer: Computer) -> None:
     """Errors: a sys.excepthook of the slave's own is called, as in any program."""
     hook = "import sys\nsys.excepthook = lambda *error: sys.stderr.write('mine\\n')\n1 / 0\n"
     assert computer.run(hook).exit_status == 1
     assert computer.stderr() == "mine\n"
 
 
-def test_a_chain_of_errors_is_shown(computer: Computer) -> None:
+def test_chained_exceptions_are_shown(computer: Computer) -> None:
     """Errors: the cause of an error is shown with it."""
     program = "try:\n    1 / 0\nexcept ArithmeticError as e:\n    raise ValueError('x') from e\n"
     computer.run(program)
@@ -145,7 +147,7 @@ def test_a_chain_of_errors_is_shown(computer: Computer) -> None:
 # -- the program as a program
 
 
-def test_a_slave_is_an_ordinary_program(computer: Computer) -> None:
+def test_slave_runs_like_ordinary_script(computer: Computer) -> None:
     """Program: __main__, __file__, sys.argv, source text and data files are as at home."""
     program = """
 import inspect, os, sys
@@ -198,7 +200,7 @@ pyboinc_return_output([
     assert computer.answer(program, files=files) == expected
 
 
-def test_a_module_that_fails_may_be_tried_again(computer: Computer) -> None:
+def test_failed_import_can_be_retried(computer: Computer) -> None:
     """Program: an import that failed leaves nothing behind, as in any program."""
     program = """
 import sys
@@ -214,7 +216,7 @@ pyboinc_return_output(tries)
     assert computer.answer(program, files=files) == [["no", False], ["no", False]]
 
 
-def test_a_program_as_the_design_document_writes_it(computer: Computer) -> None:
+def test_design_document_slave_runs_without_imports(computer: Computer) -> None:
     """Design document: a slave that imports nothing has the functions and its types' names."""
     program = "pyboinc_return_output(double(pyboinc_get_input()))\n"
     files = {"app_types.py": "def double(x):\n    return 2 * x\n"}
@@ -225,7 +227,7 @@ def test_a_program_as_the_design_document_writes_it(computer: Computer) -> None:
     assert computer.output() == 7
 
 
-def test_each_job_has_modules_of_its_own(computer: Computer) -> None:
+def test_modules_are_isolated_between_jobs(computer: Computer) -> None:
     """Isolation: what a job does to its modules, its own or the library's, the next never sees."""
     program = """
 import helper, json
@@ -238,7 +240,7 @@ pyboinc_return_output(seen)
         assert computer.answer(program, files={"helper.py": "count = 0\n"}) == (0, 0)
 
 
-def test_ends_are_tidy(computer: Computer) -> None:
+def test_exit_joins_threads_runs_atexit_and_flushes(computer: Computer) -> None:
     """End: threads are waited for, atexit handlers run, what was printed is written."""
     program = """
 import atexit, sys, threading
@@ -263,7 +265,7 @@ def test_closed_streams_are_no_error(computer: Computer) -> None:
     assert computer.answer(program) == 1
 
 
-def test_imports_in_threads_go_the_ordinary_way(computer: Computer) -> None:
+def test_concurrent_imports_get_complete_module(computer: Computer) -> None:
     """Program: threads that import the same module at once all get it whole."""
     program = """
 import threading
@@ -283,7 +285,7 @@ pyboinc_return_output(found)
 # -- archives
 
 
-def test_an_archive_is_unpacked_whole(tmp_path: Path) -> None:
+def test_archive_is_unpacked_read_only_and_repaired(tmp_path: Path) -> None:
     """Archives: files are unpacked read-only; one that was spoilt is mended."""
     archive = pack(tmp_path / "a.zip", {"app_slave.py": "pass\n", "data/x.txt": "x", "empty/": ""})
     for spoil in ("", "spoilt", None):
@@ -308,7 +310,7 @@ def test_programs_in_an_archive_stay_executable(tmp_path: Path) -> None:
         (tmp_path / "a" / "solve").chmod(0o444)
 
 
-def test_unpacking_that_is_cut_short_can_be_repeated(
+def test_interrupted_unpacking_can_be_repeated(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Archives: a kill leaves nothing among the files, and one temporary file that is known."""
@@ -328,7 +330,7 @@ def test_unpacking_that_is_cut_short_can_be_repeated(
     assert found == ["a", "a.zip", "a/app_slave.py", "a/data", "a/data/x.txt"]
 
 
-def test_an_archive_that_can_not_be_unpacked(
+def test_failed_unpacking_is_reported_and_cleaned_up(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Archives: on a full disk it is named, and nothing half written is left."""
@@ -345,7 +347,7 @@ def test_an_archive_that_can_not_be_unpacked(
 
 
 @pytest.mark.parametrize("name", ["../x.py", "/x.py", "a//x.py", "./x.py", "a\\x.py", "a/C:x.py"])
-def test_an_archive_stays_in_its_directory(
+def test_archive_path_traversal_is_rejected(
     tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Archives: a member that would be written elsewhere is refused, and named."""
@@ -356,7 +358,7 @@ def test_an_archive_stays_in_its_directory(
     assert [path.name for path in tmp_path.iterdir()] == ["a.zip"]
 
 
-def test_what_is_no_archive_is_named(tmp_path: Path, computer: Computer) -> None:
+def test_damaged_or_missing_archive_is_reported(tmp_path: Path, computer: Computer) -> None:
     """Archives: a damaged or missing archive is named when a run of it is started."""
     (tmp_path / "a.zip").write_bytes(b"PK no zip")
     for name in ("a.zip", "missing.zip"):
@@ -364,7 +366,7 @@ def test_what_is_no_archive_is_named(tmp_path: Path, computer: Computer) -> None
             computer.start(archive=tmp_path / name)
 
 
-def test_an_input_may_name_the_programs_modules_only(tmp_path: Path) -> None:
+def test_input_may_reference_only_archive_modules(tmp_path: Path) -> None:
     """Data never runs: the classes that an input may hold are those of the archive's modules."""
     unpack(
         str(pack(tmp_path / "a.zip", {"app_slave.py": "", "a.py": "", "b/__init__.py": ""})),
@@ -376,20 +378,22 @@ def test_an_input_may_name_the_programs_modules_only(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["fails", "lib/"])
-def test_a_text_in_an_input_imports_nothing(computer: Computer, text: str) -> None:
+def test_string_in_input_triggers_no_import(computer: Computer, text: str) -> None:
     """Input: a text may be the name of a module, or of a directory in which modules are found."""
     files = {".searched": "lib/", "lib/helper.py": "", "fails.py": "raise ValueError('imported')\n"}
     program = "pyboinc_return_output(pyboinc_get_input())"
     assert computer.answer(program, [text, 0.7], files=files) == [text, 0.7]
 
 
-def test_files_that_can_not_be_listed_are_no_program(tmp_path: Path) -> None:
+def test_unreadable_directory_is_an_error(tmp_path: Path) -> None:
     """Slave: a directory that can not be read is an error, never a program without modules."""
     with pytest.raises(FileNotFoundError, match="missing"):
         SlaveProgram(str(tmp_path / "missing"), "app_slave.py")
 
 
-def test_the_runners_usage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_runner_prints_usage_without_arguments(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Runner: called without an archive and a program it says what it wants."""
     from pyboinc.slave import runner as slave_runner
 
@@ -397,7 +401,7 @@ def test_the_runners_usage(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -
         slave_runner.main([])
 
 
-def test_an_output_is_what_the_program_returned(computer: Computer) -> None:
+def test_input_and_output_use_masters_codec(computer: Computer) -> None:
     """Slave: output and input go through the same codec as the master's."""
     value = {"list": [1, 2.5, None], "text": "sieben", "bytes": b"\0", "tuple": (True,)}
     assert computer.answer("pyboinc_return_output(pyboinc_get_input())", value) == value

@@ -63,7 +63,7 @@ def run(slot: Path, text: str, helper: str = "", prepared: bool = True) -> int:
     ],
 )
 @pytest.mark.parametrize("prepared", [True, False])
-def test_the_exit_status(
+def test_exit_status_reflects_how_program_ended(
     slot: Path,
     capsys: pytest.CaptureFixture[str],
     text: str,
@@ -77,7 +77,7 @@ def test_the_exit_status(
     assert "own_helper" not in sys.modules
 
 
-def test_a_hook_of_the_programs_own_is_called(
+def test_custom_excepthook_is_called(
     slot: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Runner: sys.excepthook decides how an error is shown."""
@@ -86,13 +86,13 @@ def test_a_hook_of_the_programs_own_is_called(
     assert capsys.readouterr().out == "ZeroDivisionError\n"
 
 
-def test_streams_that_can_not_be_flushed(slot: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unflushable_streams_do_not_fail_slave(slot: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Runner: a program that has lost its stderr may still succeed."""
     monkeypatch.setattr(sys, "stderr", None)
     assert run(slot, RETURN) == 0
 
 
-def test_a_client_is_told_last(slot: Path) -> None:
+def test_finish_file_is_written_last(slot: Path) -> None:
     """Runner: under a client the finish file is written when all else is done."""
     (slot / "init_data.xml").write_text("<app_init_data></app_init_data>")
 
@@ -110,7 +110,7 @@ def test_a_client_is_told_last(slot: Path) -> None:
     assert (slot / "boinc_finish_called").exists()
 
 
-def test_the_archive_of_a_command_line_is_run(slot: Path) -> None:
+def test_archive_given_on_command_line_is_run(slot: Path) -> None:
     """Runner: ARCHIVE SLAVE unpacks into the slot and runs there."""
     from computers import pack
 

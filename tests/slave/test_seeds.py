@@ -33,7 +33,7 @@ OTHERS = [
 
 
 @pytest.mark.parametrize("draw", [*SAME, "np.random.seed(1) or np.random.rand", *OTHERS])
-def test_jobs_that_draw_the_same_numbers(tmp_path: Path, draw: str) -> None:
+def test_jobs_drawing_same_numbers_trigger_warning(tmp_path: Path, draw: str) -> None:
     """It is the seed that tells, wherever the generator is."""
     place = Place(tmp_path, {"app_slave.py": SLAVE.replace("DRAW", draw)})
     ran = place.run()

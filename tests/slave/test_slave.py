@@ -45,14 +45,14 @@ def test_the_input_is_read_once(slot: Path) -> None:
     assert pyboinc.pyboinc_get_input() is first
 
 
-def test_an_output_is_put_in_place(slot: Path) -> None:
+def test_output_is_written_to_slot_without_temporary_file(slot: Path) -> None:
     """Slave: the output is in the slot, and no temporary file beside it."""
     pyboinc.pyboinc_return_output({"value": 49})
     assert output(slot) == {"value": 49}
     assert sorted(os.listdir(slot)) == ["in", "out"]
 
 
-def test_files_are_the_slots_wherever_the_slave_goes(
+def test_input_and_output_work_after_chdir(
     slot: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Slave: a program that changes its current directory still has its input and output."""
@@ -61,7 +61,7 @@ def test_files_are_the_slots_wherever_the_slave_goes(
     assert output(slot) == 7
 
 
-def test_a_job_has_one_output(slot: Path) -> None:
+def test_second_output_is_rejected(slot: Path) -> None:
     """Slave: the second pyboinc_return_output says what to do; the first output stays."""
     pyboinc.pyboinc_return_output(1)
     with pytest.raises(SlaveError, match=r"a second time.*one object"):
@@ -69,7 +69,7 @@ def test_a_job_has_one_output(slot: Path) -> None:
     assert output(slot) == 1
 
 
-def test_an_output_that_is_too_big_says_so(slot: Path) -> None:
+def test_oversized_output_error_shows_size_and_limit(slot: Path) -> None:
     """Limits: too big an output is named with its size and the limit, and is not there."""
     slave.current().max_output = 1000
     with pytest.raises(SlaveError, match=r"has \d{4} bytes; the limit is 1000"):
@@ -79,7 +79,7 @@ def test_an_output_that_is_too_big_says_so(slot: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_limit_may_be_above_the_largest_input(slot: Path) -> None:
+def test_output_may_exceed_input_size_limit(slot: Path) -> None:
     """Limits: only the one on outputs counts; under a client, that of its project."""
     assert slave.current().max_output == 64_000_000
     task: Any = SimpleNamespace(critical=nullcontext(), resolve=lambda name: slot / name)
@@ -88,7 +88,7 @@ def test_a_limit_may_be_above_the_largest_input(slot: Path) -> None:
     assert (slot / "out").stat().st_size > codec.DEFAULT.bytes
 
 
-def test_an_output_that_can_not_travel_is_named(slot: Path) -> None:
+def test_unserializable_output_error_names_location(slot: Path) -> None:
     """Codec: an output that the master could not load names the place in it."""
     with pytest.raises(EncodeError, match="output"):
         pyboinc.pyboinc_return_output({"key": lambda: 0})
@@ -101,7 +101,7 @@ def test_hostile_input_is_refused(slot: Path) -> None:
         pyboinc.pyboinc_get_input()
 
 
-def test_a_missing_input_says_what_to_do(slot: Path) -> None:
+def test_missing_input_error_suggests_fix(slot: Path) -> None:
     """By hand: a slave in a directory without an input says how to try one job."""
     (slot / "in").unlink()
     with pytest.raises(SlaveError, match="pyboinc replay JOB"):
@@ -111,7 +111,7 @@ def test_a_missing_input_says_what_to_do(slot: Path) -> None:
 # -- checkpoints and progress
 
 
-def test_a_checkpoint_is_loaded_again(slot: Path) -> None:
+def test_latest_checkpoint_is_loaded(slot: Path) -> None:
     """Checkpoints: none at first, then the one saved last."""
     assert pyboinc.pyboinc_load_checkpoint() is None
     pyboinc.pyboinc_save_checkpoint({"step": 1})
@@ -121,7 +121,7 @@ def test_a_checkpoint_is_loaded_again(slot: Path) -> None:
 
 
 @pytest.mark.parametrize("length", [0, 10, -3, -1])
-def test_a_torn_checkpoint_is_none(slot: Path, length: int) -> None:
+def test_torn_checkpoint_is_ignored(slot: Path, length: int) -> None:
     """Checkpoints: what a power cut left of one is not taken for a state."""
     pyboinc.pyboinc_save_checkpoint(list(range(100)))
     whole = (slot / "checkpoint").read_bytes()
@@ -129,7 +129,7 @@ def test_a_torn_checkpoint_is_none(slot: Path, length: int) -> None:
     assert pyboinc.pyboinc_load_checkpoint() is None
 
 
-def test_a_checkpoint_of_classes_that_are_gone_is_none(
+def test_checkpoint_with_missing_classes_is_ignored(
     slot: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Checkpoints: a whole one that the program can no longer load counts as none."""
@@ -156,7 +156,7 @@ def test_a_checkpoint_may_hold_the_programs_own_classes(
         pyboinc.pyboinc_return_output(main.State())
 
 
-def test_progress_is_a_number_in_the_slot(slot: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_progress_is_written_to_slot(slot: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Progress: reports in an inner loop cost next to nothing; more than all is all."""
     clock = [0.0]
     monkeypatch.setattr(slave.time, "monotonic", lambda: clock[0])
@@ -170,7 +170,7 @@ def test_progress_is_a_number_in_the_slot(slot: Path, monkeypatch: pytest.Monkey
 
 
 @pytest.mark.parametrize("fraction", [-0.1, float("nan")])
-def test_progress_that_is_none_is_refused(slot: Path, fraction: float) -> None:
+def test_invalid_progress_is_rejected(slot: Path, fraction: float) -> None:
     """Progress: a number that says nothing is named."""
     with pytest.raises(SlaveError, match="between 0 and 1"):
         pyboinc.pyboinc_fraction_done(fraction)
@@ -202,7 +202,7 @@ def test_a_path_into_the_program_is_not_compared_on_windows() -> None:
 # -- whose classes
 
 
-def test_only_the_jobs_own_classes_are_known(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_classes_of_slave_modules_are_resolved(monkeypatch: pytest.MonkeyPatch) -> None:
     """Codec: a class is found in the slave's own modules only, also by an earlier name there."""
     module = ModuleType("own_types")
     exec(
@@ -266,7 +266,7 @@ def home(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_a_slave_runs_by_hand(home: Path) -> None:
+def test_slave_runs_standalone(home: Path) -> None:
     """By hand: python app_slave.py in a directory with an input leaves the output there."""
     ended = by_hand(home, "app_slave.py")
     assert (ended.returncode, ended.stderr) == (0, "")
@@ -276,7 +276,7 @@ def test_a_slave_runs_by_hand(home: Path) -> None:
     assert by_hand(home, "-c", show + read + tell).stdout == "49\n"
 
 
-def test_a_slave_by_hand_without_an_input_says_what_to_do(home: Path) -> None:
+def test_standalone_slave_without_input_suggests_command(home: Path) -> None:
     """By hand: without an input the error names the directory and the command that helps."""
     (home / "in").unlink()
     ended = by_hand(home, "app_slave.py")
@@ -285,7 +285,7 @@ def test_a_slave_by_hand_without_an_input_says_what_to_do(home: Path) -> None:
     assert "pyboinc replay JOB" in ended.stderr
 
 
-def test_a_slave_that_is_imported_says_what_to_do(home: Path) -> None:
+def test_importing_slave_gives_helpful_error(home: Path) -> None:
     """By hand: a master that takes a class from its slave would begin the slave's work."""
     (home / "in").unlink()
     ended = by_hand(home, "-c", "import app_slave")
@@ -302,7 +302,7 @@ def test_the_inputs_module_need_not_be_imported_by_the_slave(home: Path) -> None
     assert (ended.stdout, ended.stderr) == ("<class 'app_types.Input'>\n", "")
 
 
-def test_an_error_in_a_local_module_is_the_users(home: Path) -> None:
+def test_local_module_error_is_shown_unchanged(home: Path) -> None:
     """Slave: a module that fails while the input is read shows its own error."""
     (home / "app_types.py").write_text("raise ValueError('seven')\n")
     (home / "app_slave.py").write_text("import pyboinc\npyboinc.pyboinc_get_input()\n")

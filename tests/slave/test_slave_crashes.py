@@ -75,7 +75,7 @@ def place(tmp_path: Path, key: rsa.RSAPrivateKey) -> Iterator[Place]:
         ("os._exit(3)", 0, 3, "so far\n"),
     ],
 )
-def test_a_crash_is_no_error_of_the_client(
+def test_crash_is_not_reported_as_client_error(
     place: Place, crash: str, number: int, status: int, said: str
 ) -> None:
     """Crashes: after an error the client would keep away from the project; its people see why."""
@@ -88,7 +88,7 @@ def test_a_crash_is_no_error_of_the_client(
     assert (report.signal, report.status, report.stderr) == (number, status, said)
 
 
-def test_a_limit_is_told_as_a_crash_is(place: Place) -> None:
+def test_exceeded_limit_is_reported_like_crash(place: Place) -> None:
     """Limits: the slave ends itself, and the client hears of no error."""
     place.client.tell(rsc_memory_bound=2e8)
     ended, stderr = place.client.ended(place.start("data = bytes(10**6) * 250\nwhile True: pass\n"))
@@ -96,13 +96,13 @@ def test_a_limit_is_told_as_a_crash_is(place: Place) -> None:
     assert read_task_report(f"<stderr_txt>{stderr}</stderr_txt>").status == 198
 
 
-def test_a_crash_that_can_not_be_told_otherwise_is_an_error(place: Place) -> None:
+def test_crash_without_finish_file_is_client_error(place: Place) -> None:
     """Crashes: if the finish file can not be written, the client has to see an exit status."""
     (place.client.slot / "boinc_finish_called").mkdir()
     assert place.client.ended(place.start("os._exit(3)\n"))[0] == 3
 
 
-def test_the_client_hears_of_all_the_cpu_time(place: Place) -> None:
+def test_client_gets_total_cpu_time(place: Place) -> None:
     """Status: the slave's own time, and that of earlier processes of the task."""
     place.client.tell(wu_cpu_time=50)
     place.client.ended(place.start("sum(range(10**7))\nos.abort()\n"))
@@ -110,7 +110,7 @@ def test_the_client_hears_of_all_the_cpu_time(place: Place) -> None:
     assert told is not None and told["current_cpu_time"] > 50.05
 
 
-def test_nothing_outlives_the_parent(place: Place) -> None:
+def test_no_process_outlives_parent(place: Place) -> None:
     """Orphans: if the process that the client knows is killed, the slave and its processes end."""
     task = place.start(
         "child = subprocess.Popen([sys.executable, '-c', 'while True: pass'])\n"
@@ -123,7 +123,7 @@ def test_nothing_outlives_the_parent(place: Place) -> None:
     assert not (place.client.slot / "boinc_finish_called").exists()
 
 
-def test_nothing_outlives_the_slave(place: Place) -> None:
+def test_no_process_outlives_slave(place: Place) -> None:
     """Ends: what a slave has started and left ends with it."""
     task = place.start(
         "child = subprocess.Popen([sys.executable, '-c', 'while True: pass'])\n"
@@ -134,7 +134,7 @@ def test_nothing_outlives_the_slave(place: Place) -> None:
     until(lambda: state_of(pid) in ("", "Z"))
 
 
-def test_the_slave_obeys_as_ever(place: Place) -> None:
+def test_slave_obeys_suspend_resume_and_abort(place: Place) -> None:
     """Orders: suspend, resume and abort reach the slave, and the client sees how it ends."""
     task = place.start(f"say(os.getpid())\n{COMPUTE['in Python']}")
     (pid,) = place.pids()
@@ -148,7 +148,7 @@ def test_the_slave_obeys_as_ever(place: Place) -> None:
     assert not (place.client.slot / "boinc_finish_called").exists()
 
 
-def test_a_volunteers_ctrl_c_is_not_for_the_task(place: Place) -> None:
+def test_volunteers_ctrl_c_does_not_reach_task(place: Place) -> None:
     """Orders: it ends the client, which then lets its tasks quit in order."""
     task = place.start(f"say(os.getpid())\n{COMPUTE['in Python']}")
     (pid,) = place.pids()

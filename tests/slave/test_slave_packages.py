@@ -100,7 +100,7 @@ def write(path: Path, text: str) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
-def test_a_slave_finds_what_is_installed(python: Path, tmp_path: Path, isolation: str) -> None:
+def test_slave_finds_installed_packages(python: Path, tmp_path: Path, isolation: str) -> None:
     """Packages: each way of installing works; what is the user's own goes first, as in a shell."""
     files = {"app_types": TYPES, "app_slave": SLAVE, "app_master": MASTER, "helper": "name = 1\n"}
     for name, text in files.items():

@@ -78,7 +78,7 @@ def test_each_start_method_works(
         assert codec.decode((place / "slot/out").read_bytes(), codec.Registry({})) == [4, 9, 0] * 3
 
 
-def test_a_program_as_the_design_document_writes_it_works(tmp_path: Path) -> None:
+def test_design_document_program_works_in_subprocesses(tmp_path: Path) -> None:
     """It imports neither pyboinc nor app_types, also in its processes."""
     slave = """
 import multiprocessing

@@ -79,7 +79,7 @@ def output(slot: Path) -> object:
     return codec.decode((slot / "out").read_bytes(), classes).value
 
 
-def test_every_module_of_the_slave_half_can_be_imported(tmp_path: Path) -> None:
+def test_every_slave_side_module_is_importable(tmp_path: Path) -> None:
     """Volunteers: each module that travels is importable on this Python."""
     other_system = "posix" if sys.platform == "win32" else "windows"
     names = [
@@ -93,7 +93,7 @@ def test_every_module_of_the_slave_half_can_be_imported(tmp_path: Path) -> None:
     assert (imported.stderr, imported.returncode) == ("", 0)
 
 
-def test_a_value_goes_there_and_back() -> None:
+def test_values_round_trip() -> None:
     """Codec: dataclasses, named tuples, enums, dates and containers come back equal."""
     when = datetime.datetime(2024, 2, 29, 12, 30, tzinfo=datetime.timezone.utc)
     parts: typing.List[object] = [None, True, 2**70, b"x", {1: (2, 3)}, {"a"}, 1j, 0.5]
@@ -101,7 +101,7 @@ def test_a_value_goes_there_and_back() -> None:
     assert codec.decode(codec.encode(value), HERE) == value
 
 
-def test_what_app_types_may_name() -> None:
+def test_app_types_can_import_close_to() -> None:
     """Volunteers: ``from pyboinc import close_to`` in app_types.py works there, and compares."""
     from pyboinc import bitwise, close_to
 
@@ -111,13 +111,13 @@ def test_what_app_types_may_name() -> None:
     assert bitwise(values[0], values[0]) and not bitwise(values[0], values[1])
 
 
-def test_what_is_hostile_is_refused() -> None:
+def test_malicious_pickle_is_rejected() -> None:
     """Codec: a pickle that names anything else is refused, on this Python too."""
     with pytest.raises(RejectedResult):
         codec.decode(b"\x80\x04cos\nsystem\n(S'true'\ntR.", HERE)
 
 
-def test_what_can_not_travel_is_said_at_once() -> None:
+def test_unserializable_output_error_names_attribute() -> None:
     """Codec: an output that cannot be sent names the attribute at fault."""
     with pytest.raises(EncodeError, match="parts"):
         codec.encode(Everything(Point(1, 2), Colour.RED, datetime.datetime.min, [lambda: 0]))
@@ -136,7 +136,7 @@ def test_a_slave_returns_its_output(slot: Path) -> None:
     assert output(slot) == 49
 
 
-def test_a_slave_that_imports_nothing_is_given_the_names(slot: Path) -> None:
+def test_slave_without_imports_gets_injected_names(slot: Path) -> None:
     """Design document: a slave that never imports pyboinc finds the functions and its types."""
     program = "import app_types\npyboinc_return_output(Number(pyboinc_get_input().value))\n"
     ended = run(slot, program)
@@ -144,7 +144,7 @@ def test_a_slave_that_imports_nothing_is_given_the_names(slot: Path) -> None:
     assert output(slot) == 7
 
 
-def test_a_slave_goes_on_from_its_checkpoint(slot: Path) -> None:
+def test_slave_resumes_from_checkpoint(slot: Path) -> None:
     """Slave: what was saved before the computer went down is there when it is up again."""
     program = (
         "from app_types import Number\n"
@@ -162,7 +162,7 @@ def test_a_slave_goes_on_from_its_checkpoint(slot: Path) -> None:
     assert output(slot) == 42
 
 
-def test_a_slave_that_raises_shows_its_own_frames(slot: Path) -> None:
+def test_slave_traceback_shows_only_slave_frames(slot: Path) -> None:
     """Slave: an error ends with status 1 and the traceback of the slave, none of ours."""
     ended = run(slot, "def fails():\n    raise ValueError('seven')\n\nfails()\nimport pyboinc\n")
     assert ended.returncode == 1
@@ -176,7 +176,7 @@ def volunteer(slot: Path) -> subprocess.CompletedProcess[str]:
     return python(slot, "-W", "error", "-m", "pyboinc.slave.volunteer", "--public-key", key)
 
 
-def test_what_was_signed_runs(slot: Path) -> None:
+def test_signed_archive_runs(slot: Path) -> None:
     """Signatures: an archive that was signed by another version of Python is opened and run."""
     shutil.copy(str(DATA / "slave.signed"), str(slot / "slave.zip"))
     ended = volunteer(slot)
@@ -185,7 +185,7 @@ def test_what_was_signed_runs(slot: Path) -> None:
 
 
 @pytest.mark.parametrize("place", [100, -1])
-def test_what_was_changed_does_not_run(slot: Path, place: int) -> None:
+def test_tampered_archive_does_not_run(slot: Path, place: int) -> None:
     """Signatures: one other bit, in the signature or in the zip, and nothing is run."""
     changed = bytearray((DATA / "slave.signed").read_bytes())
     changed[place] ^= 1
@@ -196,7 +196,7 @@ def test_what_was_changed_does_not_run(slot: Path, place: int) -> None:
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="there a launcher is between the two")
-def test_a_client_is_heard(slot: Path) -> None:
+def test_slave_exits_silently_on_client_quit(slot: Path) -> None:
     """Client: a slave in a slot hears that it must quit, and ends without a word."""
     (slot / "init_data.xml").write_text(f"<client_pid>{os.getpid()}</client_pid>")
     memory = bytearray(8 * 1024)

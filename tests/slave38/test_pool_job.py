@@ -95,7 +95,7 @@ def slot(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_calls_of_a_pool(slot: Path) -> None:
+def test_pool_job_imports_script_and_runs_calls(slot: Path) -> None:
     """Volunteers: a whole script is imported, as far as that is possible there, and called."""
     ran = python(slot, "-m", "pyboinc.slave.runner", "archive.zip", "job.py")
     assert ran.returncode == 0, ran.stderr
@@ -118,7 +118,7 @@ def test_calls_of_a_pool(slot: Path) -> None:
     assert 'File "fit.py", line 21, in area' in text
 
 
-def test_a_call_that_needs_what_is_missing(slot: Path) -> None:
+def test_call_with_missing_package_fails_and_names_it(slot: Path) -> None:
     """Volunteers: the job fails, so that another computer may do it, and names the package."""
     with zipfile.ZipFile(str(slot / "archive.zip")) as archive:
         files = {name: archive.read(name) for name in archive.namelist()}

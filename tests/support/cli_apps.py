@@ -76,7 +76,7 @@ def make_app(directory: Path, *, slave: str = SLAVE, master: str = MASTER) -> Pa
     return directory
 
 
-def verb(*words: object) -> Result:
+def run_cli(*words: object) -> Result:
     """Type ``pyboinc WORDS`` within this process."""
     return CliRunner().invoke(main, [str(word) for word in words], prog_name="pyboinc")
 

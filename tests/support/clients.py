@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from computers import PATIENCE
+from computers import TIMEOUT
 
 from pyboinc.slave.boinc_api import CHANNEL_SIZE, CHANNELS
 
@@ -20,7 +20,7 @@ PROJECT = "127.0.0.1_test"
 
 def until(happens: Callable[[], Any]) -> Any:
     """Return what *happens* returns, when it is true at last."""
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + TIMEOUT
     while not (found := happens()):
         assert time.monotonic() < deadline, "it did not happen"
         time.sleep(0.005)
@@ -76,7 +76,7 @@ class Client:
 
     def ended(self, process: subprocess.Popen[str]) -> tuple[int, str]:
         """Return exit status and stderr of *process*, when it has ended."""
-        _, stderr = process.communicate(timeout=PATIENCE)
+        _, stderr = process.communicate(timeout=TIMEOUT)
         return process.returncode, stderr
 
     def send(self, text: str, channel: str = "process_control_request") -> None:
@@ -110,7 +110,7 @@ class Client:
         for process in self.started:
             if process.poll() is None:
                 process.kill()
-            process.communicate(timeout=PATIENCE)
+            process.communicate(timeout=TIMEOUT)
 
 
 def state_of(pid: int) -> str:

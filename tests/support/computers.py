@@ -19,7 +19,7 @@ from pyboinc.worker.processes import open_pidfd
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.worker import EndedInstance, Worker
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 """Seconds after which a test that waits fails; a pass never takes them."""
 
 NOTHING = codec.Registry({})
@@ -87,7 +87,7 @@ class Computer:
             archive=str(archive),
             slave=how.pop("slave", "app_slave.py"),
             input=how.pop("input", None) or codec.encode(value),
-            time_limit=how.pop("time_limit", PATIENCE),
+            time_limit=how.pop("time_limit", TIMEOUT),
             memory=how.pop("memory", 1e9),
             disk=how.pop("disk", 1e9),
             max_output=how.pop("max_output", 10**6),
@@ -98,7 +98,7 @@ class Computer:
 
     def wait(self, name: str) -> EndedInstance:
         """Return how the run *name* ended."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while name not in self.ended:
             assert time.monotonic() < deadline, f"{name} has not ended"
             if self.worker.alive():
@@ -138,7 +138,7 @@ def await_end(*pids: int) -> None:
         except ProcessLookupError:
             continue
         try:
-            ready, _, _ = select.select([descriptor], [], [], PATIENCE)
+            ready, _, _ = select.select([descriptor], [], [], TIMEOUT)
             assert ready, f"process {pid} is still there"
         finally:
             os.close(descriptor)
@@ -157,7 +157,7 @@ class Signpost:
         """Return the next line that a slave writes."""
         data = b""
         while not data.endswith(b"\n"):
-            ready, _, _ = select.select([self._descriptor], [], [], PATIENCE)
+            ready, _, _ = select.select([self._descriptor], [], [], TIMEOUT)
             assert ready, "no word from the slave"
             data += os.read(self._descriptor, 1)
         return data.decode().rstrip("\n")

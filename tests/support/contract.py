@@ -16,7 +16,7 @@ from typing import Any
 
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from masters import PATIENCE
+from masters import TIMEOUT
 from pyboinc_simulator.campaign.simulated_project import Project
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer
@@ -121,7 +121,7 @@ class Side:
 
     def until(self, number: int) -> None:
         """Wait for so many outcomes in new/."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while len(self.outcomes()) < number:
             self.backend.wait(0.2)
             self.check_project()
@@ -132,7 +132,7 @@ class Side:
 
     def until_decided(self) -> None:
         """Wait until the backend says that every job is done or has failed."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while True:
             counts = self.backend.counts()
             if counts.done + counts.failed == counts.total > 0:
@@ -143,7 +143,7 @@ class Side:
 
     def until_retries(self, number: int) -> None:
         """Wait until so many retries are told of: a real project is asked for them now and then."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while self.backend.counts().retries != number:
             self.backend.wait(0.2)
             assert time.monotonic() < deadline, (self.backend.counts(), number)

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from masters import PATIENCE, Place
+from masters import TIMEOUT, Place
 
 FORKING = """
 import json, os, sys, traceback
@@ -93,7 +93,7 @@ def crowd(place: Place, commands: Sequence[Sequence[str]], held: bool = False) -
         stdin=subprocess.DEVNULL,
         capture_output=True,
         text=True,
-        timeout=PATIENCE,
+        timeout=TIMEOUT,
     )
     assert done.returncode == 0, done
     codes = json.loads(done.stdout.splitlines()[-1])

@@ -7,17 +7,17 @@ from source import ROOT, modules
 BEGINS, ENDS = "<!-- the layout begins -->\n```text\n", "```\n<!-- the layout ends -->\n"
 
 
-def floors() -> dict[str, int]:
-    """The floor of each room of the picture, from the top; an empty line is between two floors."""
-    picture = (ROOT / "CONTRIBUTING.md").read_text().partition(BEGINS)[2].partition(ENDS)[0]
+def layers() -> dict[str, int]:
+    """The layer of each package in the diagram, from the top; empty lines separate the layers."""
+    diagram = (ROOT / "CONTRIBUTING.md").read_text().partition(BEGINS)[2].partition(ENDS)[0]
     return {
         line.split()[0].replace("/", "."): number
-        for number, floor in enumerate(picture.split("\n\n"))
-        for line in floor.splitlines()
+        for number, layer in enumerate(diagram.split("\n\n"))
+        for line in layer.splitlines()
     }
 
 
-FLOORS = floors()
+LAYERS = layers()
 
 SLAVE_HALF = {
     "pyboinc",
@@ -27,7 +27,7 @@ SLAVE_HALF = {
     "pyboinc.codec",
     "pyboinc.errors",
 }
-"""The rooms that travel to volunteers."""
+"""The packages that are sent to volunteers."""
 
 SHIMS = {"pyboinc.__main__", "pyboinc.administration", "pyboinc.slave_volunteer"}
 """Names that others call, each a few lines that lead to where the thing is."""
@@ -35,8 +35,8 @@ SHIMS = {"pyboinc.__main__", "pyboinc.administration", "pyboinc.slave_volunteer"
 MODULES = [one for one in modules() if not one.name.startswith(tuple(SHIMS))]
 
 
-def room_of(name: str) -> str:
-    """The room that a module is in: the longest that its name begins with."""
+def package_of(name: str) -> str:
+    """The package of the diagram that a module is in: the longest prefix of its name."""
     parts = name.split(".")
     names = (".".join(parts[:end]) for end in range(len(parts), 1, -1))
-    return next((one for one in names if one in FLOORS), parts[0])
+    return next((one for one in names if one in LAYERS), parts[0])

@@ -28,7 +28,7 @@ from forks import HOOKS
 from pyboinc.jobdir import JobDirectory
 from pyboinc.worker.processes import open_pidfd
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 """Seconds after which a run counts as hanging; nothing is asserted about shorter times."""
 
 PROGRAM = (sys.executable, "app_master.py", "--workers=1")
@@ -116,7 +116,7 @@ class Place:
         """The SHA-256 of each outcome that :meth:`check_at_rest` has seen, by its name."""
         self.measured = True
         """Whether coverage is measured in what is started here, if it is measured at all."""
-        self.patience = PATIENCE
+        self.patience = TIMEOUT
         """Seconds after which :meth:`run` takes a run for one that hangs."""
         path.mkdir(parents=True, exist_ok=True)
         standard = {
@@ -244,7 +244,7 @@ class Place:
         return list(processes_of(str(self.path)))
 
     def wait_for_processes(self) -> None:
-        """Wait until no process is left; fails after :data:`PATIENCE`."""
+        """Wait until no process is left; fails after :data:`TIMEOUT`."""
         while found := self.processes():
             for number in found:
                 wait_for_end(number)
@@ -278,7 +278,7 @@ class Place:
         invariants.check_at_rest(self)
 
 
-def finish(process: starter.Process, patience: float = PATIENCE) -> Run:
+def finish(process: starter.Process, patience: float = TIMEOUT) -> Run:
     """Wait for the end of a program; kill its process group and fail if it hangs."""
     try:
         stdout, stderr = process.communicate(timeout=patience)
@@ -316,7 +316,7 @@ def wait_for_end(process: int) -> None:
     except ProcessLookupError:
         return
     try:
-        ended, _, _ = select.select([descriptor], [], [], PATIENCE)
+        ended, _, _ = select.select([descriptor], [], [], TIMEOUT)
     finally:
         os.close(descriptor)
     assert ended, f"process {process} does not end"

@@ -13,12 +13,12 @@ from pyboinc.backends.served.certificate import Certificate
 from pyboinc.backends.served.project_thread import ProjectThreadCalls
 from pyboinc.backends.served.web_server import WebServer
 
-PATIENCE = 60.0
+TIMEOUT = 60.0
 
 
 def connect_to(port: int) -> socket.socket:
     """A connection to a server on this computer."""
-    return socket.create_connection(("127.0.0.1", port), PATIENCE)
+    return socket.create_connection(("127.0.0.1", port), TIMEOUT)
 
 
 class Site:
@@ -62,7 +62,7 @@ class Site:
             [f"{route} HTTP/1.1", *host, *lines, length, "Connection: close", "", ""]
         )
         sock = self.connect(head.encode("latin-1") + body)
-        while sock not in (ready := select.select([sock, self.calls], [], [], PATIENCE)[0]):
+        while sock not in (ready := select.select([sock, self.calls], [], [], TIMEOUT)[0]):
             assert ready, "there is no answer"
             self.do_what_is_asked()
         answer = rest(sock)

@@ -23,7 +23,7 @@ from typing import Any
 import pytest
 import pythons
 from clients import Client
-from computers import PATIENCE
+from computers import TIMEOUT
 from cryptography.hazmat.primitives.asymmetric import rsa
 from distributions import once
 from measuring import unmeasured
@@ -200,7 +200,7 @@ class WindowsClient(Client):
 
     def ended(self, process: subprocess.Popen[str]) -> tuple[int, str]:
         """Return exit status and stderr of the task, when it has ended."""
-        process.wait(PATIENCE)
+        process.wait(TIMEOUT)
         return process.returncode, (self.slot / "stderr.txt").read_text()
 
     def close(self) -> None:

@@ -34,7 +34,7 @@ def run(*arguments: str) -> str:
 
 
 @pytest.mark.sweep
-def test_the_emulated_project_is_compared_with_a_pool_of_python() -> None:
+def test_emulator_benchmark_compares_with_python_pool() -> None:
     """Each length of jobs: its part of the cores' time in both, and the wait for the first."""
     printed = run("share_of_cores.py", "--rounds", "1", "--work", "0.1")
     for name in ("10 ms", "100 ms", "1 s"):
@@ -66,7 +66,7 @@ def test_the_start_benchmark_compares_with_a_bare_interpreter() -> None:
 
 
 @pytest.mark.sweep
-def test_the_benchmark_of_pools_compares_with_that_of_python() -> None:
+def test_pool_benchmark_compares_with_python_pool() -> None:
     """Small rounds and longer calls: the seconds of both pools, and their ratio."""
     printed = run("pool_rounds.py", "--rounds", "1", "--work", "0.1")
     rounds = "first round of 40 tiny calls", "later round of 40 tiny calls"
@@ -114,7 +114,7 @@ def test_the_assimilation_benchmark_compares_with_an_interpreter_for_each_result
 
 
 @pytest.mark.sweep
-def test_the_benchmark_of_the_served_project_loses_nothing() -> None:
+def test_served_project_benchmark_loses_no_reports() -> None:
     """Requests a second beside a bare handler and bare commits, and every report is there."""
     printed = run("serve.py", "--hosts", "40", "--connections", "8")
 
@@ -129,7 +129,7 @@ def test_the_benchmark_of_the_served_project_loses_nothing() -> None:
 
 
 @pytest.mark.sweep
-def test_the_submission_benchmark_compares_with_work_by_hand() -> None:
+def test_submission_benchmark_compares_with_manual_submission() -> None:
     """Jobs a second from a program's start to rows, and by hand; the master's memory."""
     mariadb.require()
     printed = run("boinc_submit.py", "--jobs", "30", "--rounds", "1")
@@ -140,7 +140,7 @@ def test_the_submission_benchmark_compares_with_work_by_hand() -> None:
 
 
 @pytest.mark.sweep
-def test_the_ports_of_a_script_print_the_same() -> None:
+def test_port_benchmark_variants_print_same_output() -> None:
     """Two lines of a script are others; what is not installed has a line that says so."""
     printed = run("port.py", "--temperatures", "3", "--rounds", "1")
     assert "-    results = [measure(temperature) for temperature in temperatures]" in printed

@@ -150,9 +150,7 @@ def states(place: Place, story: tuple[str, ...] = REAL) -> States:
     return found
 
 
-def test_real_clients_processes_and_simulator_tell_the_same_story(
-    tmp_path: Path, seed: int
-) -> None:
+def test_clients_emulator_and_simulator_produce_same_rows(tmp_path: Path, seed: int) -> None:
     """Fidelity: success, error, crash, outvoted, late, cancelled: the same rows from all three."""
     place = place_of(tmp_path / "real", delay_bound=25, story=REAL)
     put_keys(place / ".pyboinc/local")

@@ -95,7 +95,7 @@ def write(place: Path) -> None:
         (place / name).write_text(text)
 
 
-def test_from_an_install_to_what_volunteers_need(scientist: Scientist) -> None:
+def test_plain_install_can_init_run_simulate_and_build(scientist: Scientist) -> None:
     """Journey: one plain install has every verb, and a program with numpy runs in each world."""
     scientist.types("pyboinc init mine")
     assert scientist.types("cd mine; python app_master.py") == "The answer is 328350\n"
@@ -130,7 +130,7 @@ def files(installed: Path) -> dict[str, bytes]:
     }
 
 
-def test_the_sdist_installs_the_same(
+def test_sdist_installs_same_files_as_wheel(
     on_disk: Path, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     """Journey: so whoever begins with it comes as far as with the wheel."""

@@ -54,7 +54,7 @@ def replace(place: Place, sync_file: bool, sync_directory: bool) -> None:
     place.note("end")
 
 
-def test_a_file_that_is_fsynced_and_renamed_is_the_old_or_the_new_one(place: Place) -> None:
+def test_fsynced_rename_leaves_old_or_new_content(place: Place) -> None:
     """Power cuts: with both fsyncs nothing else can be, and at the end only the new one."""
     replace(place, sync_file=True, sync_directory=True)
     assert outcomes(place.recording, "file") == {b"old", b"new!"}
@@ -62,7 +62,7 @@ def test_a_file_that_is_fsynced_and_renamed_is_the_old_or_the_new_one(place: Pla
     assert outcomes(place.recording, "file") == {b"new!"}
 
 
-def test_a_file_that_is_not_fsynced_may_be_anything(place: Place) -> None:
+def test_unsynced_file_may_be_empty_torn_or_zeroed(place: Place) -> None:
     """Power cuts: without the fsync of the file it may be empty, torn or zeros."""
     replace(place, sync_file=False, sync_directory=True)
     torn = {b"", b"ne", b"ne\0\0", b"\0\0\0\0", b"new!"}
@@ -71,7 +71,7 @@ def test_a_file_that_is_not_fsynced_may_be_anything(place: Place) -> None:
     assert outcomes(place.recording, ".tmp") == {None, *torn}
 
 
-def test_a_name_that_is_not_fsynced_may_not_be_there(place: Place) -> None:
+def test_unsynced_rename_may_be_lost(place: Place) -> None:
     """Power cuts: without the fsync of the directory the old file may be back at the end."""
     replace(place, sync_file=True, sync_directory=False)
     place.recording.moments = place.recording.moments[-1:]
@@ -91,7 +91,7 @@ def test_a_move_between_directories_loses_no_file(place: Place) -> None:
     assert found == {("file",), ("file", "new/file"), ("new/file",)}
 
 
-def test_many_operations_are_tried_by_lot(place: Place) -> None:
+def test_large_state_space_is_sampled_deterministically(place: Place) -> None:
     """Power cuts: of more operations than can be tried in all ways, the same ones for a seed."""
     for number in range(20):
         place.make(f"file{number}")
@@ -101,7 +101,7 @@ def test_many_operations_are_tried_by_lot(place: Place) -> None:
     assert 100 < len(first) == len(set(first)) < 1000
 
 
-def test_a_state_is_made_real_as_it_is(place: Place, tmp_path: Path) -> None:
+def test_crash_state_is_written_to_disk_exactly(place: Place, tmp_path: Path) -> None:
     """Power cuts: what is written to be recovered is the state, two names of one file included."""
     place.link("file", "other")
     place.make("directory", directory=True)
@@ -137,7 +137,7 @@ os.link("top", "other")
 """
 
 
-def test_a_program_is_recorded_whole(place: Place, tmp_path: Path) -> None:
+def test_writes_of_program_and_children_are_recorded(place: Place, tmp_path: Path) -> None:
     """Power cuts: what a program and its children did is known to the byte."""
     run = record(
         [sys.executable, "-c", PROGRAM], [place], tmp_path / "job", os.environ, tmp_path / "trace"
@@ -152,7 +152,7 @@ def test_a_program_is_recorded_whole(place: Place, tmp_path: Path) -> None:
     }
 
 
-def test_what_is_not_understood_is_refused(place: Place) -> None:
+def test_unknown_system_call_is_rejected(place: Place) -> None:
     """Power cuts: a system call that this model knows nothing of is an error, never left out."""
     assert {"write", "fsync", "rename", "mmap", "symlink"} <= set(CALLS)
     name = "".join(f"\\x{byte:02x}" for byte in os.fsencode(f"{place.path}/link"))
@@ -160,7 +160,7 @@ def test_what_is_not_understood_is_refused(place: Place) -> None:
         Trace([place], "/").read([f'7 symlink("\\x61", "{name}") = 0\n'])
 
 
-def test_a_program_that_is_run_again_after_a_power_cut_ends_well(seed: int) -> None:
+def test_program_recovers_from_any_power_cut_state(seed: int) -> None:
     """Power cuts: whatever one leaves, the next run ends as if it had not been."""
     assert shutil.which("strace"), "install strace, as CI does"
     run = subprocess.run(

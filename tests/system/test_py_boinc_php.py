@@ -50,7 +50,7 @@ def php(
     )
 
 
-def test_it_hands_everything_on(project: Path, pyboinc: Path) -> None:
+def test_wrapper_forwards_arguments_streams_and_exit_code(project: Path, pyboinc: Path) -> None:
     """py_boinc.php: the project, every argument as it is, stdin, output and exit code."""
     words = ("--dry-run", "a b", "$(touch owned)", "'", "*", "")
     path = f"{pyboinc}:/usr/bin:/bin"
@@ -60,7 +60,9 @@ def test_it_hands_everything_on(project: Path, pyboinc: Path) -> None:
     assert not list(project.rglob("owned"))
 
 
-def test_the_project_can_be_named(project: Path, pyboinc: Path, tmp_path: Path) -> None:
+def test_environment_variables_override_discovery(
+    project: Path, pyboinc: Path, tmp_path: Path
+) -> None:
     """py_boinc.php: BOINC_PROJECT_DIR and PYBOINC win over what is found."""
     command = pyboinc / "pyboinc"
     done = php(cwd=tmp_path, BOINC_PROJECT_DIR=project, PYBOINC=command)
@@ -79,7 +81,7 @@ def test_pyboinc_dir_names_the_project_outside_of_one(
     assert "PYBOINC_DIR is" in php(cwd=tmp_path, PYBOINC_DIR=tmp_path, PYBOINC=command).stderr
 
 
-def test_it_says_what_is_missing(project: Path, pyboinc: Path, tmp_path: Path) -> None:
+def test_missing_prerequisite_is_reported(project: Path, pyboinc: Path, tmp_path: Path) -> None:
     """py_boinc.php: no project, no pyboinc, or no leave to start it: the next step in words."""
     done = php(cwd=tmp_path)
     assert (done.returncode, done.stdout) == (2, "")
@@ -96,7 +98,7 @@ def test_it_says_what_is_missing(project: Path, pyboinc: Path, tmp_path: Path) -
     assert f"'{pyboinc}/pyboinc' setup '{project}'" in done.stderr
 
 
-def test_it_prepares_a_project(project: Path, tmp_path: Path) -> None:
+def test_wrapper_sets_up_project(project: Path, tmp_path: Path) -> None:
     """py_boinc.php: the real command behind it, first shown, then done, and its refusals."""
     command = tmp_path / "real"
     put_program(command, f'#!/bin/sh\nexec "{sys.executable}" -m pyboinc "$@"\n')

@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from cli_apps import verb
+from cli_apps import run_cli
 from contract import BoincSide
 from masters import Place
 from project_directory import contents, make_project, start_project
@@ -49,20 +49,22 @@ def put_scripts(released: Path, project: Path) -> None:
         (project / "bin" / script.name).write_text(text)
 
 
-def test_a_project_is_set_up(commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_setup_upgrades_and_removes_released_project(
+    commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Released: `setup` finds all that it made, renews it, and takes everything back."""
     monkeypatch.setattr(socket, "gethostname", lambda: "server")
     project = unpack(commit, "project", tmp_path)
     before = contents(project)
     flags = ("--yes", "--no-compiler")
-    assert verb("setup", project, *flags).exit_code == 0
+    assert run_cli("setup", project, *flags).exit_code == 0
     changed = {name for name, now in contents(project).items() if now != before.get(name)}
     changed = {name for name in changed if not name.startswith("config.xml.before")}
     ours = {"config.xml", "pyboinc/setup.json", *(f"bin/{name}" for name in scripts.NAMES)}
     ours |= {"pyboinc/README", "templates/pyboinc_out"}
     assert changed <= ours | {"keys/code_sign_private"}  # its mode
-    assert "There is nothing to do." in verb("setup", project, *flags).output
-    assert verb("setup", project, "--remove", "--force", "--yes").exit_code == 0
+    assert "There is nothing to do." in run_cli("setup", project, *flags).output
+    assert run_cli("setup", project, "--remove", "--force", "--yes").exit_code == 0
     left = contents(project)
     # What a project had that was moved since it was set up is kept, too.
     more = {name for name in left if not name.startswith("config.xml.before")}
@@ -75,7 +77,7 @@ def test_a_project_is_set_up(commit: str, tmp_path: Path, monkeypatch: pytest.Mo
 
 
 @pytest.mark.parametrize("validator", ["trivial", "bitwise"])
-def test_a_project_is_set_up_again_while_jobs_wait(tmp_path: Path, validator: str) -> None:
+def test_setup_with_pending_jobs_loses_nothing(tmp_path: Path, validator: str) -> None:
     """Released: hosts that have jobs by then see errors, the next ones do not; nothing is lost."""
     mariadb.require()
     side = BoincSide(tmp_path / "job")
@@ -114,7 +116,7 @@ def test_a_project_is_set_up_again_while_jobs_wait(tmp_path: Path, validator: st
 
 
 @pytest.mark.parametrize("commit", [FIRST])
-def test_a_quorum_is_refused_until_the_project_is_set_up_again(
+def test_quorum_is_rejected_until_setup_is_rerun(
     commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Released: one message names all that is wrong, and the command that mends it."""
@@ -126,12 +128,12 @@ def test_a_quorum_is_refused_until_the_project_is_set_up_again(
     typed = str(refused.value).partition("its owner must run: ")[2]
     command = shlex.split(typed.partition(";")[0])
     assert command[:3] == ["pyboinc", "setup", str(root)]
-    assert verb(*command[1:], "--yes", "--no-compiler").exit_code == 0
+    assert run_cli(*command[1:], "--yes", "--no-compiler").exit_code == 0
     check_quorum(project, 2)
 
 
 @pytest.mark.parametrize("commit", LATER)
-def test_a_quorum_needs_no_other_setup(
+def test_quorum_works_without_rerunning_setup(
     commit: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Released: a project that nobody has set up since judges a quorum, and no line is said."""
@@ -155,7 +157,7 @@ def test_a_quorum_needs_no_other_setup(
 
 
 @pytest.mark.parametrize("commit", [FIRST])
-def test_a_batch_with_a_quorum_goes_on(
+def test_batch_with_quorum_resumes(
     commit: str, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Released: a project that nobody has set up since does its later jobs; a line says what to do.
@@ -198,7 +200,7 @@ def test_a_batch_with_a_quorum_goes_on(
         StandIn.close_all()
 
 
-def test_daemons_go_on(commit: str, tmp_path: Path) -> None:
+def test_released_daemon_scripts_still_work(commit: str, tmp_path: Path) -> None:
     """Released: scripts that `setup` put into a project judge and deliver with a newer PyBOINC."""
     project = unpack(commit, "project", tmp_path)
     for name in ("pyboinc_validate", "pyboinc_compare"):
@@ -227,7 +229,9 @@ def test_daemons_go_on(commit: str, tmp_path: Path) -> None:
     assert (jobs / "new/1_1.out").read_bytes() == outputs[0]
 
 
-def test_signed_code_runs(commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_signed_archives_are_compatible_both_ways(
+    commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Released: an app version of then runs what is signed today, and one of today what was."""
     place = unpack(commit, "volunteers", tmp_path)
     types = module_from_spec(spec_from_file_location("app_types", place / "app_types.py"))
@@ -237,7 +241,7 @@ def test_signed_code_runs(commit: str, tmp_path: Path, monkeypatch: pytest.Monke
     files = {name: (place / name).read_bytes() for name in ("app_slave.py", "app_types.py")}
     (place / "today.zip").write_bytes(uncompressed_zip(files))
     key = place / "pyboinc_private_key.pem"
-    assert verb("sign", "--yes", "--key", key, place / "today.zip").exit_code == 0
+    assert run_cli("sign", "--yes", "--key", key, place / "today.zip").exit_code == 0
     (app_version,) = place.rglob("pyboinc_*_python3")
     volunteer = ("-m", "pyboinc.slave.volunteer", "--public-key", public_key)
     for archive, program in (("today.signed", (app_version,)), ("slave.zip", volunteer)):
@@ -283,7 +287,9 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> Place:
     return place
 
 
-def test_calls_of_a_pool(commit: str, pool: Place, tmp_path: Path) -> None:
+def test_released_app_version_runs_current_pool_calls(
+    commit: str, pool: Place, tmp_path: Path
+) -> None:
     """Released: an app version of then does calls of today, as their PyBOINC travels with them."""
     released = unpack(commit, "volunteers", tmp_path)
     directory = JobDirectory(pool, read_only=True)
@@ -294,7 +300,7 @@ def test_calls_of_a_pool(commit: str, pool: Place, tmp_path: Path) -> None:
     slot.mkdir()
     shutil.copy(directory.bundle_path(call.bundle), released / "pool.zip")
     key = released / "pyboinc_private_key.pem"
-    assert verb("sign", "--yes", "--key", key, released / "pool.zip").exit_code == 0
+    assert run_cli("sign", "--yes", "--key", key, released / "pool.zip").exit_code == 0
     shutil.copy(released / "pool.signed", slot / "slave.zip")
     (slot / "in").write_bytes(directory.spool.data(call))
     directory.close()

@@ -39,7 +39,7 @@ def stage(tmp_path_factory: pytest.TempPathFactory) -> Stage:
     return _stages[0]
 
 
-def test_faults_at_some_system_calls(stage: Stage, seed: int) -> None:
+def test_syscall_faults_are_survived_or_reported(stage: Stage, seed: int) -> None:
     """Every crash: at calls that are drawn, a fault is survived or told, and nothing is lost."""
     draw = random.Random(seed)
     for _ in range(DRAWN):
@@ -107,7 +107,7 @@ FOUND = {
         "a command that could not be written to the server was waited for",
     ),
 )
-def test_what_the_sweep_has_found(stage: Stage, what: str) -> None:
+def test_past_findings_stay_fixed(stage: Stage, what: str) -> None:
     """Every crash: what was found once stays mended."""
     role, call, kind = FOUND[what]
     point = the_first(stage.points_of(role), call, kind)
@@ -125,7 +125,7 @@ def the_first(points: list[Point], call: str, kind: str) -> Point:
 # ---------------------------------------------------------------- the sweep itself
 
 
-def test_calls_are_named_as_in_any_run() -> None:
+def test_syscall_names_are_stable_across_runs() -> None:
     """The sweep: a call has the same name in each run and each directory."""
     text = 'AT_FDCWD</a/job>, "/a/job/.pyboinc/.run.json.17.tmp", O_WRONLY) = 5</a/job/x>'
     assert Call("openat", text, False).about("/a/job") == "openat JOB JOB/.pyboinc/.run.json.N.tmp"
@@ -138,7 +138,7 @@ def test_calls_are_named_as_in_any_run() -> None:
 
 
 @pytest.mark.parametrize("said", [b"", b"keeper,1"], ids=["killed before it spoke", "not meant"])
-def test_a_process_that_is_not_traced_is_let_go(said: bytes) -> None:
+def test_untraced_process_leaks_no_socket(said: bytes) -> None:
     """The sweep: the tracer closes its end, and leaves no socket to the garbage collector."""
     with Tracer("master") as tracer, socket.socket(socket.AF_UNIX) as process:
         process.connect("\0" + tracer.environ["PYBOINC_TEST_TRACER"])
@@ -149,7 +149,7 @@ def test_a_process_that_is_not_traced_is_let_go(said: bytes) -> None:
     assert not tracer.traced
 
 
-def test_faults_as_strace_is_told() -> None:
+def test_faults_are_translated_to_strace_options() -> None:
     """The sweep: once, some times in a row, and ever after."""
     assert Fault("master", "fsync", 3, "KILL").injection == "inject=fsync:signal=KILL:when=3"
     assert Fault("master", "read", 3, "EINTR", 10).injection == "inject=read:error=EINTR:when=3..12"
@@ -166,13 +166,13 @@ def test_faults_as_strace_is_told() -> None:
         (Run("", "pyboinc: full; mend that\npyboinc: full; mend that\n", 2), "said twice"),
     ],
 )
-def test_a_message_that_is_not_clear(run: Run, told: str) -> None:
+def test_unclear_error_message_fails_check(run: Run, told: str) -> None:
     """The sweep: it takes nothing for a clear error that is none."""
     with pytest.raises(AssertionError, match=told):
         check_message(run)
 
 
-def test_without_strace_the_sweep_says_so(tmp_path: Path) -> None:
+def test_missing_strace_is_reported(tmp_path: Path) -> None:
     """The sweep: what it needs is named, and it does not seem to have found nothing."""
     run = subprocess.run(
         [sys.executable, "-m", "sweep", "syscalls"],

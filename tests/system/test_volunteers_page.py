@@ -75,7 +75,7 @@ def shape(output: str) -> list[str]:
     return lines
 
 
-def test_the_page_does_what_it_says(on_disk: Path) -> None:
+def test_documented_steps_print_what_is_shown(on_disk: Path) -> None:
     """Volunteers: the steps, typed as they stand, print what the page shows."""
     mariadb.require()
     count = 0

@@ -115,7 +115,7 @@ def test_an_example_gives_the_same_bytes_as_on_linux(
 
 
 @pytest.mark.parametrize("client", ["numpy"], indirect=True)
-def test_numpy_gives_what_it_gives_on_linux(system: Wine, client: WindowsClient) -> None:
+def test_numpy_results_match_linux(system: Wine, client: WindowsClient) -> None:
     """Volunteers: numbers differ by what `close_to` lets through, if at all."""
     out = client.give_job(
         HEAD + "import numpy as np\n"
@@ -130,7 +130,7 @@ def test_numpy_gives_what_it_gives_on_linux(system: Wine, client: WindowsClient)
     assert close_to(1e-9)(found, expected)
 
 
-def test_a_task_is_suspended_quits_and_goes_on(client: WindowsClient) -> None:
+def test_task_suspends_quits_and_resumes(client: WindowsClient) -> None:
     """Suspend and quit: nothing of the task computes meanwhile, and no step is lost."""
     out = client.give_job(
         HEAD + "import subprocess, sys\n"
@@ -157,7 +157,7 @@ def test_a_task_is_suspended_quits_and_goes_on(client: WindowsClient) -> None:
     until(lambda: not list(processes_of(str(client.slot))))
 
 
-def test_a_slave_that_raises_says_so(client: WindowsClient) -> None:
+def test_slave_exception_shows_traceback(client: WindowsClient) -> None:
     """Errors: its traceback is that of Linux.  The project's people have signed the exe, too."""
     program = client.main.read_bytes()
     client.main.unlink()
@@ -180,7 +180,7 @@ def test_a_slave_that_raises_says_so(client: WindowsClient) -> None:
         pytest.param("os._exit(3)", "pyboinc: exit status 3", marks=pytest.mark.sweep),
     ],
 )
-def test_a_crash_is_no_error_of_the_client(client: WindowsClient, crash: str, end: str) -> None:
+def test_crash_is_not_reported_as_client_error(client: WindowsClient, crash: str, end: str) -> None:
     """Crashes: after an error the client would keep away from the project; its people see why."""
     out = client.give_job(f"import ctypes, os\n{HEAD}pyboinc_return_output(given)\n{crash}\n")
     status, text = client.ended(client.begin())
@@ -189,7 +189,7 @@ def test_a_crash_is_no_error_of_the_client(client: WindowsClient, crash: str, en
     assert not out.exists()
 
 
-def test_a_client_that_was_killed_starts_its_task_again(client: WindowsClient) -> None:
+def test_killed_client_restarts_its_task(client: WindowsClient) -> None:
     """Orphans: the earlier task, though suspended, ends, and the later one waits for that.
 
     Then that is aborted.
@@ -207,7 +207,7 @@ def test_a_client_that_was_killed_starts_its_task_again(client: WindowsClient) -
     until(lambda: not list(processes_of(str(client.slot))))
 
 
-def test_a_job_ends_above_its_memory(client: WindowsClient) -> None:
+def test_job_exceeding_memory_limit_is_stopped(client: WindowsClient) -> None:
     """Memory: what the slave has started counts, too."""
     hungry = "data = bytearray(10**6) * 250\nwhile True: pass\n"
     client.tell(rsc_memory_bound=2e8)
@@ -217,7 +217,7 @@ def test_a_job_ends_above_its_memory(client: WindowsClient) -> None:
     assert text.endswith("\npyboinc: exit status 198\n")
 
 
-def test_what_nobody_signed_does_not_run(client: WindowsClient) -> None:
+def test_unsigned_archive_is_rejected(client: WindowsClient) -> None:
     """Signatures: a task ends without an output, and nothing of the archive is unpacked."""
     client.give_job(COMPUTE)
     archive = client.project / "pyb_1_0_slave.zip"
@@ -228,7 +228,7 @@ def test_what_nobody_signed_does_not_run(client: WindowsClient) -> None:
     assert not (client.slot / "program").exists()
 
 
-def test_a_file_that_can_not_be_there_fails_at_once(client: WindowsClient) -> None:
+def test_invalid_file_name_fails_without_retries(client: WindowsClient) -> None:
     """Files: a job with such a name fails, and is not tried again for hours."""
     client.give_job(COMPUTE)
     files = {"app_slave.py": COMPUTE.encode(), "at 12:30?.csv": b""}
@@ -237,7 +237,7 @@ def test_a_file_that_can_not_be_there_fails_at_once(client: WindowsClient) -> No
     assert (status, "12:30?.csv" in text) == (0, True)
 
 
-def test_processes_that_a_slave_starts_find_what_it_finds(client: WindowsClient) -> None:
+def test_slave_subprocesses_find_same_modules(client: WindowsClient) -> None:
     """Multiprocessing: on Windows each process is a new interpreter.  It knows time zones, too."""
     out = client.give_job(
         HEAD + "import datetime, multiprocessing, zoneinfo\n"
@@ -252,7 +252,7 @@ def test_processes_that_a_slave_starts_find_what_it_finds(client: WindowsClient)
     assert decoded(out) == [(128, 7200)]
 
 
-def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path) -> None:
+def test_emulated_and_windows_hosts_agree(system: Wine, tmp_path: Path) -> None:
     """Together: a job that both have done has a quorum of two, and the batch the right answer.
 
     The client with Windows is given what was built for it, and none of the script for others.
@@ -296,7 +296,7 @@ def test_emulated_hosts_and_one_with_windows_agree(system: Wine, tmp_path: Path)
     assert {"boinc", "host"} in agreed.values()
 
 
-def test_the_codec_and_the_slave_half_on_windows(system: Wine, tmp_path: Path) -> None:
+def test_codec_and_slave_tests_pass_on_windows(system: Wine, tmp_path: Path) -> None:
     """Their own tests, as far as they speak of no other system, pass with Windows' Python."""
     chosen = ("codec/test_codec.py", "slave/test_slave.py", "slave38")
     for pattern in (*chosen, "support/*.py", "slave38/*.py", "data/*"):
@@ -315,7 +315,7 @@ def test_the_codec_and_the_slave_half_on_windows(system: Wine, tmp_path: Path) -
     assert status == 0, text
 
 
-def test_a_master_is_told_what_to_do(system: Wine, tmp_path: Path) -> None:
+def test_master_on_windows_suggests_wsl(system: Wine, tmp_path: Path) -> None:
     """Windows: all that is imported before the line that says so is there, too."""
     click = find_spec("click")
     assert click is not None and click.origin is not None

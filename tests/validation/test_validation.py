@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from masters import PATIENCE, SLAVE, TYPES, Place
+from masters import SLAVE, TIMEOUT, TYPES, Place
 from variants import swept
 
 from pyboinc.backends.local.records import Tally
@@ -63,7 +63,7 @@ def output(directory: Path, value: Any) -> bytes:
 # ---------------------------------------------------------------- the rule
 
 
-def test_without_a_word_of_the_app(app: Say) -> None:
+def test_default_rules_accept_declared_types_and_equal_values(app: Say) -> None:
     """Default: what loads and is of a declared type is valid; equal values agree."""
     directory = app()
     rule = rules(directory)
@@ -78,7 +78,7 @@ def test_without_a_word_of_the_app(app: Say) -> None:
     assert not rule.same(encode(1), b"garbage")
 
 
-def test_validate(app: Say) -> None:
+def test_validate_accepts_only_true(app: Say) -> None:
     """Validate: true is valid; anything else is not, and the reason says what and where."""
     directory = app(
         "def validate(output):",
@@ -99,7 +99,7 @@ def test_validate(app: Say) -> None:
     assert "not a pickle" in rule.refusal(b"garbage"), "the loader is asked first"
 
 
-def test_compare(app: Say, capsys: pytest.CaptureFixture[str]) -> None:
+def test_custom_compare_decides_agreement(app: Say, capsys: pytest.CaptureFixture[str]) -> None:
     """Compare: the app's own word; what it raises is no agreement, and is said once."""
     directory = app(
         "def compare(a, b):",
@@ -127,7 +127,9 @@ def test_compare(app: Say, capsys: pytest.CaptureFixture[str]) -> None:
         ("compare = None", False, True),
     ],
 )
-def test_ready_to_name(app: Say, line: str, near: bool, set_order: bool) -> None:
+def test_builtin_comparisons_can_be_selected(
+    app: Say, line: str, near: bool, set_order: bool
+) -> None:
     """Compare: a tolerance or the bytes themselves need one line in app_types.py."""
     directory = app(line)
     rule = rules(directory)
@@ -163,7 +165,7 @@ MISTAKES = {
 
 
 @pytest.mark.parametrize("mistake", MISTAKES)
-def test_a_mistake_names_file_and_line(app: Say, mistake: str) -> None:
+def test_invalid_rule_error_names_file_and_line(app: Say, mistake: str) -> None:
     """Mistakes: what can not be called as it will be is refused, with its place."""
     lines, at, why = MISTAKES[mistake]
     directory = app(*lines)
@@ -179,14 +181,14 @@ def test_a_mistake_names_file_and_line(app: Say, mistake: str) -> None:
         ("raise SystemExit(3)", "SystemExit: 3"),
     ],
 )
-def test_a_module_that_can_not_be_imported(app: Say, line: str, why: str) -> None:
+def test_rules_require_importable_app_types(app: Say, line: str, why: str) -> None:
     """Mistakes: rules can only be had where app_types.py can be imported; without, it need not."""
     with pytest.raises(ConfigurationError, match=rf"validate or compare, .*{why}.*install what"):
         load_user_rules(app("def validate(output): return True", line))
     assert load_user_rules(app(line)) == UserRules()
 
 
-def test_only_what_says_something_is_imported(app: Say, tmp_path: Path) -> None:
+def test_app_types_without_rules_is_not_imported(app: Say, tmp_path: Path) -> None:
     """Quick start: an app_types.py without rules is read and not run; none at all is well, too."""
     assert (
         load_user_rules(app("class Mine:", "    def validate(self): ...", "def f(compare): ..."))
@@ -204,7 +206,7 @@ def test_only_what_says_something_is_imported(app: Say, tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_mistake_is_told_before_any_job_is_made(tmp_path: Path) -> None:
+def test_invalid_rule_is_reported_before_jobs_are_created(tmp_path: Path) -> None:
     """Mistakes: exit code 2, file and line, and no job; mended, the same command runs."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + "compare = 1e-9\n"})
     run = place.run()
@@ -252,7 +254,7 @@ def validate(output):
 
 
 @pytest.mark.slow
-def test_nothing_that_validate_does_harms_the_server(
+def test_misbehaving_validate_does_not_harm_server(
     judge: Callable[..., Validator], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Containment: it ends, hangs, prints, reads; the verdict is invalid, and the next is right."""
@@ -271,7 +273,7 @@ def test_nothing_that_validate_does_harms_the_server(
 
 
 @pytest.mark.slow
-def test_programs_that_validate_starts_end_with_it(
+def test_subprocesses_of_validate_end_with_it(
     judge: Callable[..., Validator], tmp_path: Path
 ) -> None:
     """Containment: a checker that validate calls does not run on when its verdict is given up."""
@@ -284,11 +286,11 @@ def test_programs_that_validate_starts_end_with_it(
     )
     with open(os.open(pipe, os.O_RDONLY | os.O_NONBLOCK), "rb", buffering=0) as reader:
         assert one.refusal(encode("x")) == "validate in app_types.py ended its process"
-        assert select.select([reader], [], [], PATIENCE)[0], "nobody has the pipe any more"
+        assert select.select([reader], [], [], TIMEOUT)[0], "nobody has the pipe any more"
 
 
 @pytest.mark.slow
-def test_nothing_that_compare_does_harms_the_server(
+def test_misbehaving_compare_does_not_harm_server(
     judge: Callable[..., Validator], capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Containment: a comparison that ends its process is no agreement, and is said."""
@@ -312,7 +314,7 @@ def test_nothing_that_compare_does_harms_the_server(
         ("import pyboinc; compare = pyboinc.close_to(1e-6)",),
     ],
 )
-def test_what_is_no_code_of_the_author_s_is_not_asked_for(
+def test_builtin_rules_run_without_fork(
     judge: Callable[..., Validator], lines: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Quick: without functions of the author's own there is no process, or none that is asked."""
@@ -327,7 +329,9 @@ def test_what_is_no_code_of_the_author_s_is_not_asked_for(
     assert one.refusal(b"garbage")
 
 
-def test_further_modules(judge: Callable[..., Validator], tmp_path: Path) -> None:
+def test_judge_accepts_classes_of_added_modules(
+    judge: Callable[..., Validator], tmp_path: Path
+) -> None:
     """Judge: a handler may call a slave with further classes; then they are known, too."""
     (tmp_path / "later.py").write_text("class Later:\n    value = 3\n")
     one = judge("def validate(output): return output.value == 3")
@@ -344,7 +348,7 @@ def test_further_modules(judge: Callable[..., Validator], tmp_path: Path) -> Non
         ("import no_such_module", "app_types.py defines .*No module named 'no_such_module'"),
     ],
 )
-def test_an_app_types_that_was_broken_meanwhile(
+def test_app_types_broken_mid_run_stops_batch(
     judge: Callable[..., Validator], line: str, why: str
 ) -> None:
     """Judge: rules that can not be had stop the batch with the reason; no output pays for it."""
@@ -369,7 +373,7 @@ def rows(place: Place) -> dict[tuple[int, int], tuple[int, int]]:
 
 
 @pytest.mark.slow
-def test_what_is_out_of_range_is_a_validate_error(tmp_path: Path) -> None:
+def test_out_of_range_output_is_validate_error(tmp_path: Path) -> None:
     """Faults: with validate, a wrong value is found out without a quorum, and done again."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE}, calls=JOBS)
     plan = FaultPlan(0.0, {FaultKind.WRONG: 0.4}, 5)
@@ -402,7 +406,7 @@ NOISY = {
 
 
 @pytest.mark.slow
-def test_a_tolerance_lets_noise_through_and_nothing_else(tmp_path: Path) -> None:
+def test_tolerance_accepts_noise_but_not_wrong_values(tmp_path: Path) -> None:
     """Quorum: computers that differ in the last digits agree; a wrong value is outvoted."""
     place = Place(tmp_path / "job", NOISY, calls=JOBS)
     for seed in range(100):  # one that has something to outvote
@@ -440,7 +444,7 @@ def test_without_a_tolerance_noise_never_agrees(tmp_path: Path) -> None:
         swept("__import__('os').abort()", "ended its process"),
     ],
 )
-def test_the_reason_is_told(tmp_path: Path, line: str, why: str) -> None:
+def test_failure_shows_reason_from_validate(tmp_path: Path, line: str, why: str) -> None:
     """Failures: an output that is never valid is a failure which says what validate said."""
     types = TYPES + f"\ndef validate(output):\n    {line}\n"
     place = Place(tmp_path / "job", {"app_types.py": types}, calls=2)
@@ -453,7 +457,7 @@ def test_the_reason_is_told(tmp_path: Path, line: str, why: str) -> None:
 
 
 @pytest.mark.slow
-def test_in_virtual_time(tmp_path: Path, pyboinc_simulate: Any, seed: int) -> None:
+def test_simulation_applies_same_rules(tmp_path: Path, pyboinc_simulate: Any, seed: int) -> None:
     """Simulation: the same rule; what is out of range is refused, what is close agrees."""
     place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE.replace("49", "16")}, calls=5)
     program = place / "app_master.py"
@@ -477,7 +481,7 @@ def test_the_judge_ends_with_its_server(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_master_that_is_stopped_waits_for_no_verdict(tmp_path: Path) -> None:
+def test_interrupted_master_does_not_wait_for_verdict(tmp_path: Path) -> None:
     """Processes: ^C while validate is at work ends the master, and the output is not to blame."""
     types = TYPES + "\ndef validate(output):\n    open('%s', 'w').close()\n    while True: pass\n"
     place = Place(tmp_path / "job", {"app_types.py": types % (tmp_path / "job/pipe")}, calls=1)
@@ -491,7 +495,9 @@ def test_a_master_that_is_stopped_waits_for_no_verdict(tmp_path: Path) -> None:
         assert store.tally(1) == Tally(1), "a job, and no retry"
 
 
-def test_a_class_that_was_moved_since(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_outputs_of_moved_class_are_readable(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Its earlier outputs can be read, also if the master imports neither module."""
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "first_home.py").write_text("class Output:\n    pass\n")
@@ -505,7 +511,7 @@ def test_a_class_that_was_moved_since(tmp_path: Path, monkeypatch: pytest.Monkey
     assert type(classes.decode(data)).__module__ == "next_home"
 
 
-def test_what_is_printed_around_a_validation_appears_once(
+def test_output_printed_around_validation_appears_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Validation: the fork neither repeats the program's buffered text nor loses its own."""
@@ -517,5 +523,5 @@ def test_what_is_printed_around_a_validation_appears_once(
     with open(tmp_path / "stdout", "w") as file, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", file)
         file.write("before ")
-        assert call_in_fork(answer, PATIENCE) == "valid"
+        assert call_in_fork(answer, TIMEOUT) == "valid"
     assert (tmp_path / "stdout").read_text() == "before during "

@@ -22,7 +22,9 @@ FIELDS = st.one_of(st.text(), st.binary(max_size=300), st.integers(), st.none(),
     st.lists(st.lists(FIELDS, max_size=4).map(tuple), max_size=5),
     st.lists(st.integers(1, 40), max_size=30),
 )
-def test_messages_are_put_together(messages: list[tuple[object, ...]], cuts: list[int]) -> None:
+def test_fragmented_messages_are_reassembled_in_order(
+    messages: list[tuple[object, ...]], cuts: list[int]
+) -> None:
     """Channels: any messages, cut anywhere, arrive whole and in order."""
     data = b"".join(pack(message) for message in messages)  # type: ignore[arg-type]  # any fields
     receiver = Receiver()
@@ -34,7 +36,7 @@ def test_messages_are_put_together(messages: list[tuple[object, ...]], cuts: lis
 
 
 @pytest.mark.slow
-def test_a_long_message_is_gathered_once() -> None:
+def test_long_message_is_not_copied_per_fragment() -> None:
     """Channels: a message of many megabytes is not copied with each of its pieces."""
     data = pack((b"x" * 50_000_000,))
     receiver = Receiver()
@@ -44,7 +46,7 @@ def test_a_long_message_is_gathered_once() -> None:
     assert [len(message[0]) for message in received] == [50_000_000]
 
 
-def test_what_comes_and_who_has_gone() -> None:
+def test_channel_passes_messages_descriptors_and_eof() -> None:
     """Channels: messages longer than a packet, two at once, descriptors, and who has gone."""
     one, end = open_channel()
     other = Channel(end)
@@ -71,7 +73,7 @@ def test_what_comes_and_who_has_gone() -> None:
     assert other.fileno() == -1
 
 
-def test_waiting_in_a_program_with_many_open_files() -> None:
+def test_wait_works_with_many_open_files() -> None:
     """Channels: a master may have more files open than select() can wait for, such as memmaps."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     if hard <= 1500:

@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from computers import PATIENCE
+from computers import TIMEOUT
 
 from pyboinc.slave import posix
 from pyboinc.worker import keeper, processes, slots
@@ -70,7 +70,7 @@ def order(name: str) -> bytes:
 
 
 @pytest.mark.parametrize("status", [0, 1, EXIT_SYSTEM_FAILED])
-def test_why_the_fork_server_ended_is_told(play: Play, status: int) -> None:
+def test_exit_status_reports_why_fork_server_ended(play: Play, status: int) -> None:
     """Keeper: its status says whether the fork server ended because the system failed it."""
     with subprocess.Popen(["sh", "-c", f"exit {status}"]) as server:
         play.server.pid = server.pid
@@ -87,7 +87,7 @@ def test_neither_side_can_block_the_other(play: Play) -> None:
     for name in names:
         play.master.sendall(order(name) + pack(("kill", name)))
     receiver, told = Receiver(), []
-    play.master.settimeout(PATIENCE)
+    play.master.settimeout(TIMEOUT)
     while len(told) < len(names):
         told += [fields["name"] for _, fields in receiver.unpack(play.master.recv(1 << 16))]
     assert told == names
@@ -95,7 +95,7 @@ def test_neither_side_can_block_the_other(play: Play) -> None:
     serving.join()
 
 
-def test_a_master_that_went_without_reading(play: Play) -> None:
+def test_connection_reset_is_treated_as_master_exit(play: Play) -> None:
     """Keeper: a connection that is reset is the master's end, too."""
     connection = NonBlockingConnection(play.connection, select.poll())
     connection.send("never read")
@@ -106,14 +106,16 @@ def test_a_master_that_went_without_reading(play: Play) -> None:
     assert connection.is_closed
 
 
-def test_a_report_to_nobody(play: Play) -> None:
+def test_keeper_exits_if_report_cannot_be_sent(play: Play) -> None:
     """Keeper: when a report can not be sent because the master is gone, all ends."""
     play.master.close()
     play.keeper._parent.send("x")
     assert not play.keeper._is_connected()
 
 
-def test_an_order_to_nobody(play: Play, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keeper_exits_if_fork_server_is_gone(
+    play: Play, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Keeper: when the fork server is gone before it has its order, all ends."""
     monkeypatch.chdir(tmp_path)
     os.close(play.mine.pop())
@@ -121,7 +123,7 @@ def test_an_order_to_nobody(play: Play, tmp_path: Path, monkeypatch: pytest.Monk
     assert not play.keeper._is_connected()
 
 
-def test_a_parent_that_changed(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_keeper_exits_if_parent_changes(play: Play, monkeypatch: pytest.MonkeyPatch) -> None:
     """Keeper: when the socket stays open but the parent is another, all ends."""
     parents = iter([10, 10, 1])
     monkeypatch.setattr(os, "getppid", lambda: next(parents))
@@ -130,7 +132,9 @@ def test_a_parent_that_changed(play: Play, monkeypatch: pytest.MonkeyPatch) -> N
     assert list(parents) == []
 
 
-def test_last_words_before_the_start(play: Play, capfd: pytest.CaptureFixture[str]) -> None:
+def test_fork_server_stderr_is_forwarded_until_ready(
+    play: Play, capfd: pytest.CaptureFixture[str]
+) -> None:
     """Keeper: what the fork server writes before it is ready goes to the master's stderr."""
     os.write(play.stderr, b"no such module\n")
     play.keeper._read_stderr()
@@ -144,7 +148,7 @@ def test_last_words_before_the_start(play: Play, capfd: pytest.CaptureFixture[st
 # -- slots
 
 
-def test_a_slot_that_was_closed_is_opened(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slot_permissions_are_restored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Slots: one whose permissions a slave took away is given them back."""
     monkeypatch.chdir(tmp_path)
     refusals = [PermissionError(13, "no")]
@@ -162,7 +166,7 @@ def test_a_slot_that_was_closed_is_opened(tmp_path: Path, monkeypatch: pytest.Mo
     assert (tmp_path / "slot" / "in").read_bytes() == b"input"
 
 
-def test_stderr_that_can_not_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stderr_write_error_is_ignored(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Slots: a full disk costs words and nothing else."""
     monkeypatch.chdir(tmp_path)
     (tmp_path / "stderr.txt").symlink_to("/dev/full")
@@ -172,7 +176,9 @@ def test_stderr_that_can_not_be_written(tmp_path: Path, monkeypatch: pytest.Monk
     assert slot.stderr.total_bytes == 5
 
 
-def test_what_vanishes_while_one_looks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_usage_ignores_vanishing_files(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Slots: files that a slave removes in this moment take no space, and are no error."""
 
     class Gone:
@@ -204,13 +210,13 @@ def python(program: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_a_parent_that_died_before_one_asked() -> None:
+def test_missed_parent_death_signal_is_sent_immediately() -> None:
     """Processes: a parent-death signal that comes too late is sent at once."""
     ended = python("processes.die_with(os.getppid() + 1, signal.SIGTERM)\n")
     assert ended.returncode == -signal.SIGTERM
 
 
-def test_children_that_may_not_be_killed() -> None:
+def test_unkillable_children_are_skipped() -> None:
     """Processes: a child that this user may not kill (a setuid program) is left to itself."""
     program = """
 import subprocess
@@ -224,7 +230,7 @@ print("left")
     assert python(program).stdout == "left\n"
 
 
-def test_elsewhere_than_on_linux(tmp_path: Path) -> None:
+def test_process_helpers_work_without_linux_features(tmp_path: Path) -> None:
     """Processes: where there is no prctl and no F_SETSIG, all is still callable."""
     program = """
 processes.LINUX = False
@@ -238,7 +244,7 @@ print(processes.count_threads())
     assert (ended.stdout, ended.stderr) == ("1\n", "")
 
 
-def test_what_proc_does_not_tell(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_or_changing_proc_yields_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     """Processes: without /proc, or with one that changes while one looks, nothing is found."""
     monkeypatch.setattr(os, "listdir", lambda path: ["1000000000", "self"])
     assert list(posix.children_by_search(1)) == []

@@ -39,7 +39,7 @@ NO_STEPS = [
         (1, [*NO_STEPS, OUTPUT], ("before", len(NO_STEPS))),
     ],
 )
-def test_slave_is_killed_at_its_point(
+def test_slave_is_killed_at_chosen_step(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     point: int,

@@ -117,7 +117,7 @@ REGISTRY = codec.Registry(
 
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: repr(value).partition(" object at")[0])
-def test_a_wrong_value_is_another_of_its_kind(value: Any) -> None:
+def test_wrong_value_keeps_type_and_depends_on_salt(value: Any) -> None:
     """Faults: another value for every salt, the same for the same; the output is left alone."""
     before = codec.encode(value)
     for salt in SALTS:
@@ -130,7 +130,7 @@ def test_a_wrong_value_is_another_of_its_kind(value: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [7, 0.5, "text", [1, 2.5, "x"], {"a": 1, "b": (2, 3)}], ids=repr)
-def test_different_salts_are_wrong_differently(value: Any) -> None:
+def test_different_salts_give_different_wrong_values(value: Any) -> None:
     """Faults: two wrong instances do not agree by chance, and so can not outvote a right one."""
     outcomes = [make_wrong(value, salt) for salt in range(12)]
     assert all(
@@ -138,7 +138,7 @@ def test_different_salts_are_wrong_differently(value: Any) -> None:
     )
 
 
-def test_a_short_attribute_is_hit_as_often_as_a_long_one() -> None:
+def test_short_and_long_attributes_are_altered_equally_often() -> None:
     """Faults: beside a long list a single number is wrong in half of the outputs; seeds differ."""
     value = {"samples": [0.5] * 100, "mean": 0.5}
     salts = [FaultPlan(seed=seed).salt(0, 0) for seed in range(100)]
@@ -148,7 +148,7 @@ def test_a_short_attribute_is_hit_as_often_as_a_long_one() -> None:
     assert len(places) > 25
 
 
-def test_a_flag_has_one_wrong_value() -> None:
+def test_wrong_boolean_is_negated() -> None:
     """Faults: where there is one other value, that is it."""
     assert [make_wrong(True, salt) for salt in range(3)] == [False] * 3
 
@@ -158,12 +158,12 @@ class Single(enum.Enum):
 
 
 @pytest.mark.parametrize("value", [None, [], {}, (), Single.ONLY, numpy.array([])], ids=repr)
-def test_what_can_not_be_wrong_stays(value: Any) -> None:
+def test_unalterable_output_is_unchanged(value: Any) -> None:
     """Faults: an output that holds nothing to change is returned as it was."""
     assert make_wrong(value, 5) is value
 
 
-def test_cycles_end() -> None:
+def test_cyclic_value_is_altered_once() -> None:
     """Faults: a value that contains itself is changed once, where its number is."""
     value: list[Any] = [1]
     value.append(value)
@@ -179,7 +179,7 @@ class Struck(Exception):
 @pytest.mark.parametrize("status", [0, 3])
 @pytest.mark.parametrize("fault", ["crash", "hang", "error"])
 @pytest.mark.parametrize("reads", [True, False])
-def test_every_slave_is_struck(
+def test_fault_triggers_on_input_read_or_at_exit(
     monkeypatch: pytest.MonkeyPatch, status: int, fault: str, reads: bool
 ) -> None:
     """Faults: a fault strikes when the input is read, else at the end, but for one that failed."""
@@ -204,7 +204,7 @@ def test_every_slave_is_struck(
         assert slave_faults.run(run, fault, 0) == status
 
 
-def test_some_faults_strike_before_all_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_some_crashes_occur_before_program_starts(monkeypatch: pytest.MonkeyPatch) -> None:
     """Faults: for every other pair of salts a crash comes before the program's first line."""
 
     def crash(salt: int) -> None:

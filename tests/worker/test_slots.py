@@ -24,13 +24,13 @@ def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return slot
 
 
-def test_a_job_that_goes_on_finds_its_own_files(path: Path) -> None:
+def test_resumed_job_keeps_its_files(path: Path) -> None:
     """Restart: the host's job goes on from its checkpoint."""
     Slot(str(path)).prepare(b"input", SENT)
     assert (path / "checkpoint").read_bytes() == b"state"
 
 
-def test_a_job_never_goes_on_from_the_checkpoint_of_another(path: Path) -> None:
+def test_job_never_resumes_from_another_jobs_checkpoint(path: Path) -> None:
     """Recovery: a slot that another job has taken since is emptied, also if its input is equal."""
     Slot(str(path)).prepare(b"input", SENT + 0.001)
     assert [one.name for one in path.iterdir()] == ["in"]
@@ -61,7 +61,7 @@ def test_a_slot_that_can_not_be_emptied_is_set_aside(
     assert (aside / "checkpoint").read_bytes() == b"state"
 
 
-def test_two_keepers_begin_in_the_same_moment(
+def test_concurrent_keepers_create_slots_directory_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Slots: the directory of all slots is made once, whichever keeper is the first."""

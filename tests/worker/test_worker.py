@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from computers import HEAD, PATIENCE, Computer, Signpost, pack
+from computers import HEAD, TIMEOUT, Computer, Signpost, pack
 
 from pyboinc.worker import slave_faults, slots
 
@@ -65,7 +65,7 @@ def test_instances_run_one_after_the_other(computer: Computer, signpost: Signpos
     assert all(computer.wait(name).exit_status == 0 for name in names)
 
 
-def test_each_instance_is_a_process_of_its_own(computer: Computer) -> None:
+def test_each_instance_runs_in_own_process(computer: Computer) -> None:
     """Isolation: every run has another process, which leads a group of its own."""
     program = "import os\nme = os.getpid()\n"
     program += "pyboinc_return_output([me, os.getpgid(0) == me])\n"
@@ -86,7 +86,7 @@ def test_large_inputs_may_wait_in_the_queue(computer: Computer, signpost: Signpo
     assert computer.output() == 5_000_000
 
 
-def test_what_waits_can_be_taken_back(computer: Computer, signpost: Signpost) -> None:
+def test_queued_instances_can_be_withdrawn(computer: Computer, signpost: Signpost) -> None:
     """Queue: what has not begun comes back when that is asked for, and what runs goes on."""
     first = computer.start(TELL + STOP, signpost.path)
     (pid,) = signpost.numbers()
@@ -100,7 +100,7 @@ def test_what_waits_can_be_taken_back(computer: Computer, signpost: Signpost) ->
     assert computer.run(HEAD + "pyboinc_return_output(1)\n").reason is None
 
 
-def test_what_is_next_is_not_taken_back(tmp_path: Path) -> None:
+def test_starting_worker_keeps_next_instance(tmp_path: Path) -> None:
     """Queue: a worker that is just starting keeps one: it would else have nothing to do."""
     with closing(Computer(tmp_path)) as computer:
         one, other = (computer.start(HEAD + "pyboinc_return_output(1)\n") for _ in range(2))
@@ -117,7 +117,7 @@ def test_many_reports_may_be_collected_late(computer: Computer) -> None:
     assert [computer.wait(name).exit_status for name in names] == [1] * 60
 
 
-def test_programs_take_turns(computer: Computer) -> None:
+def test_alternating_programs_do_not_share_modules(computer: Computer) -> None:
     """Isolation: a computer that runs two programs in turn does not mix their modules."""
     files = {
         "one.py": HEAD + "from app_types import name\npyboinc_return_output(['one', name])\n",
@@ -164,14 +164,14 @@ def test_a_queued_instance_can_be_killed(computer: Computer, signpost: Signpost)
 # -- limits
 
 
-def test_the_time_limit_is_of_wall_time(computer: Computer) -> None:
+def test_time_limit_uses_wall_time(computer: Computer) -> None:
     """Limits: a slave that hangs is killed when its time is over."""
     ended = computer.run("import signal\nsignal.pause()\n", time_limit=0.2)
     assert (ended.exit_status, ended.signal, ended.reason) == (9, True, "time limit")
     assert ended.elapsed >= 0.2
 
 
-def test_a_time_limit_that_is_over_at_once(computer: Computer) -> None:
+def test_zero_time_limit_expires_immediately(computer: Computer) -> None:
     """Limits: no time at all is no time at all."""
     assert computer.run("import signal\nsignal.pause()\n", time_limit=0.0).reason == "time limit"
 
@@ -212,7 +212,7 @@ def test_a_slave_over_its_disk_is_killed(computer: Computer) -> None:
     assert (ended.signal, ended.reason) == (True, "disk limit")
 
 
-def test_a_slot_too_full_at_the_end_counts(computer: Computer) -> None:
+def test_disk_limit_is_checked_at_exit(computer: Computer) -> None:
     """Limits: one that ended before anyone looked has failed, too."""
     assert computer.run(HEAD + WRITE + "pyboinc_return_output(1)\n", disk=2e6).reason == (
         "disk limit"
@@ -227,7 +227,7 @@ def test_a_slot_too_full_at_the_end_counts(computer: Computer) -> None:
     ],
     ids=["returned", "by hand"],
 )
-def test_an_output_too_big_is_told(computer: Computer, program: str) -> None:
+def test_oversized_output_is_reported(computer: Computer, program: str) -> None:
     """Limits: too big an output is the reason, whether it was refused or written by hand."""
     ended = computer.run(program, max_output=1000)
     assert ended.reason == "output too big"
@@ -243,7 +243,7 @@ def test_a_flood_of_stderr_is_stopped(computer: Computer) -> None:
 
 
 @pytest.mark.slow
-def test_stderr_keeps_its_two_ends(computer: Computer) -> None:
+def test_long_stderr_keeps_head_and_tail(computer: Computer) -> None:
     """Stderr: of much text the beginning and the end are kept, and how much is not."""
     program = "import sys\nfor i in range(100_000):\n    print(i, file=sys.stderr)\n1 / 0\n"
     computer.run(program)
@@ -256,7 +256,7 @@ def test_stderr_keeps_its_two_ends(computer: Computer) -> None:
     assert len(text) < 2 * slots.KEPT_STDERR_BYTES + 100
 
 
-def test_stderr_in_the_middle_is_whole(computer: Computer) -> None:
+def test_stderr_within_limit_is_kept_whole(computer: Computer) -> None:
     """Stderr: text that fits is kept to the byte, and can be read while the slave runs."""
     program = f"import sys\nsys.stderr.write('x' * {slots.KEPT_STDERR_BYTES + 10_000} + 'end')\n"
     computer.run(HEAD + program + "pyboinc_return_output(1)\n")
@@ -266,7 +266,7 @@ def test_stderr_in_the_middle_is_whole(computer: Computer) -> None:
 # -- the slot and what a slave sees
 
 
-def test_a_slave_sees_nothing_of_the_users(
+def test_slave_does_not_inherit_user_environment(
     computer: Computer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Environment: a few variables, a home in the slot, empty stdin, no open descriptors."""
@@ -294,7 +294,7 @@ pyboinc_return_output([environment, os.getcwd(), sys.stdin.read(), len(descripto
     assert descriptors <= 3 + 1 + 1  # its stdio, its lifeline, /proc/self/fd; coverage's if any
 
 
-def test_a_slave_can_not_import_the_masters_neighbours(computer: Computer) -> None:
+def test_slave_cannot_import_modules_beside_master(computer: Computer) -> None:
     """Environment: modules beside the master are not found."""
     program = """
 found = []
@@ -309,7 +309,7 @@ pyboinc_return_output(found)
     assert computer.answer(program) == []
 
 
-def test_a_slave_carries_nothing_of_the_masters(computer: Computer) -> None:
+def test_slave_loads_no_master_modules(computer: Computer) -> None:
     """Environment: a forked slave has few modules loaded, and none that only a master needs."""
     names = computer.answer("import sys\npyboinc_return_output(sorted(sys.modules))")
     assert not {"json", "difflib", "subprocess", "typing", "re"} & set(names)
@@ -357,21 +357,21 @@ pyboinc_return_output(1)
 
 
 @pytest.mark.parametrize("spoil", ["os.symlink('/dev/full', '../in')", "os.mkdir('../in')"])
-def test_an_input_file_that_was_replaced(computer: Computer, spoil: str) -> None:
+def test_replaced_input_file_does_not_affect_next_job(computer: Computer, spoil: str) -> None:
     """Slots: what a slave made of the input file does not reach the next job."""
     program = f"import os\nos.remove('../in')\n{spoil}\npyboinc_return_output(1)\n"
     assert computer.answer(program) == 1
     assert computer.answer("pyboinc_return_output(pyboinc_get_input())", 9) == 9
 
 
-def test_a_shorter_input_is_only_itself(computer: Computer) -> None:
+def test_shorter_input_truncates_previous_one(computer: Computer) -> None:
     """Slots: the input file, which is written over, holds nothing of a longer one before."""
     program = "pyboinc_return_output(len(pyboinc_get_input()))"
     for size in (10_000, 10, 20_000):
         assert computer.answer(program, b"x" * size) == size
 
 
-def test_a_restarted_job_goes_on(computer: Computer, signpost: Signpost) -> None:
+def test_restarted_job_resumes_with_its_files(computer: Computer, signpost: Signpost) -> None:
     """Slots: a job that resumes has its checkpoint and files, and stderr goes on; no output."""
     program = (
         TELL
@@ -398,7 +398,7 @@ pyboinc_return_output([state + 2, os.path.exists("mine")])
     assert computer.stderr() == "at None\nat 40\n"
 
 
-def test_a_slot_that_can_not_be_made_is_told(computer: Computer) -> None:
+def test_slot_creation_failure_is_reported(computer: Computer) -> None:
     """Slots: an instance without a slot ends with the reason, and the computer goes on."""
     (computer.directory / "file").write_text("in the way")
     ended = computer.run(slot=computer.directory / "file" / "slot")
@@ -496,14 +496,14 @@ def test_an_injected_hang_hangs(computer: Computer, salt: int) -> None:
     assert (ended.signal, ended.reason) == (True, "time limit")
 
 
-def test_a_fault_strikes_a_slave_that_reads_nothing(computer: Computer) -> None:
+def test_fault_triggers_without_input_read(computer: Computer) -> None:
     """Faults: a program that never reads its input crashes at its end."""
     ended = computer.run(HEAD + "pyboinc_return_output(1)\n", fault="crash", salt=1)
     assert (ended.exit_status, ended.signal) == (11, True)
     assert computer.run("raise SystemExit(3)", fault="crash").exit_status == 3
 
 
-def test_an_injected_wrong_output_is_wrong(computer: Computer) -> None:
+def test_injected_wrong_output_is_deterministic(computer: Computer) -> None:
     """Faults: a wrong output is another value, the same one for the same salt."""
     program = HEAD + "x = pyboinc_get_input()\npyboinc_return_output(x)\nassert x == [7, 'a']\n"
     wrong = []
@@ -515,14 +515,14 @@ def test_an_injected_wrong_output_is_wrong(computer: Computer) -> None:
     assert wrong[0] != wrong[1]
 
 
-def test_a_suspended_slave_stands_still(
+def test_suspended_slave_pauses_and_continues(
     computer: Computer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Faults: its host needs the processor: the slave is stopped, and goes on after a while."""
     ended = computer.run(HEAD + "pyboinc_return_output(1)\n", suspended=True)
     assert (ended.exit_status, ended.reason) == (0, None)
 
-    slave = subprocess.Popen(["sleep", str(PATIENCE)], process_group=0)
+    slave = subprocess.Popen(["sleep", str(TIMEOUT)], process_group=0)
     pauses: list[float] = []
 
     def sleep(seconds: float) -> None:

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from computers import HEAD, PATIENCE, Computer, Signpost, await_end, pack
+from computers import HEAD, TIMEOUT, Computer, Signpost, await_end, pack
 
 from pyboinc import codec
 from pyboinc.errors import BackendError
@@ -99,7 +99,7 @@ def relatives(keeper: int, signpost: Signpost) -> Family:
 # -- each death
 
 
-def test_a_computer_that_is_closed_leaves_nothing(computer: Computer, signpost: Signpost) -> None:
+def test_closed_worker_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
     """No leak: closing a worker ends all, and waits for it; to close twice is no error."""
     members = family(computer, signpost)
     computer.close()
@@ -108,7 +108,7 @@ def test_a_computer_that_is_closed_leaves_nothing(computer: Computer, signpost: 
     assert not computer.worker.alive()
 
 
-def test_a_slave_that_is_killed_leaves_nothing(computer: Computer, signpost: Signpost) -> None:
+def test_killed_slave_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
     """No leak: with a slave go its children and those that left its session."""
     members = family(computer, signpost)
     os.kill(members.slave, signal.SIGKILL)
@@ -118,7 +118,7 @@ def test_a_slave_that_is_killed_leaves_nothing(computer: Computer, signpost: Sig
     assert computer.answer("pyboinc_return_output(1)") == 1
 
 
-def test_a_slave_that_ends_leaves_nothing(computer: Computer, signpost: Signpost) -> None:
+def test_finished_slave_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
     """No leak: when the end of a slave is reported, its relatives are gone."""
     program = FAMILY.format(end="pyboinc_return_output(1)")
     computer.start(program, signpost.path)
@@ -129,9 +129,7 @@ def test_a_slave_that_ends_leaves_nothing(computer: Computer, signpost: Signpost
             os.kill(other, 0)
 
 
-def test_a_fork_server_that_is_killed_leaves_nothing(
-    computer: Computer, signpost: Signpost
-) -> None:
+def test_killed_fork_server_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
     """No leak: with the fork server go its slave and all relatives; what waited is given back."""
     members = family(computer, signpost)
     queued = computer.start(HEAD)
@@ -146,7 +144,7 @@ def test_a_fork_server_that_is_killed_leaves_nothing(
     assert computer.wait(late).reason == "worker died"
 
 
-def test_a_keeper_that_is_killed_leaves_nothing(computer: Computer, signpost: Signpost) -> None:
+def test_killed_keeper_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
     """No leak: the fork server learns of its keeper's death and clears up in its place."""
     members = family(computer, signpost)
     os.kill(members.keeper, signal.SIGKILL)
@@ -154,7 +152,7 @@ def test_a_keeper_that_is_killed_leaves_nothing(computer: Computer, signpost: Si
     assert computer.wait("run_1").reason == "worker died"
 
 
-def test_an_idle_computer_whose_keeper_is_killed(computer: Computer) -> None:
+def test_idle_fork_server_exits_with_killed_keeper(computer: Computer) -> None:
     """No leak: a fork server without a slave ends with its keeper, too."""
     assert computer.answer("pyboinc_return_output(1)") == 1
     keeper = computer.worker._keeper.pid
@@ -163,7 +161,9 @@ def test_an_idle_computer_whose_keeper_is_killed(computer: Computer) -> None:
     await_end(server)
 
 
-def test_keeper_and_fork_server_killed_at_once(tmp_path: Path, signpost: Signpost) -> None:
+def test_slave_dies_when_keeper_and_fork_server_are_killed(
+    tmp_path: Path, signpost: Signpost
+) -> None:
     """No leak: then the kernel kills the slave and its group, by the lifeline."""
     computer = Computer(tmp_path)
     members = family(computer, signpost)
@@ -198,7 +198,7 @@ os.read(0, 1)
 
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
 @pytest.mark.parametrize("how", ["alone", "group", "held"])
-def test_a_master_that_is_killed_leaves_nothing(
+def test_killed_master_leaves_no_processes(
     tmp_path: Path, signpost: Signpost, isolation: str, how: str
 ) -> None:
     """No leak: with the master, killed alone or with its group, go its computers.
@@ -229,11 +229,11 @@ def test_a_master_that_is_killed_leaves_nothing(
         members.await_end()
         if "holder" in told:
             os.kill(told["holder"], signal.SIGKILL)
-        master.communicate(timeout=PATIENCE)
+        master.communicate(timeout=TIMEOUT)
 
 
 @pytest.mark.parametrize("broken", ["keeper", "forkserver"])
-def test_what_can_not_start_says_why(
+def test_startup_failure_is_reported(
     tmp_path: Path,
     capfd: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
@@ -253,7 +253,7 @@ def test_what_can_not_start_says_why(
 # -- the means
 
 
-def test_children_are_found_in_both_ways() -> None:
+def test_children_are_found_with_and_without_proc_children() -> None:
     """Processes: with and without CONFIG_PROC_CHILDREN a process's children are found."""
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:
         assert child.pid in children(os.getpid())
@@ -262,7 +262,7 @@ def test_children_are_found_in_both_ways() -> None:
     assert child.pid not in children_by_search(os.getpid())
 
 
-def test_the_memory_of_what_is_gone_is_nothing() -> None:
+def test_exited_process_has_no_memory_or_children() -> None:
     """Processes: a process that has just ended has no memory, no children, and no error."""
     with subprocess.Popen(["true"]) as child:
         child.wait()
@@ -272,7 +272,7 @@ def test_the_memory_of_what_is_gone_is_nothing() -> None:
 
 
 @pytest.mark.slow
-def test_a_process_can_watch_its_parent(tmp_path: Path, signpost: Signpost) -> None:
+def test_slave_exits_with_parent_without_death_signal(tmp_path: Path, signpost: Signpost) -> None:
     """Processes: without a parent-death signal a slave looks for its parent, and ends with it."""
     child = f"""
 import os, sys, signal
@@ -301,7 +301,7 @@ exec(compile(open(boot).read(), boot, "exec"))
 """
 
 
-def test_a_worker_that_the_system_fails_says_so() -> None:
+def test_system_error_in_worker_is_reported_in_one_line() -> None:
     """Processes: one line, no traceback, and a status of its own: no slave is to blame."""
     text = BOOT.format(
         boot=str(workers._BOOT_SCRIPT), root=str(workers._PACKAGE_PARENT), connection=77
@@ -311,7 +311,7 @@ def test_a_worker_that_the_system_fails_says_so() -> None:
     assert run.returncode == boot.EXIT_SYSTEM_FAILED
 
 
-def test_a_program_that_can_not_be_listed_ends_the_worker(tmp_path: Path) -> None:
+def test_unreadable_program_directory_ends_worker(tmp_path: Path) -> None:
     """Processes: a disk that fails a fork server is no slave's fault; it is said what failed."""
     computer = Computer(tmp_path)
     archive = pack(tmp_path / "a.zip", {"one.py": HEAD + "pyboinc_return_output(1)", "two.py": ""})
@@ -327,7 +327,7 @@ def test_a_program_that_can_not_be_listed_ends_the_worker(tmp_path: Path) -> Non
         computer.worker.check_system("words of a slave\n")
 
 
-def test_a_computer_with_no_room_for_processes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_limit_is_not_blamed_on_job_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Errors: if no worker can be started, the job directory is not to blame."""
 
     def full(*arguments: object, **options: object) -> None:

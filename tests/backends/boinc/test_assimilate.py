@@ -43,7 +43,7 @@ def stand_in(tmp_path: Path) -> Callable[..., str]:
 
 
 @pytest.mark.parametrize("job", ["pyb_7_3", "pyb_7_3_1"])
-def test_an_output_is_in_new_when_the_script_ends(assimilator: Assimilator, job: str) -> None:
+def test_output_is_delivered_to_new_directory(assimilator: Assimilator, job: str) -> None:
     """Assimilation: one call puts the output into new/, by the name of its job, in any shell."""
     path = assimilator.uploaded(f"{job}_0_r123456_0", b"\x80\x04whatever.")
     done = assimilator.call(12, path)
@@ -63,7 +63,9 @@ def test_a_delivered_output_never_changes(assimilator: Assimilator) -> None:
 
 
 @pytest.mark.parametrize("umask", [0o002, 0o022, 0o077])
-def test_the_master_can_read_what_is_delivered(assimilator: Assimilator, umask: int) -> None:
+def test_delivered_output_is_readable_regardless_of_umask(
+    assimilator: Assimilator, umask: int
+) -> None:
     """Users: the web server's umask, and that of the daemons, are their owners' business."""
     path = assimilator.daemon / assimilator.uploaded()
     path.chmod(0o666 & ~umask | 0o440)
@@ -72,14 +74,14 @@ def test_the_master_can_read_what_is_delivered(assimilator: Assimilator, umask: 
     assert (assimilator.new / "7_3.out").stat().st_mode & 0o440 == 0o440
 
 
-def test_the_daemon_calls_it_by_a_shell(assimilator: Assimilator) -> None:
+def test_script_runs_via_shell_with_several_outputs(assimilator: Assimilator) -> None:
     """Assimilation: the bare form of --script, as system() runs it, with several outputs."""
     command = f"../bin/pyboinc_assimilate 12 {assimilator.uploaded()} ../upload/1a/other"
     assert subprocess.run(command, shell=True, cwd=assimilator.daemon).returncode == 0
     assert assimilator.delivered() == {"7_3.out": b"output"}
 
 
-def test_it_is_found_by_its_own_path(assimilator: Assimilator) -> None:
+def test_project_is_located_from_script_path(assimilator: Assimilator) -> None:
     """Assimilation: the project is that of the script, wherever it is called from."""
     name = assimilator.uploaded().rpartition("/")[2]
     script = assimilator.project / "bin/pyboinc_assimilate"
@@ -87,7 +89,7 @@ def test_it_is_found_by_its_own_path(assimilator: Assimilator) -> None:
     assert assimilator.delivered() == {"7_3.out": b"output"}
 
 
-def test_called_again_it_changes_nothing(assimilator: Assimilator) -> None:
+def test_repeated_call_is_idempotent(assimilator: Assimilator) -> None:
     """Idempotent: a daemon that died before it wrote down what it did calls again."""
     path = assimilator.uploaded()
     assert assimilator.call(12, path).returncode == 0
@@ -100,7 +102,7 @@ def test_called_again_it_changes_nothing(assimilator: Assimilator) -> None:
     assert assimilator.delivered() == {}
 
 
-def test_the_first_output_of_a_job_stays(assimilator: Assimilator) -> None:
+def test_first_output_of_job_is_not_overwritten(assimilator: Assimilator) -> None:
     """Replay: what a master may have read already is never another file under the same name."""
     assimilator.call(12, assimilator.uploaded())
     second = assimilator.call(13, assimilator.uploaded("pyb_7_3_1_0_r9_0", b"second"))
@@ -109,7 +111,7 @@ def test_the_first_output_of_a_job_stays(assimilator: Assimilator) -> None:
     assert assimilator.delivered() == {"7_3.out": b"output"}
 
 
-def test_what_another_slave_does_now_is_not_delivered(assimilator: Assimilator) -> None:
+def test_late_output_of_replaced_slave_is_not_delivered(assimilator: Assimilator) -> None:
     """Changed slaves: a host's result of before comes late, and that of the new slave counts."""
     (assimilator.ours / "failed/7.replaced").write_text("pyb_7_33\npyb_7_3\n")
     late = assimilator.call(12, assimilator.uploaded("pyb_7_3_0_r123456_0", b"old"))
@@ -119,7 +121,7 @@ def test_what_another_slave_does_now_is_not_delivered(assimilator: Assimilator) 
     assert assimilator.delivered() == {"7_3.out": b"new"}
 
 
-def test_a_link_among_the_outputs_is_not_followed(assimilator: Assimilator, tmp_path: Path) -> None:
+def test_symlink_among_outputs_is_not_followed(assimilator: Assimilator, tmp_path: Path) -> None:
     """Users: a job directory is another user's, whose links may lead to the project's own files."""
     (tmp_path / "config.xml").write_text("the project's")
     (assimilator.new / ".7_3.out.tmp").symlink_to(tmp_path / "config.xml")
@@ -128,7 +130,7 @@ def test_a_link_among_the_outputs_is_not_followed(assimilator: Assimilator, tmp_
     assert assimilator.delivered() == {"7_3.out": b"output"}
 
 
-def test_a_copy_of_the_same_bytes_is_the_same_output(assimilator: Assimilator) -> None:
+def test_repeated_call_is_idempotent_after_copy(assimilator: Assimilator) -> None:
     """Idempotent: also where the first call had to copy."""
     path = assimilator.uploaded()
     (assimilator.new / "7_3.out").write_bytes(b"output")
@@ -168,7 +170,7 @@ HARMS = [gone, no_directory, a_directory_of_its_name, relative, empty, not_regis
 
 
 @pytest.mark.parametrize("harm", HARMS)
-def test_an_output_without_a_place_is_kept(
+def test_undeliverable_output_is_kept(
     assimilator: Assimilator, harm: Callable[[Assimilator], None]
 ) -> None:
     """Never ends the daemon: a job directory that takes nothing, and the output is not lost."""
@@ -181,7 +183,7 @@ def test_an_output_without_a_place_is_kept(
     assert (assimilator.ours / "kept/7").stat().st_mode & 0o7777 == 0o2775
 
 
-def test_a_directory_of_another_user_is_no_end(assimilator: Assimilator) -> None:
+def test_output_is_kept_if_new_directory_is_not_writable(assimilator: Assimilator) -> None:
     """Never ends the daemon: new/ without permission for the project's user."""
     path = assimilator.uploaded()
     assimilator.new.chmod(0o555)
@@ -219,7 +221,7 @@ def open_the_way(path: Path) -> None:
         parent.chmod(parent.stat().st_mode | 0o011)
 
 
-def test_what_new_does_not_take_is_kept(
+def test_output_is_kept_if_job_disk_is_full(
     assimilator: Assimilator, stand_in: Callable[..., str]
 ) -> None:
     """Never lost: a job directory on a full disk; what `cp` says of it is in the daemon's log."""
@@ -239,7 +241,7 @@ def test_what_new_does_not_take_is_kept(
 
 @pytest.mark.parametrize("step", ["cp", "mv"])
 @pytest.mark.parametrize("harm", ["exit 1", "kill -9 $PPID"])
-def test_a_copy_that_is_cut_short_is_made_anew(
+def test_interrupted_copy_is_retried(
     assimilator: Assimilator, stand_in: Callable[..., str], step: str, harm: str
 ) -> None:
     """Never torn, never lost: where even kept/ takes nothing, the daemon ends and tries again."""
@@ -253,7 +255,7 @@ def test_a_copy_that_is_cut_short_is_made_anew(
     assert assimilator.delivered() == {"7_3.out": b"output"}
 
 
-def test_a_project_without_room_tries_again(assimilator: Assimilator) -> None:
+def test_delivery_is_retried_if_kept_directory_is_unusable(assimilator: Assimilator) -> None:
     """Never lost: no directory can be made in kept/, so the output waits where it is."""
     path = assimilator.uploaded()
     gone(assimilator)
@@ -267,7 +269,7 @@ def test_a_project_without_room_tries_again(assimilator: Assimilator) -> None:
 
 
 @pytest.mark.parametrize("name", ["batches/7", "batches"])
-def test_a_registration_that_may_not_be_read(assimilator: Assimilator, name: str) -> None:
+def test_output_is_kept_if_registration_is_unreadable(assimilator: Assimilator, name: str) -> None:
     """Never lost: a master with a narrow umask wrote it, and the daemon is another user."""
     path = assimilator.uploaded()
     for directory in [assimilator.project, *assimilator.project.rglob("*")]:
@@ -280,7 +282,7 @@ def test_a_registration_that_may_not_be_read(assimilator: Assimilator, name: str
     assert assimilator.kept() == {"7/7_3.out": b"output"}
 
 
-def test_the_first_line_of_a_registration_counts(assimilator: Assimilator) -> None:
+def test_only_first_line_of_registration_is_used(assimilator: Assimilator) -> None:
     """Assimilation: later lines are for others, and blanks in a path are part of it."""
     odd = assimilator.new.parent / " new "
     odd.mkdir()
@@ -294,7 +296,7 @@ def test_the_first_line_of_a_registration_counts(assimilator: Assimilator) -> No
 # What is dropped, with a line
 
 
-def test_an_unknown_batch_is_dropped(assimilator: Assimilator) -> None:
+def test_output_of_unknown_batch_is_dropped(assimilator: Assimilator) -> None:
     """Never ends the daemon: a late result of a batch that is retired, and one that never was."""
     done = assimilator.call(12, assimilator.uploaded("pyb_8_3_0_r1_0"))
     assert done.returncode == 0
@@ -324,7 +326,7 @@ FOREIGN = [
 
 
 @pytest.mark.parametrize("name", FOREIGN)
-def test_an_output_of_another_name_is_left_alone(assimilator: Assimilator, name: str) -> None:
+def test_output_with_foreign_name_is_ignored(assimilator: Assimilator, name: str) -> None:
     """Never ends the daemon: what is no output of ours is not for us."""
     done = assimilator.call(12, assimilator.uploaded(name))
     assert done.returncode == 0
@@ -347,7 +349,7 @@ def a_pipe(path: Path) -> None:
 
 
 @pytest.mark.parametrize("harm", [missing, a_link, a_pipe])
-def test_a_success_without_its_file_is_told_of(
+def test_missing_output_file_is_reported(
     assimilator: Assimilator, harm: Callable[[Path], None]
 ) -> None:
     """Nothing hidden: a line says which job succeeded and has no output that can be taken."""
@@ -360,7 +362,7 @@ def test_a_success_without_its_file_is_told_of(
     assert assimilator.delivered() == {}
 
 
-def test_an_output_that_may_not_be_read_is_told_of(assimilator: Assimilator) -> None:
+def test_unreadable_output_is_reported(assimilator: Assimilator) -> None:
     """Nothing hidden: mode 600 of another user; it will not be better when it is tried again."""
     path = assimilator.uploaded()
     for directory in [assimilator.project, assimilator.new, *assimilator.project.rglob("*")]:
@@ -371,13 +373,13 @@ def test_an_output_that_may_not_be_read_is_told_of(assimilator: Assimilator) -> 
     assert assimilator.failed() == {"7": "pyb_7_3 12 0\n"}
 
 
-def test_a_success_without_any_output(assimilator: Assimilator) -> None:
+def test_success_without_output_is_reported(assimilator: Assimilator) -> None:
     """Nothing hidden: a template with an optional output names no file, and so no batch."""
     done = assimilator.call(12)
     assert (done.returncode, done.stderr) == (0, "pyboinc_assimilate: job 12 has no output\n")
 
 
-def test_an_empty_output_is_an_output(assimilator: Assimilator) -> None:
+def test_empty_output_is_delivered(assimilator: Assimilator) -> None:
     """Never opened: what is in the file is for the master's loader to judge."""
     assimilator.call(12, assimilator.uploaded(data=b""))
     assert assimilator.delivered() == {"7_3.out": b""}
@@ -386,7 +388,7 @@ def test_an_empty_output_is_an_output(assimilator: Assimilator) -> None:
 # What failed
 
 
-def test_the_error_form_is_a_line(assimilator: Assimilator) -> None:
+def test_error_call_appends_line_to_failed_directory(assimilator: Assimilator) -> None:
     """Failures: a line is appended to failed/; an old server's call names no batch to tell."""
     for words in (
         ("--error", 2, "pyb_7_3", 12, 7),
@@ -399,7 +401,7 @@ def test_the_error_form_is_a_line(assimilator: Assimilator) -> None:
     assert assimilator.failed() == {"7": "pyb_7_3 12 2\npyb_7_4_1 13 16\n- 15 8\n"}
 
 
-def test_a_line_that_can_not_be_written_is_said(assimilator: Assimilator) -> None:
+def test_unwritable_failure_line_is_reported(assimilator: Assimilator) -> None:
     """Never ends the daemon: what failed is in the database too."""
     shutil.rmtree(assimilator.ours / "failed")
     done = assimilator.call("--error", 2, "pyb_7_3", 12, 7)
@@ -421,7 +423,7 @@ def test_a_line_that_can_not_be_written_is_said(assimilator: Assimilator) -> Non
         ("wu_id", "files"),
     ],
 )
-def test_a_call_of_another_form_does_nothing(
+def test_unknown_call_form_is_reported_and_ignored(
     assimilator: Assimilator, words: tuple[object, ...]
 ) -> None:
     """Never ends the daemon: nor is it ended by a server that calls in a way not known yet."""
@@ -465,7 +467,7 @@ HOSTILE = st.one_of(
     error=st.booleans(),
     number=st.sampled_from(["12", ""]),
 )
-def test_hostile_words_do_nothing(
+def test_malicious_arguments_create_no_files(
     tmp_path_factory: pytest.TempPathFactory,
     words: list[str],
     error: bool,

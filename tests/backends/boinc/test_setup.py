@@ -14,7 +14,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from cli_apps import typed, verb
+from cli_apps import run_cli, typed
 from click.testing import Result
 from project_directory import (
     CONFIG,
@@ -71,7 +71,7 @@ def key() -> str:
 
 def setup(project: Path, *flags: object) -> Result:
     """Run setup without a key on the server, which test_server_key.py covers."""
-    return verb("setup", project, "--yes", "--no-make-key", *flags)
+    return run_cli("setup", project, "--yes", "--no-make-key", *flags)
 
 
 def lines(path: Path) -> list[str]:
@@ -120,7 +120,7 @@ SET_UP = [FEEDER, *BOINC_S[1:], VALIDATOR, ASSIMILATOR, POLICY]
 # What it does
 
 
-def test_a_project_is_prepared(project: Path, built: Path, tmp_path: Path, key: str) -> None:
+def test_setup_prepares_project(project: Path, built: Path, tmp_path: Path, key: str) -> None:
     """setup: daemons, app, template, scripts, key and app versions, in one command."""
     before = contents(project)
     (tmp_path / "key.pub").write_text(key)
@@ -161,7 +161,7 @@ def options_of(project: Path) -> dict[str, str]:
     return {each.tag: (each.text or "").strip() for each in root.iterfind("config/*")}
 
 
-def test_results_can_be_trusted(project: Path) -> None:
+def test_setup_sets_one_result_per_host_and_quota(project: Path) -> None:
     """setup: no host gets two results of a job, and short jobs don't use up his quota."""
     before = options_of(project)
     assert setup(project).exit_code == 0
@@ -175,7 +175,7 @@ def test_results_can_be_trusted(project: Path) -> None:
     }
 
 
-def test_a_computer_that_is_called_localhost(
+def test_localhost_is_replaced_by_real_host_name(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None
 ) -> None:
     """setup: make_project takes that name where the real one is for 127.0.0.1; nothing starts."""
@@ -202,7 +202,7 @@ def test_a_computer_that_is_called_localhost(
         ("<daily_result_quota>500", "<daily_result_quota>200"),
     ],
 )
-def test_what_somebody_has_decided_stays(project: Path, old: str, new: str) -> None:
+def test_only_default_options_are_changed(project: Path, old: str, new: str) -> None:
     """setup: only what make_project has left as it is becomes another."""
     path = project / "config.xml"
     path.write_text(path.read_text().replace(old, new))
@@ -214,7 +214,7 @@ def test_what_somebody_has_decided_stays(project: Path, old: str, new: str) -> N
     assert options_of(project)[name] == re.findall(">([0-9]+)", new)[-1]
 
 
-def test_daemons_of_an_older_pyboinc_are_renewed(project: Path) -> None:
+def test_daemons_of_older_version_are_upgraded(project: Path) -> None:
     """setup: a command that it wrote itself is brought up to date, if nobody has changed it."""
     assert setup(project).exit_code == 0
     credit = " --max_granted_credit 100000"
@@ -238,10 +238,10 @@ def test_a_second_run_finds_nothing_to_do(project: Path, built: Path) -> None:
         assert "There is nothing to do." in result.output
 
 
-def test_it_is_shown_before_it_is_done(project: Path, built: Path) -> None:
+def test_dry_run_shows_changes_without_applying_them(project: Path, built: Path) -> None:
     """setup --dry-run: the diff of each file and each command, and nothing is changed."""
     before = contents(project)
-    result = verb("setup", project, "--apps", built, "--dry-run")
+    result = run_cli("setup", project, "--apps", built, "--dry-run")
     assert (result.exit_code, contents(project)) == (0, before)
     shown = result.output.splitlines()
     for line in (
@@ -257,15 +257,15 @@ def test_it_is_shown_before_it_is_done(project: Path, built: Path) -> None:
     assert not [line for line in shown if "open sesame" in line]
 
 
-def test_nobody_is_asked_where_nobody_is(project: Path) -> None:
+def test_non_interactive_setup_requires_yes(project: Path) -> None:
     """setup: without a terminal it changes nothing unless --yes is said."""
     before = contents(project)
-    result = verb("setup", project)
+    result = run_cli("setup", project)
     assert (result.exit_code, contents(project)) == (2, before)
     assert "--yes" in result.stderr
 
 
-def test_an_old_server_is_answered(project: Path, built: Path) -> None:
+def test_prompts_of_old_update_versions_are_confirmed(project: Path, built: Path) -> None:
     """setup: servers of before November 2022 ask for each version, and get a yes."""
     put_program(project / "bin/update_versions", OLD_UPDATE_VERSIONS)
     result = setup(project, "--apps", built)
@@ -286,7 +286,7 @@ def test_a_new_version_is_added_later(project: Path, built: Path, tmp_path: Path
 @pytest.mark.parametrize(
     "first", ["trivial", pytest.param("bitwise", marks=pytest.mark.sweep), "script"]
 )
-def test_another_validator(project: Path, first: str) -> None:
+def test_validator_flag_replaces_validator(project: Path, first: str) -> None:
     """setup --validator: replaces the one that setup put there; without it, it stays."""
     assert setup(project, "--validator", first).exit_code == 0
     again = setup(project)
@@ -332,7 +332,7 @@ def test_daemons_are_started(project: Path, at_work: dict[str, subprocess.Popen[
     assert "Now start" not in result.output
 
 
-def test_daemons_are_ended(
+def test_remove_stops_daemons_without_restarting_feeder(
     project: Path, at_work: dict[str, subprocess.Popen[bytes]], no_jobs: None
 ) -> None:
     """setup --remove: ours end; the feeder is not restarted, which could send hosts away."""
@@ -373,7 +373,7 @@ def test_a_feeder_gets_its_flags(
         ("--purge_stale 5 --mod 2 0", " --random_order"),
     ],
 )
-def test_flags_that_somebody_gave_a_feeder_stay(project: Path, flags: str, more: str) -> None:
+def test_custom_feeder_flags_are_kept(project: Path, flags: str, more: str) -> None:
     """setup: an order of one's own, and a time."""
     path = project / "config.xml"
     path.write_text(path.read_text().replace("feeder -d 3", f"feeder -d 3 {flags}"))
@@ -381,7 +381,7 @@ def test_flags_that_somebody_gave_a_feeder_stay(project: Path, flags: str, more:
     assert daemons(project)[0]["cmd"] == f"feeder -d 3 {flags}{more}"
 
 
-def test_order_appended_after_by_batch_is_taken_back(
+def test_order_flag_appended_after_by_batch_is_removed(
     project: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None
 ) -> None:
     """setup: earlier releases did not know --by_batch, and the feeder obeys its last order."""
@@ -431,7 +431,7 @@ def test_file_that_the_batch_pages_require_is_added(project: Path, own: str | No
     assert (own or "$remote_apps = array();") in path.read_text()
 
 
-def test_a_project_that_was_stopped_stays_so(
+def test_stopped_project_stays_stopped(
     project: Path, at_work: dict[str, subprocess.Popen[bytes]]
 ) -> None:
     """setup: while somebody tends to the project nothing is started, and it says what to type."""
@@ -442,7 +442,7 @@ def test_a_project_that_was_stopped_stays_so(
     assert lines(project / "calls") == before
 
 
-def test_what_the_administrator_has_changed_stays(project: Path) -> None:
+def test_administrator_changes_are_kept(project: Path) -> None:
     """setup: another -d, another validator, a disabled daemon are somebody's decision."""
     assert setup(project).exit_code == 0
     path = project / "config.xml"
@@ -464,7 +464,7 @@ def test_what_the_administrator_has_changed_stays(project: Path) -> None:
 
 
 @pytest.mark.parametrize("limit", [2_000_000, pytest.param(None, marks=pytest.mark.sweep)])
-def test_a_slave_may_fail_without_an_error_of_its_host(project: Path, limit: int | None) -> None:
+def test_output_is_optional_only_if_validator_checks_it(project: Path, limit: int | None) -> None:
     """setup: outputs may be missing only while the validator is one that notices."""
     template, config = project / "templates/pyboinc_out", project / "config.xml"
     assert setup(project, *(["--output-limit", limit] if limit else [])).exit_code == 0
@@ -491,7 +491,7 @@ def test_a_slave_may_fail_without_an_error_of_its_host(project: Path, limit: int
     assert template.read_text() == required  # nobody would hear why slaves fail
 
 
-def test_an_app_of_another_name(project: Path) -> None:
+def test_app_flag_sets_name_everywhere(project: Path) -> None:
     """setup --app: the name is in the app, its daemons, their files and the template."""
     assert setup(project, "--app", "science").exit_code == 0
     assert [one.get("pid_file") for one in daemons(project)[3:]] == [
@@ -521,7 +521,7 @@ def compiled_earlier(project: Path) -> None:
     (project / "pyboinc/setup.json").write_text(json.dumps(record))
 
 
-def test_a_project_with_a_compiled_assimilator(project: Path, no_jobs: None) -> None:
+def test_compiled_assimilator_is_replaced_by_script(project: Path, no_jobs: None) -> None:
     """setup: the script takes its place; --remove takes the program away, too."""
     before = contents(closed(project))
     compiled_earlier(project)
@@ -533,7 +533,7 @@ def test_a_project_with_a_compiled_assimilator(project: Path, no_jobs: None) -> 
     assert contents(project) == before
 
 
-def test_a_compiled_assimilator_with_flags_of_somebody_s(project: Path) -> None:
+def test_customized_compiled_assimilator_is_kept(project: Path) -> None:
     """setup: a command that was changed by hand stays, and so does the program that it calls."""
     compiled_earlier(project)
     config = project / "config.xml"
@@ -565,7 +565,7 @@ def test_modes_do_not_depend_on_the_umask(project: Path) -> None:
     assert backup.stat().st_mode & 0o777 == 0o644
 
 
-def test_masters_of_the_group_can_make_jobs(project: Path) -> None:
+def test_group_members_can_create_jobs(project: Path) -> None:
     """setup: make_project leaves directories closed to the group if its user's umask is 022."""
     assert "chmod  2775 templates\nchmod  2775 download\n" in setup(project).output
     for name in ("templates", "download"):
@@ -573,7 +573,7 @@ def test_masters_of_the_group_can_make_jobs(project: Path) -> None:
     assert "There is nothing to do." in setup(project).output
 
 
-def test_downloads_on_another_disk(tmp_path: Path, no_jobs: None) -> None:
+def test_external_download_directory_is_supported(tmp_path: Path, no_jobs: None) -> None:
     """setup: config.xml may name a directory outside the project, which is treated alike."""
     download = tmp_path / "disk"
     download.mkdir(mode=0o755)
@@ -637,7 +637,7 @@ def another_template(project: Path) -> None:
         (another_template, "templates/pyboinc_out exists, and"),
     ],
 )
-def test_a_project_that_is_not_as_it_should_be(project: Path, harm, words: str) -> None:  # type: ignore[no-untyped-def]  # one of the functions above
+def test_broken_project_is_reported_and_unchanged(project: Path, harm, words: str) -> None:  # type: ignore[no-untyped-def]  # one of the functions above
     """setup: says what is the matter, and changes nothing."""
     harm(project)
     before = contents(project)
@@ -647,14 +647,16 @@ def test_a_project_that_is_not_as_it_should_be(project: Path, harm, words: str) 
 
 
 @pytest.mark.parametrize("app", ["", "a b", "../x", "1", "ü", "<x>"])
-def test_names_that_no_app_can_have(project: Path, app: str) -> None:
+def test_invalid_app_name_is_rejected(project: Path, app: str) -> None:
     """setup --app: nothing that could mean something else in XML, SQL or a shell."""
     result = setup(project, "--app", app)
     assert result.exit_code == 2
     assert "an app can not be called" in result.stderr
 
 
-def test_somebody_else_s_project(project: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_project_of_another_user_is_rejected(
+    project: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """setup: only the project's owner; what root would make the daemons could not use."""
     monkeypatch.setattr(os, "geteuid", lambda: 12345)
     result = setup(project)
@@ -663,7 +665,7 @@ def test_somebody_else_s_project(project: Path, monkeypatch: pytest.MonkeyPatch)
     assert "sudo -u" in result.stderr
 
 
-def test_files_of_boinc_never_change(project: Path, built: Path) -> None:
+def test_changed_file_with_published_name_is_rejected(project: Path, built: Path) -> None:
     """setup --apps: other bytes under an old name are refused, as BOINC refuses them."""
     assert setup(project, "--apps", built).exit_code == 0
     for path in built.rglob("pyboinc_*"):
@@ -673,7 +675,7 @@ def test_files_of_boinc_never_change(project: Path, built: Path) -> None:
     assert "build a new version" in result.stderr
 
 
-def test_two_names_for_one_version(project: Path, tmp_path: Path) -> None:
+def test_equivalent_version_numbers_are_rejected(project: Path, tmp_path: Path) -> None:
     """setup --apps: 1.05 is 1.5 for BOINC, which would leave the second one out without a word."""
     assert setup(project, "--apps", make_versions(tmp_path / "a", "1.5/linux")).exit_code == 0
     result = setup(project, "--apps", make_versions(tmp_path / "b", "1.05/linux"))
@@ -681,7 +683,7 @@ def test_two_names_for_one_version(project: Path, tmp_path: Path) -> None:
     assert "BOINC reads 1.05 as 1.5" in result.stderr
 
 
-def test_what_is_no_directory_of_versions(project: Path, built: Path, tmp_path: Path) -> None:
+def test_invalid_apps_directory_is_rejected(project: Path, built: Path, tmp_path: Path) -> None:
     """setup --apps: a wrong directory, and a link in a right one, are refused."""
     assert "has no apps/pyboinc" in setup(project, "--apps", tmp_path).stderr
     (tmp_path / "empty/apps/pyboinc").mkdir(parents=True)
@@ -690,7 +692,9 @@ def test_what_is_no_directory_of_versions(project: Path, built: Path, tmp_path: 
     assert "is not a regular file" in setup(project, "--apps", built).stderr
 
 
-def test_a_key_is_looked_at(project: Path, tmp_path: Path, key: str) -> None:
+def test_invalid_or_different_public_key_is_rejected(
+    project: Path, tmp_path: Path, key: str
+) -> None:
     """setup --public-key: no other file, and never another key by mistake."""
     wrong, right = tmp_path / "wrong", tmp_path / "right"
     wrong.write_text("no key")
@@ -708,7 +712,9 @@ def test_a_key_is_looked_at(project: Path, tmp_path: Path, key: str) -> None:
     assert (project / "pyboinc/public_key").read_text() == right.read_text()
 
 
-def test_app_versions_with_another_key(project: Path, built: Path, tmp_path: Path) -> None:
+def test_app_versions_with_another_key_are_rejected(
+    project: Path, built: Path, tmp_path: Path
+) -> None:
     """setup --apps: none that would run nothing of what is signed for this project."""
     keys = [cached_key("first"), cached_key("second")]
     for name, key in zip(("ours", "other"), keys, strict=True):
@@ -733,7 +739,7 @@ def test_app_versions_with_another_key(project: Path, built: Path, tmp_path: Pat
         ("update_versions", "exit 1"),
     ],
 )
-def test_boinc_s_programs_are_not_believed(
+def test_boinc_tool_failure_is_detected_despite_exit_code(
     project: Path, built: Path, program: str, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """setup: their exit codes tell little; what they say is shown, and it goes on from there."""
@@ -761,7 +767,7 @@ def test_boinc_s_programs_are_not_believed(
     assert "There is nothing to do." in setup(project).output
 
 
-def test_a_private_key_in_another_directory_is_closed_too(project: Path) -> None:
+def test_private_key_in_custom_directory_is_protected(project: Path) -> None:
     """setup: it is looked for where config.xml says that the keys are."""
     (project / "keys").rename(project / "secrets")
     config = project / "config.xml"
@@ -773,7 +779,7 @@ def test_a_private_key_in_another_directory_is_closed_too(project: Path) -> None
     assert key.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_command_that_is_extended_stays_xml() -> None:
+def test_extended_command_stays_xml_escaped() -> None:
     """setup: what is escaped in the feeder's command is escaped again, and other bytes stay."""
     command = b"<cmd>cd_\xe9/feeder 2&gt;&amp;1"
     editor = ConfigEditor(b"<b><daemons><daemon>%s</cmd></daemon></daemons></b>" % command, [])
@@ -799,7 +805,9 @@ ON_ONE_LINE = " ".join(CONFIG.split("\n")[1:])
 @pytest.mark.parametrize(
     "config", [CONFIG, EMPTY_DAEMONS, NO_DAEMONS, ON_ONE_LINE, CONFIG.replace("\n", "\r\n")]
 )
-def test_what_was_added_goes(tmp_path: Path, built: Path, config: str, no_jobs: None) -> None:
+def test_remove_restores_every_file(
+    tmp_path: Path, built: Path, config: str, no_jobs: None
+) -> None:
     """setup --remove: every file is as before, to the byte."""
     project = make_project(tmp_path / "project", config)
     before = contents(closed(project))
@@ -815,7 +823,7 @@ def test_what_was_added_goes(tmp_path: Path, built: Path, config: str, no_jobs: 
     assert "There is nothing to do." in setup(project, "--remove").output
 
 
-def test_what_others_changed_since_stays(project: Path, no_jobs: None) -> None:
+def test_remove_keeps_later_changes_by_others(project: Path, no_jobs: None) -> None:
     """setup --remove: their lines, and our files that they have edited, are kept and named."""
     assert setup(project).exit_code == 0
     path = project / "config.xml"
@@ -832,7 +840,7 @@ def test_what_others_changed_since_stays(project: Path, no_jobs: None) -> None:
     assert list(project.glob("config.xml.before-pyboinc-*"))
 
 
-def test_nothing_is_removed_while_somebody_waits(
+def test_remove_is_refused_while_work_is_pending(
     project: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """setup --remove: batches, outputs nobody took, unfinished jobs, and when nobody can tell."""
@@ -906,7 +914,7 @@ EVERY = 3 if os.environ.get("PYBOINC_TEST_EVERY_STEP", "") in ("", "0") else 1
 
 
 @pytest.mark.slow
-def test_what_was_cut_short_is_completed_or_undone(
+def test_interrupted_setup_is_completed_or_undone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None, seed: int
 ) -> None:
     """setup: before any of its steps a crash; the next run completes it, --remove undoes it."""
@@ -932,7 +940,7 @@ def test_what_was_cut_short_is_completed_or_undone(
     assert number > 30
 
 
-def test_a_removal_that_was_cut_short_is_completed(
+def test_interrupted_removal_is_completed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, no_jobs: None, seed: int
 ) -> None:
     """setup --remove: before any of its steps a crash; the next run completes it."""
@@ -950,7 +958,7 @@ def test_a_removal_that_was_cut_short_is_completed(
 
 
 @pytest.mark.slow
-def test_a_key_is_replaced(project: Path, tmp_path: Path) -> None:
+def test_documented_commands_replace_key(project: Path, tmp_path: Path) -> None:
     """setup: by the commands of docs/safety.md, of which the last says that it is meant."""
     page = (ROOT / "docs/safety.md").read_text()
     commands = re.findall(r"^pyboinc (\w+ .*)$", page, flags=re.MULTILINE)
@@ -969,7 +977,7 @@ def test_a_key_is_replaced(project: Path, tmp_path: Path) -> None:
     assert list((project / "apps/pyboinc/2.0").iterdir())
 
 
-def test_a_password_near_a_change_is_not_shown(project: Path) -> None:
+def test_diff_hides_passwords(project: Path) -> None:
     """setup: whatever element may hold one, also on a line of its own; what is shown is a diff."""
     config = project / "config.xml"
     secret = (
@@ -978,14 +986,14 @@ def test_a_password_near_a_change_is_not_shown(project: Path) -> None:
     )
     config.write_text(config.read_text().replace("</daemons>", secret))
 
-    shown = verb("setup", project, "--dry-run").output
+    shown = run_cli("setup", project, "--dry-run").output
 
     assert "pyboinc_present" in shown
     assert "<recaptcha_private_key>...</recaptcha_private_key>" in shown
     assert "open sesame" not in shown
 
 
-def test_a_record_that_is_damaged_or_newer(project: Path) -> None:
+def test_damaged_or_newer_record_is_rejected(project: Path) -> None:
     """setup: it does not guess what an earlier run has done."""
     assert setup(project).exit_code == 0
     path = project / "pyboinc/setup.json"

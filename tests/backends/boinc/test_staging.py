@@ -13,7 +13,7 @@ from pyboinc.backends.boinc.create_work import ensure_template
 from pyboinc.config.limits import Limits
 
 
-def test_two_masters_write_the_same_template(
+def test_concurrent_masters_can_write_same_template(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Masters whose jobs have the same limits begin at the same moment: both get the template."""

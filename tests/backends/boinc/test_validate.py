@@ -106,7 +106,7 @@ def said(capsys: pytest.CaptureFixture[str]) -> Said:
     return lambda: capsys.readouterr().err
 
 
-def test_a_job_directory_whose_name_is_latin_1(server: Server) -> None:
+def test_rules_are_found_in_latin1_directory(server: Server) -> None:
     """Validator: the rules are found in a directory whose name is no UTF-8."""
     job = server.job.rename(server.job.with_name(os.fsdecode(b"caf\xe9")))
     (server.batches / "7").write_bytes(os.fsencode(f"{job}/new\n"))
@@ -114,7 +114,7 @@ def test_a_job_directory_whose_name_is_latin_1(server: Server) -> None:
     assert validate.main([server.upload(-1.0)]) == REJECT
 
 
-def test_an_output_is_judged(server: Server, said: Said) -> None:
+def test_output_is_accepted_or_rejected(server: Server, said: Said) -> None:
     """Validator: valid, not valid by the author's word, not valid for the loader."""
     assert validate.main([server.upload(1.0)]) == ACCEPT
     assert said() == ""
@@ -127,7 +127,7 @@ def test_an_output_is_judged(server: Server, said: Said) -> None:
     assert "raised TypeError: '>=' not supported" in said()
 
 
-def test_two_outputs_are_compared(server: Server, said: Said) -> None:
+def test_outputs_are_compared_with_app_tolerance(server: Server, said: Said) -> None:
     """Validator: the author's tolerance, whichever issue of a job the files are of."""
     one, near, far = (server.upload(value, i) for i, value in enumerate((1.0, 1.0 + 1e-9, 2.0)))
     again = server.upload(1.0, 0, "pyb_7_3_2")
@@ -142,7 +142,7 @@ def test_two_outputs_are_compared(server: Server, said: Said) -> None:
     assert validate.main(["--compare", one, near, one, near]) == ACCEPT
 
 
-def test_an_output_that_is_not_there(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_output_is_rejected(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """Validator: no file, a link or a directory is no output; if all are gone, that is ours."""
     monkeypatch.setattr(validate, "_require_needed", lambda name: None)
     path = Path(server.upload(1.0))
@@ -157,7 +157,7 @@ def test_an_output_that_is_not_there(server: Server, monkeypatch: pytest.MonkeyP
     assert validate.main([str(server.project / "elsewhere/fff" / path.name)]) == PROJECT_BROKEN
 
 
-def test_a_batch_that_nobody_knows_any_more(server: Server, said: Said) -> None:
+def test_output_of_unknown_batch_is_accepted(server: Server, said: Said) -> None:
     """Validator: an output that comes too late is valid; whoever computed it loses nothing."""
     late = server.upload(-1.0, workunit="pyb_6_3")
     assert validate.main([late]) == ACCEPT
@@ -180,7 +180,9 @@ UNKNOWN: dict[str, tuple[Callable[[Server], Any], str]] = {
 
 
 @pytest.mark.parametrize("what", UNKNOWN)
-def test_the_rules_of_one_batch_can_not_be_had(server: Server, said: Said, what: str) -> None:
+def test_unloadable_rules_accept_output_and_defer_comparison(
+    server: Server, said: Said, what: str
+) -> None:
     """Validator: no volunteer pays for that, and no other batch waits; the log says why."""
     one, other = server.upload(-1.0), server.upload(-2.0, 1)
     breaks, why = UNKNOWN[what]
@@ -202,7 +204,7 @@ OURS: dict[str, tuple[Callable[[Server], Any], str]] = {
 
 
 @pytest.mark.parametrize("what", OURS)
-def test_a_project_that_is_broken(server: Server, said: Said, what: str) -> None:
+def test_broken_project_gives_no_verdict(server: Server, said: Said, what: str) -> None:
     """Validator: what is wrong with all batches is for the administrator; nothing is judged."""
     one = server.upload(-1.0)
     breaks, why = OURS[what]
@@ -212,13 +214,13 @@ def test_a_project_that_is_broken(server: Server, said: Said, what: str) -> None
 
 
 @pytest.mark.parametrize("words", [(), ("--compare",), ("--compare", "one")])
-def test_called_in_another_way(words: tuple[str, ...], said: Said) -> None:
+def test_wrong_arguments_print_usage(words: tuple[str, ...], said: Said) -> None:
     """Validator: paths that are missing are no verdict."""
     assert validate.main(words) == PROJECT_BROKEN
     assert said().startswith("usage: ")
 
 
-def test_an_output_that_may_not_be_read(
+def test_unreadable_output_is_project_error(
     server: Server, monkeypatch: pytest.MonkeyPatch, said: Said
 ) -> None:
     """Validator: permissions on the server are the administrator's affair."""
@@ -232,14 +234,14 @@ def test_an_output_that_may_not_be_read(
     assert "cannot be opened: Permission denied" in said()
 
 
-def test_outputs_that_go_elsewhere(server: Server) -> None:
+def test_registration_names_job_directory_for_custom_outputs(server: Server) -> None:
     """Registration: a second line names the job directory if outputs do not go into its new/."""
     server.register(f"{server.project}/pyboinc/kept/7", str(server.job))
     assert validate.main([server.upload(1.0)]) == ACCEPT
     assert validate.main([server.upload(-1.0)]) == REJECT
 
 
-def test_a_quorum_that_would_compare_nothing(tmp_path: Path) -> None:
+def test_quorum_with_trivial_validator_is_rejected(tmp_path: Path) -> None:
     """Quorum: where the validator takes all outputs for the same it is refused, and says why."""
     root = make_project(tmp_path / "project")
     project, config = Project(root, "pyboinc"), root / "config.xml"
@@ -277,7 +279,9 @@ def call(server: Server) -> Callable[..., subprocess.CompletedProcess[str]]:
 
 
 @pytest.mark.slow
-def test_the_scripts(server: Server, call: Callable[..., subprocess.CompletedProcess[str]]) -> None:
+def test_scripts_validate_end_to_end(
+    server: Server, call: Callable[..., subprocess.CompletedProcess[str]]
+) -> None:
     """Validator: the whole way, from the daemon's command to its exit status; no file is left."""
     good, bad = server.upload(1.0), server.upload(-1.0, 1)
     before = sorted(server.job.rglob("*"))
@@ -293,7 +297,7 @@ def test_the_scripts(server: Server, call: Callable[..., subprocess.CompletedPro
 
 
 @pytest.mark.slow
-def test_a_package_that_the_server_lacks(
+def test_missing_server_package_does_not_invalidate_output(
     server: Server, call: Callable[..., subprocess.CompletedProcess[str]]
 ) -> None:
     """Validator: no volunteer's result is wrong because a module can't be imported here."""
@@ -320,7 +324,7 @@ def test_a_package_that_the_server_lacks(
 
 
 @pytest.mark.parametrize("library", ["numpy", "scipy", "pandas"])
-def test_a_library_that_the_server_lacks(
+def test_missing_array_library_does_not_invalidate_output(
     server: Server, call: Callable[..., subprocess.CompletedProcess[str]], library: str
 ) -> None:
     """Validator: nor because it holds an array or the like, and these can't be read here."""
@@ -342,7 +346,7 @@ def test_a_library_that_the_server_lacks(
         ("abort", "is not valid: app_types.py ended its process"),
     ],
 )
-def test_what_an_author_s_function_does_is_its_verdict(
+def test_misbehaving_validate_function_rejects_output(
     server: Server, value: object, why: str
 ) -> None:
     """Validator: one job's output does not hold up the daemon, and with it every other master."""
@@ -358,7 +362,7 @@ def test_what_an_author_s_function_does_is_its_verdict(
     assert why in run.stderr
 
 
-def test_an_app_types_that_ends_who_imports_it(server: Server) -> None:
+def test_app_types_exiting_on_import_accepts_output_unchecked(server: Server) -> None:
     """Validator: then the batch's rules can not be had, and nobody else is concerned."""
     server.say("import os\ndef validate(output): return True\nos._exit(0)\n")
     command = [
@@ -373,7 +377,7 @@ def test_an_app_types_that_ends_who_imports_it(server: Server) -> None:
     assert "is accepted unchecked: importing app_types.py exits or hangs" in run.stderr
 
 
-def test_programs_that_an_author_s_function_starts(server: Server) -> None:
+def test_subprocesses_of_validate_end_with_verdict(server: Server) -> None:
     """Validator: they end with the verdict; else one more would stay for each result."""
     server.say(
         "import os, subprocess\n"

@@ -46,7 +46,7 @@ def call(
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_the_judge_is_asked(tmp_path: Path, shell: str) -> None:
+def test_scripts_pass_paths_and_project_to_validator(tmp_path: Path, shell: str) -> None:
     """Validation: the scripts hand on all paths, and say which project they are of."""
     project = tmp_path / "my project"
     daemon = install(project, interpreter(tmp_path, "exit 0"))
@@ -59,7 +59,7 @@ def test_the_judge_is_asked(tmp_path: Path, shell: str) -> None:
 
 @pytest.mark.parametrize("name", [scripts.VALIDATE, scripts.COMPARE])
 @pytest.mark.parametrize(("end", "status"), [(0, 0), (20, 1), (3, 3)])
-def test_a_judgement(tmp_path: Path, name: str, end: int, status: int) -> None:
+def test_scripts_forward_verdict(tmp_path: Path, name: str, end: int, status: int) -> None:
     """Validation: yes and no are handed on, and so is a comparison that is put off."""
     daemon = install(tmp_path / "project", interpreter(tmp_path, f"exit {end}"))
     done = call(name, "x", cwd=daemon)
@@ -68,7 +68,7 @@ def test_a_judgement(tmp_path: Path, name: str, end: int, status: int) -> None:
 
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("end", ["exit 1", "exit 2", "exit 4", "exit 127", "kill -9 $$", "gone"])
-def test_what_is_broken_is_waited_for(tmp_path: Path, shell: str, end: str) -> None:
+def test_scripts_wait_for_broken_interpreter(tmp_path: Path, shell: str, end: str) -> None:
     """Validation: an interpreter that is broken, killed or gone is no fault of a volunteer's.
 
     "Try again later" would have BOINC send the job to others at once, and give it up in the end.
@@ -96,7 +96,7 @@ print("went on with status", status, flush=True)
 
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("between", ["", "; exit $?"], ids=["called", "a shell between"])
-def test_daemons_that_are_to_stop(tmp_path: Path, shell: str, between: str) -> None:
+def test_waiting_script_ends_daemon_on_stop(tmp_path: Path, shell: str, between: str) -> None:
     """Validation: who waits hears of bin/stop, and ends the daemon before that takes an answer.
 
     A daemon that is asked to end takes it first, and has the job done again.  Some shells stay

@@ -85,7 +85,7 @@ def daemons_of(data: bytes) -> Element:
 
 
 @given(data=documents())
-def test_what_is_put_in_is_all_that_changes(data: bytes) -> None:
+def test_insertion_preserves_other_bytes(data: bytes) -> None:
     """config.xml: the old tree plus ours, and all old bytes around what was put in."""
     daemons = daemons_of(data)
     after, edit = insert_element(data, daemons, ITEM)
@@ -99,7 +99,7 @@ def test_what_is_put_in_is_all_that_changes(data: bytes) -> None:
 
 
 @given(data=documents(), others=st.booleans())
-def test_several_are_taken_back_in_turn(data: bytes, others: bool) -> None:
+def test_insertions_are_removed_in_turn(data: bytes, others: bool) -> None:
     """--remove: what was put in goes, to the byte, and what others put in since stays."""
     first, one = insert_element(data, daemons_of(data), ITEM)
     second, two = insert_element(first, daemons_of(first), ITEM.replace("feeder", "validator"))
@@ -109,7 +109,7 @@ def test_several_are_taken_back_in_turn(data: bytes, others: bool) -> None:
     assert undo_edits(second, [one, two]) == (data, [one, two])
 
 
-def test_what_others_have_changed_is_not_taken_back_as_text() -> None:
+def test_edited_element_is_not_removed_by_text_match() -> None:
     """--remove: an element that somebody has edited is found by a parser instead."""
     data = b"<boinc>\n  <daemons>\n  </daemons>\n</boinc>\n"
     after, edit = insert_element(data, daemons_of(data), ITEM)
@@ -118,7 +118,7 @@ def test_what_others_have_changed_is_not_taken_back_as_text() -> None:
     assert remove_element(edited, daemons_of(edited).children[0]) == data
 
 
-def test_it_is_written_as_its_neighbours_are() -> None:
+def test_insertion_matches_surrounding_indentation() -> None:
     """config.xml: tabs where there are tabs, two blanks where there are two."""
     tabs = b"<boinc>\n\t<daemons>\n\t\t<daemon/>\n\t</daemons>\n</boinc>\n"
     after, _ = insert_element(tabs, daemons_of(tabs), ITEM)
@@ -132,7 +132,7 @@ def test_it_is_written_as_its_neighbours_are() -> None:
     assert after.endswith(b"\n        </daemon>\n    </daemons>\n</boinc>\n")
 
 
-def test_what_is_read() -> None:
+def test_child_values_are_stripped_and_last_wins() -> None:
     """config.xml: values of children, without the blanks around them; of several the last."""
     root = parse(b"<boinc><daemon><cmd>x</cmd><cmd> feeder\n</cmd></daemon></boinc>", "x")
     assert root.children[0].value("cmd") == "feeder"
@@ -140,7 +140,7 @@ def test_what_is_read() -> None:
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "iso-8859-1", "gb2312", "koi8-r"])
-def test_a_project_has_its_own_encoding(encoding: str) -> None:
+def test_declared_encoding_is_preserved(encoding: str) -> None:
     """config.xml: whatever it says of its encoding, its bytes stay, and places are found."""
     name = {"gb2312": "项目", "koi8-r": "проект"}.get(encoding, "Universität")
     text = f'<?xml version="1.0" encoding="{encoding.removesuffix("-sig")}"?>\n<boinc>\n  <config>'
@@ -161,7 +161,7 @@ def test_a_project_has_its_own_encoding(encoding: str) -> None:
         ("<boinc></boinc>".encode("utf-16"), "encoding"),
     ],
 )
-def test_what_can_not_be_read_is_not_changed(data: bytes, words: str) -> None:
+def test_invalid_xml_error_names_file_and_line(data: bytes, words: str) -> None:
     """config.xml: a file that is no XML is an error which names it and the line."""
     with pytest.raises(ConfigurationError, match=words):
         parse(data, "config.xml")

@@ -101,7 +101,7 @@ def test_a_batch_that_differs_at_the_lab_is_refused_each_time(
                     backend.begin_batch("token")
 
 
-def test_a_lab_passes_on_errors_that_come_later(tmp_path: Path) -> None:
+def test_lab_forwards_errors_added_later(tmp_path: Path) -> None:
     """Errors: the backend of a real project goes on adding to the list that it began with."""
     errors = ["1_0_0: first"]
     backend: Any = SimpleNamespace(first_errors=errors, wait=lambda timeout: None, counts=Counts)
@@ -113,7 +113,7 @@ def test_a_lab_passes_on_errors_that_come_later(tmp_path: Path) -> None:
     assert session.updates()[0]["errors"] == ["1_1_0: second"]
 
 
-def test_a_lab_can_store_nothing_but_outcomes(tmp_path: Path) -> None:
+def test_outcome_name_outside_new_is_rejected(tmp_path: Path) -> None:
     """Outcomes: a name that would lead out of new/ is refused."""
     (tmp_path / "new").mkdir()
     with pytest.raises(BackendError, match=r"invalid name '\.\./1_0\.out'"):

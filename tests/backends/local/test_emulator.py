@@ -47,9 +47,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 # ---------------------------------------------------------------- a job's life
 
 
-def test_the_clock_goes_on_while_the_computer_sleeps(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_clock_advances_during_system_sleep(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Time: a project that lags behind would tell clients of deadlines that have passed."""
     before, real, night = bench.emulator.now(), time.clock_gettime, 8 * 3600.0
     slept = {time.CLOCK_BOOTTIME: night, time.CLOCK_REALTIME: night}
@@ -71,7 +69,7 @@ def test_an_output_is_delivered_when_its_rows_are_durable(bench: Bench) -> None:
     assert codec.decode((bench.path / "new/1_0.out").read_bytes(), codec.Registry({})) == 42
 
 
-def test_a_job_is_tried_again_until_its_errors_are_too_many(bench: Bench) -> None:
+def test_job_is_retried_until_max_errors(bench: Bench) -> None:
     """Retries: a failed instance is replaced; then a report of them all is delivered."""
     bench.create(max_errors=2)
     for _ in range(3):
@@ -85,7 +83,7 @@ def test_a_job_is_tried_again_until_its_errors_are_too_many(bench: Bench) -> Non
     assert bench.tally() == (1, 0, 1, 2)
 
 
-def test_an_output_that_does_not_load_is_refused(bench: Bench) -> None:
+def test_undecodable_output_is_a_validate_error(bench: Bench) -> None:
     """Validator: bytes that are no output, or none at all, are a validate error."""
     bench.create()
     bench.answer(*bench.send(), b"cos\nsystem\n.")
@@ -117,7 +115,7 @@ def _other_order() -> set[int]:
     return values
 
 
-def test_outputs_that_disagree_are_put_to_the_vote(bench: Bench) -> None:
+def test_quorum_decides_between_differing_outputs(bench: Bench) -> None:
     """Quorum: the value that a quorum agrees on is delivered, and files of the others go."""
     bench.create(quorum=2)
     bench.do(1, 2)
@@ -134,7 +132,7 @@ def test_outputs_that_disagree_are_put_to_the_vote(bench: Bench) -> None:
     ]
 
 
-def test_an_output_that_is_gone_agrees_with_nothing(bench: Bench) -> None:
+def test_missing_output_matches_no_other(bench: Bench) -> None:
     """Quorum: what can not be compared is not taken for equal."""
     bench.create(quorum=2)
     bench.do({0, 8})
@@ -143,7 +141,7 @@ def test_an_output_that_is_gone_agrees_with_nothing(bench: Bench) -> None:
     assert bench.tally() == (1, 0, 0, 1)
 
 
-def test_an_answer_after_the_deadline(bench: Bench) -> None:
+def test_late_output_is_accepted_if_first(bench: Bench) -> None:
     """Deadlines: a late answer counts if it is the first, and its replacement is not sent."""
     bench.create()
     rows, instance = bench.send()
@@ -155,7 +153,7 @@ def test_an_answer_after_the_deadline(bench: Bench) -> None:
     assert bench.emulator.unsent.take() is None
 
 
-def test_an_answer_that_comes_too_late(bench: Bench) -> None:
+def test_late_output_after_delivery_is_removed(bench: Bench) -> None:
     """Deadlines: when another one was delivered before, a late answer leaves no file behind."""
     bench.create()
     rows, instance = bench.send()
@@ -168,7 +166,7 @@ def test_an_answer_that_comes_too_late(bench: Bench) -> None:
     assert bench.tally() == (1, 1, 0, 1)
 
 
-def test_what_an_earlier_batch_left_is_removed(bench: Bench) -> None:
+def test_leftover_uploads_of_earlier_batch_are_removed(bench: Bench) -> None:
     """Uploads: of a batch that was given up while its files were written nothing stays."""
     bench.create()
     for name in ("2_0.error", "2_3_0"):
@@ -177,7 +175,7 @@ def test_what_an_earlier_batch_left_is_removed(bench: Bench) -> None:
     assert bench.names("upload") == []
 
 
-def test_the_same_report_twice(bench: Bench) -> None:
+def test_duplicate_report_is_ignored(bench: Bench) -> None:
     """Reports: the second one is ignored."""
     bench.create()
     rows, instance = bench.send()
@@ -190,7 +188,7 @@ def test_the_same_report_twice(bench: Bench) -> None:
     assert (bench.names("new"), bench.tally()) == (["1_0.out"], (1, 1, 0, 0))
 
 
-def test_priorities(bench: Bench) -> None:
+def test_queue_orders_by_priority_then_call_order(bench: Bench) -> None:
     """Queue: a larger priority goes first, then the earlier call."""
     for number, priority in enumerate((0, 5, 0, 5)):
         call = SpooledCall(number, "s.py", "ab", 1, {}, 0, 0, "0")
@@ -212,7 +210,7 @@ def test_only_running_jobs_and_the_next_ones_stay_in_memory(bench: Bench, monkey
     bench.emulator.release_job(job.workunit.id)
 
 
-def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench) -> None:
+def test_rerun_job_reaches_quorum_on_different_hosts(bench: Bench) -> None:
     """Quorum: when all hosts have had the job, withdrawn results bar none, and new ones do."""
     bench.create(20, quorum=2)
     hosts = EmulatedHosts(2, FaultPlan(), Latency())
@@ -230,7 +228,7 @@ def test_a_job_that_is_done_again_has_its_quorum_on_different_hosts(bench: Bench
         reruns.reissue(bench.emulator, range(20))
 
 
-def test_an_instance_that_was_withdrawn_needs_no_retry(bench: Bench) -> None:
+def test_withdrawn_instance_does_not_count_as_retry(bench: Bench) -> None:
     """Counts: jobs that are cancelled, and done after all, are done at the first try."""
     bench.create(3)
     bench.send()
@@ -244,7 +242,7 @@ def test_an_instance_that_was_withdrawn_needs_no_retry(bench: Bench) -> None:
     assert bench.tally() == (3, 3, 0, 1)
 
 
-def test_retries_wait_behind_what_was_there_before_them(bench: Bench) -> None:
+def test_retries_are_queued_behind_earlier_instances(bench: Bench) -> None:
     """Queue: as on a real project, in the order in which instances are made."""
     bench.create(2)
     bench.fail(*bench.send())
@@ -273,7 +271,7 @@ def test_cancelled_jobs_fail(bench: Bench) -> None:
     assert bench.tally() == (3, 1, 2, 0)
 
 
-def test_what_runs_when_it_is_cancelled_is_aborted(bench: Bench) -> None:
+def test_cancel_aborts_running_instances(bench: Bench) -> None:
     """Cancel: as on a real project, a running instance ends as one that its client aborted."""
     bench.create(2)
     bench.send()
@@ -287,7 +285,7 @@ def test_what_runs_when_it_is_cancelled_is_aborted(bench: Bench) -> None:
     assert bench.tally() == (2, 0, 2, 0)
 
 
-def test_done_again(bench: Bench) -> None:
+def test_rerun_reissues_only_finished_jobs(bench: Bench) -> None:
     """Rerun: finished jobs, good or failed, are done again; others are left alone."""
     bench.create(2, max_errors=1)
     bench.do(1)
@@ -302,7 +300,7 @@ def test_done_again(bench: Bench) -> None:
     assert bench.names("new") == ["1_0.out", "1_1.error", "1_1.out", "1_2.out"]
 
 
-def test_each_time_it_is_done_again_a_job_may_fail_as_often(bench: Bench) -> None:
+def test_rerun_resets_error_count(bench: Bench) -> None:
     """Rerun: its maximum of errors counts from there on, also one that is given later."""
     bench.create(1, max_errors=2)
     for tries in (3, 3, 3):
@@ -330,7 +328,7 @@ def test_aborts_by_volunteers_do_not_count_against_a_lowered_limit(bench: Bench)
     assert job.workunit.max_error_results == 1 and not job.workunit.finished
 
 
-def test_a_job_that_is_renewed_twice_before_a_commit(bench: Bench) -> None:
+def test_double_reissue_discounts_earlier_errors_once(bench: Bench) -> None:
     """Rerun: its earlier errors are disregarded once, also if its code is replaced at once."""
     bench.create(1, max_errors=1)
     for _ in range(2):
@@ -353,7 +351,7 @@ def with_other_limits(bench: Bench, limits: Limits) -> set[int]:
     return {job_ids.index(job_id) for job_id in stored if stored[job_id] != limits.asdict()}
 
 
-def test_limits_that_are_given_later(bench: Bench) -> None:
+def test_changed_limits_apply_only_to_unfinished_jobs(bench: Bench) -> None:
     """Limits: a job that is not done gets them, one that is done does not, and they stay."""
     bench.create(3, memory=2e8)
     bench.do(1)
@@ -368,7 +366,7 @@ def test_limits_that_are_given_later(bench: Bench) -> None:
     assert bench.emulator.unsent.take() is None
 
 
-def test_done_again_only_if_it_is_gone(bench: Bench) -> None:
+def test_only_if_lost_reissues_only_lost_outcomes(bench: Bench) -> None:
     """Losses: who asks for a lost outcome does not get one done again that is there, or coming."""
     bench.create(3)
     bench.do(1, 2)
@@ -382,7 +380,7 @@ def test_done_again_only_if_it_is_gone(bench: Bench) -> None:
 # ---------------------------------------------------------------- after a kill
 
 
-def test_what_was_not_committed_never_was(bench: Bench) -> None:
+def test_uncommitted_instance_runs_again_after_kill(bench: Bench) -> None:
     """Recovery: killed before the commit, an instance is still running and is run again."""
     bench.create()
     rows, instance = bench.send()
@@ -396,7 +394,7 @@ def test_what_was_not_committed_never_was(bench: Bench) -> None:
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
 
 
-def test_what_was_looked_at_is_looked_at_again(bench: Bench) -> None:
+def test_pending_output_is_validated_again_after_kill(bench: Bench) -> None:
     """Recovery: killed with garbage that waits for a second opinion, the validator finds it out."""
     bench.create(quorum=2)
     bench.answer(*bench.send("host-1"), b"garbage")
@@ -413,7 +411,9 @@ def test_what_was_looked_at_is_looked_at_again(bench: Bench) -> None:
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
 
 
-def test_what_was_committed_is_delivered(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_committed_outcomes_are_delivered_after_kill(
+    bench: Bench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Recovery: killed between commit and delivery, outputs and failures are delivered later."""
     bench.create(2, max_errors=1)
     bench.do(5)
@@ -432,7 +432,7 @@ def test_what_was_committed_is_delivered(bench: Bench, monkeypatch: pytest.Monke
     assert bench.names("upload") == []
 
 
-def test_a_failure_that_was_not_committed(bench: Bench) -> None:
+def test_uncommitted_failure_leaves_no_second_outcome(bench: Bench) -> None:
     """Recovery: killed before a failure was committed, a job that then succeeds has one outcome."""
     bench.create()
     (bench.path / "upload/1_0.error").write_text("written before the kill")
@@ -442,7 +442,7 @@ def test_a_failure_that_was_not_committed(bench: Bench) -> None:
     assert (bench.names("upload"), bench.names("new")) == ([], ["1_0.out"])
 
 
-def test_what_is_lost_is_done_again(bench: Bench) -> None:
+def test_lost_outcome_is_recomputed(bench: Bench) -> None:
     """Recovery: an outcome that is nowhere, as after a power cut, is had again."""
     bench.create(3)
     bench.do(1, 2, 3)
@@ -462,7 +462,7 @@ def test_the_clock_does_not_run_backwards(bench: Bench, monkeypatch: pytest.Monk
     assert bench.emulator.now() >= before
 
 
-def test_a_failure_without_a_reason(bench: Bench) -> None:
+def test_failure_with_empty_error_mask_has_a_message(bench: Bench) -> None:
     """Failures: a mask that says nothing is still a sentence."""
     bench.create()
     rows, _ = bench.send()
@@ -473,7 +473,7 @@ def test_a_failure_without_a_reason(bench: Bench) -> None:
 # ---------------------------------------------------------------- the database
 
 
-def test_a_database_that_is_none(tmp_path: Path) -> None:
+def test_damaged_or_unopenable_database_is_reported(tmp_path: Path) -> None:
     """Database: a damaged file is named, and so is one that can not be opened."""
     (tmp_path / "db").write_bytes(b"nonsense" * 1000)
     with pytest.raises(DirectoryDamaged, match="db is damaged: file is not a database"):
@@ -484,7 +484,7 @@ def test_a_database_that_is_none(tmp_path: Path) -> None:
         Store(tmp_path / "none", read_only=True)
 
 
-def test_a_database_that_fails_later(bench: Bench) -> None:
+def test_database_write_error_is_explained(bench: Bench) -> None:
     """Database: an error while rows are written is explained."""
     bench.create()
     bench.send()
@@ -495,7 +495,7 @@ def test_a_database_that_fails_later(bench: Bench) -> None:
         bench.emulator.commit()
 
 
-def test_looking_changes_nothing(bench: Bench) -> None:
+def test_read_only_database_rejects_writes(bench: Bench) -> None:
     """Database: who only looks sees the rows and can not write."""
     bench.create(2)
     bench.do(5)
@@ -517,7 +517,7 @@ def test_looking_changes_nothing(bench: Bench) -> None:
     assert bench.emulator.store.retried_job_ids(1) == [workunit_id(1, 1)]
 
 
-def test_batches_by_token(tmp_path: Path) -> None:
+def test_token_identifies_one_batch(tmp_path: Path) -> None:
     """Database: a token is one batch; a number that is known from elsewhere is kept."""
     store = Store(tmp_path / "db")
     assert [store.begin_batch(token) for token in ("a", "b", "a")] == [1, 2, 1]
@@ -526,7 +526,7 @@ def test_batches_by_token(tmp_path: Path) -> None:
     store.close()
 
 
-def test_another_archive_for_jobs_that_are_not_done(bench: Bench) -> None:
+def test_unfinished_jobs_restart_with_replaced_archive(bench: Bench) -> None:
     """Database: workunits run what has replaced their archive, from an empty slot."""
     bench.create(2)
     rows, instance = bench.send()
@@ -555,7 +555,7 @@ def test_outputs_of_a_replaced_archive_have_no_vote(bench: Bench) -> None:
     assert (bench.path / "new/1_0.out").read_bytes() == codec.encode("new")
 
 
-def test_rows_with_an_archive_that_was_written_over(bench: Bench) -> None:
+def test_legacy_workunit_uses_replaced_archive(bench: Bench) -> None:
     """Database: a workunit of the first versions runs what has replaced its call's archive."""
     bench.create()
     call = SpooledCall(0, "s.py", "call's", 1, {}, 0, 0, "0")
@@ -623,7 +623,9 @@ def test_a_failed_flush_is_final(uploads: Uploads, monkeypatch: pytest.MonkeyPat
     assert files == []
 
 
-def test_a_flush_that_there_is_not(uploads: Uploads, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_files_are_synced_individually_without_syncfs(
+    uploads: Uploads, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Uploads: a system without syncfs, or one that forbids it, has each file flushed by itself."""
     files = _answer(monkeypatch, errno.ENOSYS)
     for name in range(20):
@@ -643,12 +645,14 @@ def test_a_flush_that_there_is_not(uploads: Uploads, monkeypatch: pytest.MonkeyP
         ("darwin", "23.1.0", False),
     ],
 )
-def test_which_systems_tell_of_a_failed_flush(system: str, release: str, tells: bool) -> None:
+def test_syncfs_is_not_used_before_linux_5_8(system: str, release: str, tells: bool) -> None:
     """Uploads: before Linux 5.8 syncfs said nothing of lost data, so it is not used there."""
     assert disk.syncfs_reports_errors(system, release) is tells
 
 
-def test_nothing_to_sync_is_no_step(uploads: Uploads, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_is_skipped_without_new_files(
+    uploads: Uploads, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Uploads: without a new file the disk is left alone."""
     steps: list[str] = []
     monkeypatch.setattr(disk, "before_step", lambda step, about: steps.append(step))
@@ -664,7 +668,7 @@ def test_nothing_to_sync_is_no_step(uploads: Uploads, monkeypatch: pytest.Monkey
     assert steps == ["remove", "sync uploads", "deliver", "deliver"]
 
 
-def test_a_file_that_can_not_be_written_is_not_half_there(
+def test_failed_write_leaves_no_partial_file(
     uploads: Uploads, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Uploads: on a full disk nothing half written is left."""
@@ -679,7 +683,7 @@ def test_a_file_that_can_not_be_written_is_not_half_there(
     assert uploads.upload_names() == []
 
 
-def test_where_an_output_is_read_from(uploads: Uploads, tmp_path: Path) -> None:
+def test_output_is_found_in_upload_new_or_old(uploads: Uploads, tmp_path: Path) -> None:
     """Uploads: an output is found in upload/, in new/ or in old/; only a plain file is one."""
     (tmp_path / "slot/out").write_bytes(b"data")
     uploads.take_from_slot(str(tmp_path / "slot"), "1_0_0")
@@ -697,7 +701,9 @@ def test_where_an_output_is_read_from(uploads: Uploads, tmp_path: Path) -> None:
     assert uploads.read("1_1_0", 10**6, "1_1.out") is None
 
 
-def test_a_delivery_that_fails(uploads: Uploads, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_delivery_is_explained_and_keeps_file(
+    uploads: Uploads, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Uploads: an error of the disk is explained, and the file stays where it is."""
 
     def fail(step: str, about: str) -> None:
@@ -711,7 +717,7 @@ def test_a_delivery_that_fails(uploads: Uploads, monkeypatch: pytest.MonkeyPatch
     assert uploads.upload_names() == ["1_0_0"]
 
 
-def test_a_client_state_for_what_was_not_uploaded(bench: Bench) -> None:
+def test_rejected_upload_is_recorded_as_upload_failed(bench: Bench) -> None:
     """Reports: an output that was refused at its upload is a client error of its own."""
     bench.create()
     rows, instance = bench.send()

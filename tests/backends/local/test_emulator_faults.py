@@ -91,7 +91,7 @@ def test_the_emulator_injects_every_kind(
     assert faulty != healthy or master_fails(kind, monkeypatch)
 
 
-def test_the_simulator_knows_every_kind() -> None:
+def test_simulator_injects_or_rejects_every_kind() -> None:
     """Faults: the simulator names each kind, to inject it or to refuse it."""
     named = {
         node.attr

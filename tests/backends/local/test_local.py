@@ -15,7 +15,7 @@ from typing import Any
 
 import pytest
 from clients import until
-from masters import PATIENCE, SLAVE, TYPES, wait_for_end
+from masters import SLAVE, TIMEOUT, TYPES, wait_for_end
 from starter import fork_servers
 
 from pyboinc import codec, config
@@ -93,7 +93,7 @@ class Project:
         while not happens():
             self.backend.wait(1.0)
             looks += 1
-            assert looks < 10 * PATIENCE
+            assert looks < 10 * TIMEOUT
 
     def counts(self) -> tuple[int, int, int, int]:
         counts = self.backend.counts()
@@ -141,7 +141,7 @@ def test_a_slave_that_kills_its_worker_fails_alone(make: Make) -> None:
 
 
 @pytest.mark.slow
-def test_workers_that_end_before_they_begin(
+def test_worker_exit_at_startup_raises_backend_error(
     make: Make, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Errors: a package that ends each process which imports it is no failure of a job."""
@@ -156,7 +156,7 @@ def test_workers_that_end_before_they_begin(
         project.finish()
 
 
-def test_what_was_asked_for_is_not_kept(make: Make) -> None:
+def test_backend_does_not_accumulate_past_requests(make: Make) -> None:
     """Backend: a search that makes calls for a year asks a million times, and keeps none of it."""
     project = make([2])
     project.submit()
@@ -171,7 +171,7 @@ def test_what_was_asked_for_is_not_kept(make: Make) -> None:
     assert kept / times < 100
 
 
-def test_counts_without_a_server(make: Make) -> None:
+def test_counts_are_read_from_database_without_server(make: Make) -> None:
     """Backend: who only looks reads the counts from the database; without one there are none."""
     project = make([2, 13])
     looking = LocalBackend(project.directory, project.settings)
@@ -185,7 +185,7 @@ def test_counts_without_a_server(make: Make) -> None:
     assert looking.counts().total == 0
 
 
-def test_counts_for_a_master_that_was_busy(make: Make) -> None:
+def test_counts_are_current_without_polling(make: Make) -> None:
     """Backend: the counts are those of now, also if nobody has waited for news since."""
     project = make([1, 2, 3])
     project.submit()
@@ -194,7 +194,7 @@ def test_counts_for_a_master_that_was_busy(make: Make) -> None:
     until(lambda: project.backend.counts().done == 3)
 
 
-def test_a_token_is_one_batch(make: Make) -> None:
+def test_same_token_reopens_same_batch(make: Make) -> None:
     """Backend: begun again under its token it is the same batch, also when the database is lost."""
     project = make([2])
     assert project.backend.begin_batch("token") == "1"
@@ -207,7 +207,7 @@ def test_a_token_is_one_batch(make: Make) -> None:
     assert LocalBackend(project.directory, project.settings).begin_batch("token") == "5"
 
 
-def test_done_again(make: Make) -> None:
+def test_finished_job_is_recomputed_on_request(make: Make) -> None:
     """Backend: a finished job is done again when that is asked for, even if its file is there."""
     project = make([2, 3])
     project.submit()
@@ -253,7 +253,7 @@ def test_no_worker_waits_for_a_commit(make: Make) -> None:
 
 
 @pytest.mark.slow
-def test_what_runs_goes_on_with_limits_that_are_given_later(make: Make) -> None:
+def test_interrupted_instance_resumes_after_limits_change(make: Make) -> None:
     """Limits: an instance that ran when its master was stopped is computed on."""
     waiting = "import os, time\nfrom pyboinc import pyboinc_return_output\n"
     waiting += "while not os.path.exists('../../../../../go'): time.sleep(0.02)\n"
@@ -272,7 +272,7 @@ def test_what_runs_goes_on_with_limits_that_are_given_later(make: Make) -> None:
 
 
 @pytest.mark.slow
-def test_what_runs_gets_the_limits_that_are_given_later(make: Make) -> None:
+def test_new_delay_bound_applies_to_running_instance(make: Make) -> None:
     """Limits: an instance that never ends is ended by a delay bound that its author gives now."""
     waiting = "import os, time\nfrom pyboinc import pyboinc_return_output\n"
     waiting += "while not os.path.exists('../../../../../go'): time.sleep(0.02)\n"
@@ -308,7 +308,7 @@ def test_a_server_that_dies_is_replaced(make: Make) -> None:
     assert project.counts()[:3] == (5, 5, 0)
 
 
-def test_a_server_that_dies_while_it_is_asked(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_request_is_resent_after_server_dies(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Backend: what was asked and not answered is asked again."""
     project = make([2, 3])
     real = Channel.send
@@ -327,7 +327,7 @@ def test_a_server_that_dies_while_it_is_asked(make: Make, monkeypatch: pytest.Mo
     assert project.server() != killed[0]
 
 
-def test_a_server_that_can_not_live(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_repeatedly_dying_server_is_reported(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Backend: after a few deaths it is given up, with one message."""
     monkeypatch.setattr(sys, "executable", "/bin/false")
     project = make([2])
@@ -335,7 +335,7 @@ def test_a_server_that_can_not_live(make: Make, monkeypatch: pytest.MonkeyPatch)
         project.submit()
 
 
-def test_a_server_that_can_not_be_started(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_start_failure_is_reported(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Backend: a computer with no room for another process is told of in one message."""
 
     def full(*arguments: object, **options: object) -> None:
@@ -347,7 +347,7 @@ def test_a_server_that_can_not_be_started(make: Make, monkeypatch: pytest.Monkey
         make([2]).submit()
 
 
-def test_what_the_server_refuses(make: Make) -> None:
+def test_fatal_server_errors_keep_their_exception_type(make: Make) -> None:
     """Backend: what can never be done is an error of its own kind, and the server is gone."""
     project = make([2], quorum=30)
     with pytest.raises(ConfigurationError, match="a quorum of 30 needs as many hosts"):
@@ -363,7 +363,7 @@ def test_what_the_server_refuses(make: Make) -> None:
         project.finish()
 
 
-def test_a_command_that_is_none(make: Make) -> None:
+def test_unknown_command_stops_server(make: Make) -> None:
     """Server: what it does not understand ends it: a newer master would know what it means."""
     project = make([2])
     project.submit()
@@ -373,7 +373,7 @@ def test_a_command_that_is_none(make: Make) -> None:
     project.finish()
 
 
-def test_how_slaves_are_started(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_method_depends_on_platform(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Isolation: fork where it is safe, spawn on macOS, one message on Windows."""
     project = make([2])
     for platform, wanted, chosen in (
@@ -389,7 +389,9 @@ def test_how_slaves_are_started(make: Make, monkeypatch: pytest.MonkeyPatch) -> 
         LocalBackend(project.directory, project.settings)
 
 
-def test_slaves_that_can_not_be_started(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slave_start_failure_is_reported_without_failing_jobs(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Workers: if no slave can be started at all, that is one message and nobody's failure."""
     project = make([2], isolation="spawn")
     project.submit()
@@ -406,7 +408,7 @@ def test_slaves_that_can_not_be_started(make: Make, monkeypatch: pytest.MonkeyPa
     assert project.counts() == (1, 1, 0, 0)
 
 
-def test_options_travel_whole() -> None:
+def test_server_options_round_trip() -> None:
     """Server: what it is started with is what it reads."""
     options = ServerOptions(
         "/job", 1, 2, 0.5, "crash=0.1", "0", 20, 2, "fork", 9, ("a",), ("b",), {"c": "d"}
@@ -415,7 +417,7 @@ def test_options_travel_whole() -> None:
     assert (tuple(again.preload), again.archives, again.faults) == (("a",), {"c": "d"}, "crash=0.1")
 
 
-def test_a_slave_with_classes(make: Make) -> None:
+def test_outputs_are_decoded_with_slave_classes(make: Make) -> None:
     """Server: outputs of classes are loaded by the classes of the slave's modules."""
     project = make([], slave=SLAVE)
     sys.path.insert(0, str(project.directory.path))

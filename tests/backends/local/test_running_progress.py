@@ -51,7 +51,7 @@ def progress_of(instances: list[SentInstance]) -> tuple[int, float, float]:
     return found.running, found.partial, found.pace
 
 
-def test_only_what_has_begun_runs(tmp_path: Path) -> None:
+def test_only_started_instances_count_as_running(tmp_path: Path) -> None:
     """Progress: what waits for its worker does not run; its slot tells of another."""
     running = SentInstance(1, 100.0, slot(tmp_path / "0", 100.0, "0.500000 0.010000000\n"))
     waiting = SentInstance(2, 100.0, slot(tmp_path / "1", 90.0, "0.900000 0.010000000\n"))
@@ -63,7 +63,7 @@ def test_only_what_has_begun_runs(tmp_path: Path) -> None:
     assert progress_of([waiting]) == (0, 0.0, 0.0)
 
 
-def test_an_instance_is_a_part_of_a_job_with_a_quorum(tmp_path: Path) -> None:
+def test_instance_counts_as_fraction_of_replicated_job(tmp_path: Path) -> None:
     """Progress: two instances of one job, each half done, are half a job."""
     sent = [
         SentInstance(1, 100.0, slot(tmp_path / str(n), 100.0, "0.500000 0.010000000\n"), quorum=2)
@@ -73,12 +73,12 @@ def test_an_instance_is_a_part_of_a_job_with_a_quorum(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "much", "nan 1", "2 0", "0.5 inf", "0.5 -1", "0.5 0 " * 99])
-def test_a_report_that_is_none_counts_for_nothing(tmp_path: Path, text: str) -> None:
+def test_invalid_progress_report_is_ignored(tmp_path: Path, text: str) -> None:
     """Bad input: a slave may have written anything there."""
     assert read_progress(slot(tmp_path / "0", 0.0, text)) is None
 
 
-def test_a_pipe_in_the_place_of_a_report_holds_nobody_up(tmp_path: Path) -> None:
+def test_fifo_as_progress_file_does_not_block(tmp_path: Path) -> None:
     """Bad input: nobody waits for a slave to say something."""
     place = slot(tmp_path / "0", 0.0, None)
     os.mkfifo(f"{place}/fraction_done")
@@ -97,7 +97,7 @@ def test_long_jobs_move_the_bar_from_the_start() -> None:
     assert "4 running" in text and "4.0 jobs/h" in text
 
 
-def test_a_job_that_ends_is_no_step_back() -> None:
+def test_progress_does_not_drop_when_job_ends() -> None:
     """Live: between its end and its handling a job is neither running nor handled."""
     stream, clock = Terminal(), Clock()
     shown = display(stream, clock)
@@ -107,7 +107,7 @@ def test_a_job_that_ends_is_no_step_back() -> None:
     assert re.findall(r"(\d+) %  ", stream.getvalue()) == ["39", "39", "40"]
 
 
-def test_lines_tell_of_running_jobs_too() -> None:
+def test_progress_lines_include_running_jobs() -> None:
     """Lines: a log has a line for each five percent, also of a batch with few and long jobs."""
     stream, clock = io.StringIO(), Clock()
     shown = display(stream, clock)
@@ -122,7 +122,7 @@ def test_lines_tell_of_running_jobs_too() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ahead", [0, 86_400])
-def test_status_beside_a_long_job_says_how_far_it_is(tmp_path: Path, ahead: int) -> None:
+def test_status_shows_progress_of_running_job(tmp_path: Path, ahead: int) -> None:
     """status: a batch of one job that is half done stands at half, and is no longer queued.
 
     Also if the computer's clock was *ahead* when the project was started, and was set back.

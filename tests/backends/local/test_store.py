@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import python, verb
+from cli_apps import python, run_cli
 from released_data import COMMITS, FIRST, WITH_LABS, unpack
 
 from pyboinc.backends.local import schema
@@ -234,7 +234,9 @@ def test_status_does_not_migrate(commit: str, mode: int, tmp_path: Path) -> None
     content = path.read_bytes()
     path.chmod(mode & 0o600)
     path.parent.chmod(mode)
-    status, errors = (verb(name, "--json", tmp_path / "finished") for name in ("status", "errors"))
+    status, errors = (
+        run_cli(name, "--json", tmp_path / "finished") for name in ("status", "errors")
+    )
     path.parent.chmod(0o700)
     assert (status.exit_code, errors.exit_code) == (0, 0), status.output + errors.output
     assert json.loads(status.stdout)["jobs"]["handled"] == 12

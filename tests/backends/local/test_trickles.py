@@ -50,7 +50,7 @@ def said(bench: ServedBench, sequence: int = 0) -> list[tuple[int, float, str]]:
     ]
 
 
-def test_what_a_task_says_is_kept_before_it_is_acknowledged(bench: ServedBench) -> None:
+def test_trickle_is_stored_before_acknowledgement(bench: ServedBench) -> None:
     """Trickles: durable when it is acknowledged; a repeated request changes nothing."""
     bench.create()
     client = bench.client(1)
@@ -69,7 +69,7 @@ def test_what_a_task_says_is_kept_before_it_is_acknowledged(bench: ServedBench) 
     assert trickles.load_for_job(bench.emulator.store, 1 << 40)[0].variety == "v"
 
 
-def test_nobody_speaks_for_another(bench: ServedBench) -> None:
+def test_trickle_for_foreign_result_is_dropped(bench: ServedBench) -> None:
     """Strangers: a trickle of somebody else's result, or of none, is acknowledged and dropped."""
     bench.create(2)
     client, stranger = bench.client(1), bench.client(2)
@@ -82,7 +82,7 @@ def test_nobody_speaks_for_another(bench: ServedBench) -> None:
     assert said(bench) == [] and said(bench, 1) == []
 
 
-def test_the_last_ones_are_kept(bench: ServedBench) -> None:
+def test_only_latest_trickles_are_kept(bench: ServedBench) -> None:
     """Strangers: however much a task says, no more than some of it is kept."""
     bench.create()
     client = bench.client(1)
@@ -96,7 +96,7 @@ def test_the_last_ones_are_kept(bench: ServedBench) -> None:
     assert {len(text) for _, _, text in kept} == {slave.MAX_TRICKLE_BYTES}
 
 
-def test_an_emulated_host_brings_the_last_one(tmp_path: Path) -> None:
+def test_emulated_host_delivers_last_trickle(tmp_path: Path) -> None:
     """Trickles: on the laptop what a slave said last is there when it has ended, also in status."""
     place = Place(tmp_path / "app", {"app_slave.py": SLAVE}, calls=3)
     run = place.run()
@@ -109,7 +109,7 @@ def test_an_emulated_host_brings_the_last_one(tmp_path: Path) -> None:
     assert told["name"] in {"1_0_0", "1_1_0", "1_2_0"} and "than that" in told["text"]
 
 
-def test_status_says_what_was_said() -> None:
+def test_status_shows_sanitized_trickle() -> None:
     """Trickles: one line, of characters that a terminal shows and does not obey."""
     from pyboinc.backends import Counts
     from pyboinc.cli.status import Status, describe
@@ -121,7 +121,7 @@ def test_status_says_what_was_said() -> None:
     assert lines[-1] == "  1_7_0 said 12 s ago: step 3 \\x1b[31m of 9"
 
 
-def test_a_client_is_given_what_xml_can_hold(tmp_path: Path) -> None:
+def test_trickle_is_xml_escaped_for_client(tmp_path: Path) -> None:
     """Trickles: a client pastes the text into its request, so markup is escaped."""
     client = Client(tmp_path)
     try:
@@ -147,12 +147,12 @@ def test_a_client_is_given_what_xml_can_hold(tmp_path: Path) -> None:
         ("<variety>never closed", "", "<variety>never closed"),
     ],
 )
-def test_whatever_a_file_holds(written: str, variety: str, text: str) -> None:
+def test_any_trickle_file_is_parsed(written: str, variety: str, text: str) -> None:
     """Trickles: other programs' are read, too."""
     assert trickles.parse(0, 1.0, written) == (0, 1.0, variety, text)
 
 
-def test_what_a_slave_made_of_its_slot(tmp_path: Path) -> None:
+def test_missing_or_invalid_trickle_file_is_ignored(tmp_path: Path) -> None:
     """Strangers: a slot without a trickle, or with something else in its place, says nothing."""
     assert trickles.read_from_slot(str(tmp_path), 0) is None
     (tmp_path / "trickle_up.xml").mkdir()

@@ -97,7 +97,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-def test_workers_get_as_much_as_they_do_in_a_moment(clock: Clock, tmp_path: Path) -> None:
+def test_worker_queue_depth_adapts_to_job_duration(clock: Clock, tmp_path: Path) -> None:
     """Emulator: all get as many; of short ones many, of long ones the one that runs."""
     short, long = Desk(tmp_path, 2), Desk(tmp_path, 2)
     assert short.fill() == long.fill() == [0, 1] * 4
@@ -112,7 +112,7 @@ def test_workers_get_as_much_as_they_do_in_a_moment(clock: Clock, tmp_path: Path
     assert long.fill() == [1]
 
 
-def test_a_worker_is_held_up_when_it_is_late_and_another_one_idle(
+def test_queued_work_is_reclaimed_from_late_worker_for_idle_one(
     clock: Clock, tmp_path: Path
 ) -> None:
     """Emulator: what waits is asked for once, when it is late, and only if somebody can do it."""
@@ -141,7 +141,7 @@ def test_a_worker_is_held_up_when_it_is_late_and_another_one_idle(
     assert desk.fill()[0] == 0
 
 
-def test_there_is_nobody_else(clock: Clock, tmp_path: Path) -> None:
+def test_single_worker_keeps_its_queue(clock: Clock, tmp_path: Path) -> None:
     """Emulator: a single worker keeps what it has, however long that takes."""
     desk = Desk(tmp_path, 1)
     desk.fill()
@@ -151,7 +151,9 @@ def test_there_is_nobody_else(clock: Clock, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("order", ["", "kill", "restart"])
-def test_a_kill_follows_an_instance_that_moves(clock: Clock, tmp_path: Path, order: str) -> None:
+def test_kill_reaches_instance_moving_between_workers(
+    clock: Clock, tmp_path: Path, order: str
+) -> None:
     """Emulator: a kill that comes while an instance is on its way is not lost with its worker."""
     desk = Desk(tmp_path, 2)
     desk.fill()

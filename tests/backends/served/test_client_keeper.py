@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 import pytest
-from masters import PATIENCE, waits_for_a_lock
+from masters import TIMEOUT, waits_for_a_lock
 from served_masters import command_lines
 
 from pyboinc.backends.served.client_keeper import Client, ClientVersion
@@ -52,14 +52,14 @@ def keep(directory: Path, program: Path, keys: Sequence[str] = KEYS[:1]) -> subp
 
 def until(condition: Callable[[], object]) -> None:
     """Wait until *condition* holds."""
-    end = time.monotonic() + PATIENCE
+    end = time.monotonic() + TIMEOUT
     while not condition():
         assert time.monotonic() < end, "it did not happen"
         time.sleep(0.02)
 
 
 @pytest.mark.slow
-def test_the_next_keeper_waits_for_the_clients_of_the_last(tmp_path: Path) -> None:
+def test_new_keeper_waits_for_previous_clients(tmp_path: Path) -> None:
     """Real clients: killed and started again at once, a directory has one client at a time."""
     program = stand_in(tmp_path)
     log = tmp_path / "clients/log"
@@ -76,7 +76,7 @@ def test_the_next_keeper_waits_for_the_clients_of_the_last(tmp_path: Path) -> No
     first.stdin.close()
     until(lambda: len(said()) == 3)
     second.stdin.close()
-    assert [first.wait(PATIENCE), second.wait(PATIENCE)] == [0, 0]
+    assert [first.wait(TIMEOUT), second.wait(TIMEOUT)] == [0, 0]
     assert said() == ["begins", "ends"] * 2
 
 
@@ -92,7 +92,7 @@ def test_a_client_starts_no_container(
     assert ("<dont_use_docker>1</dont_use_docker>" in configuration) is is_told
 
 
-def test_keys_and_passwords_are_seen_by_their_owner_alone(tmp_path: Path) -> None:
+def test_keys_and_passwords_are_visible_only_to_owner(tmp_path: Path) -> None:
     """Real clients: neither command lines nor files tell them; each client has its own password."""
     clients = tmp_path / "clients"
     (clients / "1").mkdir(parents=True)
@@ -111,4 +111,4 @@ def test_keys_and_passwords_are_seen_by_their_owner_alone(tmp_path: Path) -> Non
     assert [path for path in (clients / "2").iterdir() if path.stat().st_mode & 0o077] == []
     assert keeper.stdin is not None
     keeper.stdin.close()
-    assert keeper.wait(PATIENCE) == 0
+    assert keeper.wait(TIMEOUT) == 0

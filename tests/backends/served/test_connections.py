@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from served_site import PATIENCE, Site, rest
+from served_site import TIMEOUT, Site, rest
 
 from pyboinc.backends.served import connections
 
@@ -23,7 +23,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
     site.close()
 
 
-def test_who_says_nothing_or_half_is_let_go(site: Site) -> None:
+def test_idle_connection_times_out(site: Site) -> None:
     """Strangers: silent before, within and after a request: closed; others are served meanwhile."""
     asked = site.head("GET", "get_project_config.php")
     silent = [site.connect(), site.connect(b"GET /"), site.connect(asked[:-2])]
@@ -35,7 +35,7 @@ def test_who_says_nothing_or_half_is_let_go(site: Site) -> None:
 
 
 @pytest.mark.slow
-def test_who_sends_half_of_a_body_is_told(site: Site) -> None:
+def test_incomplete_body_gets_408(site: Site) -> None:
     """Protocol: a client that falls silent in its request hears 408, and that it is let go."""
     body = site.head("POST", "cgi", "Content-Length: 100")
     chunks = site.head("POST", "file_upload_handler", "Transfer-Encoding: chunked")
@@ -50,7 +50,7 @@ def assert_gone(answer: bytes) -> None:
     assert b"\r\nConnection: close\r\n" in answer, answer
 
 
-def test_who_sends_half_of_a_file_sends_the_rest_later(site: Site) -> None:
+def test_stalled_upload_gets_408_and_can_resume(site: Site) -> None:
     """Protocol: a client that falls silent in an upload hears 408, and what came is kept."""
     site.bench.create()
     client = site.bench.client()
@@ -61,7 +61,7 @@ def test_who_sends_half_of_a_file_sends_the_rest_later(site: Site) -> None:
     client.upload(name, b"x" * 100)
     length = f"Content-Length: {len(said[0])}"
     sock = site.connect(site.head("POST", "file_upload_handler", length) + said[0][:-40])
-    assert select.select([site.calls], [], [], PATIENCE)[0]
+    assert select.select([site.calls], [], [], TIMEOUT)[0]
     site.calls.run_queued()
     site.calls.release_results()
     assert_gone(rest(sock))
@@ -70,7 +70,7 @@ def test_who_sends_half_of_a_file_sends_the_rest_later(site: Site) -> None:
     assert "<status>0</status>" in client.upload(name, b"x" * 100, start=60)
 
 
-def test_who_drips_is_let_go(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_request_times_out(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: a byte now and then is no silence; a request has an end all the same."""
     monkeypatch.setattr(connections, "MAX_REQUEST_SECONDS", 0.5)
     sock = site.connect(site.head("POST", "cgi", "Content-Length: 100000"))
@@ -88,9 +88,7 @@ def test_who_drips_is_let_go(site: Site, monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 @pytest.mark.slow
-def test_who_is_slow_but_not_silent_is_waited_for(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_slow_but_active_client_is_served(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Protocol: a client on a slow line, whose request takes longer than a silence, is answered."""
     monkeypatch.setattr(connections, "MAX_SILENCE_SECONDS", 2.0)
     body = b"<scheduler_request>" * 5
@@ -107,7 +105,7 @@ def test_who_is_slow_but_not_silent_is_waited_for(
     assert answer.startswith(b"HTTP/1.1 200 ") and b"incomplete request" in answer
 
 
-def test_who_has_asked_is_answered_before_the_end(site: Site) -> None:
+def test_shutdown_finishes_request_in_progress(site: Site) -> None:
     """Durability: a request that is being answered when the server ends is not left without one."""
     client = site.bench.client()
     answers: list[bytes] = []
@@ -119,19 +117,19 @@ def test_who_has_asked_is_answered_before_the_end(site: Site) -> None:
         assert reader.is_alive()
         reader.join(0.01)
     site.stop()
-    reader.join(PATIENCE)
+    reader.join(TIMEOUT)
     assert b"</scheduler_reply>" in answers[0]
     with pytest.raises(ConnectionRefusedError):
         site.connect()
 
 
 @pytest.mark.slow
-def test_who_has_just_connected_is_answered_before_the_end(
+def test_shutdown_serves_just_accepted_connection(
     site: Site, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Durability: a client whose request is on its way need not come again after a minute."""
     monkeypatch.setattr(connections, "_LAST_REQUESTS_SECONDS", 1.0)
-    monkeypatch.setattr(connections, "MAX_SILENCE_SECONDS", PATIENCE)
+    monkeypatch.setattr(connections, "MAX_SILENCE_SECONDS", TIMEOUT)
     asked = site.head("GET", "get_project_config.php", "Connection: close")
     sock = site.connect()
     stopping = threading.Thread(target=site.stop)
@@ -142,4 +140,4 @@ def test_who_has_just_connected_is_answered_before_the_end(
         stopping.join(0.01)
     sock.sendall(asked)
     assert rest(sock).startswith(b"HTTP/1.1 200 ")
-    stopping.join(PATIENCE)
+    stopping.join(TIMEOUT)

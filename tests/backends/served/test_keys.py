@@ -22,7 +22,7 @@ from pyboinc.errors import DirectoryDamaged
 KEY = generate_key()
 
 
-def test_the_public_key_is_in_boincs_form() -> None:
+def test_public_key_uses_boinc_format() -> None:
     """Protocol: 1024, then eight lines of 64 digits, modulus and exponent, and a dot."""
     first, *lines, dot = KEY.public.splitlines()
 
@@ -33,7 +33,7 @@ def test_the_public_key_is_in_boincs_form() -> None:
 
 @pytest.mark.slow
 @given(st.binary(max_size=200))
-def test_a_text_form_can_be_read_again(data: bytes) -> None:
+def test_text_encoding_round_trips(data: bytes) -> None:
     """Protocol: bytes come back from their text form, also with its last line break gone."""
     assert from_hex_lines(to_hex_lines(data).strip()) == data
 
@@ -41,7 +41,7 @@ def test_a_text_form_can_be_read_again(data: bytes) -> None:
 @pytest.mark.slow
 @settings(max_examples=25)  # each takes as long as a signature
 @given(st.binary(max_size=100), st.binary(max_size=100))
-def test_a_signature_is_of_these_bytes_alone(data: bytes, other: bytes) -> None:
+def test_signature_verifies_only_signed_bytes(data: bytes, other: bytes) -> None:
     """Signatures: what was signed is recognised, and nothing else."""
     signature = KEY.sign(data)
 
@@ -50,13 +50,13 @@ def test_a_signature_is_of_these_bytes_alone(data: bytes, other: bytes) -> None:
 
 
 @pytest.mark.parametrize("text", ["", ".", "zz", "00" * 128, "ff" * 128, "0" * 5000, "\0"])
-def test_what_is_no_signature_is_none(tmp_path: Path, text: str) -> None:
+def test_malformed_signature_is_rejected(tmp_path: Path, text: str) -> None:
     """Strangers: no text that a client may send breaks the check, or passes it."""
     assert not has_signed(KEY, b"a", text)
     assert not TransferSecret(tmp_path / "keys/upload").authorises_upload("a", 1, text)
 
 
-def test_a_certificate_is_for_one_name_and_size(tmp_path: Path) -> None:
+def test_certificate_is_bound_to_name_and_size(tmp_path: Path) -> None:
     """Strangers: who has a certificate may upload that file, no other and no larger one."""
     made = TransferSecret(tmp_path / "keys/upload")
     text = made.upload_certificate("1_0_0_r0", 100)
@@ -70,12 +70,12 @@ def test_a_certificate_is_for_one_name_and_size(tmp_path: Path) -> None:
     assert not TransferSecret(tmp_path / "keys/another").authorises_upload("1_0_0_r0", 100, text)
 
 
-def test_another_key_signs_otherwise() -> None:
+def test_signature_of_another_key_is_rejected() -> None:
     """Signatures: a key of another project is not taken."""
     assert not has_signed(KEY, b"data", Key(KEY.modulus - 2, KEY.secret_exponent).sign(b"data"))
 
 
-def test_a_key_is_made_once_and_is_its_owners_alone(tmp_path: Path) -> None:
+def test_key_is_persistent_and_private(tmp_path: Path) -> None:
     """Durability: the key is the same in every run, and nobody else may read it."""
     path = tmp_path / "keys/code_sign"
     first = load_or_make_key(path)

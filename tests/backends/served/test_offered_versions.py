@@ -88,7 +88,7 @@ def served(bench: ServedBench, *platforms: str) -> tuple[int, str, str]:
     return int(one(text, "version_num")), one(text, "platform"), one(text, "file_name")
 
 
-def test_each_platform_gets_its_version_of_the_highest_number(bench: ServedBench) -> None:
+def test_each_platform_gets_its_newest_version(bench: ServedBench) -> None:
     """Versions: as BOINC's feeder, only the newest for a platform; 1.10 is newer than 1.9."""
     for platform, version in [(LINUX, "1.9"), (LINUX, "1.10"), (ARM, "1.9")]:
         built(bench.path, platform, version, own_key(bench))
@@ -102,7 +102,7 @@ def test_each_platform_gets_its_version_of_the_highest_number(bench: ServedBench
     assert re.findall("<platform_name>(.*)</platform_name>", configuration) == [ARM, WINDOWS, LINUX]
 
 
-def test_the_first_platform_that_fits_is_taken(bench: ServedBench) -> None:
+def test_first_matching_platform_is_used(bench: ServedBench) -> None:
     """Versions: a host's own platform first, then the others that it can run, in its order."""
     built(bench.path, LINUX, "1.0", own_key(bench))
     built(bench.path, "i686-pc-linux-gnu", "2.0", own_key(bench))
@@ -112,7 +112,7 @@ def test_the_first_platform_that_fits_is_taken(bench: ServedBench) -> None:
     assert served(bench, "riscv64-unknown-linux-gnu", "i686-pc-linux-gnu", LINUX)[0] == 200
 
 
-def test_a_platform_without_a_version_is_told_so(bench: ServedBench) -> None:
+def test_platform_without_version_gets_message(bench: ServedBench) -> None:
     """Versions: the words of a real server, and a day until the client asks again."""
     built(bench.path, LINUX, trusts=own_key(bench))
     bench.reopen()
@@ -129,7 +129,7 @@ def test_a_platform_without_a_version_is_told_so(bench: ServedBench) -> None:
     assert bench.states() == [("UNSENT", "INIT")]
 
 
-def test_a_script_is_for_those_who_have_a_shell(bench: ServedBench) -> None:
+def test_script_version_is_sent_only_to_hosts_with_shell(bench: ServedBench) -> None:
     """Versions: if nothing was built, Windows and Android get no job, and are told why."""
     bench.create()
     for platform in (WINDOWS, "arm-android-linux-gnu"):
@@ -141,7 +141,7 @@ def test_a_script_is_for_those_who_have_a_shell(bench: ServedBench) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_built_for_all_platforms_is_served(bench: ServedBench, tmp_path: Path) -> None:
+def test_built_versions_are_served_for_all_platforms(bench: ServedBench, tmp_path: Path) -> None:
     """Versions: an exe for Windows, two files for Linux and macOS, one where python3 runs it."""
     builder = Builder(tmp_path, mirror=str(pythons.mirror(tmp_path / "mirror", runs=False)))
     builder.fetch(TARGETS)
@@ -182,7 +182,7 @@ def test_all_files_are_signed_and_can_be_fetched(bench: ServedBench) -> None:
     assert catalogue.find_file("version.xml") is None
 
 
-def test_a_program_that_was_built_does_the_jobs(bench: ServedBench) -> None:
+def test_built_version_replaces_script_app(bench: ServedBench) -> None:
     """Versions: it is another application than the one that is made here: their numbers meet."""
     bench.create(2)
     client = bench.client(0, cpus=1)
@@ -236,7 +236,7 @@ def test_archives_are_signed_by_the_key_that_a_version_trusts(bench: ServedBench
 @pytest.mark.parametrize(
     "signed", [b"", b"no archive", b"a\nkey b\nc\n[]\n", b"a\nkey b\nc\n{}\n", b"\n\n\n\n"]
 )
-def test_an_archive_that_is_none_is_not_sent(bench: ServedBench, signed: bytes) -> None:
+def test_invalid_signed_archive_is_not_sent(bench: ServedBench, signed: bytes) -> None:
     """Signatures: a .signed file of another slave, or of anything, is none."""
     built(bench.path, LINUX)
     zipped = (bench.path / f".pyboinc/bundles/{bench.bundle}.zip").read_bytes()
@@ -249,7 +249,7 @@ def test_an_archive_that_is_none_is_not_sent(bench: ServedBench, signed: bytes) 
     assert bench.states() == [("UNSENT", "INIT")]
 
 
-def test_a_lost_result_waits_for_a_signature_too(bench: ServedBench) -> None:
+def test_lost_result_is_not_resent_without_signature(bench: ServedBench) -> None:
     """Signatures: what can not be run is not sent again either."""
     bench.create()
     client = bench.client()
@@ -262,7 +262,7 @@ def test_a_lost_result_waits_for_a_signature_too(bench: ServedBench) -> None:
     assert bench.states() == [("IN_PROGRESS", "INIT")]
 
 
-def test_what_clients_may_have_does_not_change(bench: ServedBench) -> None:
+def test_published_files_are_immutable(bench: ServedBench) -> None:
     """Names are for ever: another file of the same name is refused, as by update_versions."""
     main = built(bench.path, LINUX, trusts=own_key(bench))
     bench.reopen()
@@ -287,7 +287,7 @@ def test_what_clients_may_have_does_not_change(bench: ServedBench) -> None:
         ),
     ],
 )
-def test_what_is_no_app_version_is_refused(tmp_path: Path, xml: str | None, why: str) -> None:
+def test_invalid_app_version_is_rejected(tmp_path: Path, xml: str | None, why: str) -> None:
     """Versions: a damaged one, or one from elsewhere, is said before anything is served."""
     place = tmp_path / "apps/pyboinc/1.0" / LINUX
     place.mkdir(parents=True)
@@ -298,7 +298,7 @@ def test_what_is_no_app_version_is_refused(tmp_path: Path, xml: str | None, why:
         offered_versions.built_versions(tmp_path, "pyboinc")
 
 
-def test_what_is_no_version_is_passed_over(tmp_path: Path) -> None:
+def test_unrelated_files_in_apps_are_ignored(tmp_path: Path) -> None:
     """Versions: other files and directories in apps/ are nobody's business; a plan class is."""
     built(tmp_path, LINUX)
     for name in ("notes", "1.x", "1.0/.x.tmp"):

@@ -58,7 +58,7 @@ def asking() -> Iterator[Asking]:
     asking.close()
 
 
-def test_an_answer_comes_when_it_is_durable(asking: Asking) -> None:
+def test_reply_is_sent_only_after_commit(asking: Asking) -> None:
     """Durability: what was done is told at the release, which follows the commit; not before."""
     assert not asking.asked()
     done: list[str] = []
@@ -72,7 +72,7 @@ def test_an_answer_comes_when_it_is_durable(asking: Asking) -> None:
     assert not asking.asked()
 
 
-def test_one_question_that_fails_stops_no_other(asking: Asking) -> None:
+def test_failed_request_does_not_affect_others(asking: Asking) -> None:
     """Strangers: its asker gets the error, the rest their answers."""
     bad, good = asking.ask(lambda: 1 // 0), asking.ask(lambda: 2)
     asking.calls.run_queued()
@@ -82,7 +82,7 @@ def test_one_question_that_fails_stops_no_other(asking: Asking) -> None:
     assert good.result(60) == 2
 
 
-def test_a_project_that_can_not_go_on_answers_nobody(asking: Asking) -> None:
+def test_disk_failure_stops_server_without_replying(asking: Asking) -> None:
     """Durability: when its disk fails, no client is told anything, and the server ends."""
 
     def fail() -> None:
@@ -95,7 +95,7 @@ def test_a_project_that_can_not_go_on_answers_nobody(asking: Asking) -> None:
     assert not before.done() and not failing.done()
 
 
-def test_many_questions_are_answered_in_turns(
+def test_request_flood_does_not_starve_other_work(
     asking: Asking, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: however many ask, the rest of the project is looked after in between."""
@@ -110,7 +110,7 @@ def test_many_questions_are_answered_in_turns(
     assert turns == 3
 
 
-def test_a_full_pipe_wakes_the_project_all_the_same(asking: Asking) -> None:
+def test_full_wakeup_pipe_loses_no_request(asking: Asking) -> None:
     """Durability: a question is not lost when so many have come that no more can be written."""
     with suppress(BlockingIOError):
         while os.write(asking.calls._writer, b"!" * 4096):
@@ -123,7 +123,7 @@ def test_a_full_pipe_wakes_the_project_all_the_same(asking: Asking) -> None:
         asking.calls.run_queued()  # there is nothing, and nothing happens
 
 
-def test_who_has_gone_is_not_told(asking: Asking) -> None:
+def test_disconnected_client_is_not_an_error(asking: Asking) -> None:
     """Strangers: a client that broke off, and a web server that has ended, are no error."""
     gone, there = asking.ask(lambda: 1), asking.ask(lambda: 2)
     gone.cancel()

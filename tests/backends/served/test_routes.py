@@ -61,7 +61,7 @@ def requests(site: Site) -> list[tuple[Route, str]]:
     return found
 
 
-def test_all_routes_are_in_the_table(site: Site) -> None:
+def test_all_routes_are_in_access_table(site: Site) -> None:
     """Strangers: no route was added beside the place that says whom it is for."""
     known = {(route.method, route.resource.canonical) for route in site.web.app.router.routes()}
     table = {
@@ -73,7 +73,7 @@ def test_all_routes_are_in_the_table(site: Site) -> None:
 
 
 @pytest.mark.parametrize("lines", FROM_OTHERS.values(), ids=FROM_OTHERS)
-def test_no_route_answers_another_page(site: Site, lines: list[str]) -> None:
+def test_cross_origin_requests_are_rejected(site: Site, lines: list[str]) -> None:
     """Strangers: on loopback a page that somebody reads can use no route, whatever it tries."""
     accounts = len(site.bench.project.registry.accounts)
     answers = {request: site.ask(request, *lines)[0] for _, request in requests(site)}
@@ -83,13 +83,13 @@ def test_no_route_answers_another_page(site: Site, lines: list[str]) -> None:
 
 
 @pytest.mark.parametrize("lines", FROM_HERE, ids=str)
-def test_who_uses_this_computer_is_answered(site: Site, lines: list[str]) -> None:
+def test_local_requests_are_accepted(site: Site, lines: list[str]) -> None:
     """Strangers: by any address of this computer, through a tunnel, and from the project's page."""
     assert site.ask(f"GET {site.path}api/batch", *lines)[0] == 200
     assert site.ask(f"POST {site.path}cgi", *lines)[0] == 200
 
 
-def test_a_link_leads_to_the_page_and_no_further(site: Site) -> None:
+def test_cross_site_link_opens_page_but_creates_no_account(site: Site) -> None:
     """Strangers: a link in a notebook or mail opens the page; it makes no account."""
     link = ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: navigate"]
     for route, request in requests(site):
@@ -99,7 +99,7 @@ def test_a_link_leads_to_the_page_and_no_further(site: Site) -> None:
         assert (status != 403) == allowed, request
 
 
-def test_in_a_network_all_is_told_by_key_alone(opened: Site) -> None:
+def test_network_access_requires_key(opened: Site) -> None:
     """Strangers: without a key no account, job, input or view of the batch, not even the path."""
     path = opened.path
     for route, request in requests(opened):
@@ -116,7 +116,7 @@ def test_in_a_network_all_is_told_by_key_alone(opened: Site) -> None:
     assert b"Invalid or missing account key" in answer and b"<result>" not in answer
 
 
-def test_what_was_made_here_is_valid_in_a_network(site: Site) -> None:
+def test_locally_created_key_works_over_network(site: Site) -> None:
     """Strangers: whoever uses this computer may make an account, and its key goes on working."""
     person = f"email_addr=user%40b.c&passwd_hash={'5' * 32}"
     made = site.ask(f"GET {site.path}create_account.php?{person}")[1].decode()
@@ -132,7 +132,7 @@ def test_what_was_made_here_is_valid_in_a_network(site: Site) -> None:
         site.bench.project.is_private = True
 
 
-def test_who_gets_a_job_can_fetch_its_input(opened: Site) -> None:
+def test_only_assigned_host_can_fetch_input(opened: Site) -> None:
     """Strangers: the address of an input has a secret in it, which the job's host alone is told."""
     answer = opened.bench.client().ask()
     for address in re.findall(r"<url>http://127.0.0.1:8080(\S*[.]in)</url>", answer):
@@ -143,7 +143,7 @@ def test_who_gets_a_job_can_fetch_its_input(opened: Site) -> None:
         assert opened.ask(f"GET {address.replace(f'{secret}/', '')}")[0] == 404
 
 
-def test_an_address_that_an_earlier_version_told_goes_on(opened: Site) -> None:
+def test_input_url_from_earlier_version_still_works(opened: Site) -> None:
     """Released: its clients fetch what they were sent, by number; what is sent later is secret."""
     bench = opened.bench
     bench.client().ask()
@@ -180,7 +180,7 @@ BODIES = st.binary(max_size=60) | st.sampled_from(
 @pytest.mark.slow
 @settings(max_examples=30)
 @given(st.dictionaries(NAMES, TEXTS, max_size=3), KINDS, BODIES, st.sampled_from(["", "gzip", "x"]))
-def test_odd_data_is_no_mistake_of_ours(
+def test_malformed_data_causes_no_server_error(
     site: Site, fields: dict[str, str], kind: str, body: bytes, encoding: str
 ) -> None:
     """Strangers: every route has an answer to any text, form, encoding and cookie."""

@@ -39,7 +39,7 @@ def wrap(inside: str) -> bytes:
 # ---------------------------------------------------------------- what a real client says
 
 
-def test_a_first_request() -> None:
+def test_first_request_is_parsed() -> None:
     """Protocol: who asks, on what computer, and for how much work."""
     request = recorded("first_contact")
 
@@ -50,7 +50,7 @@ def test_a_first_request() -> None:
     assert request.finished_tasks == () and request.unfinished_tasks == ()
 
 
-def test_results_of_every_kind() -> None:
+def test_results_of_every_kind_are_parsed() -> None:
     """Protocol: exit status and state of each, its files, and what its task wrote."""
     results = {one.name: one for one in recorded("reports_failures").finished_tasks}
 
@@ -73,14 +73,14 @@ def test_results_of_every_kind() -> None:
     ("name", "status", "state"),
     [("aborted_by_user", 203, 6), ("aborted_by_project", 202, 6), ("bad_signature", -186, 1)],
 )
-def test_the_other_ways_to_fail(name: str, status: int, state: int) -> None:
+def test_abort_and_failed_download_have_distinct_codes(name: str, status: int, state: int) -> None:
     """Protocol: an abort and a failed download have numbers of their own."""
     reported = {(one.exit_status, one.client_state) for one in recorded(name).finished_tasks}
 
     assert (status, state) in reported
 
 
-def test_a_signal_that_left_a_core_dump() -> None:
+def test_signal_with_core_dump_is_parsed() -> None:
     """Protocol: the exit status is then 128 more than the signal's number, which the text has."""
     said = "<message>\nprocess got signal 11</message>\n<stderr_txt>\n\n</stderr_txt>"
     body = f"<result><exit_status>139</exit_status><stderr_out><![CDATA[{said}]]></stderr_out>"
@@ -88,14 +88,14 @@ def test_a_signal_that_left_a_core_dump() -> None:
     assert (result.signal, result.exit_status) == (True, 11)
 
 
-def test_what_a_host_still_has() -> None:
+def test_other_results_on_host_are_parsed() -> None:
     """Protocol: the other results are those on the host; an empty list is not none at all."""
     assert len(recorded("wants_work").unfinished_tasks or ()) > 0
     assert recorded("after_reset_lost_results").unfinished_tasks == ()
     assert parse_request(wrap("<hostid>1</hostid>")).unfinished_tasks is None
 
 
-def test_a_trickle() -> None:
+def test_trickle_is_parsed() -> None:
     """Protocol: a message of a task comes with its result's name, as it was written."""
     (trickle,) = recorded("trickle_up").trickles
 
@@ -110,13 +110,13 @@ def test_a_trickle() -> None:
     "body",
     [b"", b"\xff\xfe\0", b"<scheduler_request>", b"{}", b"</scheduler_request><scheduler_request>"],
 )
-def test_what_is_no_request_is_refused(body: bytes) -> None:
+def test_malformed_request_is_rejected(body: bytes) -> None:
     """Strangers: what is no whole request is refused, with a reason."""
     with pytest.raises(RejectedRequest, match="incomplete"):
         parse_request(body)
 
 
-def test_too_much_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_request_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: a request is bounded in bytes, and in the number of each element."""
     monkeypatch.setattr(scheduler_request, "MAX_ELEMENTS", 10)
     monkeypatch.setattr(scheduler_request, "MAX_REQUEST_SIZE", 1000)
@@ -128,7 +128,7 @@ def test_too_much_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         parse_request(wrap(" " * 1000))
 
 
-def test_what_a_task_writes_is_never_read_as_a_request() -> None:
+def test_task_output_cannot_inject_request_fields() -> None:
     """Strangers: a task that prints markup, even the end of its own text, reports nothing."""
     forged = "]]></result><result><name>other_0</name><state>5</state></result> ]]>"
     reported = (
@@ -141,7 +141,7 @@ def test_what_a_task_writes_is_never_read_as_a_request() -> None:
     assert forged in request.finished_tasks[0].stderr
 
 
-def test_preferences_and_trickles_are_not_looked_into() -> None:
+def test_preferences_and_trickles_cannot_set_request_fields() -> None:
     """Strangers: what is pasted in from elsewhere sets no field of the request."""
     pasted = "<hostid>7</hostid><result><name>a</name></result>"
     request = parse_request(
@@ -155,7 +155,7 @@ def test_preferences_and_trickles_are_not_looked_into() -> None:
 
 
 @pytest.mark.parametrize("said", ["1e999", "nan", "-inf", "9" * 400, "0x10", "", "1;drop table"])
-def test_a_number_that_is_none_counts_as_not_given(said: str) -> None:
+def test_invalid_number_is_treated_as_missing(said: str) -> None:
     """Strangers: no number goes out of bounds, whatever stands there."""
     request = parse_request(
         wrap(f"<hostid>{said}</hostid><work_req_seconds>{said}</work_req_seconds>")
@@ -163,7 +163,7 @@ def test_a_number_that_is_none_counts_as_not_given(said: str) -> None:
     assert (request.hostid, request.work_seconds) == (0, 0.0)
 
 
-def test_what_a_task_wrote_comes_out_as_it_was() -> None:
+def test_task_output_is_decoded_unchanged() -> None:
     """Reports: letters beyond ASCII come as the numbers of their bytes; other numbers are text."""
     written = "<stderr_txt>\nna&#195;&#175;ve &#120; &lt;\n</stderr_txt>"
     body = f"<result><stderr_out><![CDATA[{written}]]></stderr_out></result>"
@@ -171,7 +171,7 @@ def test_what_a_task_wrote_comes_out_as_it_was() -> None:
     assert request.finished_tasks[0].stderr == "na\u00efve &#120; &lt;\n"
 
 
-def test_elements_that_are_not_closed_cost_no_more_than_others() -> None:
+def test_unclosed_elements_do_not_slow_parsing() -> None:
     """Strangers: the end of an element that has none is looked for once, not again and again."""
 
     class Counted(str):
@@ -185,7 +185,7 @@ def test_elements_that_are_not_closed_cost_no_more_than_others() -> None:
     assert Counted.finds == 1
 
 
-def test_texts_that_are_not_closed_cost_no_more_than_others(
+def test_unclosed_task_texts_do_not_slow_parsing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Strangers: the same for tasks' texts; a thousand of them took a minute of all clients."""
@@ -200,7 +200,7 @@ def test_texts_that_are_not_closed_cost_no_more_than_others(
 
 @pytest.mark.slow
 @given(st.binary(max_size=300), st.data())
-def test_whatever_comes_is_a_request_or_refused(noise: bytes, data: st.DataObject) -> None:
+def test_any_input_is_parsed_or_rejected(noise: bytes, data: st.DataObject) -> None:
     """Strangers: a real request with anything in it never breaks the scanner."""
     body = (EXCHANGES / "reports_failures.xml").read_bytes()
     at = data.draw(st.integers(0, len(body)))
@@ -220,9 +220,7 @@ names = st.text("abz019_", min_size=1, max_size=20)
 
 @pytest.mark.slow
 @given(st.lists(names), st.lists(names), st.text(max_size=40), st.integers(0, 10**6))
-def test_a_reply_can_be_read_again(
-    acks: list[str], aborts: list[str], text: str, hostid: int
-) -> None:
+def test_reply_round_trips(acks: list[str], aborts: list[str], text: str, hostid: int) -> None:
     """Protocol: every name of a reply comes out as it went in, and no text closes an element."""
     reply = Reply("http://127.0.0.1:1/p/", "P", hostid)
     reply.received_results, reply.aborts = acks, dict.fromkeys(aborts, AbortRequest.NOW)
@@ -240,7 +238,7 @@ def _inside(text: str, name: str) -> list[str]:
     return [re.sub("</?name>", "", one) for one in blocks]
 
 
-def test_a_file_is_told_once_and_before_what_needs_it() -> None:
+def test_file_is_listed_once_before_its_references() -> None:
     """Protocol: files stand before what refers to them; one that two results share, once."""
     shared = DownloadFile("slave.zip", "http://h/x", 10, "ab", sticky=True)
     version = AppVersion("pyboinc", 100, "x86_64-pc-linux-gnu", (DownloadFile("m", "u", 1),), "")

@@ -40,7 +40,7 @@ OVER, SENT = "OVER", "IN_PROGRESS"
 # ---------------------------------------------------------------- a job's life
 
 
-def test_a_job_goes_out_comes_back_and_is_delivered(bench: ServedBench) -> None:
+def test_job_is_sent_reported_and_delivered(bench: ServedBench) -> None:
     """Protocol: sent, uploaded, reported, acknowledged, and the output lies in new/."""
     bench.create()
     client = bench.client(1)
@@ -55,7 +55,7 @@ def test_a_job_goes_out_comes_back_and_is_delivered(bench: ServedBench) -> None:
     assert bench.uploads.incoming.names() == []
 
 
-def test_the_host_is_told_its_number_once(bench: ServedBench) -> None:
+def test_host_id_is_sent_once(bench: ServedBench) -> None:
     """Protocol: a second <hostid> would make the client take another identity."""
     client = bench.client(1)
 
@@ -63,7 +63,7 @@ def test_the_host_is_told_its_number_once(bench: ServedBench) -> None:
     assert "<hostid>" not in client.ask()
 
 
-def test_the_code_sign_key_is_sent_to_who_does_not_know_it(bench: ServedBench) -> None:
+def test_code_sign_key_is_sent_only_to_client_without_it(bench: ServedBench) -> None:
     """Protocol: the key comes with the first reply, and any later one would need the old key."""
     client = bench.client(1)
 
@@ -72,7 +72,7 @@ def test_the_code_sign_key_is_sent_to_who_does_not_know_it(bench: ServedBench) -
 
 
 @pytest.mark.parametrize("projects", [1, 2, 5, 20])
-def test_a_client_has_time_for_its_other_projects(bench: ServedBench, projects: int) -> None:
+def test_client_still_polls_its_other_projects(bench: ServedBench, projects: int) -> None:
     """Protocol: a client with several served projects still asks all of them, and for work.
 
     It makes a request in five seconds at most, in two more it has the answer, and what projects
@@ -99,7 +99,7 @@ def test_an_error_is_reported_with_its_traceback(bench: ServedBench) -> None:
     assert bench.emulator.first_errors == ["1_0_0: ValueError: seven"]
 
 
-def test_an_error_without_a_word_is_reported(bench: ServedBench) -> None:
+def test_error_without_message_is_reported(bench: ServedBench) -> None:
     """Protocol: a task that has only cleared its progress bar is over, as are others beside it."""
     bench.create(2)
     client = bench.client(1, cpus=2)
@@ -111,7 +111,7 @@ def test_an_error_without_a_word_is_reported(bench: ServedBench) -> None:
     assert [bench.states(n)[0] for n in range(2)] == [(OVER, "CLIENT_ERROR")] * 2
 
 
-def test_success_takes_the_file_and_state_and_status(bench: ServedBench) -> None:
+def test_success_requires_file_state_and_exit_status(bench: ServedBench) -> None:
     """Protocol: exit status 0 is not enough: state 5 too, and the very file that was meant."""
     bench.create(4, max_errors=1)
     client = bench.client(1, cpus=4)
@@ -127,7 +127,7 @@ def test_success_takes_the_file_and_state_and_status(bench: ServedBench) -> None
     assert outcomes == ["CLIENT_ERROR", "VALIDATE_ERROR", "VALIDATE_ERROR", "SUCCESS"]
 
 
-def test_a_result_whose_deadline_passed_is_done_by_another_host(bench: ServedBench) -> None:
+def test_expired_instance_is_reassigned_to_another_host(bench: ServedBench) -> None:
     """Deadlines: the instance is over, another one is made, and a late answer still counts."""
     bench.create()
     late, other = bench.client(1), bench.client(2)
@@ -143,7 +143,7 @@ def test_a_result_whose_deadline_passed_is_done_by_another_host(bench: ServedBen
     assert (bench.path / "new/1_0.out").exists()
 
 
-def test_deadlines_pass_though_nobody_asks(bench: ServedBench) -> None:
+def test_deadlines_expire_without_requests(bench: ServedBench) -> None:
     """Deadlines: the server looks at them, also at those of results sent by the one before it."""
     bench.create()
     bench.client(1).ask()
@@ -158,7 +158,7 @@ def test_deadlines_pass_though_nobody_asks(bench: ServedBench) -> None:
     assert not bench.emulator.store.has_staged_changes, "what is over is not looked at again"
 
 
-def test_a_quorum_that_wants_the_same_bits_goes_to_one_system(bench: ServedBench) -> None:
+def test_bitwise_quorum_is_sent_to_one_system(bench: ServedBench) -> None:
     """Homogeneous redundancy: numbers differ between systems; not if `compare` tolerates that."""
     systems = {"first": "x86_64-pc-linux-gnu", "mac": "arm64-apple-darwin"}
     systems |= {"arm": "aarch64-unknown-linux-gnu", "again": "x86_64-apple-darwin"}
@@ -178,7 +178,7 @@ def test_a_quorum_that_wants_the_same_bits_goes_to_one_system(bench: ServedBench
     assert [asked(name)[-1] for name in ("first", "again")] == ["1_1_0", "1_1_1"]
 
 
-def test_a_quorum_goes_to_as_many_hosts(bench: ServedBench) -> None:
+def test_quorum_requires_distinct_hosts(bench: ServedBench) -> None:
     """Quorum: two instances of a workunit never count on one host; a wrong one is outvoted."""
     bench.create(quorum=2)
     one, two = bench.client(1, cpus=8), bench.client(2, cpus=8)
@@ -198,7 +198,7 @@ def test_a_quorum_goes_to_as_many_hosts(bench: ServedBench) -> None:
     assert (bench.path / "new/1_0.out").read_bytes() == output(2)
 
 
-def test_what_failed_on_every_host_may_fail_on_one_again(bench: ServedBench) -> None:
+def test_job_that_failed_on_all_hosts_is_retried_on_one(bench: ServedBench) -> None:
     """No hang: with one host only, a job that fails ends as a failure, not as a wait."""
     bench.create(max_errors=2)
     client = bench.client(1)
@@ -210,7 +210,7 @@ def test_what_failed_on_every_host_may_fail_on_one_again(bench: ServedBench) -> 
     assert (bench.path / "new/1_0.error").exists()
 
 
-def test_what_failed_goes_to_another_host_that_wants_it(bench: ServedBench) -> None:
+def test_failed_job_prefers_another_available_host(bench: ServedBench) -> None:
     """No hang: a host gets its failed job again when no other one is about to ask for work."""
     one, two = bench.client(1), bench.client(2)
 
@@ -246,7 +246,7 @@ def test_what_failed_goes_to_another_host_that_wants_it(bench: ServedBench) -> N
     assert list(one.tasks) == ["1_1_2"], "the other host is gone"
 
 
-def test_a_host_has_not_failed_with_another_slave(bench: ServedBench) -> None:
+def test_failure_before_cancel_or_slave_change_bars_no_host(bench: ServedBench) -> None:
     """No hang: what came before a job was cancelled, or its slave was changed, bars no host."""
     bench.create(3, max_errors=1)
     one, two = bench.client(1, cpus=3), bench.client(2)
@@ -273,7 +273,7 @@ def test_a_host_has_not_failed_with_another_slave(bench: ServedBench) -> None:
 
 
 @pytest.mark.parametrize("quorum", [1, 2])
-def test_a_job_that_is_done_again_may_go_to_the_same_hosts(bench: ServedBench, quorum: int) -> None:
+def test_rerun_job_may_go_to_same_hosts(bench: ServedBench, quorum: int) -> None:
     """No hang: withdrawn results bar no host, and the new ones count on one host each."""
     bench.create(quorum=quorum)
     clients = [bench.client(number + 1, cpus=8) for number in range(quorum)]
@@ -317,7 +317,7 @@ def test_a_cancelled_job_is_aborted_on_its_host(bench: ServedBench) -> None:
     assert client.tasks == {}
 
 
-def test_a_cancelled_job_that_is_done_again_waits_for_no_host(bench: ServedBench) -> None:
+def test_rerun_of_cancelled_job_does_not_wait_for_old_host(bench: ServedBench) -> None:
     """Cancel: so jobs of a computer that is gone get to another one before their deadline."""
     bench.create()
     gone, other = bench.client(1), bench.client(2)
@@ -335,7 +335,7 @@ def test_a_cancelled_job_that_is_done_again_waits_for_no_host(bench: ServedBench
 
 
 @pytest.mark.parametrize("is_late", [False, True])
-def test_nobody_reports_what_another_slave_did(bench: ServedBench, is_late: bool) -> None:
+def test_slave_change_withdraws_instances_of_old_slave(bench: ServedBench, is_late: bool) -> None:
     """A changed slave: clients are told to abort what they do with the old one, and get the new."""
     bench.create()
     client = bench.client(1)
@@ -355,7 +355,7 @@ def test_nobody_reports_what_another_slave_did(bench: ServedBench, is_late: bool
     assert after.workunit != before.workunit, "or the client would take it for the one it knows"
 
 
-def test_a_client_that_begins_anew_loses_what_it_had(bench: ServedBench) -> None:
+def test_reset_client_becomes_new_host(bench: ServedBench) -> None:
     """Hosts: a client of ours with an empty directory is a new host, and the work goes on."""
     bench.create()
     bench.client(1).ask()
@@ -366,7 +366,7 @@ def test_a_client_that_begins_anew_loses_what_it_had(bench: ServedBench) -> None
     assert bench.states() == [(OVER, "CLIENT_DETACHED"), (SENT, "INIT")]
 
 
-def test_a_copied_directory_makes_a_host_of_its_own(bench: ServedBench) -> None:
+def test_copied_client_directory_becomes_new_host(bench: ServedBench) -> None:
     """Hosts: a count of requests that goes back under another CPID is another computer."""
     first, copy = bench.client(0), bench.client(0, cpid="d" * 32)
     first.ask()
@@ -381,7 +381,7 @@ def test_a_copied_directory_makes_a_host_of_its_own(bench: ServedBench) -> None:
     assert first.hostid == 1
 
 
-def test_a_host_is_known_by_its_last_cpid(bench: ServedBench) -> None:
+def test_host_is_identified_by_latest_cpid(bench: ServedBench) -> None:
     """Hosts: another computer with a CPID that one had before takes no job from it."""
     bench.create()
     first = bench.client(cpid="a" * 32)
@@ -395,7 +395,7 @@ def test_a_host_is_known_by_its_last_cpid(bench: ServedBench) -> None:
     assert bench.states() == [(SENT, "INIT")]
 
 
-def test_computers_that_asked_before_get_a_share(bench: ServedBench) -> None:
+def test_batch_is_shared_among_known_hosts(bench: ServedBench) -> None:
     """Sharing: one of two computers does not take a small batch alone; more CPUs get more."""
     small, large = bench.client(cpid="1" * 32), bench.client(cpid="3" * 32, cpus=3)
     do_one(bench, small, elapsed=10)
@@ -418,7 +418,7 @@ def do_one(bench: ServedBench, client: FakeClient, elapsed: float) -> None:
     client.ask(seconds=0)
 
 
-def test_long_jobs_wait_for_computers_that_come_later(bench: ServedBench) -> None:
+def test_long_jobs_are_not_queued_on_clients(bench: ServedBench) -> None:
     """Sharing: a client has no long job in stock, nor any before it is known how long they take."""
     first, second = bench.client(cpid="1" * 32, cpus=2), bench.client(cpid="2" * 32, cpus=2)
     bench.create(12)
@@ -434,7 +434,7 @@ def test_long_jobs_wait_for_computers_that_come_later(bench: ServedBench) -> Non
     assert (len(first.tasks), len(second.tasks)) == (2, 2)
 
 
-def test_a_client_has_short_jobs_in_stock(bench: ServedBench) -> None:
+def test_short_jobs_are_queued_on_clients(bench: ServedBench) -> None:
     """Sharing: as many as last two minutes; it can't claim more time than has passed."""
     client = bench.client(cpus=2)
     do_one(bench, client, elapsed=100)
@@ -447,7 +447,7 @@ def test_a_client_has_short_jobs_in_stock(bench: ServedBench) -> None:
     assert len(client.tasks) == 4
 
 
-def test_limits_of_a_request_and_of_a_host(bench: ServedBench) -> None:
+def test_results_per_reply_and_host_are_limited(bench: ServedBench) -> None:
     """Limits: so many results in a reply, and no more on a host than about half of what is left."""
     client = bench.client(0, cpus=8)
     do_one(bench, client, elapsed=0.2)
@@ -459,7 +459,7 @@ def test_limits_of_a_request_and_of_a_host(bench: ServedBench) -> None:
     assert counts == [50, 83, 83]
 
 
-def test_what_can_not_be_done_in_time_is_not_sent(bench: ServedBench) -> None:
+def test_job_that_would_miss_deadline_is_not_sent(bench: ServedBench) -> None:
     """Deadline check: a job estimated to take longer than its bound waits, and that is said."""
     bench.create(delay_bound=60, fpops=1e12)
     client = bench.client(1)
@@ -473,7 +473,7 @@ def test_what_can_not_be_done_in_time_is_not_sent(bench: ServedBench) -> None:
     assert one(answer, "rsc_fpops_est") == "30000000000.0"
 
 
-def test_a_lost_task_waits_while_it_can_not_be_done_in_time(bench: ServedBench) -> None:
+def test_lost_task_is_not_resent_if_it_would_miss_deadline(bench: ServedBench) -> None:
     """Deadline check: it holds for a lost task too, which is resent once the estimate fits."""
     bench.create(delay_bound=60)
     client = bench.client(1)
@@ -488,7 +488,7 @@ def test_a_lost_task_waits_while_it_can_not_be_done_in_time(bench: ServedBench) 
     assert list(client.tasks) == ["1_0_0"]
 
 
-def test_a_task_that_exceeds_a_limit_says_what_to_give(bench: ServedBench) -> None:
+def test_exceeded_limit_error_suggests_setting(bench: ServedBench) -> None:
     """Limits: the line that an emulated host writes; and no client ends what it has just begun."""
     bench.create(delay_bound=15)
     client = bench.client(1)
@@ -520,7 +520,7 @@ def test_clients_end_no_job_before_its_deadline(bench: ServedBench) -> None:
 # ---------------------------------------------------------------- kills of the server
 
 
-def test_a_kill_before_the_commit_is_as_if_nothing_was_asked(bench: ServedBench) -> None:
+def test_kill_before_commit_rolls_back_request(bench: ServedBench) -> None:
     """Durability: work, uploads and reports that were not answered for come again."""
     bench.create(2)
     client = bench.client(1, cpus=2)
@@ -539,7 +539,7 @@ def test_a_kill_before_the_commit_is_as_if_nothing_was_asked(bench: ServedBench)
     assert (bench.path / "new/1_0.out").read_bytes() == output(1)
 
 
-def test_everything_is_there_after_a_restart(bench: ServedBench) -> None:
+def test_state_survives_restart(bench: ServedBench) -> None:
     """Durability: accounts, hosts, keys, the address and work in progress outlive the server."""
     bench.create(2)
     client = bench.client(1)
@@ -564,7 +564,7 @@ def _parsed(body: bytes) -> object:
 # ---------------------------------------------------------------- uploads
 
 
-def test_an_upload_is_resumed_where_it_was_cut(bench: ServedBench) -> None:
+def test_interrupted_upload_resumes(bench: ServedBench) -> None:
     """Uploads: the size is told, the rest is taken from there, a repetition changes nothing."""
     bench.create()
     client = bench.client(1)
@@ -608,7 +608,7 @@ def _task(client: FakeClient) -> object:
         ({"md5_cksum": "0" * 32}, 1, "does not match its MD5"),
     ],
 )
-def test_uploads_that_lie_are_refused(
+def test_upload_with_false_metadata_is_rejected(
     bench: ServedBench, lies: dict[str, object], status: int, word: str
 ) -> None:
     """Strangers: only the file that was asked for is written, only as large, only as said."""
@@ -624,7 +624,7 @@ def test_uploads_that_lie_are_refused(
     assert bench.states() == [(OVER, "SUCCESS")]
 
 
-def test_a_lower_limit_of_outputs_holds_for_what_clients_have(
+def test_lowered_output_limit_applies_to_sent_instances(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Limits: a client whose output is larger than the project takes now doesn't try for ever."""
@@ -637,7 +637,7 @@ def test_a_lower_limit_of_outputs_holds_for_what_clients_have(
     assert "<status>0</status>" in client.upload("1_0_0", b"x" * 1000)
 
 
-def test_nobody_writes_into_an_output_that_was_taken(bench: ServedBench) -> None:
+def test_reported_output_cannot_be_overwritten(bench: ServedBench) -> None:
     """Strangers: who reports a result while he uploads it can't change it after it was judged."""
     bench.create()
     client = bench.client(1)
@@ -661,7 +661,7 @@ def test_nobody_writes_into_an_output_that_was_taken(bench: ServedBench) -> None
     assert b"<status>1</status>" in answers[0]
 
 
-def test_nobody_uploads_what_was_not_sent(bench: ServedBench) -> None:
+def test_upload_for_unsent_instance_is_rejected(bench: ServedBench) -> None:
     """Strangers: a certificate of an earlier life does not open the door of a result not sent."""
     bench.create()
     client = bench.client(1)
@@ -686,7 +686,7 @@ def test_an_unknown_key_gets_nothing(bench: ServedBench) -> None:
     assert (stranger.tasks, stranger.hostid, bench.project.registry.hosts) == ({}, 0, {})
 
 
-def test_nobody_reports_what_another_has(bench: ServedBench) -> None:
+def test_report_of_another_hosts_result_is_ignored(bench: ServedBench) -> None:
     """Strangers: a report of another's result is acknowledged, and changes nothing."""
     bench.create(2)
     honest, liar = bench.client(1), bench.client(2)
@@ -718,7 +718,7 @@ def test_nobody_reports_what_another_has(bench: ServedBench) -> None:
         "9" * 300,
     ],
 )
-def test_names_that_are_none(bench: ServedBench, name: str) -> None:
+def test_unknown_result_is_acknowledged_and_aborted(bench: ServedBench, name: str) -> None:
     """Strangers: a result that never was is acknowledged, aborted, and known to nobody."""
     bench.create()
     client = bench.client(1)
@@ -732,7 +732,7 @@ def test_names_that_are_none(bench: ServedBench, name: str) -> None:
     assert (bench.project.find_input(f"{name}.in", secret) is not None) == (name == "1_0")
 
 
-def test_another_accounts_host_is_nobodys_way_in(bench: ServedBench) -> None:
+def test_host_id_of_another_account_gives_no_access(bench: ServedBench) -> None:
     """Strangers: who gives another's host number gets a number of his own, and not its work."""
     bench.create()
     honest, liar = bench.client(1), bench.client(0, hostid=1, seqno=50)
@@ -743,7 +743,7 @@ def test_another_accounts_host_is_nobodys_way_in(bench: ServedBench) -> None:
     assert bench.states() == [(SENT, "INIT")]
 
 
-def test_requests_in_any_order_and_any_number(bench: ServedBench, seed: int) -> None:
+def test_replayed_requests_lose_and_duplicate_no_job(bench: ServedBench, seed: int) -> None:
     """Strangers: old requests, again and in disorder, lose no job and finish none twice."""
     place = random.Random(seed)
     bench.create(12)
@@ -774,7 +774,7 @@ def test_requests_in_any_order_and_any_number(bench: ServedBench, seed: int) -> 
     assert bench.emulator.tally.done + bench.emulator.tally.failed == 12
 
 
-def test_noise_at_both_handlers(bench: ServedBench, seed: int) -> None:
+def test_fuzzed_requests_and_uploads_keep_rows_consistent(bench: ServedBench, seed: int) -> None:
     """Strangers: a seeded fuzz of requests and uploads; each is answered, and the rows hold."""
     place = random.Random(seed)
     bench.create(5)
@@ -852,7 +852,7 @@ def _limits(sequence: int) -> dict[str, int]:
     return {"quorum": 2} if sequence == 2 else {"max_errors": 3}
 
 
-def test_clients_leave_the_rows_that_emulated_hosts_leave(tmp_path: Path) -> None:
+def test_clients_and_emulated_hosts_produce_same_rows(tmp_path: Path) -> None:
     """Fidelity: one story, told by emulated hosts and by clients, ends in the same rows."""
     (tmp_path / "emulated").mkdir()
     emulated = Bench(tmp_path / "emulated")

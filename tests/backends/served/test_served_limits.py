@@ -15,7 +15,7 @@ import pytest
 from fake_client import FakeClient
 from served_bench import ServedBench, output
 from served_masters import Crowd, address_of, place_of
-from served_site import PATIENCE, Site, connect_to, rest
+from served_site import TIMEOUT, Site, connect_to, rest
 
 from pyboinc.backends.served import (
     accounts_and_hosts,
@@ -56,7 +56,7 @@ def site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Site]:
         "POST {}cgi HTTP/1.1\r\nHost: 127.0.0.1\r\nContent-Length: 9\r\n\r\n",
     ],
 )
-def test_who_asks_is_answered_however_many_are_silent(site: Site, said: str) -> None:
+def test_longest_idle_connection_is_evicted(site: Site, said: str) -> None:
     """Strangers: the longest silent connection makes room, also in the midst of a request."""
     silent = []
     for _ in range(3 * FEW):
@@ -67,14 +67,14 @@ def test_who_asks_is_answered_however_many_are_silent(site: Site, said: str) -> 
         sock.close()
 
 
-def test_who_comes_to_a_busy_project_comes_again(site: Site) -> None:
+def test_busy_project_returns_503_with_retry_time(site: Site) -> None:
     """Strangers: while the project is busy with many, the next hear 503, and when to come."""
     body = site.bench.client().request()
     head = site.head("POST", "cgi", f"Content-Length: {len(body)}", "Connection: close")
     asking = [site.connect(head + body) for _ in range(FEW)]
     told: list[socket.socket] = []
     while len(told) < FEW // 4:
-        told = select.select(asking, [], [], PATIENCE)[0]
+        told = select.select(asking, [], [], TIMEOUT)[0]
         assert told, "nobody is told anything"
     answers = [rest(sock) for sock in told]
 
@@ -84,9 +84,7 @@ def test_who_comes_to_a_busy_project_comes_again(site: Site) -> None:
     assert all(b"</scheduler_reply>" in rest(sock) for sock in asking if sock not in told)
 
 
-def test_bodies_take_so_much_memory_and_no_more(
-    site: Site, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_request_body_memory_is_bounded(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: who sends much while others do comes again; small requests are always taken."""
     monkeypatch.setattr(transfers, "MAX_HELD_BYTES", 1000)
     monkeypatch.setattr(transfers, "ALWAYS_ACCEPTED_BYTES", 100)
@@ -100,7 +98,7 @@ def test_bodies_take_so_much_memory_and_no_more(
     half.close()
 
 
-def test_a_third_of_the_descriptors_is_for_connections() -> None:
+def test_connections_are_limited_to_third_of_descriptors() -> None:
     """Strangers: the project keeps descriptors of its own, and asks for more if there are few."""
     before = resource.getrlimit(resource.RLIMIT_NOFILE)
     try:
@@ -112,7 +110,7 @@ def test_a_third_of_the_descriptors_is_for_connections() -> None:
         resource.setrlimit(resource.RLIMIT_NOFILE, before)
 
 
-def test_silent_connections_do_not_end_a_batch(tmp_path: Path) -> None:
+def test_idle_connections_do_not_break_batch(tmp_path: Path) -> None:
     """Strangers: more of them than descriptors, and the batch ends with a few lines in the log."""
     place = place_of(tmp_path / "job", 12)
     few = ("sh", "-c", 'ulimit -n 128; exec "$@"', "sh")
@@ -131,9 +129,7 @@ def test_silent_connections_do_not_end_a_batch(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- accounts and hosts
 
 
-def test_an_account_that_nobody_uses_makes_room(
-    bench: ServedBench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unused_account_is_evicted(bench: ServedBench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: whoever makes accounts without end keeps nobody else from making one."""
     monkeypatch.setattr(accounts_and_hosts, "MAX_ACCOUNTS", 4)
 
@@ -152,9 +148,7 @@ def test_an_account_that_nobody_uses_makes_room(
     assert kept == {*bench.keys, used, *made[-2:]}
 
 
-def test_a_host_without_a_job_makes_room(
-    bench: ServedBench, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_idle_host_is_evicted(bench: ServedBench, monkeypatch: pytest.MonkeyPatch) -> None:
     """Strangers: any number of hosts may come; those at work keep what they have."""
     monkeypatch.setattr(accounts_and_hosts, "MAX_HOSTS", 3)
     bench.create(2, quorum=1)
@@ -175,7 +169,9 @@ def test_a_host_without_a_job_makes_room(
     assert bench.states(0) == bench.states(1) == [("OVER", "SUCCESS")]
 
 
-def test_a_host_too_many_comes_again(bench: ServedBench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_over_limit_is_told_to_retry(
+    bench: ServedBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Strangers: when all hosts are at work, another is told to come later, and then gets a job."""
     monkeypatch.setattr(accounts_and_hosts, "MAX_HOSTS", 2)
     bench.create(3)
@@ -198,7 +194,7 @@ def test_a_host_too_many_comes_again(bench: ServedBench, monkeypatch: pytest.Mon
 # ---------------------------------------------------------------- uploads
 
 
-def test_uploads_wait_for_room_on_the_disk(
+def test_upload_without_disk_space_gets_transient_error(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: where there is none, clients hear "transient", and come again."""
@@ -217,7 +213,7 @@ def test_uploads_wait_for_room_on_the_disk(
     assert "<status>0</status>" in client.upload(second, b"y" * 100)
 
 
-def test_uploads_that_nobody_needs_make_room(
+def test_unreported_uploads_are_removed_when_job_ends(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Strangers: what was uploaded and never reported is removed when its job is over."""
@@ -237,7 +233,7 @@ def test_uploads_that_nobody_needs_make_room(
     assert "<status>0</status>" in other.upload(second, b"y" * 70)
 
 
-def test_half_of_the_free_disk_is_for_uploads(tmp_path: Path) -> None:
+def test_uploads_are_limited_to_half_of_free_disk(tmp_path: Path) -> None:
     """Strangers: the project keeps room for what it writes itself."""
     status = os.statvfs(tmp_path)
     free = status.f_bavail * status.f_frsize

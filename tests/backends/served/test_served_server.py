@@ -105,7 +105,7 @@ def test_a_server_that_is_killed_loses_nothing_and_repeats_nothing(
 
 
 @pytest.mark.slow
-def test_a_master_that_is_killed_finds_its_clients_again(tmp_path: Path) -> None:
+def test_restarted_master_keeps_its_clients(tmp_path: Path) -> None:
     """Durability: the same address, the same hosts, and what they had is still theirs.
 
     It is said how to attach others, and that this computer might help.
@@ -127,7 +127,7 @@ def test_a_master_that_is_killed_finds_its_clients_again(tmp_path: Path) -> None
 
 
 @pytest.mark.slow
-def test_what_clients_had_is_done_here_when_nobody_serves_any_more(tmp_path: Path) -> None:
+def test_run_without_serve_reclaims_client_jobs(tmp_path: Path) -> None:
     """Together: a run without --serve takes back what real hosts have, and says so.
 
     Before that status tells how to go on with the clients, and what a job prints is not known.
@@ -164,7 +164,7 @@ def has_begun(place: Place) -> bool:
 
 
 @pytest.mark.slow
-def test_what_emulated_hosts_had_is_done_by_clients(tmp_path: Path) -> None:
+def test_clients_take_over_jobs_of_emulated_hosts(tmp_path: Path) -> None:
     """Together: a batch that was begun on this computer goes on without emulated workers.
 
     Status names those, too, for who wants them again.
@@ -201,7 +201,7 @@ def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Place, Ad
     place.wait_for_processes()
 
 
-def test_what_a_served_project_keeps_is_its_owners(served: tuple[Place, Address]) -> None:
+def test_keys_are_hidden_from_other_users(served: tuple[Place, Address]) -> None:
     """Strangers: other users of the computer find no key in files, in the log or in ``ps``."""
     place, address = served
     readable = [
@@ -235,7 +235,7 @@ def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
     assert b"<error_num>-205<" in address.get("create_account.php?email_addr=x")[1]
 
 
-def test_downloads_whole_and_in_part(served: tuple[Place, Address]) -> None:
+def test_downloads_support_ranges(served: tuple[Place, Address]) -> None:
     """Protocol: a download that broke goes on where it was; one that is complete is told so."""
     place, address = served
     secret = TransferSecret(place / ".pyboinc/local/keys/upload")
@@ -273,7 +273,7 @@ def test_nothing_else_can_be_downloaded(served: tuple[Place, Address], name: str
     assert status == 404 and b"1024" not in body
 
 
-def test_what_is_no_request_is_answered(served: tuple[Place, Address]) -> None:
+def test_malformed_request_gets_error_reply(served: tuple[Place, Address]) -> None:
     """Strangers: noise gets a reply that says so, and the next client is served."""
     _, address = served
     for noise in (b"", b"\0" * 1000, b"GET / HTTP", b"<scheduler_request>" * 100):
@@ -283,7 +283,7 @@ def test_what_is_no_request_is_answered(served: tuple[Place, Address]) -> None:
     assert address.get("")[0] == 200
 
 
-def test_too_much_is_cut_off(served: tuple[Place, Address]) -> None:
+def test_oversized_request_is_cut_off(served: tuple[Place, Address]) -> None:
     """Strangers: a request that does not end is not read to its end."""
     _, address = served
     host, port = address.url.split("/")[2].split(":")
@@ -303,16 +303,14 @@ def test_too_much_is_cut_off(served: tuple[Place, Address]) -> None:
     assert address.get("")[0] == 200
 
 
-def test_no_page_is_where_none_should_be(served: tuple[Place, Address]) -> None:
+def test_unknown_path_or_method_is_rejected(served: tuple[Place, Address]) -> None:
     """Strangers: another path, another method: a plain refusal."""
     _, address = served
     assert address.get("../etc/passwd")[0] == 404
     assert address.get("cgi")[0] == 405
 
 
-def test_clients_are_not_lost_when_their_port_is_taken(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_fallback_port_is_temporary(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Address: another port is for this time only, and it is said how to have the clients back."""
     kept = tmp_path / "address"
     with listen_for_clients(kept, "127.0.0.1", 0) as first:
@@ -330,7 +328,7 @@ def test_clients_are_not_lost_when_their_port_is_taken(
 
 
 @pytest.mark.slow
-def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
+def test_address_in_use_is_reported(tmp_path: Path) -> None:
     """Errors: the message names the address and what to do."""
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
@@ -342,7 +340,7 @@ def test_an_address_that_is_taken_is_said(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_quorum_needs_as_many_clients(tmp_path: Path) -> None:
+def test_unreachable_quorum_is_rejected(tmp_path: Path) -> None:
     """Errors: a quorum that the clients can never reach is refused, not waited for."""
     place = place_of(tmp_path / "job", 4)
     bin_directory = place / "bin"
@@ -357,7 +355,7 @@ def test_a_quorum_needs_as_many_clients(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_without_a_client_the_message_says_how_to_get_one(tmp_path: Path) -> None:
+def test_missing_client_error_says_how_to_install(tmp_path: Path) -> None:
     """Errors: no boinc on PATH."""
     place = Place(tmp_path / "job")
     run = place.run("--boinc-clients=1", environ={"PATH": "/nowhere"})
@@ -367,7 +365,7 @@ def test_without_a_client_the_message_says_how_to_get_one(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_a_master_that_is_stopped_does_not_stop_the_server(tmp_path: Path) -> None:
+def test_suspended_master_does_not_block_server(tmp_path: Path) -> None:
     """Together: ^Z stops a master alone; clients go on, however much news there is for it."""
     place = place_of(tmp_path / "job", 100)
     master = place.start(*SERVE, command=ALONE)

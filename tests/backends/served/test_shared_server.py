@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from fake_client import FakeClient
 from masters import Place, finish
 from served_masters import ALONE, VERB, Address, Crowd, place_of, serve, square, stop, until
@@ -78,7 +78,7 @@ def project_process(place: Place) -> int:
 
 
 @pytest.mark.slow
-def test_masters_come_and_go_while_the_server_stands(tmp_path: Path) -> None:
+def test_server_outlives_successive_masters(tmp_path: Path) -> None:
     """Standing: a master is killed, clients do its jobs, the next one ends, a batch follows."""
     place = place_of(tmp_path / "job", 8)
     server, address = serve(place)
@@ -114,7 +114,7 @@ def test_masters_come_and_go_while_the_server_stands(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_master_goes_on_with_the_next_server(tmp_path: Path) -> None:
+def test_master_continues_after_server_restart(tmp_path: Path) -> None:
     """Standing: the project's process is killed, then the server; what clients had is theirs."""
     place = place_of(tmp_path / "job", 8)
     server, address = serve(place)
@@ -142,7 +142,7 @@ def test_a_master_goes_on_with_the_next_server(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_after_a_power_cut_the_server_comes_first(tmp_path: Path) -> None:
+def test_status_says_to_start_server_first_after_power_cut(tmp_path: Path) -> None:
     """Standing: status says so while clients have jobs, which a master alone would do again."""
     place = place_of(tmp_path / "job", 8)
     server, address = serve(place)
@@ -162,7 +162,7 @@ def test_after_a_power_cut_the_server_comes_first(tmp_path: Path) -> None:
     assert then == "  to resume:    python app_master.py"
 
 
-def test_only_clients_need_a_server_first(tmp_path: Path) -> None:
+def test_status_names_no_server_for_emulated_hosts(tmp_path: Path) -> None:
     """Standing: status names no server if it is emulated hosts whose reports are on their way."""
     place = place_of(tmp_path / "job", 2)
     master = place.start("--latency=1000", command=ALONE)
@@ -177,7 +177,7 @@ def test_only_clients_need_a_server_first(tmp_path: Path) -> None:
     assert "pyboinc serve" not in said
 
 
-def test_a_project_that_always_dies_is_given_up(
+def test_crash_looping_project_is_not_restarted_forever(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Standing: a process that can not live is not started for ever; a message says so."""
@@ -195,7 +195,7 @@ def test_a_project_that_always_dies_is_given_up(
     assert lock_holder(tmp_path / ".pyboinc/local/standing") is None
 
 
-def test_none_stands_beside_a_master_s_own(tmp_path: Path) -> None:
+def test_server_is_refused_while_master_runs_its_own(tmp_path: Path) -> None:
     """Standing: beside a master with a server of its own, none can stand; the message says who."""
     place = place_of(tmp_path / "job", 8)
     master = place.start("--serve=127.0.0.1:0", command=ALONE)
@@ -207,7 +207,7 @@ def test_none_stands_beside_a_master_s_own(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_what_was_left_or_copied_leads_nowhere(tmp_path: Path) -> None:
+def test_stale_or_copied_socket_is_ignored(tmp_path: Path) -> None:
     """Standing: the socket of a killed server, and that of a copied directory, mean nothing."""
     place = place_of(tmp_path / "job", 4)
     server, _ = serve(place)
@@ -250,7 +250,7 @@ def _copy_all(source: Path, target: Path) -> None:
             shutil.copy2(path, target / path.name)
 
 
-def test_a_directory_may_lie_deep(tmp_path: Path) -> None:
+def test_long_socket_path_is_reachable(tmp_path: Path) -> None:
     """Standing: a socket whose path is longer than the system takes is reached all the same."""
     directory = tmp_path / ("d" * 60) / ("e" * 60)
     (directory / ".pyboinc").mkdir(parents=True)
@@ -267,7 +267,7 @@ def test_a_directory_may_lie_deep(tmp_path: Path) -> None:
     os.close(lock)
 
 
-def test_a_refused_master_may_have_gone(tmp_path: Path) -> None:
+def test_server_survives_early_exit_of_rejected_master(tmp_path: Path) -> None:
     """Standing: a master that exits before it is refused does not take the server with it."""
     (tmp_path / ".pyboinc").mkdir()
     server = shared_server.SharedServer(tmp_path, config.load(tmp_path, environ={}))
@@ -284,7 +284,7 @@ def test_a_refused_master_may_have_gone(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> None:
+def test_second_server_and_misplaced_settings_are_rejected(tmp_path: Path) -> None:
     """Errors: a second server, and a setting on the wrong side, are refused."""
     place = place_of(tmp_path / "job", 8)
     for flags, words in (
@@ -294,7 +294,7 @@ def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> Non
         ([".", "--fresh"], "--fresh is for masters"),
     ):
         with chdir(place.path):
-            result = verb("serve", *flags)
+            result = run_cli("serve", *flags)
         assert result.exit_code == 2 and words in result.output, result.output
     run = place.run("serve", "nowhere", command=VERB)
     assert run.code == 2 and "there is no program" in run.stderr, run
@@ -314,7 +314,7 @@ def test_there_is_one_server_and_its_settings_are_its_own(tmp_path: Path) -> Non
 
 @pytest.mark.slow
 @pytest.mark.parametrize("stands", [False, pytest.param(True, marks=pytest.mark.sweep)])
-def test_what_clients_do_not_see_is_said_before_they_begin(tmp_path: Path, stands: bool) -> None:
+def test_unsent_module_variable_triggers_warning(tmp_path: Path, stands: bool) -> None:
     """Standing: no slave runs here that could tell what it has in a module of its own."""
     place = place_of(tmp_path / "job", 8)
     (place / "rates.py").write_text("rate = 1.0\n")
@@ -351,7 +351,7 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_a_pool_s_jobs_outlive_it_at_a_server_that_stands(tmp_path: Path) -> None:
+def test_pool_jobs_outlive_pool_on_standalone_server(tmp_path: Path) -> None:
     """Standing: they need no copy of the program, which clients and its workers can't reach."""
     place = place_of(tmp_path / "job", 8)
     (place / "app_master.py").write_text(POOL)
@@ -369,7 +369,7 @@ def test_a_pool_s_jobs_outlive_it_at_a_server_that_stands(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_an_open_pool_uses_a_server_that_has_come_meanwhile(tmp_path: Path) -> None:
+def test_open_pool_uses_server_started_later(tmp_path: Path) -> None:
     """Standing: a program may live for long, as a notebook does."""
     place, gate = place_of(tmp_path / "job", 8), tmp_path / "gate"
     (place / "app_master.py").write_text(POOL)

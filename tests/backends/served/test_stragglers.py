@@ -163,7 +163,7 @@ def race(pool: Pool) -> tuple[Computer, Computer]:
     return off, other
 
 
-def test_default_is_that_of_the_policy(tmp_path: Path) -> None:
+def test_default_matches_policy(tmp_path: Path) -> None:
     assert config.load(tmp_path, environ={}).max_backups == DEFAULT_MAX_BACKUPS
 
 
@@ -327,7 +327,9 @@ def test_single_host_gets_no_backups(pool: Pool) -> None:
 
 
 @pytest.mark.parametrize("reports_progress", [False, True])
-def test_job_that_is_a_hundred_times_longer(pool: Pool, reports_progress: bool) -> None:
+def test_very_long_job_gets_backup_unless_it_reports_progress(
+    pool: Pool, reports_progress: bool
+) -> None:
     pool.seconds = lambda job: 500.0 if job == 11 else 5.0
     pool.reports_progress = reports_progress
     pool.start(12, 1, 1, 1)

@@ -415,7 +415,7 @@ def furnish(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("call", CALLS, ids=lambda call: call.__name__)
-def test_calls_at_once_leave_what_they_leave_one_by_one(program: Program, call: Any) -> None:
+def test_concurrent_calls_leave_same_files_as_sequential_ones(program: Program, call: Any) -> None:
     """Files: two calls at the same time see their own, and nothing is lost, doubled or mixed."""
     plain = Program(program.folder.parent / "plain")
     furnish(plain.folder)
@@ -431,7 +431,7 @@ def test_calls_at_once_leave_what_they_leave_one_by_one(program: Program, call: 
 
 
 @pytest.mark.parametrize("is_there", [True, pytest.param(False, marks=pytest.mark.sweep)])
-def test_a_database_loses_no_row(program: Program, is_there: bool) -> None:
+def test_concurrent_sqlite_writes_lose_no_rows(program: Program, is_there: bool) -> None:
     """Files: calls write to one SQLite database at once, also if there is none when they begin."""
     meet = Meeting(3)
     if is_there:  # with a log beside it, which all connections have to share
@@ -456,7 +456,7 @@ def test_a_database_loses_no_row(program: Program, is_there: bool) -> None:
     assert found == [100 * number + row for number in range(3) for row in range(20)]
 
 
-def test_a_lock_is_one_for_all_calls(program: Program) -> None:
+def test_file_lock_is_shared_by_all_calls(program: Program) -> None:
     """Files: a call that holds a lock, as for a graphics card, keeps it from the others."""
     is_locked, is_tried = Meeting(), Meeting()
 
@@ -476,7 +476,9 @@ def test_a_lock_is_one_for_all_calls(program: Program) -> None:
     assert [str(value)[:15] for value in program.run(hold, ask)] == ["None", "BlockingIOError"]
 
 
-def test_a_socket_in_the_folder_answers(program: Program, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_can_connect_to_socket_in_directory(
+    program: Program, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Files: a call reaches what listens there, such as the server of a shared list."""
     monkeypatch.chdir(program.folder)
     with socket.socket(socket.AF_UNIX) as listener:
@@ -490,7 +492,7 @@ def test_a_socket_in_the_folder_answers(program: Program, monkeypatch: pytest.Mo
         assert program.run(connect) == [None]
 
 
-def test_what_is_edited_at_home_is_seen_by_the_next_job(program: Program) -> None:
+def test_next_job_sees_local_edits(program: Program) -> None:
     """Files: a job sees the folder as it is when it begins, and nothing of the one before it."""
     (program.folder / "config").write_text("one")
     meet, go_on = Meeting(), Meeting()
@@ -519,7 +521,7 @@ def test_what_is_edited_at_home_is_seen_by_the_next_job(program: Program) -> Non
     assert values == [("one", False), ("two", ["x"], False)]
 
 
-def test_what_is_edited_between_two_jobs_is_seen(program: Program) -> None:
+def test_prepared_view_shows_edits_made_between_jobs(program: Program) -> None:
     """Files: the next job's view is made ready early, and does not keep what was there then."""
     write(f"{program.folder}/config", "one")
     ready, go_on = Meeting(), Meeting()
@@ -549,7 +551,7 @@ def test_what_is_edited_between_two_jobs_is_seen(program: Program) -> None:
     assert ended_well(server)
 
 
-def test_who_looks_for_files_finds_each_once(program: Program) -> None:
+def test_directory_listing_shows_no_private_copies(program: Program) -> None:
     """Files: no copy shows anywhere in the folder, to calls that are at work, nor later at home."""
     (program.folder / "a.csv").touch()
     meet, go_on = Meeting(), Meeting()
@@ -596,7 +598,7 @@ class Killed(BaseException):
     """Stands for a kill: nothing that puts files in place cleans up after an exception."""
 
 
-def test_a_master_killed_at_any_step_doubles_nothing(program: Program) -> None:
+def test_killed_master_does_not_duplicate_file_changes(program: Program) -> None:
     """Files: it puts the same changes in place again, and all is as if nobody had been killed."""
     furnish(program.folder)
     changes = [changes for _, changes in program.jobs(*(partial(all_kinds, n) for n in (1, 2)))]
@@ -635,7 +637,7 @@ def test_a_master_killed_at_any_step_doubles_nothing(program: Program) -> None:
 
 
 @pytest.mark.parametrize("cut", [0, 1, 5000])
-def test_a_part_that_was_written_in_part_is_finished(program: Program, cut: int) -> None:
+def test_partial_write_is_completed_after_kill(program: Program, cut: int) -> None:
     """Files: a master that is killed within a write leaves no half of a row."""
     text = "".join(f"{number}\n" for number in range(5000))
     (program.folder / "rows.csv").write_text("x\n")
@@ -647,7 +649,7 @@ def test_a_part_that_was_written_in_part_is_finished(program: Program, cut: int)
     assert csv_of(program) == whole == f"x\n{text}\n"
 
 
-def test_a_program_appends_to_the_file_of_its_calls(program: Program) -> None:
+def test_concurrent_append_by_program_loses_no_data(program: Program) -> None:
     """Files: what the program writes at home in the same moment costs no call a letter."""
     (program.folder / "rows.csv").write_text("x\n")
     [(_, changes)] = program.jobs(partial(rows, 1, lambda: None))
@@ -668,9 +670,7 @@ def csv_of(program: Program) -> str:
 
 
 @pytest.mark.parametrize("is_begun_anew", [True, False])
-def test_a_later_run_finds_the_rows_of_earlier_results(
-    program: Program, is_begun_anew: bool
-) -> None:
+def test_cached_results_restore_their_appended_rows(program: Program, is_begun_anew: bool) -> None:
     """Files: earlier results write their rows again if the program has begun the file anew.
 
     Else the rows stay as they are.  A new result adds its own in both cases.
@@ -696,7 +696,7 @@ def large_files(program: Program) -> list[Path]:
 
 
 @pytest.mark.parametrize("size", [10, MAX_INLINE_BYTES + 1])
-def test_a_file_that_is_written_as_it_was(program: Program, size: int) -> None:
+def test_file_rewritten_unchanged_is_recorded_as_change(program: Program, size: int) -> None:
     """Files: it belongs to that call, too, which puts it back; what others add to it stays."""
     path = program.folder / "same.txt"
     again = partial(write, "same.txt", "x" * size)
@@ -713,7 +713,7 @@ def test_a_file_that_is_written_as_it_was(program: Program, size: int) -> None:
     assert path.read_text().endswith("x\nmore\n")
 
 
-def test_a_large_file_is_moved_and_not_kept_twice(program: Program) -> None:
+def test_large_file_is_moved_not_copied(program: Program) -> None:
     """Files: it counts as there if a later call has written it anew, until somebody changes it."""
     large = program.folder / "fields"
     jobs = program.jobs(*(partial(write, "fields", str(n) * MAX_INLINE_BYTES) for n in range(2)))
@@ -729,7 +729,7 @@ def test_a_large_file_is_moved_and_not_kept_twice(program: Program) -> None:
     assert large.read_text() == "another"
 
 
-def test_an_earlier_result_needs_its_database(program: Program) -> None:
+def test_cached_result_is_recomputed_without_its_database(program: Program) -> None:
     """Files: rows that a call wrote in place are in no result: without them it is computed anew."""
     furnish(program.folder)
     [(_, changes)] = program.jobs(partial(memory_map, 1, lambda: None))
@@ -739,7 +739,7 @@ def test_an_earlier_result_needs_its_database(program: Program) -> None:
     assert not program.files().try_apply("job", changes, is_reused=True)
 
 
-def test_a_program_can_be_copied_and_removed_as_jobs_leave_it(program: Program) -> None:
+def test_directory_can_be_copied_and_removed_after_jobs(program: Program) -> None:
     """Clean-up: `cp -r` and `rm -r` need no rights that a user lacks."""
     furnish(program.folder)
     program.run(partial(removals, 1, lambda: None))
@@ -750,7 +750,7 @@ def test_a_program_can_be_copied_and_removed_as_jobs_leave_it(program: Program) 
 # ---------------------------------------------------------------- places
 
 
-def test_a_full_disk_says_which_file_and_what_to_do(program: Program) -> None:
+def test_full_disk_error_names_file_and_fix(program: Program) -> None:
     """Bad input: one message; what was written goes on there when there is room."""
     (program.folder / "rows.csv").write_text("x\n")
     [(_, changes)] = program.jobs(partial(rows, 1, lambda: None))
@@ -767,7 +767,7 @@ def test_a_full_disk_says_which_file_and_what_to_do(program: Program) -> None:
     assert csv_of(program) == "x\n1\n"
 
 
-def test_a_protected_folder_refuses_calls_as_it_refuses_the_program(program: Program) -> None:
+def test_calls_cannot_write_to_protected_directory(program: Program) -> None:
     """Bad input: a user's job may write where the user may, though its namespace allows more."""
     furnish(program.folder)
     os.chmod(program.folder / "rows.csv", 0o444)
@@ -777,7 +777,7 @@ def test_a_protected_folder_refuses_calls_as_it_refuses_the_program(program: Pro
     assert [str(value)[:15] for value in program.run(*calls)] == [expected] * 2
 
 
-def test_folders_in_one_another_and_elsewhere(tmp_path: Path, on_disk: Path) -> None:
+def test_view_covers_nested_and_other_disk_directories(tmp_path: Path, on_disk: Path) -> None:
     """Files: the script's folder is on another disk, and the program runs in a folder within."""
     inner = tmp_path / "outer/inner"
     inner.mkdir(parents=True)
@@ -797,7 +797,7 @@ def test_folders_in_one_another_and_elsewhere(tmp_path: Path, on_disk: Path) -> 
         assert (folder / "input.dat").read_text() == "2\n"
 
 
-def test_what_is_mounted_in_a_folder_stays_real(program: Program) -> None:
+def test_nested_mount_is_not_overlaid(program: Program) -> None:
     """Files: a disk that is mounted below is no part of a job's own view, and is not hidden."""
     (program.folder / "data").mkdir()
 
@@ -827,7 +827,7 @@ def test_what_is_mounted_in_a_folder_stays_real(program: Program) -> None:
     assert ended_well(fork(run))
 
 
-def test_where_a_step_is_refused_nothing_changes(program: Program) -> None:
+def test_denied_syscall_falls_back_to_real_directory(program: Program) -> None:
     """Bad input: a system that refuses any of the calls is left alone; jobs work in the folder."""
     call = overlays._call_c_function
 
@@ -854,7 +854,7 @@ def test_where_a_step_is_refused_nothing_changes(program: Program) -> None:
 
 
 @pytest.mark.parametrize("folder", ["/", "gone"])
-def test_folders_that_can_not_be_covered(tmp_path: Path, folder: str) -> None:
+def test_root_and_missing_directory_get_no_private_view(tmp_path: Path, folder: str) -> None:
     """Bad input: the root of all files, and a folder that is not there."""
 
     def run() -> None:

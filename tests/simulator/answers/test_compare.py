@@ -241,7 +241,7 @@ def test_pickle_runs_no_code(tmp_path: Path) -> None:
         ("logs/1.txt", ("began\n", "began\nbegan\n")),
     ],
 )
-def test_what_is_not_compared_is_named(tmp_path: Path, name: str, contents: Any) -> None:
+def test_uncompared_items_are_reported(tmp_path: Path, name: str, contents: Any) -> None:
     comparison = written(tmp_path, *contents, name=name)
     (what,) = comparison.not_compared
     assert name in what and not comparison.change

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from masters import MASTER, SLAVE, Place
 from pyboinc_simulator.answers.files_written import files_written, read_stamps
 from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, WriteGuard
@@ -46,7 +46,7 @@ def simulated(tmp_path: Path) -> Callable[..., Any]:
             (place / name).write_text(content)
         flags = ["--select=faults", "--hosts=20", "--failure-rate=0.3", "--seed=7", "--json"]
         flags += ["--master-crashes=2"] * kills
-        result = verb("simulate", str(place / "app_master.py"), *flags)
+        result = run_cli("simulate", str(place / "app_master.py"), *flags)
         assert result.stdout, result.output
         report = json.loads(result.stdout)
         (run,) = report["runs"]
@@ -60,7 +60,7 @@ APPEND = 'print(f"{job.input.number},{output.value}", file=open("table.csv", "a"
 
 
 @pytest.mark.slow
-def test_a_handler_that_appends(simulated: Callable[..., Any]) -> None:
+def test_rows_duplicated_by_restart_are_explained(simulated: Callable[..., Any]) -> None:
     """Files: rows that a restarted master writes again are explained; a time does not hide them."""
     run = simulated(APPEND.replace('f"', 'f"{time.time_ns()},'))
     assert (run["same"], run["compared"]) == (False, ["table.csv"])
@@ -80,19 +80,21 @@ print(held + output.value, file=open("sum.txt", "w"))
     "end",
     ["", pytest.param('print("The sum is", open("sum.txt").read())', marks=pytest.mark.sweep)],
 )
-def test_a_handler_that_keeps_a_sum_in_a_file(simulated: Callable[..., Any], end: str) -> None:
+def test_doubled_sum_is_blamed_on_restart_not_order(
+    simulated: Callable[..., Any], end: str
+) -> None:
     """Files: a sum that a restarted master doubles is put down to that, and not to the order."""
     assert simulated(SUM, end)["checks"] == ["master-restart"]
 
 
 @pytest.mark.slow
-def test_a_file_that_depends_on_the_order(simulated: Callable[..., Any]) -> None:
+def test_order_dependent_file_is_blamed_on_order(simulated: Callable[..., Any]) -> None:
     """Files: what the last result decides is put down to the order, also if a master was killed."""
     assert simulated('print(output.value, file=open("last.txt", "w"))')["checks"] == ["order"]
 
 
 @pytest.mark.slow
-def test_a_file_that_is_written_anew(simulated: Callable[..., Any]) -> None:
+def test_file_written_at_end_is_order_independent(simulated: Callable[..., Any]) -> None:
     """Files: one that is written when all is handled is right, in whatever order results came."""
     end = 'print(*sorted(rows), sep="\\n", file=open("table.csv", "w"))\nprint("done")'
     run = simulated("rows.append(output.value)", end)
@@ -102,7 +104,7 @@ def test_a_file_that_is_written_anew(simulated: Callable[..., Any]) -> None:
 
 
 @pytest.mark.slow
-def test_a_large_file_that_is_written(simulated: Callable[..., Any]) -> None:
+def test_modified_large_file_is_pristine_in_each_run(simulated: Callable[..., Any]) -> None:
     """Files: data that all runs share until one writes it is in each run as it was at first."""
     data = "row\n" * (LARGE_FILE_BYTES // 4 + 1)
     end = 'print(os.path.getsize("data.csv"))\nprint("more", file=open("data.csv", "a"))'
@@ -111,7 +113,7 @@ def test_a_large_file_that_is_written(simulated: Callable[..., Any]) -> None:
 
 
 @pytest.mark.slow
-def test_a_file_of_the_users_in_a_folder_called_old(simulated: Callable[..., Any]) -> None:
+def test_user_file_in_old_directory_is_available(simulated: Callable[..., Any]) -> None:
     """Files: a program that reads old/data.csv finds it in a simulation, too."""
     run = simulated(
         "rows.append(1)", 'print(open("old/data.csv").read())', {"old/data.csv": "42"}, kills=False
@@ -120,7 +122,7 @@ def test_a_file_of_the_users_in_a_folder_called_old(simulated: Callable[..., Any
     assert run["compared"] == ["what it printed"]
 
 
-def test_a_file_outside_of_the_directory(simulated: Callable[..., Any], tmp_path: Path) -> None:
+def test_write_outside_directory_is_reported(simulated: Callable[..., Any], tmp_path: Path) -> None:
     """Files: one elsewhere is written for good, and that is said."""
     table = tmp_path / "table.csv"
     run = simulated(APPEND.replace("table.csv", str(table)), kills=False)
@@ -130,21 +132,21 @@ def test_a_file_outside_of_the_directory(simulated: Callable[..., Any], tmp_path
     assert table.read_text().count("0,0\n") > 1
 
 
-def test_the_users_own_file_by_its_full_name(tmp_path: Path) -> None:
+def test_absolute_path_does_not_modify_original_directory(tmp_path: Path) -> None:
     """Files: a simulation does not write to the directory that it runs a copy of."""
     place = Place(tmp_path / "app")
     (place / "table.csv").write_text("mine")
     text = (place / "app_master.py").read_text()
     end = f'open({str(place / "table.csv")!r}, "w")\n'
     (place / "app_master.py").write_text(text + end)
-    result = verb("simulate", str(place / "app_master.py"), "--hosts=20")
+    result = run_cli("simulate", str(place / "app_master.py"), "--hosts=20")
     assert result.exit_code == 1
     assert 'must leave yours alone; let the program open it as "table.csv"' in result.output
     assert (place / "table.csv").read_text() == "mine"
 
 
 @pytest.mark.parametrize("event", ["os.remove", "os.truncate", "os.rename", "shutil.rmtree"])
-def test_the_users_own_file_is_not_removed(tmp_path: Path, event: str) -> None:
+def test_original_files_are_not_removed_or_moved(tmp_path: Path, event: str) -> None:
     """Files: nor does it remove, empty or move what is there; in the copy it may."""
     copy, original = tmp_path / "run" / "app", tmp_path / "app"
     guard = WriteGuard(str(copy), str(original))
@@ -153,7 +155,7 @@ def test_the_users_own_file_is_not_removed(tmp_path: Path, event: str) -> None:
         guard.on_audit_event(event, (original / "table.csv", copy / "moved"))
 
 
-def test_a_link_out_of_the_directory(simulated: Callable[..., Any], tmp_path: Path) -> None:
+def test_symlinks_keep_their_targets_in_copy(simulated: Callable[..., Any], tmp_path: Path) -> None:
     """Files: links lead where they did, and those within the directory to the copy."""
     (tmp_path / "data").write_text("42")
     (tmp_path / "app" / "data").symlink_to("../data")
@@ -169,7 +171,7 @@ def test_program_without_an_answer_gets_a_warning(tmp_path: Path) -> None:
     place = Place(tmp_path / "app")
     text = (place / "app_master.py").read_text()
     (place / "app_master.py").write_text(text.replace("print(", "str(0) or ("))
-    result = verb("simulate", place / "app_master.py", "--select=baseline", "--json")
+    result = run_cli("simulate", place / "app_master.py", "--select=baseline", "--json")
     (finding,) = json.loads(result.stdout)["findings"]
     assert (result.exit_code, finding["check"], finding["severity"]) == (0, "baseline", "warning")
 
@@ -181,7 +183,7 @@ def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:
     (place / "app_slave.py").write_text(f"open({str(place / 'table.csv')!r}, 'w')\n{SLAVE}")
     before = read_stamps(place.path)
     for flags in ((), ("--select=baseline", "--scenario=job 0 runs alone")):
-        result = verb("simulate", place / "app_master.py", "--json", *flags)
+        result = run_cli("simulate", place / "app_master.py", "--json", *flags)
         finding = json.loads(result.stdout)["findings"][0]
         assert (result.exit_code, finding["location"]) == (1, "app_slave.py:1")
         assert read_stamps(place.path) == before
@@ -190,7 +192,7 @@ def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- which files count
 
 
-def test_which_files_are_the_programs(tmp_path: Path) -> None:
+def test_written_files_exclude_pyboinc_state_and_bytecode(tmp_path: Path) -> None:
     """Written: all that is another than before, but for PyBOINC's and what Python compiled."""
     place = Place(tmp_path / "run" / "app")
     (place / "removed").write_text("")
@@ -211,7 +213,7 @@ def test_which_files_are_the_programs(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_the_files_of_pools(tmp_path: Path) -> None:
+def test_written_files_exclude_pool_state(tmp_path: Path) -> None:
     """Written: what PyBOINC keeps in a pool's directory is its own, a file "journal" is not."""
     place = Place(tmp_path / "run" / "app")
     pool = Place(place.path / "pool")
@@ -225,7 +227,7 @@ def test_the_files_of_pools(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_names_that_are_not_utf_8(tmp_path: Path) -> None:
+def test_non_utf8_names_are_supported(tmp_path: Path) -> None:
     """Files: a program, its hosts and a trace may have names from a computer with other letters."""
     place = Place(tmp_path / "app", calls=3)
     program, hosts, trace = (
@@ -233,6 +235,6 @@ def test_names_that_are_not_utf_8(tmp_path: Path) -> None:
     )
     (place / "app_master.py").rename(program)
     hosts.write_text("[[hosts]]\ncount = 5\n")
-    result = verb("simulate", program, "--select=faults", "--hosts", hosts, "--trace", trace)
+    result = run_cli("simulate", program, "--select=faults", "--hosts", hosts, "--trace", trace)
     assert result.exit_code == 0, result.output
     assert trace.read_text("utf-8")

@@ -18,7 +18,7 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from masters import MASTER, Place
 from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import (
@@ -59,7 +59,7 @@ def _quick() -> Iterator[None]:
 
 @pytest.mark.unmeasured
 @pytest.mark.sweep
-def test_an_example_stands_it(pyboinc_simulate: Simulate, seed: int) -> None:
+def test_example_keeps_answer_under_faults_and_kills(pyboinc_simulate: Simulate, seed: int) -> None:
     """Examples: three in ten instances fail, the master is killed, and the answer is the same.
 
     ``make sweep PARTS=simulated`` has more examples, killed before each of their steps.
@@ -104,7 +104,7 @@ def add(output)"""
 
 
 @pytest.mark.slow
-def test_an_outcome_that_is_lost_is_had_again(simulated: Simulate) -> None:
+def test_lost_outcome_is_recomputed(simulated: Simulate) -> None:
     """Reissue: somebody removes an outcome from new/, and its job is done again."""
     handler = """def handle_result(output):
     import os
@@ -120,7 +120,7 @@ def add(output)"""
 
 
 @pytest.mark.slow
-def test_a_batch_that_is_given_up(simulated: Simulate) -> None:
+def test_fresh_master_cancels_abandoned_batch(simulated: Simulate) -> None:
     """Cancel: a master that begins afresh each time cancels what the killed one has left."""
     handler = "def handle_result(output)"
     run = simulated(handler, ", fresh=True", crash_at=[60], seed=1)
@@ -129,14 +129,14 @@ def test_a_batch_that_is_given_up(simulated: Simulate) -> None:
 
 
 @pytest.mark.slow
-def test_processes_that_can_not_be_forked(simulated: Simulate) -> None:
+def test_simulation_works_with_spawn(simulated: Simulate) -> None:
     """Isolation: with spawn every slave is a fresh interpreter, and masters import all anew."""
     run = simulated("def handle_result(output)", isolation="spawn", master_crashes=1, seed=1)
     assert run.stdout == "The answer is 55\n"
 
 
 @pytest.mark.slow
-def test_processes_are_kept_for_the_same_program_and_settings(tmp_path: Path) -> None:
+def test_processes_are_reused_for_same_program_and_settings(tmp_path: Path) -> None:
     """pytest: a simulation like the last one is quick; other --workers are processes anew."""
     place = Place(tmp_path / "app", calls=2)
     simulations = Simulations()
@@ -153,7 +153,7 @@ def test_processes_are_kept_for_the_same_program_and_settings(tmp_path: Path) ->
 
 
 @pytest.mark.slow
-def test_values_of_keywords(simulated: Simulate) -> None:
+def test_keyword_values_are_coerced(simulated: Simulate) -> None:
     """pytest: a number may be a text, a list one item, and None is not given."""
     simulate = partial(simulated, "def handle_result(output)")
     assert simulate(seed="7", master_crashes="1", crash_at=None, quorum=None).killed_before
@@ -171,7 +171,9 @@ def test_values_of_keywords(simulated: Simulate) -> None:
         ({"max_errors": "x"}, "max_errors='x': this is not a whole number"),
     ],
 )
-def test_wrong_keywords(simulated: Simulate, keywords: dict[str, Any], message: str) -> None:
+def test_invalid_keyword_value_fails_test(
+    simulated: Simulate, keywords: dict[str, Any], message: str
+) -> None:
     """pytest: a wrong value fails the test, with the name of its keyword."""
     with pytest.raises(pytest.fail.Exception, match=f"^{re.escape(message)}"):
         simulated("def handle_result(output)", **keywords)
@@ -187,12 +189,12 @@ availability = "always"
 
 
 @pytest.mark.slow
-def test_a_batch_that_can_never_be_done(tmp_path: Path) -> None:
+def test_unfinishable_batch_is_reported(tmp_path: Path) -> None:
     """Bad input: hosts that leave before all is done: said, and not waited for for ever."""
     place = Place(tmp_path / "app", calls=9)
     (tmp_path / "hosts.toml").write_text(LEAVING)
     words = ("--select=faults", "--hosts", str(tmp_path / "hosts.toml"), "--fpops=36e12")
-    result = verb("simulate", str(place / "app_master.py"), "--seed=1", *words)
+    result = run_cli("simulate", str(place / "app_master.py"), "--seed=1", *words)
     assert result.exit_code == 3, result.output
     assert "nothing happens any more" in result.output
     assert "or a longer --delay-bound" in result.output
@@ -204,14 +206,14 @@ def test_hosts_that_join_late_are_waited_for(tmp_path: Path) -> None:
     place = Place(tmp_path / "app", calls=2)
     (tmp_path / "hosts.toml").write_text("[[hosts]]\ncount = 3\njoining_days = 180\n")
     words = ("--select=faults", "--hosts", tmp_path / "hosts.toml")
-    result = verb("simulate", place / "app_master.py", *words)
+    result = run_cli("simulate", place / "app_master.py", *words)
     assert result.exit_code == 0, result.output
 
 
 # ---------------------------------------------------------------- processes
 
 
-def test_a_starter_that_has_died() -> None:
+def test_dead_starter_is_reported() -> None:
     """Masters: a process that dies before it has become one is an error with a next step."""
     starter = ForkServer(0, ())
     starter.connect()
@@ -225,7 +227,7 @@ def test_a_starter_that_has_died() -> None:
     starter.close()
 
 
-def test_a_starter_that_can_not_be_started(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_starter_launch_failure_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Masters: too many processes, say, are an error that is told, and there is nothing to end."""
     monkeypatch.setattr(sys, "executable", "/nowhere/python")
     starter = ForkServer(0, ())
@@ -235,7 +237,7 @@ def test_a_starter_that_can_not_be_started(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.slow
-def test_a_module_that_starts_threads_is_not_imported_ahead(
+def test_module_that_starts_threads_is_not_preloaded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Masters: a process with threads can not be forked, so it begins again without."""
@@ -253,7 +255,7 @@ def test_a_module_that_starts_threads_is_not_imported_ahead(
 
 
 @pytest.mark.slow
-def test_a_slave_that_kills_its_worker(tmp_path: Path) -> None:
+def test_slave_that_kills_its_worker_fails_alone(tmp_path: Path) -> None:
     """Slaves: one under which workers die has failed, and those that wait behind it run."""
     place = Place(tmp_path / "app")
     slave = (
@@ -309,7 +311,7 @@ def test_the_copy_of_a_read_only_program_can_be_written(tmp_path: Path) -> None:
     assert (copied / "data" / "link.csv").is_symlink()
 
 
-def test_a_copy_that_fails_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_failed_copy_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Copy: of a disk that is full, say, nothing stays taken until the next simulation."""
     place = Place(tmp_path / "app", calls=1)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "scratch"))
@@ -321,13 +323,13 @@ def test_a_copy_that_fails_is_removed(tmp_path: Path, monkeypatch: pytest.Monkey
         raise ConfigurationError("No space left on device")
 
     monkeypatch.setattr(MasterProgram, "copy_directory", copy_half)
-    result = verb("simulate", str(place / "app_master.py"))
+    result = run_cli("simulate", str(place / "app_master.py"))
     assert (result.exit_code, result.stderr) == (2, "pyboinc: No space left on device\n")
     assert os.listdir(tmp_path / "scratch") == []
 
 
 @pytest.mark.slow
-def test_forks_tell_of_everything() -> None:
+def test_forks_return_results_and_raise_errors() -> None:
     """Processes: results come back with their numbers, and an error of one is raised here."""
     begun: list[int] = []
 
@@ -346,7 +348,7 @@ def test_forks_tell_of_everything() -> None:
 
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*multi-threaded:DeprecationWarning")
-def test_no_process_goes_on_without_the_command(tmp_path: Path) -> None:
+def test_processes_exit_when_command_is_killed(tmp_path: Path) -> None:
     """Processes: when the command is killed, each ends with the run that it is at."""
 
     def note(number: int, _: OnProgress) -> None:
@@ -384,7 +386,7 @@ def test_a_signal_during_a_fork_is_not_lost() -> None:
     assert (ended.returncode, ended.stdout, ended.stderr) == (143, "", "")
 
 
-def test_runs_of_a_killed_process_are_missed() -> None:
+def test_killed_process_raises_backend_error() -> None:
     """Processes: if one is killed, for want of memory say, its runs do not count as done."""
     tasks = [lambda _: 0, lambda _: os.kill(os.getpid(), signal.SIGKILL), lambda _: 2]
     with pytest.raises(BackendError, match="was killed"):
@@ -394,7 +396,7 @@ def test_runs_of_a_killed_process_are_missed() -> None:
 # ---------------------------------------------------------------- pure parts
 
 
-def test_a_run_in_a_few_words() -> None:
+def test_run_summary_uses_singular_for_one() -> None:
     """Summary: one of something is told in the singular."""
     master_exits = (
         MasterExit(-9, "", "", MasterReport(killed_before="end")),
@@ -423,7 +425,7 @@ STEPS = [
 ]
 
 
-def test_points_are_of_the_seed(seed: int) -> None:
+def test_kill_points_are_determined_by_seed(seed: int) -> None:
     """Kills: the same seed chooses the same points, each further on than the one before."""
     points = choose_kill_points(seed, 5, STEPS)
     assert points == choose_kill_points(seed, 5, STEPS) != choose_kill_points(seed + 1, 5, STEPS)
@@ -462,13 +464,13 @@ CYCLE.append(CYCLE)
         (True, 1, "input was True then, and is 1 now"),
     ],
 )
-def test_where_two_values_differ(then: Any, now: Any, told: str | None) -> None:
+def test_diff_shows_path_and_both_values(then: Any, now: Any, told: str | None) -> None:
     """Differences: the path to the first part that is another, and both values."""
     found = describe_difference(then, now, "input")
     assert found is None if told is None else found is not None and found.startswith(told)
 
 
-def test_where_two_arrays_differ() -> None:
+def test_array_diff_shows_shape_type_or_first_element() -> None:
     """Differences: of arrays the shape or type, or the first number."""
     numpy = pytest.importorskip("numpy")
     zeros, other = numpy.zeros((2, 3)), numpy.zeros((2, 3))
@@ -485,7 +487,7 @@ class Line(Plain):
         """Do nothing."""
 
 
-def test_where_tables_generators_and_methods_differ() -> None:
+def test_diff_describes_tables_generators_and_methods() -> None:
     """Differences: the column of a table, the object of a method, a generator without a seed."""
     pandas, random = pytest.importorskip("pandas"), pytest.importorskip("numpy").random
     table = pandas.DataFrame({"a": [1, 2], "b": ["x", "y"]})
@@ -502,7 +504,7 @@ def test_where_tables_generators_and_methods_differ() -> None:
     assert describe_difference(*line, "f") == "f.x was 1 then, and is 2 now"
 
 
-def test_a_program_that_can_not_be_read_is_no_obstacle(tmp_path: Path) -> None:
+def test_unparsable_program_preloads_nothing(tmp_path: Path) -> None:
     """Programs: what would be imported ahead of one that is no Python is nothing."""
     (tmp_path / "app_master.py").write_text("def (")
     program = MasterProgram(tmp_path / "app_master.py")

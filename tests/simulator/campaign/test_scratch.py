@@ -36,7 +36,7 @@ def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path.resolve()
 
 
-def test_what_a_killed_command_left_is_removed(place: Path) -> None:
+def test_leftovers_of_killed_command_are_removed(place: Path) -> None:
     """A SIGKILL of the command leaves its directory, whose lock is free: the next removes it."""
     done = subprocess.run([sys.executable, "-c", KILLED], capture_output=True, text=True)
     assert done.returncode == -signal.SIGKILL
@@ -49,7 +49,7 @@ def test_what_a_killed_command_left_is_removed(place: Path) -> None:
     assert list(place.iterdir()) == []
 
 
-def test_what_a_program_has_made_read_only_is_removed(place: Path) -> None:
+def test_read_only_files_are_removed(place: Path) -> None:
     """A program may take permissions away, or copy a tree that has none."""
     ours = ScratchDirectory(0)
     (ours.path / "deep" / "deeper").mkdir(parents=True)
@@ -58,7 +58,7 @@ def test_what_a_program_has_made_read_only_is_removed(place: Path) -> None:
     assert list(place.iterdir()) == []
 
 
-def test_what_others_have_is_left_alone(place: Path) -> None:
+def test_foreign_and_in_use_directories_are_kept(place: Path) -> None:
     """A directory in use is not touched, nor what no simulation has made."""
     other = ScratchDirectory(0)
     (other.path / "file").write_text("in use")
@@ -75,14 +75,14 @@ def test_what_others_have_is_left_alone(place: Path) -> None:
     assert not other.path.exists()
 
 
-def test_a_program_among_too_many_files(place: Path) -> None:
+def test_oversized_program_directory_is_rejected(place: Path) -> None:
     """A program in somebody's home: its directory is not copied until the disk is full."""
     with pytest.raises(ConfigurationError, match="has 1,000,000,000.0 GB, .* of their own"):
         ScratchDirectory(10**18)
     assert list(place.iterdir()) == []
 
 
-def test_it_is_in_memory_if_that_has_room(
+def test_scratch_is_in_memory_if_it_fits(
     place: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     """Without TMPDIR it is in memory, unless the program is too large for that."""

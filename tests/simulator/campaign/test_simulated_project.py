@@ -71,7 +71,7 @@ def has_enough_errors(states: States) -> set[str]:
         ),
     ],
 )
-def test_every_workunit_goes_through_the_same_states(
+def test_simulator_and_emulator_reach_same_workunit_states(
     place: Place, rate: float, kinds: str, limits: tuple[str, ...], seed: int
 ) -> None:
     """Fidelity: the same program, seed and faults give the same instances, outcomes and masks."""

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from cli_apps import typed, verb
+from cli_apps import run_cli, typed
 from masters import Place
 from quick_simulations import quick_simulations
 from variants import swept, swept_except
@@ -71,7 +71,7 @@ def write(tmp_path: Path, files: Mapping[str, str]) -> Path:
 
 
 def simulate(*words: object) -> dict[str, Any]:
-    result = verb("simulate", "--json", "--seed=1", *words)
+    result = run_cli("simulate", "--json", "--seed=1", *words)
     assert result.stdout, result.output
     report: dict[str, Any] = json.loads(result.stdout)
     assert result.exit_code == (0 if report["passed"] else 1)
@@ -317,7 +317,9 @@ def test_repeat_command_reproduces_the_finding(bug: Bug, tmp_path: Path) -> None
 def test_plain_command_runs_all_checks_and_is_repeatable(tmp_path: Path) -> None:
     master = write(tmp_path, BUGS["checkpoint repeats a step"].files)
     before = {path: path.stat().st_mtime_ns for path in tmp_path.rglob("*")}
-    first, second = (verb("simulate", master, "--failure-rate=0.5", "--seed=3") for _ in range(2))
+    first, second = (
+        run_cli("simulate", master, "--failure-rate=0.5", "--seed=3") for _ in range(2)
+    )
     assert (first.exit_code, first.stdout) == (1, second.stdout)
     assert re.findall(r"(?:error|warning) \[(.*)\]", first.stdout) == ["checkpoint"]
     assert "answer [(1, 3)]" in first.stdout
@@ -469,7 +471,7 @@ def test_breakpoint_is_ignored_outside_a_repeat(tmp_path: Path) -> None:
 def test_program_that_cannot_be_simulated_gets_one_message(
     tmp_path: Path, files: dict[str, str], timeout: int, hint: str
 ) -> None:
-    result = verb("simulate", write(tmp_path, files), f"--timeout={timeout}")
+    result = run_cli("simulate", write(tmp_path, files), f"--timeout={timeout}")
     assert (result.exit_code, result.stdout) == (2, "")
     (message,) = result.stderr.splitlines()
     assert hint in message

@@ -9,7 +9,7 @@ from pathlib import Path
 from xml.etree.ElementTree import Element, fromstring
 
 import pytest
-from cli_apps import verb
+from cli_apps import run_cli
 from hypothesis import example, given
 from hypothesis import strategies as st
 from masters import Place
@@ -175,7 +175,7 @@ FILES = ("--junit-xml=checks.xml", "--report=checks.html")
 
 
 def test_files_are_written_for_the_default_program(place: Place) -> None:
-    result = verb("simulate", *FILES, "--select=baseline,determinism")
+    result = run_cli("simulate", *FILES, "--select=baseline,determinism")
     assert result.exit_code == 0, result.output
     xml = (place / "checks.xml").read_text()
     assert outcomes(xml) == {"baseline": [], "determinism": ["skipped"]}
@@ -185,7 +185,7 @@ def test_files_are_written_for_the_default_program(place: Place) -> None:
 def test_files_are_written_when_the_program_fails(place: Place) -> None:
     with (place / "app_master.py").open("a") as file:
         file.write("import os\nos.write(2, b'\\x00\\xff<b>\\n')\nraise SystemExit(1)\n")
-    result = verb("simulate", *FILES)
+    result = run_cli("simulate", *FILES)
     assert result.exit_code == 1, result.output
     ends = outcomes((place / "checks.xml").read_text())
     assert (ends["baseline"], ends["order"]) == (["failure"], ["skipped"])
@@ -198,7 +198,7 @@ def test_files_are_written_when_the_program_fails(place: Place) -> None:
 )
 def test_files_say_why_nothing_was_simulated(place: Place, word: str, message: str) -> None:
     (place / "idle.py").write_text("print('hello')\n")
-    result = verb("simulate", word, *FILES)
+    result = run_cli("simulate", word, *FILES)
     assert result.exit_code == 2
     assert message in result.stderr
     assert message in (element((place / "checks.xml").read_text(), ".//error").text or "")
@@ -218,7 +218,7 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("interrupted")
 def test_interrupted_command_leaves_no_earlier_report(place: Place, report: Report) -> None:
     (place / "checks.xml").write_text(report_junit.render(report))
-    assert verb("simulate", *FILES).exit_code == 130
+    assert run_cli("simulate", *FILES).exit_code == 130
     assert outcomes((place / "checks.xml").read_text()) == {"simulate": ["error"]}
     assert "was stopped" in (place / "checks.html").read_text()
 
@@ -231,7 +231,7 @@ def test_interrupted_command_leaves_no_earlier_report(place: Place, report: Repo
 )
 def test_bad_path_fails_before_the_checks(place: Place, flag: str, name: str, message: str) -> None:
     slave = (place / "app_slave.py").read_text()
-    result = verb("simulate", "app_master.py", flag, name)
+    result = run_cli("simulate", "app_master.py", flag, name)
     assert result.exit_code == 2
     assert f"{flag} {name} " in result.stderr
     assert message in result.stderr
@@ -241,5 +241,5 @@ def test_bad_path_fails_before_the_checks(place: Place, flag: str, name: str, me
 @pytest.mark.usefixtures("interrupted")
 def test_report_alone_plans_a_batch(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyboinc.cli.simulate_batch.plan_batch", lambda flags: True)
-    assert verb("simulate", "--report=plan.html").exit_code == 0
-    assert verb("simulate", "--report=plan.html", "--no-strict").exit_code == 130
+    assert run_cli("simulate", "--report=plan.html").exit_code == 0
+    assert run_cli("simulate", "--report=plan.html", "--no-strict").exit_code == 130

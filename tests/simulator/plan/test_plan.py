@@ -65,7 +65,7 @@ def test_every_job_ends_and_the_figures_agree(run: Run) -> None:
     assert run.events > figures["results"]
 
 
-def test_samples_hold_every_job_once(run: Run) -> None:
+def test_samples_count_every_job_once(run: Run) -> None:
     """Jobs by state: at each sample every job is in one state, and none goes back."""
     samples = run.samples
     assert len(samples) <= MAX_SAMPLES + 1
@@ -78,7 +78,7 @@ def test_samples_hold_every_job_once(run: Run) -> None:
         assert before.unsent >= after.unsent and before.done <= after.done
 
 
-def test_lives_are_those_of_the_hosts(run: Run) -> None:
+def test_host_timeline_matches_availability_and_work(run: Run) -> None:
     """Host timeline: a sampled host is on as its availability says, and works where it is sent."""
     population = SMALL.draw_population(7)
     assert 1 < len(run.host_activities) <= MAX_RECORDED_HOSTS
@@ -97,7 +97,7 @@ def test_lives_are_those_of_the_hosts(run: Run) -> None:
                 assert host.is_up
 
 
-def test_being_watched_changes_nothing(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_recording_does_not_change_figures(run: Run, monkeypatch: pytest.MonkeyPatch) -> None:
     """Determinism: a run that records hosts, or tells how far it is, has the same figures."""
     told: list[Progress] = []
     monkeypatch.setattr("pyboinc_simulator.plan.simulation.PROGRESS_SECONDS", 0.0)
@@ -115,7 +115,7 @@ def test_long_runs_keep_few_samples() -> None:
     assert MAX_SAMPLES / 3 < len(samples) <= MAX_SAMPLES + 1
 
 
-def test_an_unfinished_batch_says_so() -> None:
+def test_unfinished_batch_has_no_finish_time() -> None:
     """Planning: when the days are over the rest is left, and no finish is made up."""
     run = simulate(replace(SMALL, jobs=1000, days=0.5), 7)
     assert run.metrics["unfinished"] > 0
@@ -123,7 +123,7 @@ def test_an_unfinished_batch_says_so() -> None:
     assert run.samples[-1].time == 43_200
 
 
-def test_hosts_that_have_all_left_end_a_run() -> None:
+def test_run_ends_when_all_hosts_have_left() -> None:
     """Planning: when nothing can happen any more a run ends, long before its days do."""
     hosts = "[[hosts]]\ncount = 3\npreset = 'reference'\nlifetime_days = 0.2\n"
     plan = Plan((_file(hosts),), jobs=500, days=3000)
@@ -143,7 +143,7 @@ def _folder(tmp_path: Path) -> None:
     _file.folder = tmp_path  # type: ignore[attr-defined]  # where _file writes
 
 
-def test_reliable_hosts_are_as_quick_as_arithmetic() -> None:
+def test_reliable_host_throughput_matches_formula() -> None:
     """Analytic: ten hosts of 5 GFLOPS, always up and never wrong, do 1,200 jobs a day.
 
     A job takes 720 s; what is lost is the reporting after the last one (at most an hour) and
@@ -157,7 +157,7 @@ def test_reliable_hosts_are_as_quick_as_arithmetic() -> None:
 
 
 @pytest.mark.slow
-def test_errors_cost_what_they_must() -> None:
+def test_error_overhead_matches_formula() -> None:
     """Analytic D2-b: with an error rate of e a quorum of q needs q / (1 - e) instances on average.
 
     Within 4.5 standard errors; the seed is fixed, so this is the same each time.
@@ -170,7 +170,7 @@ def test_errors_cost_what_they_must() -> None:
 
 
 @pytest.mark.slow
-def test_wrong_outputs_are_accepted_without_a_quorum_alone() -> None:
+def test_wrong_outputs_are_accepted_only_without_quorum() -> None:
     """Wrong outputs: a quorum of 1 accepts about one in a hundred, a quorum of 2 none."""
     alone = simulate(Plan(("seti-2016-all/always:50",), jobs=1_000), 1)
     assert 1 <= alone.metrics["wrong"] <= 30
@@ -204,7 +204,7 @@ LARGE = [partial(simulate, Plan(("seti-2016-all:300",), jobs=5_000), seed) for s
 
 
 @pytest.mark.slow
-def test_what_stops_the_parent_stops_its_processes() -> None:
+def test_interrupt_stops_child_processes() -> None:
     """^C: the processes end at once, and none is left."""
 
     def interrupted(*_: object) -> None:
@@ -216,7 +216,7 @@ def test_what_stops_the_parent_stops_its_processes() -> None:
 
 
 @pytest.mark.slow
-def test_a_process_that_is_killed_is_told() -> None:
+def test_killed_process_is_reported() -> None:
     """Many runs: if a process is killed (for lack of memory) the command says so and ends."""
 
     def kill_one(*_: object) -> None:
@@ -274,7 +274,7 @@ def made(**figures: Sequence[float]) -> Summary:
     ("percent", "value"),
     [(1, 1), (10, 1), (11, 2), (50, 5), (90, 9), (91, 10), (99, 10), (100, 10)],
 )
-def test_percentiles_are_values_of_runs(percent: float, value: float) -> None:
+def test_percentiles_use_nearest_rank(percent: float, value: float) -> None:
     """Percentiles: the smallest value that so many per cent of the runs do not exceed."""
     assert made(days=[3, 1, 2, 10, 9, 8, 7, 6, 5, 4]).percentile("days", percent) == value
 
@@ -289,12 +289,12 @@ def test_percentiles_are_values_of_runs(percent: float, value: float) -> None:
         (100, ["median", "P90", "P99"]),
     ],
 )
-def test_the_slowest_run_is_called_so(runs: int, names: list[str]) -> None:
+def test_top_percentile_of_few_runs_is_labelled_slowest(runs: int, names: list[str]) -> None:
     """Percentiles: with few runs the 90th or the 99th is the slowest run, and nothing grander."""
     assert list(made(days=[1.0 * n for n in range(runs)]).percentiles("days")) == names
 
 
-def test_what_never_ended_counts_as_infinite() -> None:
+def test_unfinished_run_counts_as_infinite() -> None:
     """Percentiles: a run that was not finished is later than all others."""
     summary = made(days=[1, math.inf, 2])
     assert summary.percentile("days", 50) == 2
@@ -313,13 +313,13 @@ def test_what_never_ended_counts_as_infinite() -> None:
         ("p100_days>9", True),
     ],
 )
-def test_conditions_are_read_as_they_are_written(text: str, holds: bool) -> None:
+def test_conditions_are_parsed(text: str, holds: bool) -> None:
     """--fail-if: a percentile or a mean, a comparison and a number."""
     summary = made(days=[1, 2, 3, 4, 5, 6, 7, 8, 9, 10])
     assert Condition.parse(text).holds(summary) == holds
 
 
-def test_a_condition_that_holds_is_told_with_its_value() -> None:
+def test_met_condition_is_reported_with_its_value() -> None:
     """--fail-if: which condition, what the figure was, and where in the sweep."""
     conditions = [Condition.parse("p90_days>3"), Condition.parse("wrong>5")]
     runs = {"1": made(days=[1, 5]), "2": made(days=[1, 2])}
@@ -340,7 +340,7 @@ def test_a_condition_that_holds_is_told_with_its_value() -> None:
         ("days>nan", "cannot be read"),
     ],
 )
-def test_a_condition_that_can_not_be_is_refused(text: str, says: str) -> None:
+def test_invalid_condition_is_rejected(text: str, says: str) -> None:
     """Bad input: a condition that says nothing is an error before anything is simulated."""
     with pytest.raises(ConfigurationError, match=says):
         Condition.parse(text)
@@ -349,7 +349,7 @@ def test_a_condition_that_can_not_be_is_refused(text: str, says: str) -> None:
 # ---------------------------------------------------------------- plans
 
 
-def test_a_sweep_is_all_combinations() -> None:
+def test_sweep_covers_all_combinations() -> None:
     """--sweep: each value of one with each of the other, in the order they are given."""
     points = plans_of_sweeps(SMALL, ["quorum=1,2", "delay-bound-days=1,3"])
     names: list[SweepValues] = [values for values, _ in points]
@@ -400,7 +400,7 @@ MANY = "{}=" + ",".join(map(str, range(1, 61)))
         ([MANY.format("quorum"), MANY.format("max_errors")], "3600 combinations are too many"),
     ],
 )
-def test_a_sweep_that_can_not_be_is_refused(texts: list[str], says: str) -> None:
+def test_invalid_sweep_is_rejected(texts: list[str], says: str) -> None:
     """Bad input: names, values and numbers of combinations that can not be."""
     with pytest.raises(ConfigurationError, match=says):
         plans_of_sweeps(SMALL, texts)
@@ -416,7 +416,7 @@ def test_values_of_a_plan_may_have_units() -> None:
     assert Condition.parse("p95_days>36h").threshold == 1.5
 
 
-def test_a_sweep_is_read() -> None:
+def test_sweep_ignores_whitespace() -> None:
     """--sweep: blanks do not matter."""
     assert read_sweep("quorum = 1, 2 ,3") == ("quorum", ("1", "2", "3"))
 
@@ -425,7 +425,7 @@ def checked(plan: Plan) -> str | None:
     return check_hosts(plan, plan.draw_population(1))
 
 
-def test_what_can_never_end_is_refused() -> None:
+def test_unfinishable_plan_is_rejected() -> None:
     """Bad input: too few hosts for the quorum, or none quick enough for the delay bound."""
     assert checked(SMALL) is None
     with pytest.raises(ConfigurationError, match="needs as many hosts.* the plan has 30; use more"):
@@ -441,7 +441,7 @@ def test_what_can_never_end_is_refused() -> None:
         checked(lonely)
 
 
-def test_few_hosts_are_enough_for_many_instances() -> None:
+def test_only_quorum_needs_distinct_hosts() -> None:
     """Planning: only a quorum needs as many hosts, and only where each has one result of a job."""
     assert checked(replace(SMALL, redundancy=40)) is None
     assert checked(replace(SMALL, hosts=("1",)).with_value("one_result_per_host", 0)) is None
@@ -454,7 +454,7 @@ def test_hosts_that_leave_too_soon_can_not_do_a_job() -> None:
         checked(Plan((_file(hosts),)))
 
 
-def test_slow_hosts_are_warned_of() -> None:
+def test_slow_hosts_trigger_warning() -> None:
     """Planning: when more than one host in twenty is too slow one is told."""
     slow = replace(SMALL, hosts=("seti-2016-all:200",), job_gflop=1_000_000)
     assert "of 200 hosts cannot do a job of 1,000,000 GFLOP within 7 days" in checked(slow)

@@ -71,7 +71,7 @@ class Balance(HTMLParser):
         pass
 
 
-def test_the_page_needs_nothing_beside_it(page: str) -> None:
+def test_page_is_self_contained(page: str) -> None:
     """Report: no script, no address, no file: it can be opened years later without a network."""
     for outside in (
         "http:",
@@ -103,7 +103,7 @@ def test_the_page_is_well_formed(page: str) -> None:
         )
 
 
-def test_the_page_tells_every_figure(page: str, summary: Summary) -> None:
+def test_page_shows_every_figure(page: str, summary: Summary) -> None:
     """Report: all charts, the percentiles, a line for each seed, and what the words mean."""
     for section in SECTIONS:
         assert f"<h2>{section}</h2>" in page
@@ -115,7 +115,7 @@ def test_the_page_tells_every_figure(page: str, summary: Summary) -> None:
         assert f"host {number}<" in page
 
 
-def test_a_sweep_is_a_table_and_its_trade_off(summary: Summary) -> None:
+def test_sweep_is_shown_as_table_and_charts(summary: Summary) -> None:
     """Report: each line of the sweep is in the table, a dot in the charts, and told in full."""
     both = [replace(summary, sweep_values=(("quorum", number),)) for number in ("1", "2")]
     page = render_report("a sweep", "pyboinc", both, [PLAN] * 2)
@@ -125,7 +125,7 @@ def test_a_sweep_is_a_table_and_its_trade_off(summary: Summary) -> None:
     assert page.count("<title>quorum=2</title>") == 2
 
 
-def test_the_page_shows_what_was_typed_as_text() -> None:
+def test_page_escapes_user_input() -> None:
     """Report: names that look like markup are shown, not obeyed."""
     run = simulate(replace(PLAN, jobs=3), 1)
     bad = "<b>&\"'"
@@ -134,7 +134,7 @@ def test_the_page_shows_what_was_typed_as_text() -> None:
     assert "&lt;b&gt;&amp;" in page
 
 
-def test_a_batch_that_was_not_finished_has_a_page_too() -> None:
+def test_unfinished_batch_gets_page_without_finish_chart() -> None:
     """Report: without a finish there is no finish chart, and nothing is made up."""
     run = simulate(replace(PLAN, days=0.01), 1)
     page = render_report("unfinished", "pyboinc", [Summary((run,))], [PLAN])
@@ -147,7 +147,7 @@ def test_a_batch_that_was_not_finished_has_a_page_too() -> None:
 
 
 @given(st.floats(-1e6, 1e6), st.floats(1e-6, 1e6))
-def test_ticks_are_few_and_inside(low: float, width: float) -> None:
+def test_ticks_are_few_and_within_range(low: float, width: float) -> None:
     """Axes: round numbers within the range, at least one step and at most a dozen."""
     found = charts.choose_ticks(low, low + width)
     slack = 1e-6 * (abs(low) + width)
@@ -156,7 +156,7 @@ def test_ticks_are_few_and_inside(low: float, width: float) -> None:
     assert found == sorted(found)
 
 
-def test_ticks_of_a_point() -> None:
+def test_empty_range_has_one_tick() -> None:
     """Axes: a range without an inside has one tick."""
     assert charts.choose_ticks(3, 3) == [3]
 
@@ -165,7 +165,7 @@ def test_ticks_of_a_point() -> None:
     ("value", "text"),
     [(0, "0"), (12, "12"), (1200, "1,200"), (0.1234, "0.123"), (3.25e6, "3.25M"), (12.5, "12.5")],
 )
-def test_numbers_are_written_for_people(value: float, text: str) -> None:
+def test_numbers_are_formatted_readably(value: float, text: str) -> None:
     """Axes: a number has the digits that one can read."""
     assert charts.format_number(value) == text
 
@@ -178,12 +178,12 @@ def test_numbers_are_written_for_people(value: float, text: str) -> None:
         (0, 2e6, ["0", "500,000", "1M", "1.5M", "2M"]),
     ],
 )
-def test_no_two_ticks_are_labelled_alike(low: float, high: float, labels: list[str]) -> None:
+def test_tick_labels_are_distinct(low: float, high: float, labels: list[str]) -> None:
     """Axes: the numbers have as many digits as tell them apart."""
     assert [label for _, label in charts._label_ticks(charts.choose_ticks(low, high))] == labels
 
 
-def test_charts_of_nothing_are_charts() -> None:
+def test_charts_accept_empty_or_constant_data() -> None:
     """Charts: no values, or all the same, are no reason to fail."""
     for chart in (
         charts.draw_lines([], ("x", "y"), "t"),
@@ -201,7 +201,7 @@ def test_charts_of_nothing_are_charts() -> None:
 # ---------------------------------------------------------------- the command
 
 
-def test_a_plan_is_told_in_a_few_lines() -> None:
+def test_plan_prints_short_summary() -> None:
     """pyboinc simulate: percentiles, throughput, jobs, waste and the server, and exit code 0."""
     result = simulate_with("--jobs", 60, "--hosts", "seti-2016-all:20", "--quorum", 2, "--seeds", 2)
     assert result.exit_code == 0, result.output
@@ -220,7 +220,7 @@ def test_a_plan_is_told_in_a_few_lines() -> None:
     ]
 
 
-def test_the_time_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_line_compares_with_local_time(monkeypatch: pytest.MonkeyPatch) -> None:
     """pyboinc simulate: the last line compares the volunteers' days with those of one's own."""
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.measure_gflops", lambda: 5.0)
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 2)
@@ -233,7 +233,7 @@ def test_the_time_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
     assert last == "the same jobs: 12 min 0 s to 2 days on this computer's 2 cores"
 
 
-def test_a_job_of_two_days_is_half_a_job_a_day() -> None:
+def test_rates_below_one_have_decimals() -> None:
     """pyboinc simulate: rates below 1 have decimals; a sweep of one value is a plan like others."""
     words = ("--jobs", 1, "--job-gflop", 864_000, "--hosts", "reference:1", "--seeds", 1)
     result = simulate_with(*words, "--sweep", "quorum=1")
@@ -266,14 +266,14 @@ def test_every_flag_has_its_effect(tmp_path: Path) -> None:
     assert data["failures"] == []
 
 
-def test_what_never_came_is_null() -> None:
+def test_infinite_days_are_null_in_json() -> None:
     """--json: infinite days are null, so that any program can read it."""
     result = simulate_with("--jobs", 500, "--hosts", 5, "--days", 0.1, "--seeds", 1, "--json")
     data = json.loads(result.stdout, parse_constant=lambda name: pytest.fail(f"{name} in JSON"))
     assert data["points"][0]["days"] == {"p50": None, "p90": None, "p99": None}
 
 
-def test_a_condition_that_holds_ends_with_one() -> None:
+def test_met_condition_exits_1() -> None:
     """--fail-if: exit code 1, and stderr says which condition, with what value."""
     words = ["--jobs", 10, "--hosts", "reference:5", "--seeds", 2]
     bad = simulate_with(*words, "--fail-if", "p95_days>0.001", "--fail-if", "wrong>0")
@@ -291,7 +291,7 @@ def test_a_page_is_written(tmp_path: Path) -> None:
     assert "<h2>Some hosts</h2>" in file.read_text("utf-8")
 
 
-def test_a_page_that_can_not_be_written_is_told() -> None:
+def test_unwritable_page_is_reported() -> None:
     """Bad input: a full disk is an error with the file's name, not a traceback."""
     result = simulate_with("--jobs", 3, "--hosts", 5, "--seeds", 1, "--report", "/dev/full")
     assert result.exit_code == 2
@@ -332,7 +332,7 @@ def test_bad_input_is_refused_before_anything_is_simulated(words: list[str], say
     assert "Traceback" not in result.stderr
 
 
-def test_minutes_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_minutes_derives_size_from_local_speed(monkeypatch: pytest.MonkeyPatch) -> None:
     """--job-minutes: the size follows from this computer's speed; a note has the flag for it."""
     monkeypatch.setattr("pyboinc.cli.simulate_batch.measure_gflops", lambda: 4.5)
     result = simulate_with("--jobs", 2, "--seeds", 1, "--job-minutes", "1.5h")
@@ -341,7 +341,7 @@ def test_minutes_on_this_computer(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "--job-gflop 24300 plans the same on any computer" in result.stderr
 
 
-def test_the_speed_of_this_computer() -> None:
+def test_local_speed_is_plausible_and_rounded() -> None:
     """--job-minutes: a core's speed is that of a computer, in two digits."""
     speed = measure_gflops()
     assert 0.05 < speed < 50
@@ -370,7 +370,7 @@ class Terminal(io.StringIO):
         return True
 
 
-def test_a_terminal_shows_how_far_the_runs_are(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_terminal_shows_progress_bar(monkeypatch: pytest.MonkeyPatch) -> None:
     """Progress: a bar with the runs that are over, simulated days and events per second."""
     terminal = Terminal()
     monkeypatch.setattr("sys.stderr", terminal)
@@ -388,7 +388,7 @@ def test_a_terminal_shows_how_far_the_runs_are(monkeypatch: pytest.MonkeyPatch) 
 # ---------------------------------------------------------------- the document
 
 
-def test_the_document_names_everything() -> None:
+def test_docs_list_every_preset_and_flag() -> None:
     """docs/planning.md: every preset stands in it, and the flags that make a plan."""
     text = DOCUMENT.read_text("utf-8")
     for name in (*presets.HOSTS, *presets.AVAILABILITY):
@@ -400,7 +400,7 @@ def test_the_document_names_everything() -> None:
 EXAMPLE = re.compile(r"(?<=```console\n)\$ (pyboinc simulate --[^\n]*)\n(.*?)(?=```)", re.DOTALL)
 
 
-def test_the_document_shows_what_is_printed() -> None:
+def test_documented_examples_match_output() -> None:
     """docs/planning.md: its smaller examples print those lines, but for the numbers.
 
     ``PYTHONPATH=tests/support python tests/simulator/plan/test_report.py`` writes into it what all
@@ -424,7 +424,7 @@ def _shape(text: str) -> list[str]:
     return [re.sub(r"[\d.,]+", "#", " ".join(line.split())) for line in text.splitlines()]
 
 
-def test_the_file_of_hosts_in_the_document_can_be_read(tmp_path: Path) -> None:
+def test_documented_hosts_file_is_valid(tmp_path: Path) -> None:
     """docs/planning.md: its TOML file and its trace are what the simulator reads."""
     text = DOCUMENT.read_text("utf-8")
     (file,) = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)

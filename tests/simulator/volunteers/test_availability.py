@@ -48,7 +48,7 @@ def intervals(model: AvailabilityModel, key: int, until: float) -> list[tuple[fl
 
 @pytest.mark.parametrize("name", MODELS)
 @pytest.mark.parametrize("step", [300.0, 7 * HOUR, 5 * DAY])
-def test_the_walk_agrees_with_the_intervals(name: str, step: float, seed: int) -> None:
+def test_queries_match_model_intervals(name: str, step: float, seed: int) -> None:
     """Availability: uptime, is_up, next_up and when are those of the model's intervals."""
     model = MODELS[name]
     key = stream(seed, 1, UP)
@@ -74,7 +74,7 @@ def test_the_walk_agrees_with_the_intervals(name: str, step: float, seed: int) -
 
 
 @pytest.mark.parametrize("name", MODELS)
-def test_how_often_one_looks_makes_no_difference(name: str, seed: int) -> None:
+def test_query_frequency_does_not_affect_state(name: str, seed: int) -> None:
     """Laziness: a host that was looked at a thousand times is where one looked at once is."""
     model = MODELS[name]
     often, once = (Availability(model, stream(seed, 2, UP), joins_at=1234.5) for _ in range(2))
@@ -108,7 +108,7 @@ MEANS = [
 
 
 @pytest.mark.parametrize(("cap", "hours", "share", "digits"), MEANS)
-def test_seti_hosts_are_up_as_long_as_they_were(
+def test_seti_uptime_matches_measured_share(
     cap: float, hours: float, share: float, digits: float, seed: int
 ) -> None:
     """Presets: seti-all-iid's mean share of time up is the known one, over a day and a year.
@@ -150,13 +150,13 @@ def long_run_share(model: AvailabilityModel) -> float:
         ("office", 45 / 168),
     ],
 )
-def test_the_long_run_share_of_presets(name: str, share: float) -> None:
+def test_preset_uptime_matches_published_share(name: str, share: float) -> None:
     """Presets: the share of time up in the long run is the published one."""
     assert long_run_share(presets.AVAILABILITY[name]) == pytest.approx(share, abs=6e-4)
 
 
 @pytest.mark.parametrize("name", ["seti-cluster-x", "bce-onoff", "einstein-2010", "0.9", "office"])
-def test_hosts_come_to_the_long_run_share(name: str, seed: int) -> None:
+def test_uptime_converges_to_model_share(name: str, seed: int) -> None:
     """Availability: over a long time hosts are up for the share that their model tells."""
     model = parse_availability(name)
     shares, few = [], name == "bce-onoff"  # its cycles are short, and many
@@ -193,7 +193,7 @@ def test_a_host_that_leaves_while_down_does_not_come_back() -> None:
     assert host.uptime == pytest.approx(2 * HOUR, abs=1e-5)
 
 
-def test_always_up() -> None:
+def test_always_up_host_has_full_uptime() -> None:
     """Availability: a host that is always up has an uptime of all its time."""
     host = Availability(AlwaysUp(), 7, joins_at=5)
     host.advance_to(105)
@@ -202,7 +202,7 @@ def test_always_up() -> None:
     assert host.time_of_uptime(3) == 105, "what is reached already is reached now"
 
 
-def test_a_task_that_nobody_waits_for_is_not_followed() -> None:
+def test_completion_beyond_horizon_is_never() -> None:
     """Availability: what would be after FOREVER is told as never."""
     host = Availability(RandomUpTimes(constant(1), constant(1)), 7)
     assert host.time_of_uptime(10 * HOUR) == pytest.approx(19 * HOUR, abs=1e-3)
@@ -212,7 +212,7 @@ def test_a_task_that_nobody_waits_for_is_not_followed() -> None:
     )
 
 
-def test_preempted_work_takes_as_long_as_it_must(seed: int) -> None:
+def test_preempted_turnaround_matches_formula(seed: int) -> None:
     """Analytic D2-c: exponential up-times, W of work: E[turnaround] = W (1 + E[down]/E[up]).
 
     Within 4.5 standard errors.
@@ -225,7 +225,7 @@ def test_preempted_work_takes_as_long_as_it_must(seed: int) -> None:
     assert fmean(times) == pytest.approx(5 * HOUR * (1 + 3 / 2), abs=4.5 * error)
 
 
-def test_daily_hosts_have_their_own_time_of_day(seed: int) -> None:
+def test_daily_hosts_have_different_windows(seed: int) -> None:
     """Daily: eight hours in each day, at times of day that differ from host to host."""
     first = []
     for number in range(200):
@@ -239,20 +239,20 @@ def test_daily_hosts_have_their_own_time_of_day(seed: int) -> None:
     assert min(quarters) > 20, "50 are expected in each quarter of the day"
 
 
-def test_office_hosts_rest_two_days_in_seven(seed: int) -> None:
+def test_office_hosts_are_up_five_days_a_week(seed: int) -> None:
     """Weekly: five windows in every seven days."""
     ups = intervals(DailyWindow(9.0, days=5), stream(seed, 1, UP), 70 * DAY)
     assert 48 <= len([up for up in ups if up[1] > up[0]]) <= 51
 
 
 @pytest.mark.parametrize(("hours", "days"), [(0, 7), (24, 7), (8, 0), (8, 8)])
-def test_a_window_that_can_not_be_is_refused(hours: float, days: int) -> None:
+def test_invalid_window_is_rejected(hours: float, days: int) -> None:
     """Daily: absurd hours or days are an error with what is allowed."""
     with pytest.raises(ConfigurationError, match="give hours above 0 and below 24"):
         DailyWindow(hours, days)
 
 
-def test_one_host_costs_few_bytes() -> None:
+def test_host_state_is_small() -> None:
     """Memory: the state of a host's availability is at most 300 bytes."""
     host = Availability(presets.SETI_ALL_IID, stream(1, 5, UP))
     host.advance_to(123456.7)
@@ -269,7 +269,7 @@ def write(path: Path, text: str) -> Path:
     return path
 
 
-def test_a_trace_says_when_its_hosts_are_up(tmp_path: Path) -> None:
+def test_trace_determines_host_uptime(tmp_path: Path) -> None:
     """Traces: hosts are up as their lines say, the record is repeated, lines may be mixed."""
     file = write(tmp_path / "t.csv", "host,start,stop\na,10,20\nb,0,50\na,40,60\n\nb,70,100\n")
     traces = read_traces(file)
@@ -283,7 +283,7 @@ def test_a_trace_says_when_its_hosts_are_up(tmp_path: Path) -> None:
     assert [record.period for record in traces.traces] == [100, 100]
 
 
-def test_hosts_that_share_a_record_are_not_up_together(tmp_path: Path) -> None:
+def test_hosts_sharing_a_record_are_offset(tmp_path: Path) -> None:
     """Traces: with more hosts than records the later ones begin elsewhere in them."""
     traces = read_traces(write(tmp_path / "t.csv", "host,start_hours,stop_hours\na,1,2\na,3,7\n"))
     up = {
@@ -294,7 +294,7 @@ def test_hosts_that_share_a_record_are_not_up_together(tmp_path: Path) -> None:
     assert max(up) < 7 * HOUR
 
 
-def test_a_trace_with_other_columns_and_a_period(tmp_path: Path) -> None:
+def test_trace_accepts_extra_columns_and_period(tmp_path: Path) -> None:
     """Traces: days, columns that are not ours, and a period longer than the last stop."""
     file = write(tmp_path / "t.csv", "who,Host,start_days,stop_days\nx,a,0,1\n")
     trace = read_traces(file, period=4 * DAY).of_host(0)
@@ -330,7 +330,7 @@ def test_a_trace_with_other_columns_and_a_period(tmp_path: Path) -> None:
         ("host,start,stop\na,2024-13-01,2025-01-01\n", "'2024-13-01' is not a valid date and time"),
     ],
 )
-def test_a_bad_line_of_a_trace_is_named(tmp_path: Path, text: str, says: str) -> None:
+def test_bad_trace_line_is_reported_with_location(tmp_path: Path, text: str, says: str) -> None:
     """Bad input: a trace that can not be read is told with its file and line."""
     file = write(tmp_path / "trace.csv", text)
     with pytest.raises(ConfigurationError, match=f"trace.csv.*{says}"):
@@ -358,7 +358,7 @@ def test_a_bad_line_of_a_trace_is_named(tmp_path: Path, text: str, says: str) ->
         b"Host,Start (hours),Stop (hours)\na,0,10\na,11.11125,24\n",
     ],
 )
-def test_a_trace_is_read_as_a_spreadsheet_saves_it(tmp_path: Path, data: bytes) -> None:
+def test_trace_accepts_spreadsheet_formats(tmp_path: Path, data: bytes) -> None:
     """Traces: semicolons, decimal commas, titles, empty rows, dates, and times since 1970."""
     file = tmp_path / "t.csv"
     file.write_bytes(data)
@@ -370,14 +370,14 @@ def test_a_trace_is_read_as_a_spreadsheet_saves_it(tmp_path: Path, data: bytes) 
     assert (trace.stops, trace.period) == ((36_000, 86_400), 86_400)
 
 
-def test_a_trace_is_found_by_a_name_from_a_mac(tmp_path: Path) -> None:
+def test_trace_is_found_by_decomposed_unicode_name(tmp_path: Path) -> None:
     """Traces: é is one letter in the file of hosts, and two on the disk."""
     write(tmp_path / "cafe\u0301.csv", "host,start,stop\na,1,2\n")
 
     assert read_traces(tmp_path / "caf\u00e9.csv").traces[0].starts == (1,)
 
 
-def test_a_trace_that_is_no_text_or_not_there(tmp_path: Path) -> None:
+def test_binary_or_missing_trace_is_reported(tmp_path: Path) -> None:
     """Bad input: a workbook instead of a table, and a file that is missing, are told by name."""
     file = tmp_path / "trace.csv"
     file.write_bytes(b"PK\x03\x04\x14\x00\x06\x00\xff\xfe" + 200 * b"\xe9")
@@ -387,7 +387,7 @@ def test_a_trace_that_is_no_text_or_not_there(tmp_path: Path) -> None:
         read_traces(tmp_path / "none.csv")
 
 
-def test_a_period_is_not_shorter_than_the_record(tmp_path: Path) -> None:
+def test_period_shorter_than_record_is_rejected(tmp_path: Path) -> None:
     """Bad input: a period that ends before the last stop is refused."""
     file = write(tmp_path / "t.csv", "host,start,stop\na,1,200\n")
     with pytest.raises(ConfigurationError, match="period of 100 s ends before the last stop"):

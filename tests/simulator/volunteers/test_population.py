@@ -48,7 +48,7 @@ def rich_group(count: int) -> HostGroup:
     )
 
 
-def test_numbers_of_many_hosts_are_those_of_one(seed: int) -> None:
+def test_vectorized_draws_match_single_host_draws(seed: int) -> None:
     """Draws: what numpy draws for many hosts at once is what one host draws."""
     hosts = np.array([0, 1, 5, 999_999])
     for n in (0, 1, 77):
@@ -69,7 +69,7 @@ def test_a_host_is_the_same_in_every_population(seed: int) -> None:
     assert ones.uptime == others.uptime
 
 
-def test_seeds_differ(seed: int) -> None:
+def test_different_seed_gives_different_hosts(seed: int) -> None:
     """Another seed gives other hosts."""
     one, other = (Population([rich_group(50)], s) for s in (seed, seed + 1))
     assert not set(one.flops.tolist()) & set(other.flops.tolist())
@@ -103,7 +103,7 @@ def test_a_host_joins_and_leaves_at_its_times() -> None:
     assert host.uptime == 3 * DAY and host.next_up_time() == math.inf
 
 
-def test_there_must_be_hosts() -> None:
+def test_empty_or_huge_population_is_rejected() -> None:
     """Bad input: a population without hosts, or of absurdly many, is refused."""
     with pytest.raises(ConfigurationError, match="there are no hosts"):
         Population([HostGroup(count=0)], 1)
@@ -127,16 +127,14 @@ SPEEDS = [
 
 
 @pytest.mark.parametrize(("name", "gflops", "within"), SPEEDS)
-def test_presets_are_as_quick_as_the_measured_hosts(
-    name: str, gflops: float, within: float
-) -> None:
+def test_preset_speeds_match_measurements(name: str, gflops: float, within: float) -> None:
     """Presets: the mean speed of a host is the table's (a fit may be off by what is said)."""
     population = Population(read_hosts([f"{name}:40000"]), 1)
     assert (population.flops * population.cores).mean() / 1e9 == pytest.approx(gflops, within)
 
 
 @pytest.mark.parametrize("name", sorted({*presets.HOSTS, *presets.AVAILABILITY} - {"always"}))
-def test_presets_say_their_source_and_can_be_sent(name: str) -> None:
+def test_presets_cite_source_and_are_serializable(name: str) -> None:
     """Presets: the comment above each has a trust mark; each travels to another process."""
     comment = re.search(rf'((?:    #.*\n)+)    "{name}":', Path(presets.__file__).read_text())
     assert comment and re.search(r"\[[VAM]\]", comment[1])
@@ -144,7 +142,7 @@ def test_presets_say_their_source_and_can_be_sent(name: str) -> None:
     assert pickle.loads(pickle.dumps(preset)) == preset
 
 
-def test_combos_hosts_are_those_of_combos() -> None:
+def test_combos_preset_matches_published_parameters() -> None:
     """Presets: combos-2016 is Exp(0.1734) within [0.07, 117.71], one core, seti-all-iid."""
     groups = read_hosts(["combos-2016:20000"])
     population = Population(groups, 1)
@@ -154,7 +152,7 @@ def test_combos_hosts_are_those_of_combos() -> None:
     assert groups[0].availability == presets.SETI_ALL_IID
 
 
-def test_cores_have_their_shares() -> None:
+def test_core_counts_follow_preset_distribution() -> None:
     """Presets: the mix of cores of seti-boss is drawn with its shares; the mean is 9.55."""
     cores = Population(read_hosts(["seti-boss:40000"]), 1).cores
     assert cores.mean() == pytest.approx(9.55, rel=0.01)
@@ -164,7 +162,7 @@ def test_cores_have_their_shares() -> None:
 # ---------------------------------------------------------------- texts
 
 
-def test_a_number_is_so_many_usual_volunteers() -> None:
+def test_bare_number_uses_default_preset() -> None:
     """--hosts 200: the default preset."""
     assert read_hosts(["200"]) == read_hosts([f"{presets.DEFAULT_HOSTS}:200"])
     assert read_hosts(["1e3"])[0].count == 1000
@@ -181,7 +179,7 @@ def test_speed_and_availability_combine() -> None:
     assert read_hosts(["lhc-2024/always:10", "seti-boss/0.5:5"]) == joined[:2]
 
 
-def test_down_times_can_be_cut_short() -> None:
+def test_down_times_can_be_capped() -> None:
     """--hosts speed/availability@24h: no down-time is longer."""
     for text, hours in [("@24h", 24), ("@2d", 48)]:
         (group,) = read_hosts([f"seti-boss/seti-all-iid{text}:5"])
@@ -217,7 +215,7 @@ def test_down_times_can_be_cut_short() -> None:
         ("nowhere.toml", "nowhere.toml: this file cannot be read: No such file"),
     ],
 )
-def test_a_text_that_describes_no_hosts_is_refused(text: str, says: str) -> None:
+def test_invalid_hosts_spec_is_rejected(text: str, says: str) -> None:
     """Bad input: --hosts says what is wrong, and names the near presets."""
     with pytest.raises(ConfigurationError, match=says):
         read_hosts([text])
@@ -285,7 +283,7 @@ def test_a_file_describes_groups_of_hosts(tmp_path: Path) -> None:
     assert lab_host.uptime == pytest.approx(35 * DAY)
 
 
-def test_a_file_of_hosts_is_read_as_it_was_saved(tmp_path: Path) -> None:
+def test_hosts_file_accepts_bom_crlf_and_units(tmp_path: Path) -> None:
     """TOML: with a byte-order mark, from Windows, with units and another ending."""
     text = (
         '\ufeff[[hosts]]\r\ncount = "1 000"\r\nerror_rate = "5 %"\r\nlifetime_days = "2 weeks"\r\n'
@@ -304,7 +302,7 @@ def test_a_file_of_hosts_is_read_as_it_was_saved(tmp_path: Path) -> None:
         assert group.availability.down.quantile(1 - 2**-53) == 24
 
 
-def test_the_longest_down_time_goes_with_the_preset_too(tmp_path: Path) -> None:
+def test_longest_down_hours_applies_to_preset(tmp_path: Path) -> None:
     """TOML: longest_down_hours alone shortens the down-times of the preset."""
     file = tmp_path / "h.toml"
     file.write_text("[[hosts]]\ncount = 3\nlongest_down_hours = 12\n")
@@ -356,7 +354,7 @@ def test_the_longest_down_time_goes_with_the_preset_too(tmp_path: Path) -> None:
         ("count = 5\navailability='daily'\nlongest_down_hours = 1", "only random down-times"),
     ],
 )
-def test_a_bad_table_is_named(tmp_path: Path, table: str, says: str) -> None:
+def test_invalid_table_error_names_file_and_key(tmp_path: Path, table: str, says: str) -> None:
     """Bad input: the file, the number of the table and the key at fault are told."""
     file = tmp_path / "hosts.toml"
     file.write_text(f"[[hosts]]\ncount = 1\n[[hosts]]\n{table}\n")

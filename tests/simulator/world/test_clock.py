@@ -55,13 +55,13 @@ def story(seed: int) -> list[tuple[float, int]]:
     return rung
 
 
-def test_all_rings_in_order(seed: int) -> None:
+def test_events_fire_in_time_order(seed: int) -> None:
     """Bells ring in the order of their times, also those that were set to a time that is past."""
     times = [time for time, _ in story(seed)]
     assert times == sorted(times)
 
 
-def test_what_rings_at_the_same_time_rings_in_the_order_in_which_it_was_set() -> None:
+def test_simultaneous_events_fire_in_scheduling_order() -> None:
     """The same seed gives the same run: no two events change places."""
     clock, rung = Clock(), list[int]()
     for name in range(50):
@@ -71,7 +71,7 @@ def test_what_rings_at_the_same_time_rings_in_the_order_in_which_it_was_set() ->
 
 
 @pytest.mark.parametrize("rings", [True, False])
-def test_events_of_simpy_have_their_turn(rings: bool) -> None:
+def test_simpy_events_share_the_clock(rings: bool) -> None:
     """A process of SimPy's own lives on the same clock, and sees the same times."""
     clock = Clock()
     environment, told = clock.environment, list[tuple[float, float | str]]()
@@ -92,7 +92,7 @@ def test_events_of_simpy_have_their_turn(rings: bool) -> None:
     assert told == sorted([*events, *((time, "bell") for time in bells)], key=_turn)
 
 
-def test_an_exception_in_a_process_of_simpy_is_raised() -> None:
+def test_simpy_process_exception_propagates() -> None:
     """A process that fails stops the run with its exception, unless somebody has handled it."""
     clock = Clock()
     environment, handled = clock.environment, list[str]()
@@ -115,7 +115,7 @@ def test_an_exception_in_a_process_of_simpy_is_raised() -> None:
         clock.run_until(20.0)
 
 
-def test_an_alarm_wakes_a_process_of_simpy() -> None:
+def test_alarm_wakes_simpy_process() -> None:
     """A process that waits for an alarm goes on at the time of the alarm."""
     clock, times = Clock(), list[float]()
     rung = clock.environment.event()
@@ -136,7 +136,7 @@ def _turn(one: tuple[float, float | str]) -> tuple[float, bool]:
     return one[0], one[1] != "bell"
 
 
-def test_nothing_more_happens_than_was_asked_for() -> None:
+def test_clock_stops_on_request_and_resumes() -> None:
     """Time stops as soon as there is enough, and goes on from there."""
     clock, rung = Clock(), list[int]()
 

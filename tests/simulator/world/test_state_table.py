@@ -164,7 +164,7 @@ def is_silent(row: Result) -> bool:
 
 
 @pytest.mark.slow
-def test_the_table_says_what_the_rules_say(seed: int) -> None:
+def test_table_matches_rules(seed: int) -> None:
     """Fidelity: after any row of events the table is where the rules are."""
     draw = random.Random(seed)
     table = StateTable(SEPARATE_PASSES)
@@ -188,7 +188,7 @@ def test_the_table_says_what_the_rules_say(seed: int) -> None:
 
 
 @pytest.mark.slow
-def test_without_intervals_nobody_waits_for_a_daemon(seed: int) -> None:
+def test_instant_daemons_settle_immediately(seed: int) -> None:
     """With instant daemons a change ends where settle() ends."""
     draw = random.Random(seed)
     table = StateTable(INSTANT_DAEMONS)
@@ -216,7 +216,7 @@ def test_without_intervals_nobody_waits_for_a_daemon(seed: int) -> None:
 
 
 @pytest.mark.parametrize("quorum", [1, 2, 3])
-def test_a_change_tells_what_it_brings(quorum: int) -> None:
+def test_change_lists_instances_verdicts_and_outcome(quorum: int) -> None:
     """New instances, verdicts and the outcome stand in the change that brings them."""
     table = StateTable(INSTANT_DAEMONS)
     first = table.creation(JobTemplate(min_quorum=quorum))
@@ -234,7 +234,7 @@ def test_a_change_tells_what_it_brings(quorum: int) -> None:
     assert again.is_report_ignored and again.new_state is state
 
 
-def test_the_rules_are_asked_once() -> None:
+def test_transitions_are_cached() -> None:
     """The same event in the same state is the very same change."""
     table = StateTable(SEPARATE_PASSES)
     state = table.creation(JobTemplate()).new_state

@@ -35,7 +35,7 @@ combos = load()
 # The seeds are fixed: with so few hosts chance is large, and this is the same each time.
 
 
-def test_a_day_of_a_hundred_hosts() -> None:
+def test_hundred_host_throughput_matches_combos() -> None:
     """D3-a: results sent for each GFLOPS within 10 % of the mean of its runs."""
     case = combos.CASES["a"]
     runs = [combos.run(case, seed)[1] for seed in (1, 2)]
@@ -43,7 +43,7 @@ def test_a_day_of_a_hundred_hosts() -> None:
     assert mean == pytest.approx(case.sent / 100 / combos.MEAN_SPEED, rel=0.10)
 
 
-def test_a_day_of_hosts_with_small_files() -> None:
+def test_small_file_figures_match_combos() -> None:
     """D3-b': results, messages, successes, availability as measured; validity as in BOINC."""
     case = combos.CASES["b'"]
     world, found = combos.run(replace(case, hosts=250), 1)
@@ -56,7 +56,7 @@ def test_a_day_of_hosts_with_small_files() -> None:
     assert isinstance(world, World) and world.counters.jobs_wrong == 0
 
 
-def test_a_saturated_data_server() -> None:
+def test_saturated_data_server_matches_combos() -> None:
     """D3-c, a fiftieth: the disk is busy all day, and the results are what it lets through."""
     case = combos.CASES["c"]
     _, found = combos.run(replace(case, hosts=200), 1, disk=combos.DISK / 50)

@@ -83,7 +83,9 @@ def test_throughput_without_errors_is_the_sum_of_speeds(seed: int) -> None:
 @pytest.mark.parametrize(
     ("quorum", "errors", "wrong"), [(1, 0.3, 0.0), (2, 0.2, 0.0), (2, 0, 0.25)]
 )
-def test_results_for_a_workunit(seed: int, quorum: int, errors: float, wrong: float) -> None:
+def test_results_per_workunit_match_formula(
+    seed: int, quorum: int, errors: float, wrong: float
+) -> None:
     """D2-b: with a share e of bad results, a workunit takes quorum / (1 - e) of them."""
     jobs, bad = 1500, errors + wrong
     simulated = world(seed, hosts(400, errors=errors, wrong=wrong))
@@ -104,7 +106,7 @@ def test_results_for_a_workunit(seed: int, quorum: int, errors: float, wrong: fl
     assert simulated.counters.jobs_wrong == 0
 
 
-def test_workunits_that_run_out_of_results(seed: int) -> None:
+def test_workunit_failure_rate_matches_formula(seed: int) -> None:
     """D2-b: at quorum 2 with n results at most, e^n + n e^(n-1) (1 - e) of them fail."""
     jobs, errors, most = 1500, 0.5, 4
     simulated = world(seed, hosts(400, errors=errors))
@@ -127,7 +129,7 @@ def test_workunits_that_run_out_of_results(seed: int) -> None:
     assert masks == {0, 8}  # too many total results
 
 
-def test_turnaround_on_computers_that_are_off_at_times(seed: int) -> None:
+def test_turnaround_on_intermittent_hosts_matches_formula(seed: int) -> None:
     """D2-c: on for exponential times, off for any: a task takes W (1 + E[off] / E[on])."""
     number, task, on, off = 3000, 5.0, 4.0, 2.0
     simulated = world(
@@ -163,7 +165,7 @@ def test_requests_wait_for_a_busy_scheduler(seed: int) -> None:
     assert spread < mean / 10
 
 
-def test_files_take_the_time_of_their_connection(seed: int) -> None:
+def test_transfer_time_follows_latency_and_bandwidth(seed: int) -> None:
     """A job takes its input's way, its computing and its output's way: latency, bytes, bytes/s."""
     group = replace(
         hosts(1), downstream=constant(100.0), upstream=constant(10.0), latency=constant(7.0)
@@ -192,7 +194,7 @@ def test_files_wait_for_a_busy_data_server(seed: int) -> None:
     assert server.busy_share(now) == pytest.approx(busy, rel=0.05)
 
 
-def test_deadlines_that_are_missed(seed: int) -> None:
+def test_missed_deadline_rate_matches_formula(seed: int) -> None:
     """D2-e: one interruption of exponential length: exp(-(bound - W) / E[off]) are late."""
     number, off, bound = 4000, 5.0, 12.0
     # On for 4 hours, then off, then on again: a task of 6 hours is interrupted once.
@@ -240,7 +242,7 @@ def test_an_outcome_waits_for_three_daemons(seed: int) -> None:
         assert (outcome.time - DAY, simulated.counters.valid) == (1007.5, 1)
 
 
-def test_how_often_a_trusted_host_is_checked(seed: int) -> None:
+def test_trusted_host_check_rate_matches_formula(seed: int) -> None:
     """D2-f: with c valid results in a row it is checked once in c jobs, and each check adds one."""
     jobs = 300
     simulated = world(seed, hosts(60), adaptive_target=2)
@@ -267,7 +269,7 @@ def test_how_often_a_trusted_host_is_checked(seed: int) -> None:
 # ---------------------------------------------------------------- rules of single numbers
 
 
-def test_a_quota_goes_as_on_a_server() -> None:
+def test_quota_changes_as_on_boinc_server() -> None:
     """D7: 500, error, error, success: 499, 498, 500; valid results may lift it above."""
 
     def quotas(quota: int, story: str) -> list[int]:
@@ -289,7 +291,7 @@ def test_a_quota_goes_as_on_a_server() -> None:
     assert quotas(300, "success valid invalid invalid") == [500, 501, 500, 500]
 
 
-def test_who_is_trusted() -> None:
+def test_host_is_trusted_after_ten_valid_results() -> None:
     """D7: from ten valid results in a row on, but for one job in as many as these."""
 
     def is_trusted(consecutive_valid: int, draw: float) -> bool:
@@ -302,7 +304,7 @@ def test_who_is_trusted() -> None:
     assert is_trusted(20, 0.051)
 
 
-def test_a_client_without_work_waits_longer_each_time(seed: int) -> None:
+def test_client_without_work_backs_off(seed: int) -> None:
     """D7: 600 s doubling up to a day, times U(0.5, 1.5)."""
     simulated = world(seed, hosts(1))
     times: list[float] = []
@@ -323,7 +325,7 @@ def test_a_client_without_work_waits_longer_each_time(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("servers", "daily"), [(1, 8.8e6), (3, 23.6e6)])
-def test_a_server_dispatches_as_many_as_it_can(seed: int, servers: int, daily: float) -> None:
+def test_server_saturates_at_measured_dispatch_rate(seed: int, servers: int, daily: float) -> None:
     """D4: one computer saturates at the measured 8.8 million jobs a day, three at 23.6."""
     joining = Distribution("uniform", (0, 10 / DAY))
     crowd = hosts(1000, gflops=parse("uniform:0.5,1.5"), joining_days=joining)

@@ -69,7 +69,7 @@ def test_calls_draw_independent_numbers(kind: str) -> None:
 
 
 @pytest.mark.slow
-def test_a_bootstrap_with_one_generator_at_the_top_is_right() -> None:
+def test_bootstrap_with_global_generator_is_correct() -> None:
     """Random numbers: its interval is as wide as theory says, and the same in each run."""
     runs = []
     for _ in range(2):
@@ -87,7 +87,7 @@ def test_a_bootstrap_with_one_generator_at_the_top_is_right() -> None:
 
 
 @pytest.mark.parametrize("kind", MAKE)
-def test_what_was_called_before_changes_nothing(kind: str) -> None:
+def test_earlier_calls_do_not_affect_stream(kind: str) -> None:
     """Random numbers: also if it has left a normal number ready, or has spawned generators."""
     generator = MAKE[kind](5)
     normal = generator.gauss if kind == "random.Random" else generator.standard_normal
@@ -103,7 +103,7 @@ def test_what_was_called_before_changes_nothing(kind: str) -> None:
     assert draws(7) == first
 
 
-def test_the_numbers_are_the_same_on_every_computer() -> None:
+def test_streams_are_identical_on_every_host() -> None:
     """Random numbers: results of two hosts are compared, so these values never change."""
     found = {}
     for kind in ("random.Random", "RandomState", *BITS):
@@ -132,7 +132,7 @@ def test_equal_generators_draw_equal_numbers() -> None:
     assert other.random() not in numbers
 
 
-def test_what_a_call_has_drawn_from_is_known() -> None:
+def test_generators_used_by_call_are_recorded() -> None:
     """Random numbers: a result depends on these seeds alone."""
     generators = {kind: make(1) for kind, make in MAKE.items()}
     streams = Streams({**generators, "nobody's": np.random.default_rng()})
@@ -145,7 +145,7 @@ def test_what_a_call_has_drawn_from_is_known() -> None:
     assert "PCG64" in streams.used_seeds()
 
 
-def test_calls_draw_elsewhere_what_they_draw_at_home() -> None:
+def test_remote_calls_draw_same_numbers_as_local_ones() -> None:
     """Random numbers: on a host that has the states of home, also if nobody has seeded them."""
     numbers = []
     states: dict[str, str] = {}
@@ -159,7 +159,7 @@ def test_calls_draw_elsewhere_what_they_draw_at_home() -> None:
     assert numbers[0] == numbers[1]
 
 
-def test_an_argument_gets_a_stream_for_each_call() -> None:
+def test_generator_argument_gets_stream_per_call() -> None:
     """Random numbers: one generator that is given to all calls draws others in each."""
     numbers = []
     for number in (1, 2, 1):
@@ -171,7 +171,7 @@ def test_an_argument_gets_a_stream_for_each_call() -> None:
         seed_for_call(1, "", b"call")
 
 
-def test_generators_in_arguments() -> None:
+def test_generators_in_arguments_are_found_once() -> None:
     """Random numbers: they are found wherever they are held, each once."""
     rng, old = np.random.default_rng(1), np.random.RandomState(1)
     model = SimpleNamespace(rng=rng, parts=[{"old": old}], itself=None)
@@ -188,12 +188,12 @@ class Proxy:
         return 1
 
 
-def test_objects_that_answer_what_they_like_hold_none() -> None:
+def test_proxy_objects_are_skipped_in_generator_search() -> None:
     """Any slave may have such an object in a variable."""
     assert generators_in([Proxy(), rng := random.Random(1)]) == [rng]
 
 
-def test_what_is_a_generator() -> None:
+def test_stateful_generators_are_recognized() -> None:
     """Random numbers: what has a state of its own, wherever it is held."""
     frozen = stats.norm()
     frozen.random_state = np.random.default_rng(1)
@@ -204,7 +204,7 @@ def test_what_is_a_generator() -> None:
 
 
 @pytest.mark.parametrize("kind", MAKE)
-def test_a_seed_that_nobody_has_chosen_is_told_from_others(kind: str) -> None:
+def test_unseeded_generators_are_told_from_seeded_ones(kind: str) -> None:
     """Earlier results: those of a program without a seed hold, although it begins elsewhere."""
     make = MAKE[kind]
     drawn_from, drawn_from_seeded = make(), make(1)
@@ -244,7 +244,7 @@ def test_a_seed_that_nobody_has_chosen_is_told_from_others(kind: str) -> None:
         ("", "np.random.seed(1); np.random.normal()", ["numpy"]),
     ],
 )
-def test_seeds_of_modules_are_known(before: str, after: str, seeded: list[str]) -> None:
+def test_module_level_seeds_are_recorded(before: str, after: str, seeded: list[str]) -> None:
     """Earlier results: seeds count wherever the program sets them, before it has PyBOINC, too."""
     program = f"""
 import random, numpy as np
@@ -273,7 +273,7 @@ def draw(): return numpy.random.random()
 }
 
 
-def test_generators_of_other_packages() -> None:
+def test_torch_and_numba_generators_are_supported() -> None:
     """Random numbers: torch's and numba's, where they are installed, in copies of the process."""
     for package in filter(importlib.util.find_spec, OTHERS):
         program = f"""
@@ -299,7 +299,7 @@ for call in (b"1", b"2", b"1"):
         assert first.endswith("True")
 
 
-def test_a_generator_of_torch_is_not_looked_for_in_numpy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_torch_generator_is_not_mistaken_for_numpys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Volunteers: both libraries call their class Generator."""
     torch = SimpleNamespace(Generator=type("Generator", (), {"__module__": "torch"}))
     monkeypatch.setitem(sys.modules, "torch", torch)
@@ -308,7 +308,7 @@ def test_a_generator_of_torch_is_not_looked_for_in_numpy(monkeypatch: pytest.Mon
         assert type(new_generator("rng", *generator_class_names(generator))) is type(generator)
 
 
-def test_the_seed_of_a_random_state_with_another_bit_generator() -> None:
+def test_seed_of_random_state_is_recorded_for_other_bit_generator() -> None:
     """Seeds: recording them does not fail the job, and equal seeds have equal digests."""
     first, same, other = (np.random.RandomState(np.random.PCG64(seed)) for seed in (1, 1, 2))
 

@@ -22,7 +22,7 @@ from sweep.shared import memory
 PATH = os.pathsep.join([os.environ.get("PATH", os.defpath), "/usr/sbin"])
 """Where a server is looked for: a user's PATH may be without the last."""
 
-PATIENCE = 120.0
+TIMEOUT = 120.0
 """Seconds that the server is waited for."""
 
 
@@ -67,7 +67,7 @@ def socket() -> str:
                 file_actions=[(os.POSIX_SPAWN_OPEN, n, os.devnull, os.O_RDWR, 0) for n in range(3)],
                 setpgroup=0,
             )
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not (directory / "ready").exists():
             if (directory / "failed").exists():
                 raise OSError((directory / "failed").read_text())

@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
-from masters import PATIENCE, Place, Run, crash, finish
+from masters import TIMEOUT, Place, Run, crash, finish
 
 from pyboinc.worker.processes import open_pidfd
 from sweep import Part
@@ -285,7 +285,7 @@ class Soak:
         try:
             while True:
                 # Before the first mark all of the jobs are made.
-                patience = PATIENCE + self.jobs / 100
+                patience = TIMEOUT + self.jobs / 100
                 ready, _, _ = select.select([self._pipes["at"], ended], [], [], patience)
                 assert ready, "I7: no mark is reached, and the master does not end"
                 if self._pipes["at"] not in ready:

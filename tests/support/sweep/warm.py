@@ -62,7 +62,7 @@ def run(
 def _wait(process: int) -> tuple[bool, int]:
     """Wait for the end of a process; one that hangs says where it and those behind it are."""
     descriptor = open_pidfd(process)
-    ended, _, _ = select.select([descriptor], [], [], masters.PATIENCE)
+    ended, _, _ = select.select([descriptor], [], [], masters.TIMEOUT)
     if not ended:
         for one in _family(process):
             os.kill(one, signal.SIGABRT)

@@ -20,7 +20,7 @@ import pytest
 from clients import PROJECT, Client
 from computers import Signpost
 from cryptography.hazmat.primitives.asymmetric import rsa
-from layers import MODULES, SLAVE_HALF, room_of
+from layers import MODULES, SLAVE_HALF, package_of
 from pythons import HERE, mirror
 from source import PACKAGE
 from variants import swept
@@ -164,7 +164,7 @@ def volunteer(tmp_path: Path, either: Form) -> Iterator[Volunteer]:
 # -- in a slot, as a client starts it
 
 
-def test_a_job_runs_as_a_client_starts_it(volunteer: Volunteer) -> None:
+def test_job_runs_in_client_slot_with_empty_environment(volunteer: Volunteer) -> None:
     """App versions: from soft links to the finish file, with an environment that is empty."""
     process = volunteer.begin("seven")
     assert volunteer.ended(process) == (0, "")
@@ -177,7 +177,9 @@ def test_a_job_runs_as_a_client_starts_it(volunteer: Volunteer) -> None:
     assert told["current_cpu_time"] > 0
 
 
-def test_what_nobody_signed_is_refused(volunteer: Volunteer, theirs: rsa.RSAPrivateKey) -> None:
+def test_tampered_or_foreign_archive_is_rejected(
+    volunteer: Volunteer, theirs: rsa.RSAPrivateKey
+) -> None:
     """App versions: an archive that was changed, or that another key signed, does not run."""
     changed = volunteer.archive.read_bytes().replace(b"seven", b"eight")
     other = signing.sign_archive(ZIPPED, "app_slave.py", theirs)
@@ -191,9 +193,7 @@ def test_what_nobody_signed_is_refused(volunteer: Volunteer, theirs: rsa.RSAPriv
         assert not (volunteer.slot / "program").exists()
 
 
-def test_a_server_gives_no_orders_on_the_command_line(
-    volunteer: Volunteer, theirs: rsa.RSAPrivateKey
-) -> None:
+def test_job_command_line_is_ignored(volunteer: Volunteer, theirs: rsa.RSAPrivateKey) -> None:
     """App versions: a job's command line, which nobody has signed, is not looked at."""
     (volunteer.slot / "key").write_text(signing.public_key(theirs))
     code = "from multiprocessing.resource_tracker import main; import os; os._exit(99)"
@@ -207,7 +207,7 @@ def test_a_server_gives_no_orders_on_the_command_line(
 @pytest.mark.parametrize(
     ("where", "own"), [(f"projects/{PROJECT}", ""), (PROJECT, "/opt/lib:/opt/other")]
 )
-def test_the_projects_directory_holds_no_libraries(
+def test_project_directory_is_removed_from_library_path(
     volunteer: Volunteer, own: str, where: str
 ) -> None:
     """App versions: where a client lets shared libraries be looked for, a server can put files.
@@ -220,13 +220,13 @@ def test_the_projects_directory_holds_no_libraries(
     assert volunteer.answer()["libraries"] == (own or None)
 
 
-def test_a_slave_may_go_elsewhere(volunteer: Volunteer) -> None:
+def test_lazy_imports_work_after_slave_changes_directory(volunteer: Volunteer) -> None:
     """App versions: all that is imported late is found, wherever the slave has gone."""
     assert volunteer.ended(volunteer.begin("far away")) == (0, "")
     assert volunteer.answer()["work"] == "far away"
 
 
-def test_a_slave_may_import_all_names(volunteer: Volunteer) -> None:
+def test_star_import_works_in_slave(volunteer: Volunteer) -> None:
     """App versions: ``from pyboinc import *`` works where the master's half is not."""
     assert volunteer.ended(volunteer.begin("all names")) == (0, "")
     assert "pyboinc_call is for a master program" in str(volunteer.answer()["work"])
@@ -246,7 +246,7 @@ def test_a_traceback_shows_the_slaves_frames_only(volunteer: Volunteer) -> None:
     assert (volunteer.slot / "boinc_finish_called").exists()
 
 
-def test_by_hand_it_runs_anywhere(either: Form, tmp_path: Path) -> None:
+def test_app_version_runs_without_client(either: Form, tmp_path: Path) -> None:
     """App versions: without a client, slave.zip and in become out, however it is started."""
     for path in either.directory.iterdir():
         shutil.copy(path, tmp_path)
@@ -261,7 +261,7 @@ def test_by_hand_it_runs_anywhere(either: Form, tmp_path: Path) -> None:
         (tmp_path / "out").unlink()
 
 
-def test_quit_is_heard(volunteer: Volunteer) -> None:
+def test_quit_message_exits_with_status_0(volunteer: Volunteer) -> None:
     """App versions: a task that must quit ends with status 0."""
     signpost = Signpost(volunteer.slot / "signpost")
     process = volunteer.begin("wait")
@@ -299,7 +299,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_slave_may_start_its_python(carried: Form, tmp_path: Path) -> None:
+def test_slave_can_use_multiprocessing_spawn(carried: Form, tmp_path: Path) -> None:
     """Self-contained: multiprocessing works with `spawn`, as it does by itself on a Mac."""
     volunteer = Volunteer(tmp_path, carried)
     zipped = uncompressed_zip({"app_slave.py": SPAWNING.encode()})
@@ -309,7 +309,7 @@ def test_a_slave_may_start_its_python(carried: Form, tmp_path: Path) -> None:
     volunteer.close()
 
 
-def test_what_lies_where_python_is_unpacked_is_removed(carried: Form, tmp_path: Path) -> None:
+def test_runtime_directory_is_cleared_before_unpacking(carried: Form, tmp_path: Path) -> None:
     """Self-contained: files of a job that was killed, or of a server, are no part of Python."""
     volunteer = Volunteer(tmp_path, carried)
     packages = volunteer.slot / unix.RUNTIME_DIRECTORY / f"lib/python{PYTHON_VERSION}/site-packages"
@@ -321,7 +321,7 @@ def test_what_lies_where_python_is_unpacked_is_removed(carried: Form, tmp_path: 
 
 
 @pytest.mark.parametrize("shell", ["dash", "zsh", swept("bash")])
-def test_every_shell_runs_it(either: Form, tmp_path: Path, shell: str) -> None:
+def test_launcher_runs_in_every_shell(either: Form, tmp_path: Path, shell: str) -> None:
     """App versions: /bin/sh is dash on Debian, bash on Fedora, and may be zsh on a Mac."""
     program = shutil.which(shell)
     if program is None:
@@ -339,7 +339,7 @@ def test_every_shell_runs_it(either: Form, tmp_path: Path, shell: str) -> None:
     volunteer.close()
 
 
-def test_a_full_disk_is_told(carried: Form, tmp_path: Path) -> None:
+def test_unpack_failure_is_reported_and_retried_later(carried: Form, tmp_path: Path) -> None:
     """Self-contained: if Python can't be unpacked, a task says why, and is started again later."""
     volunteer = Volunteer(tmp_path, carried)
     runtime = volunteer.project / f"{carried.main}_runtime"
@@ -366,7 +366,7 @@ def script(made: tuple[Path, rsa.RSAPrivateKey]) -> Form:
     return form(made, "python3")
 
 
-def test_the_volunteers_own_settings_change_nothing(script: Form, tmp_path: Path) -> None:
+def test_host_python_settings_do_not_affect_job(script: Form, tmp_path: Path) -> None:
     """python3: PYTHON... variables, and modules in the slot, do not reach a job."""
     volunteer = Volunteer(tmp_path, script)
     for name in ("json", "zlib", "sitecustomize", "usercustomize", "pyboinc"):
@@ -397,7 +397,7 @@ def test_a_mac_without_python_shows_no_dialog(script: Form, tmp_path: Path) -> N
     assert not (tmp_path / "asked").exists()
 
 
-def test_a_computer_without_python_is_told_so(script: Form, tmp_path: Path) -> None:
+def test_missing_or_old_python_is_reported(script: Form, tmp_path: Path) -> None:
     """python3: without Python, and with one that is too old, a line says what is needed."""
     text = (script.directory / script.main).read_bytes()
     program = tmp_path / "program"
@@ -421,7 +421,7 @@ def oldest_python() -> str | None:
     return None
 
 
-def test_the_oldest_python_runs_it(script: Form, tmp_path: Path) -> None:
+def test_app_version_runs_on_oldest_python(script: Form, tmp_path: Path) -> None:
     """python3: Python 3.8 runs the file, where it is found."""
     oldest = oldest_python()
     if oldest is None:
@@ -435,7 +435,7 @@ def test_the_oldest_python_runs_it(script: Form, tmp_path: Path) -> None:
     volunteer.close()
 
 
-def test_the_same_bytes_come_out_again(made: tuple[Path, rsa.RSAPrivateKey]) -> None:
+def test_build_is_reproducible(made: tuple[Path, rsa.RSAPrivateKey]) -> None:
     """python3: what is built depends on the sources and the key, on no date and no order."""
     place, key = made
     version = build.AppVersion("pyboinc", "1.0", HERE, signing.public_key(key))
@@ -443,7 +443,7 @@ def test_the_same_bytes_come_out_again(made: tuple[Path, rsa.RSAPrivateKey]) -> 
     assert build.write_version(version, place / "python3", files) is False
 
 
-def test_only_the_slave_half_travels(script: Form) -> None:
+def test_app_version_contains_only_slave_side_modules(script: Form) -> None:
     """Volunteers: the list of what travels is that of layering, and nothing else is in the file."""
     data = (script.directory / script.main).read_bytes()
     inside = set(zipfile.ZipFile(io.BytesIO(data)).namelist()) - {
@@ -453,7 +453,7 @@ def test_only_the_slave_half_travels(script: Form) -> None:
         "pyboinc/slave/calls/",
     }
     assert inside == {"__main__.py", *slave_half.source_files()}
-    halves = {one.name for one in MODULES if room_of(one.name) in SLAVE_HALF}
+    halves = {one.name for one in MODULES if package_of(one.name) in SLAVE_HALF}
     modules = {name.removesuffix(".py").replace("/", ".") for name in slave_half.source_files()}
     assert {name.removesuffix(".__init__") for name in modules} == halves
     for name, text in slave_half.source_files().items():
@@ -463,7 +463,7 @@ def test_only_the_slave_half_travels(script: Form) -> None:
 # -- directories and names
 
 
-def test_the_directory_is_as_a_server_wants_it(either: Form) -> None:
+def test_app_version_directory_has_boinc_layout(either: Form) -> None:
     """App versions: names hold app, version and platform; programs can be executed; version.xml."""
     assert either.directory.parts[-4:] == ("apps", "pyboinc", "1.0", HERE)
     root = ElementTree.parse(either.directory / "version.xml").getroot()
@@ -476,7 +476,7 @@ def test_the_directory_is_as_a_server_wants_it(either: Form) -> None:
         assert stat.S_IMODE((either.directory / name).stat().st_mode) == 0o755
 
 
-def test_names_are_for_ever(script: Form, tmp_path: Path) -> None:
+def test_existing_app_version_is_never_overwritten(script: Form, tmp_path: Path) -> None:
     """App versions: what is there is never replaced; the same is fine, other files are refused."""
     version = build.AppVersion("pyboinc", "1.0", HERE, signing.public_key(script.key))
     files = system_python.build(version)
@@ -498,7 +498,7 @@ def test_names_are_for_ever(script: Form, tmp_path: Path) -> None:
         ("pyboinc", "1.0", "windows", "no platform 'windows'"),
     ],
 )
-def test_names_that_can_not_be(
+def test_invalid_names_are_rejected(
     script: Form, app: str, version: str, platform: str, why: str
 ) -> None:
     """App versions: a name that a server would not take is refused here."""
@@ -506,13 +506,13 @@ def test_names_that_can_not_be(
         build.AppVersion(app, version, platform, signing.public_key(script.key))
 
 
-def test_what_is_no_public_key_is_not_built_in() -> None:
+def test_invalid_public_key_is_rejected() -> None:
     """App versions: a key that would check nothing is refused before anything is built."""
     with pytest.raises(RejectedArchive, match="not a PyBOINC public key"):
         build.AppVersion("pyboinc", "1.0", HERE, "no key")
 
 
-def test_what_can_not_be_compiled_stays_as_it_is(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uncompilable_files_are_left_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     """Self-contained: templates, files for another Python, and what marshal has no format for."""
     files = {"a.py": b"x = 1\n", "template.py": b"class {name}:\n", "zero.py": b"\0", "x.txt": b""}
     found = bytecode.replace_with_pyc(files)
@@ -530,7 +530,7 @@ def test_what_can_not_be_compiled_stays_as_it_is(monkeypatch: pytest.MonkeyPatch
     }
 
 
-def test_versions_are_listed_by_their_numbers(tmp_path: Path) -> None:
+def test_versions_are_sorted_numerically(tmp_path: Path) -> None:
     """App versions: 1.10 comes after 1.9."""
     for version in ("1.10", "1.9"):
         (tmp_path / version / HERE).mkdir(parents=True)

@@ -42,7 +42,7 @@ def public_key() -> str:
     return signing.public_key(signing.generate())
 
 
-def test_the_exe_has_a_whole_python_and_nothing_that_no_slave_needs(public_key: str) -> None:
+def test_exe_contains_python_without_unneeded_files(public_key: str) -> None:
     """Build: the launcher, and behind it a zip that anybody can look into."""
     made = windows_exe.build_exe(RUNTIME, {"numpy/__init__.py": b"1\n"}, public_key)
     assert made.startswith(b"MZ")
@@ -72,7 +72,7 @@ def test_the_exe_has_a_whole_python_and_nothing_that_no_slave_needs(public_key: 
     assert public_key.encode() in main
 
 
-def test_the_exe_is_the_same_wherever_it_is_made(public_key: str) -> None:
+def test_exe_build_is_reproducible(public_key: str) -> None:
     """Build: volunteers who have a file of a name never fetch another one."""
     another_order = dict(reversed(RUNTIME.items()))
     made = windows_exe.build_exe(RUNTIME, {}, public_key)
@@ -80,7 +80,7 @@ def test_the_exe_is_the_same_wherever_it_is_made(public_key: str) -> None:
 
 
 @pytest.mark.parametrize("missing", ["python.exe", "python311.dll", "Lib/os.py"])
-def test_a_runtime_that_is_none_is_refused(public_key: str, missing: str) -> None:
+def test_invalid_runtime_is_rejected(public_key: str, missing: str) -> None:
     """Bad input: a Python for another platform, or a folder too high."""
     runtime = {name: data for name, data in RUNTIME.items() if name != missing}
     with pytest.raises(ConfigurationError, match="not a CPython for Windows"):
@@ -88,7 +88,7 @@ def test_a_runtime_that_is_none_is_refused(public_key: str, missing: str) -> Non
 
 
 @pytest.mark.skipif(shutil.which(COMPILER) is None, reason=f"there is no {COMPILER}")
-def test_the_launcher_is_what_its_source_says(tmp_path: Path) -> None:
+def test_shipped_launcher_matches_its_source(tmp_path: Path) -> None:
     """Build: who doubts the exe that is shipped compiles launcher.c, and gets the same bytes."""
     source = windows_exe.LAUNCHER.with_suffix(".c")
     text = source.read_text()

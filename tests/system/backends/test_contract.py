@@ -54,7 +54,7 @@ def add_up(counts: Counts) -> bool:
     return sum(parts) == counts.total and min(*parts, counts.retries) >= 0
 
 
-def test_a_batch_is_begun_once(make: Make) -> None:
+def test_begin_batch_is_idempotent(make: Make) -> None:
     """Contract: a token stands for one batch, however often and by whomever it is begun."""
     side = make(1)
     first = side.open().begin_batch(side.token)
@@ -64,7 +64,7 @@ def test_a_batch_is_begun_once(make: Make) -> None:
     assert first.isdecimal()
 
 
-def test_jobs_are_made_once(make: Make) -> None:
+def test_job_creation_is_idempotent(make: Make) -> None:
     """Contract: a call that has its job gets no other, whoever asks and for whichever part."""
     side = make(1, 2, 3, 4)
     side.open().submit(0, 2)
@@ -79,7 +79,7 @@ def test_jobs_are_made_once(make: Make) -> None:
     assert side.jobs() == [0, 1, 2, 3]
 
 
-def test_outcomes_and_counts(make: Make) -> None:
+def test_outcomes_are_delivered_and_counts_add_up(make: Make) -> None:
     """Contract: every job ends in new/ and is described; the counts add up at any time."""
     side = make(2, 13, 4)
     side.open()
@@ -124,7 +124,7 @@ def check_failure(side: Side, sequence: int) -> None:
     assert any("unlucky" in text for text in side.backend.first_errors)
 
 
-def test_retries_are_told_of(make: Make, seed: int) -> None:
+def test_retried_jobs_are_reported(make: Make, seed: int) -> None:
     """Contract: a job of which an instance failed and another one did it is among the retried."""
     side = make(*range(20, 25), error_rate=0.4, seed=seed, max_errors=8)
     side.open()
@@ -142,7 +142,7 @@ def test_retries_are_told_of(make: Make, seed: int) -> None:
 
 # There is one program to a simulation, and it failed.
 @pytest.mark.parametrize("make", ["local", "boinc"], indirect=True)
-def test_a_failed_job_is_done_again(make: Make) -> None:
+def test_rerun_gives_failed_job_all_attempts_again(make: Make) -> None:
     """Contract: ``rerun --failed`` gives a job all its attempts again, with the slave of now."""
     side = make(13)
     side.open()
@@ -167,7 +167,7 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 """
 
 
-def test_a_lost_outcome_is_had_again(make: Make) -> None:
+def test_lost_outcome_is_recomputed(make: Make) -> None:
     """Contract: a job is done again each time its outcome is gone; other jobs are left alone."""
     side = make(3, 4)
     side.open()
@@ -201,7 +201,7 @@ def test_jobs_are_cancelled(make: Make) -> None:
     assert side.backend.cancel() == 0
 
 
-def test_a_batch_goes_on_after_close(make: Make) -> None:
+def test_batch_resumes_after_close(make: Make) -> None:
     """Contract: what is closed is gone on with by whoever opens it, with nothing lost."""
     side = make(2, 13, 4)
     side.open()
@@ -221,7 +221,7 @@ def test_a_batch_goes_on_after_close(make: Make) -> None:
 
 # Nobody restores a directory in the midst of a simulation.
 @pytest.mark.parametrize("make", ["local", "boinc"], indirect=True)
-def test_a_restored_directory_with_another_call(make: Make) -> None:
+def test_existing_job_with_different_input_is_rejected(make: Make) -> None:
     """Contract: a job that was made for another input is refused, not taken for the one called."""
     side = make(2, 3)
     side.open()
@@ -241,7 +241,9 @@ class Killed(BaseException):
 # With the emulator and at a real project tests/e2e/test_recovery.py and test_boinc_recovery.py do
 # this.
 @pytest.mark.parametrize("make", ["simulated"], indirect=True)
-def test_killed_between_each_two_steps(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kill_at_any_step_creates_no_duplicate_job(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Contract: a master killed at any step of beginning and submitting leaves no second job."""
     number = 0
     while True:
@@ -273,7 +275,7 @@ def test_killed_between_each_two_steps(make: Make, monkeypatch: pytest.MonkeyPat
     assert number > 3
 
 
-def test_limits_that_are_given_later(make: Make) -> None:
+def test_changed_limits_apply_to_unfinished_jobs(make: Make) -> None:
     """Contract: jobs that are not done get them, but for what their call has set itself."""
     side = make(2, 3, 4)
     if isinstance(side, BoincSide):

@@ -122,7 +122,7 @@ def program(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Program]
     made.close()
 
 
-def test_a_search_with_failures_and_phases(program: Program) -> None:
+def test_search_with_failures_and_phases_runs_and_replays(program: Program) -> None:
     """Contract: calls of handlers, failures that are handled, two phases, and a replay."""
     run = program.run(SEARCH)
     if program.name == "simulated":
@@ -135,7 +135,7 @@ def test_a_search_with_failures_and_phases(program: Program) -> None:
 
 
 @pytest.mark.parametrize("program", [swept("local"), swept("simulated"), "boinc"], indirect=True)
-def test_failures_that_nobody_handles(program: Program) -> None:
+def test_unhandled_failures_are_reported_once_and_can_be_rerun(program: Program) -> None:
     """Contract: the rest is finished, then the cause is shown once; a rerun mends it."""
     run = program.run(FAILING)
     if program.name == "simulated":
@@ -166,7 +166,7 @@ BROKEN = SLAVE.replace("if number == 13:", "if number < 100:").replace(
 
 # With the emulator tests/master/test_first_jobs.py does this.
 @pytest.mark.parametrize("program", ["boinc"], indirect=True)
-def test_first_jobs_that_fail_alike(program: Program) -> None:
+def test_identical_early_failures_stop_batch_until_fixed(program: Program) -> None:
     """Contract: a slave that is broken is not tried nine times for each job; mended, it goes on."""
     (program.place / "app_slave.py").write_text(BROKEN)
     run = program.run(MANY)
@@ -185,7 +185,7 @@ def test_first_jobs_that_fail_alike(program: Program) -> None:
 
 
 @pytest.mark.parametrize("program", ["local", "boinc"], indirect=True)
-def test_limits_given_after_a_failure(program: Program) -> None:
+def test_rerun_job_uses_new_limits(program: Program) -> None:
     """Contract: a job that is done again has the limits that are given then."""
     assert program.run(FAILING.replace(", max_errors=1", ""), "--max-errors=1").code == 1
     (program.place / "app_slave.py").write_text(SLAVE.replace("number == 13", "number == 14"))
@@ -225,7 +225,7 @@ def test_a_batch_is_cancelled_and_removed(program: Program) -> None:
     assert (run.stdout, run.code) == ("The answer is 29\n", 0), run
 
 
-def test_the_password_is_written_nowhere(tmp_path: Path) -> None:
+def test_database_password_appears_only_in_config_xml(tmp_path: Path) -> None:
     """Secrets: the database's password stands in config.xml and its backups, nowhere else."""
     program = Program("boinc", tmp_path)
     try:

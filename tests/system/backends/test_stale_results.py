@@ -81,7 +81,9 @@ def gated(slave: str, gate: Path) -> str:
         swept(BROKEN, True, id="killed-failures"),
     ],
 )
-def test_old_results_of_a_standing_server(tmp_path: Path, slave: str, is_killed: bool) -> None:
+def test_stale_results_from_served_project_are_discarded(
+    tmp_path: Path, slave: str, is_killed: bool
+) -> None:
     """They come after the master has looked, and before the server has heard of the change."""
     gate = tmp_path / "gate"
     place = Place(tmp_path / "job", {**FILES, "app_slave.py": gated(slave, gate)})
@@ -101,7 +103,7 @@ def test_old_results_of_a_standing_server(tmp_path: Path, slave: str, is_killed:
         stop(server)
 
 
-def test_an_old_result_of_a_data_file_that_was_edited(tmp_path: Path) -> None:
+def test_stale_result_is_discarded_after_data_file_edit(tmp_path: Path) -> None:
     """The slave's archive is the same then; what it reads by an absolute path is not."""
     gate, began, data = tmp_path / "gate", tmp_path / "began", tmp_path / "data.txt"
     data.write_text("old")
@@ -157,7 +159,7 @@ print(*outputs)
 
 
 @pytest.mark.parametrize("has_result", [False, True], ids=["no result", "accepted"])
-def test_a_checkpoint_of_a_data_file_that_was_edited(tmp_path: Path, has_result: bool) -> None:
+def test_checkpoint_is_discarded_after_data_file_edit(tmp_path: Path, has_result: bool) -> None:
     """The job begins anew, or its output would be made of both versions of the file."""
     (tmp_path / "data.txt").write_text("old")
     text = CALLS_WITH_PATHS.replace("SIGNAL_FILES", "False, True" if has_result else "[True]")
@@ -191,7 +193,9 @@ def place(tmp_path: Path, world: World) -> Place:
 
 
 @pytest.mark.parametrize("slave", [OLD, BROKEN], ids=["outputs", "failures"])
-def test_old_results_of_a_project(place: Place, world: World, slave: str) -> None:
+def test_stale_results_from_boinc_project_are_discarded(
+    place: Place, world: World, slave: str
+) -> None:
     """They come after a master has noted the change, and was killed before it told the project."""
     (place / "app_slave.py").write_text(slave)
     leave_jobs_and_edit(place)
@@ -201,7 +205,7 @@ def test_old_results_of_a_project(place: Place, world: World, slave: str) -> Non
         assert_all_new(place.start())
 
 
-def test_old_results_of_a_later_phase(place: Place, world: World) -> None:
+def test_stale_results_of_later_phase_are_discarded(place: Place, world: World) -> None:
     """The phase before it has no result to ask about, since it makes no calls."""
     text = MASTER.replace("outputs = []", "outputs = []\npyboinc_master(lambda: None, print)")
     (place / "app_master.py").write_text(text)
@@ -216,7 +220,7 @@ def test_old_results_of_a_later_phase(place: Place, world: World) -> None:
         assert_all_new(master)
 
 
-def test_an_old_output_after_old_failures(place: Place, world: World) -> None:
+def test_stale_output_after_stale_failures_is_discarded(place: Place, world: World) -> None:
     """All jobs so far have failed, so they are tried again; then the other one succeeds."""
     world.fate = lambda name: "error" if name.startswith("pyb_1_0_") else "vanish"
     assert place.run(environ=WHEN_JOBS_ARE_MADE).killed and place.crashed()
@@ -241,7 +245,7 @@ def edit_with_outputs_on_their_way(place: Place, world: World) -> None:
     world.assimilator_ended = ""
 
 
-def test_old_outputs_that_wait_for_the_assimilator(place: Place, world: World) -> None:
+def test_stale_outputs_awaiting_assimilator_are_discarded(place: Place, world: World) -> None:
     """Their jobs are finished when the master looks, and they are delivered when it has gone."""
     edit_with_outputs_on_their_way(place, world)
     assert place.run(environ=WHEN_JOBS_ARE_MADE).killed
@@ -250,7 +254,7 @@ def test_old_outputs_that_wait_for_the_assimilator(place: Place, world: World) -
 
 
 @pytest.mark.parametrize("program", [swept("cp"), "mv"])
-def test_an_old_output_that_the_assimilator_has_in_hand(
+def test_stale_output_being_assimilated_is_discarded(
     place: Place, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
 ) -> None:
     """Its script has looked at the list of replaced jobs just before the master writes that."""
@@ -271,7 +275,7 @@ def test_an_old_output_that_the_assimilator_has_in_hand(
         assert_all_new(master)
 
 
-def test_a_cancellation_lets_no_old_result_in(place: Place, world: World) -> None:
+def test_cancel_does_not_admit_stale_results(place: Place, world: World) -> None:
     """``pyboinc cancel`` does not tell the project of the new slave; the next master does."""
     edit_with_outputs_on_their_way(place, world)
     assert place.run(environ=crash("begin batch")).killed
@@ -284,7 +288,9 @@ def test_a_cancellation_lets_no_old_result_in(place: Place, world: World) -> Non
 
 
 @pytest.mark.parametrize("flags", [(), swept(("--accept-changes",))], ids=["edited", "accepted"])
-def test_old_results_that_wait_at_a_lab(tmp_path: Path, flags: tuple[str, ...]) -> None:
+def test_stale_results_at_lab_are_used_only_on_request(
+    tmp_path: Path, flags: tuple[str, ...]
+) -> None:
     """They were computed while the laptop was away, and count only if the user says so."""
     lab, place = LabSite(tmp_path), Place(tmp_path / "job", FILES)
     try:
@@ -314,7 +320,7 @@ def test_old_results_that_wait_at_a_lab(tmp_path: Path, flags: tuple[str, ...]) 
 
 
 @pytest.mark.sweep
-def test_old_results_at_the_project_behind_a_lab(
+def test_stale_results_at_project_behind_lab_are_discarded(
     tmp_path: Path, world: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The lab passes the change on, and knows nothing of the master's mark."""
@@ -348,7 +354,7 @@ def test_old_results_at_the_project_behind_a_lab(
     ],
     ids=str,
 )
-def test_old_results_of_calls_that_are_made_again(tmp_path: Path, step: Any) -> None:
+def test_stale_results_of_resubmitted_calls_are_not_used(tmp_path: Path, step: Any) -> None:
     """The program asks for them only after the switch.  They are set aside, despite any kill."""
     place = Place(tmp_path / "job", FILES)
     assert place.run().stdout == "old old\n"

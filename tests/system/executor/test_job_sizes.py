@@ -11,7 +11,7 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincPlace
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from cli_apps import verb
+from cli_apps import run_cli
 
 from pyboinc import config
 from pyboinc.executor.job_sizes import CallTime, JobSizes, choose_job_sizes
@@ -43,7 +43,7 @@ def project(tmp_path: Path) -> Iterator[StandIn]:
     made.close()
 
 
-def test_thousands_of_quick_calls_are_a_few_jobs(project: StandIn, tmp_path: Path) -> None:
+def test_quick_calls_are_timed_locally_and_grouped(project: StandIn, tmp_path: Path) -> None:
     """Some are tried here first; a job's number of operations is that of all of its calls."""
     place = BoincPlace(tmp_path / "job", project, {"fit.py": MANY})
     world = World(project)
@@ -67,7 +67,7 @@ def call_time(job_seconds: dict[int, float]) -> CallTime:
     return known
 
 
-def test_a_job_has_minutes_of_work_that_fit_its_limits(tmp_path: Path) -> None:
+def test_job_size_targets_minutes_of_work_within_limits(tmp_path: Path) -> None:
     """A few calls are a job each; many share one, within what the user allows."""
 
     def sizes(**settings: object) -> JobSizes:
@@ -83,7 +83,7 @@ def test_a_job_has_minutes_of_work_that_fit_its_limits(tmp_path: Path) -> None:
     assert sizes(fpops=1e9).limits(two, 150) == {"fpops": 150e9}
 
 
-def test_what_a_job_does_once_is_no_part_of_a_call(tmp_path: Path) -> None:
+def test_call_time_excludes_per_job_startup(tmp_path: Path) -> None:
     """Importing a package, for example: calls share a job, although each seems to take long."""
     assert call_time({1: 2.0}).seconds == 2.0
     assert call_time({1: 2.0, 5: 2.4}).seconds == pytest.approx(0.1)
@@ -95,7 +95,7 @@ def test_what_a_job_does_once_is_no_part_of_a_call(tmp_path: Path) -> None:
     ] == [*(1, 4, 1)]
 
 
-def test_short_calls_share_a_job_here_and_long_ones_are_shared_out(tmp_path: Path) -> None:
+def test_local_jobs_group_short_calls_and_spread_long_ones(tmp_path: Path) -> None:
     """A job costs some milliseconds by itself; but no worker is to be without one."""
     here = choose_job_sizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
     assert [
@@ -118,14 +118,14 @@ if __name__ == "__main__":
 """
 
 
-def test_a_signature_is_the_yes(project: StandIn, tmp_path: Path) -> None:
+def test_signing_counts_as_consent_to_send(project: StandIn, tmp_path: Path) -> None:
     """Who signs sees what travels; nothing is sent before, and nothing is asked again after."""
     place = BoincPlace(tmp_path / "job", project, {"fit.py": SIGNED})
     command = [sys.executable, "fit.py"]
     first = place.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})
     assert first.code == 3 and "run pyboinc sign" in first.stderr, first
     assert project.select("select count(*) from workunit") == [(0,)]
-    shown = verb("sign", "--yes", "--key", project.key, place.path).output
+    shown = run_cli("sign", "--yes", "--key", project.key, place.path).output
     told = "scaled() takes this to volunteers' computers, where others can read it:"
     files = f"  files         fit.py ({len(SIGNED)} bytes)"
     assert f"{told}\n{files}\n  variables     rate = 0.5\n" in shown

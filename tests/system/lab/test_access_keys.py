@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from cli_apps import verb
+from cli_apps import run_cli
 from fake_client import FakeClient
 from lab_site import REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
 from served_masters import pause, square
@@ -73,7 +73,7 @@ def is_office_password(lab: LabSite, password: str) -> bool:
 def test_secrets_are_printed_once_or_on_request(lab: LabSite) -> None:
     first = stop(lab)
     lab.start()
-    second, requested = stop(lab), verb("lab", lab.place.path, "--show-keys").stdout
+    second, requested = stop(lab), run_cli("lab", lab.place.path, "--show-keys").stdout
     for secret in (lab.word, lab.key):
         assert len(secret) == 32
         assert [secret in text for text in (first, second, requested)] == [True, False, True]
@@ -95,14 +95,14 @@ def test_lab_with_a_short_password_opens_and_warns(tmp_path: Path) -> None:
 
 def test_replaced_secrets_take_effect_in_a_running_lab(lab: LabSite, tmp_path: Path) -> None:
     client, keys = client_with_tasks(lab, tmp_path, "ann"), AccessKeys(lab.place.path)
-    printed = verb("lab", lab.place.path, "--new-admin-key").stdout
+    printed = run_cli("lab", lab.place.path, "--new-admin-key").stdout
     assert keys.administrator_key in printed and keys.office_password == lab.word
     assert [is_administrator(lab, key) for key in (lab.key, keys.administrator_key)] == [
         False,
         True,
     ]
 
-    printed = verb("lab", lab.place.path, "--new-office-password").stdout
+    printed = run_cli("lab", lab.place.path, "--new-office-password").stdout
     assert keys.office_password in printed and keys.administrator_key not in printed
     assert "attach this computer again" in OfficeComputer(lab.address, lab.word, 1).ask_lab()
     assert is_office_password(lab, keys.office_password)
@@ -154,7 +154,7 @@ def assert_cancelled(client: FakeClient) -> None:
 
 def test_withdraw_cancels_only_that_persons_jobs(lab: LabSite, tmp_path: Path) -> None:
     anns, bobs = (client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob"))
-    assert "jobs of ann are cancelled" in verb("lab", lab.place.path, "--withdraw", "ann").stdout
+    assert "jobs of ann are cancelled" in run_cli("lab", lab.place.path, "--withdraw", "ann").stdout
     assert_cancelled(anns)
     assert "<result_abort>" not in bobs.ask()
 
@@ -163,7 +163,7 @@ def test_withdraw_cancels_jobs_when_a_stopped_lab_starts(lab: LabSite, tmp_path:
     """A new invitation does not save them.  Neither does a withdrawal that only revoked keys."""
     clients = [client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob")]
     stop(lab)
-    assert "The lab is stopped" in verb("lab", lab.place.path, "--withdraw", "ann").stdout
+    assert "The lab is stopped" in run_cli("lab", lab.place.path, "--withdraw", "ann").stdout
     keys = AccessKeys(lab.place.path)
     keys.invite("ann")
     keys.withdraw("bob")
@@ -186,7 +186,7 @@ def test_withdraw_cancels_jobs_at_a_real_project(tmp_path: Path, is_running: boo
             kill(master)
             if not is_running:
                 stop(lab)
-            result = verb("lab", lab.place.path, "--withdraw", "ann")
+            result = run_cli("lab", lab.place.path, "--withdraw", "ann")
             masks = [mask for (mask,) in project.select("select error_mask from workunit")]
             assert masks == [ErrorMask.CANCELLED] * 4, result.output
             if not is_running:

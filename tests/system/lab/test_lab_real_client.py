@@ -38,7 +38,7 @@ if __name__ == "__main__":
 """
 
 
-def test_a_client_that_is_attached_once(tmp_path: Path) -> None:
+def test_attached_client_runs_jobs_of_later_pool(tmp_path: Path) -> None:
     """Lab: it does the jobs of a pool that comes later, without another command."""
     lab = LabSite(tmp_path, "--while-in-use", makes_keys=True)
     folder, port = tmp_path / "client", free_port()

@@ -22,7 +22,7 @@ from pyboinc.lab.real_project import RealProject
 WEAK_KEY = "3_e753df34d05427048b6df35f483eb377"
 
 
-def test_a_laptop_sends_work_to_a_project_elsewhere(tmp_path: Path) -> None:
+def test_lab_signs_and_forwards_jobs_to_remote_project(tmp_path: Path) -> None:
     """Project: the same command; slaves are signed at the lab, and computers follow."""
     mariadb.require()
     project = StandIn(tmp_path / "project")

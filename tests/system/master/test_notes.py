@@ -24,7 +24,7 @@ __all__ = ["side"]  # a fixture
 WINDOWS, LINUX = "windows_x86_64", "x86_64-pc-linux-gnu"
 
 
-def test_names_that_windows_lacks_are_found() -> None:
+def test_file_names_invalid_on_windows_are_detected() -> None:
     """Windows: a file with the time in its name, or with the name of a device, can't be there."""
     names = ["at 12:30.csv", "Nul.txt", "console.txt", "data/Power.csv", "data/power.csv"]
     expected = ["'at 12:30.csv'", "'Nul.txt'", "'data/power.csv' beside 'data/Power.csv'"]
@@ -67,7 +67,7 @@ BAD_NAME, LAST_BIT = "called 'aux.csv'", "all come from hosts with one system (L
         pytest.param([LINUX, "aarch64-unknown-linux-gnu"], "", [], marks=pytest.mark.sweep),
     ],
 )
-def test_a_master_says_it_before_the_first_job(
+def test_master_warns_of_mixed_hosts_before_first_job(
     tmp_path: Path, platforms: list[str], types: str, said: list[str]
 ) -> None:
     """Mixed hosts: a line for what fails on some, one for a quorum that wants the same last bit."""
@@ -80,7 +80,7 @@ def test_a_master_says_it_before_the_first_job(
     assert run.stderr.rindex("Windows" if said else "new batch") < run.stderr.index("1 of 1")
 
 
-def test_it_is_said_where_a_server_stands(tmp_path: Path) -> None:
+def test_platform_warning_appears_only_for_served_project(tmp_path: Path) -> None:
     """Mixed hosts: the clients of `pyboinc serve DIR` are its masters' hosts; else none come."""
     place = asking(tmp_path / "job")
     built(place, WINDOWS, LINUX)
@@ -91,7 +91,7 @@ def test_it_is_said_where_a_server_stands(tmp_path: Path) -> None:
     stop(server)
 
 
-def test_a_project_that_mixes_them_is_told_both_ways(tmp_path: Path) -> None:
+def test_mixed_platform_quorum_warning_suggests_two_fixes(tmp_path: Path) -> None:
     """Mixed hosts: a real project sends a job anywhere unless its administrator has chosen."""
 
     class Project:
@@ -107,7 +107,7 @@ def test_a_project_that_mixes_them_is_told_both_ways(tmp_path: Path) -> None:
     assert list(notes_on_hosts(project, calls, directory, 1)) == []  # type: ignore[arg-type]
 
 
-def test_a_project_says_who_does_its_jobs(side: BoincSide) -> None:
+def test_project_reports_platforms_and_whether_they_mix(side: BoincSide) -> None:
     """Mixed hosts: versions that are not deprecated; not if the app's jobs are done alike."""
     project = side.project
     project.set_up(validator="script")

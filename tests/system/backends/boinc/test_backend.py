@@ -19,7 +19,7 @@ from boinc_project.masters import BoincPlace
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
-from cli_apps import verb
+from cli_apps import run_cli
 from contract import BoincSide
 
 from pyboinc import config, disk
@@ -100,7 +100,9 @@ def test_the_project_is_found_through_its_config(make: Make) -> None:
         (lambda text: text.replace("fanout>16<", "fanout>many<"), "'many', not a whole number"),
     ],
 )
-def test_a_config_that_can_not_be(make: Make, change: Callable[[str], str], told: str) -> None:
+def test_invalid_config_is_reported_with_path(
+    make: Make, change: Callable[[str], str], told: str
+) -> None:
     """Project: what is wrong with config.xml is said, with its path."""
     side = make(1)
     path = side.project.root / "config.xml"
@@ -109,7 +111,7 @@ def test_a_config_that_can_not_be(make: Make, change: Callable[[str], str], told
         Project(side.project.root, "pyboinc")
 
 
-def test_a_project_that_is_not_prepared(make: Make) -> None:
+def test_unprepared_project_error_suggests_setup(make: Make) -> None:
     """Project: what `pyboinc setup` would have made is asked for by that name."""
     side = make(1)
     for name in ("templates/pyboinc_out", "pyboinc/batches", "pyboinc"):
@@ -128,7 +130,7 @@ def test_a_project_that_is_not_prepared(make: Make) -> None:
         side.open()
 
 
-def test_a_user_who_is_a_stranger_is_told_what_is_missing(
+def test_user_outside_project_group_is_shown_fix(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Permissions: neither owner nor in the group: the command that root types stands there."""
@@ -142,7 +144,9 @@ def test_a_user_who_is_a_stranger_is_told_what_is_missing(
     assert "chmod g+rwX" in explain_access_denied(side.project.root / "download", side.project.root)
 
 
-def test_a_project_in_a_closed_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_inaccessible_home_directory_error_suggests_chmod(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Permissions: Debian closes home directories, also that of a project's owner."""
     home = tmp_path / "boincadm"
     monkeypatch.setattr(os, "access", lambda path, right: Path(path) != home)
@@ -155,7 +159,9 @@ def test_a_project_in_a_closed_home(tmp_path: Path, monkeypatch: pytest.MonkeyPa
         Project(home / "projects/test", "pyboinc")
 
 
-def test_new_is_opened_for_the_assimilator(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_new_directory_is_group_writable_for_assimilator(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Permissions: new/ of another user than the project's owner is the group's to write to."""
     side = make(1)
     if os.geteuid():
@@ -192,7 +198,7 @@ def owned_by(path: Path, user: int, group: int) -> Any:
     return look
 
 
-def test_an_unknown_app_or_user(make: Make) -> None:
+def test_unknown_app_or_user_is_reported(make: Make) -> None:
     """Batch: an application or a user that the project does not have is named."""
     with pytest.raises(ConfigurationError, match=r"templates/stars_out, which jobs of the app"):
         make(1, app="stars").open()
@@ -205,7 +211,7 @@ def test_an_unknown_app_or_user(make: Make) -> None:
 
 
 @pytest.mark.parametrize(("user", "number"), [(None, 0), ("bob@example.org", 4), ("4", 4)])
-def test_whose_batch_it_is(make: Make, user: str | None, number: int) -> None:
+def test_batch_owner_is_named_user_or_nobody(make: Make, user: str | None, number: int) -> None:
     """Batch: of the user named, else of nobody; every column has a value."""
     side = make(1, batch_user=user)
     side.open()
@@ -216,7 +222,7 @@ def test_whose_batch_it_is(make: Make, user: str | None, number: int) -> None:
 
 
 @pytest.mark.parametrize(("charset", "kept"), [("latin1", "é ?"), ("utf8mb3", "é ж?")])
-def test_a_directory_in_another_script(make: Make, charset: str, kept: str) -> None:
+def test_non_ascii_directory_name_fits_table_charset(make: Make, charset: str, kept: str) -> None:
     """Batch: its description is what the project's table can hold of the directory's name."""
     project = make(1).project
     project.execute(f"alter table batch convert to character set {charset}")
@@ -227,7 +233,7 @@ def test_a_directory_in_another_script(make: Make, charset: str, kept: str) -> N
 
 
 @pytest.mark.parametrize("column", ["name", "email_addr"])
-def test_a_batch_belongs_to_who_made_it(make: Make, column: str) -> None:
+def test_batch_owner_matches_login_only_with_submit_permission(make: Make, column: str) -> None:
     """Batch: a name tells whose it is if the project's owner lets that account submit jobs."""
     side = make(1)
     login = user_name(os.geteuid()) + "@example.org" * (column != "name")
@@ -240,7 +246,7 @@ def test_a_batch_belongs_to_who_made_it(make: Make, column: str) -> None:
     assert side.project.batch()["user_id"] == 4
 
 
-def test_progress_tells_what_the_project_knows(make: Make) -> None:
+def test_progress_counts_validated_job_as_done(make: Make) -> None:
     """Progress: a job that is validated is done, also while its output waits for the assimilator.
 
     For the master it is not: it would look for the output.
@@ -261,7 +267,7 @@ def test_progress_tells_what_the_project_knows(make: Make) -> None:
     assert side.backend.counts() == Counts(2, done=2)
 
 
-def test_a_job_that_has_arrived_since_the_last_count_is_done_once(make: Make) -> None:
+def test_job_handled_since_last_count_is_counted_once(make: Make) -> None:
     """Progress: a master handles outputs sooner than it counts the project's jobs again."""
     side = make(2, 3)
     side.open()
@@ -280,7 +286,7 @@ def test_a_job_that_has_arrived_since_the_last_count_is_done_once(make: Make) ->
 # ---------------------------------------------------------------- the database
 
 
-def test_the_database_goes_away_and_comes_back(make: Make) -> None:
+def test_master_survives_database_restart(make: Make) -> None:
     """Database: a server that is restarted while a master waits or asks is waited for."""
     side = make(2, 3)
     way = Connection(mariadb.socket())
@@ -303,7 +309,7 @@ def test_the_database_goes_away_and_comes_back(make: Make) -> None:
         way.close()
 
 
-def test_a_database_that_stays_away_is_given_up(
+def test_master_gives_up_on_database_after_timeout(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Database: if it is told to, the master ends after a while, with what to do."""
@@ -318,7 +324,7 @@ def test_a_database_that_stays_away_is_given_up(
         wait_for_ever(side.backend)
 
 
-def test_a_database_that_is_away_is_told_of(
+def test_database_outage_is_reported_once(
     make: Make, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Database: a master says once what it waits for, however long that takes, and when it is over.
@@ -347,13 +353,13 @@ def test_a_database_that_is_away_is_told_of(
     side.backend.wait(0.1)
     side.backend.close()
     (side.path / "pyboinc.toml").write_text(f'project_dir = "{side.project.root}"')
-    told = verb("status", side.path)
+    told = run_cli("status", side.path)
     assert "0 of 1 handled: 0 done, 0 failed, 0 running, 1 queued" in told.stdout
     assert "does not answer" in told.stderr
     assert "showing only what has arrived in the job directory" in told.stderr
 
 
-def test_fresh_keeps_a_batch_if_none_can_begin(tmp_path: Path) -> None:
+def test_fresh_keeps_batch_if_new_one_cannot_start(tmp_path: Path) -> None:
     """Database: --fresh is refused before the earlier batch is given up."""
     mariadb.require()
     project = StandIn(tmp_path / "project")
@@ -375,7 +381,7 @@ def test_fresh_keeps_a_batch_if_none_can_begin(tmp_path: Path) -> None:
         project.close()
 
 
-def test_a_project_that_stands_still(
+def test_stalled_daemons_are_reported_once(
     make: Make, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Daemons: a master says once that none looks after its jobs, and who finds the cause."""
@@ -395,7 +401,7 @@ def test_a_project_that_stands_still(
     side.until(1)
 
 
-def test_a_job_directory_with_a_name_of_older_times(make: Make, tmp_path: Path) -> None:
+def test_non_utf8_job_directory_name_is_supported(make: Make, tmp_path: Path) -> None:
     """Names: a directory's name may be Latin-1, which is no UTF-8; the assimilator finds it."""
     side = make(2, name=os.fsdecode(b"caf\xe9"))
     side.token = "a token"
@@ -405,7 +411,7 @@ def test_a_job_directory_with_a_name_of_older_times(make: Make, tmp_path: Path) 
     assert side.outcomes() == {"0.out": 4}
 
 
-def test_what_a_slave_said_last(make: Make) -> None:
+def test_last_trickle_returns_latest_message_of_batch(make: Make) -> None:
     """Status: a trickle lies in the project's database as its scheduler has put it there."""
     side = make(2, 3)
     side.open()
@@ -418,7 +424,7 @@ def test_what_a_slave_said_last(make: Make) -> None:
     assert backend.last_trickle() == ("1_1_0", 1797000000.0, "2 < 3")
 
 
-def test_what_is_decided_counts_for_people(make: Make) -> None:
+def test_status_counts_undelivered_result_as_done(make: Make) -> None:
     """Status: a job that is done, and whose output is still on its way, is not queued."""
     side = make(2, 3)
     side.open()
@@ -426,7 +432,7 @@ def test_what_is_decided_counts_for_people(make: Make) -> None:
     side.world.assimilator_ended = "for a while"
     side.world.settle()
     (side.path / "pyboinc.toml").write_text(f'project_dir = "{side.project.root}"')
-    assert "0 of 2 handled: 2 done, 0 failed" in verb("status", side.path).stdout
+    assert "0 of 2 handled: 2 done, 0 failed" in run_cli("status", side.path).stdout
     assert side.backend.counts().done == 0
 
 
@@ -436,7 +442,7 @@ def wait_for_ever(backend: BoincBackend) -> None:
         backend.wait(0.05)
 
 
-def test_a_refusal_is_told_at_once_and_without_the_password(make: Make) -> None:
+def test_wrong_password_fails_fast_and_is_not_shown(make: Make) -> None:
     """Database: a wrong password ends the run with where to mend it; it is shown nowhere."""
     side = make(2)
     config_xml = side.project.root / "config.xml"
@@ -450,7 +456,7 @@ def test_a_refusal_is_told_at_once_and_without_the_password(make: Make) -> None:
         Database(Project(side.project.root, "pyboinc").login).execute("selekt 1")
 
 
-def test_a_database_that_is_full(make: Make) -> None:
+def test_full_database_is_reported(make: Make) -> None:
     """Database: what is full is said to have none, and that nothing is lost."""
     full = Database(Project(make(2).project.root, "pyboinc").login)
     full.execute("set max_heap_table_size=16384")
@@ -466,7 +472,7 @@ def test_a_database_that_is_full(make: Make) -> None:
     ("encoding", "password"),
     [("utf-8", "pässwort"), ("utf-8", "пароль"), ("iso-8859-1", "pässwort"), ("gb2312", "密码")],
 )
-def test_the_database_is_sent_the_bytes_of_the_config(
+def test_non_ascii_password_is_sent_as_config_bytes(
     make: Make, encoding: str, password: str
 ) -> None:
     """Database: a password in any letters lets BOINC's own programs in, and so it does PyBOINC."""
@@ -484,7 +490,7 @@ def test_the_database_is_sent_the_bytes_of_the_config(
     assert Database(login).execute("select 7") == [(7,)]
 
 
-def test_how_often_a_waiting_master_asks(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_waiting_master_limits_query_rate(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Polling: one query a second that finds one row, and counts that take 2 % of the time."""
     side = make(2, 3)
     side.open()
@@ -515,7 +521,7 @@ def test_how_often_a_waiting_master_asks(make: Make, monkeypatch: pytest.MonkeyP
 # ---------------------------------------------------------------- files and templates
 
 
-def test_files_lie_where_clients_look_for_them(make: Make) -> None:
+def test_files_are_staged_where_clients_expect_them(make: Make) -> None:
     """Staging: the directory's name, the checksum beside the file, modes for all who need them."""
     mask = os.umask(0o077)
     try:
@@ -540,7 +546,7 @@ def test_files_lie_where_clients_look_for_them(make: Make) -> None:
     assert not [one.name for one in files if "nodelete" in one.name]
 
 
-def test_a_template_leaves_nothing_to_the_server(make: Make) -> None:
+def test_template_states_every_limit_explicitly(make: Make) -> None:
     """Templates: every number is stated, in its column's form; other limits, another template."""
     text = input_template(Limits(delay_bound=0.5, memory=1e8, fpops=1e10, quorum=2, max_errors=3))
     found = dict(re.findall(r"<(\w+)>([^<]+)</\1>", text.split("<workunit>")[1]))
@@ -572,7 +578,7 @@ def program(side: BoincSide, text: str) -> None:
     path.chmod(0o755)
 
 
-def test_what_create_work_returns_is_not_believed(make: Make) -> None:
+def test_create_work_exit_0_without_jobs_is_error(make: Make) -> None:
     """Creation: status 0 with nothing made is an error that says what was said on stderr."""
     side = make(2, 3)
     side.open()
@@ -594,7 +600,7 @@ def test_what_create_work_returns_is_not_believed(make: Make) -> None:
     assert side.project.batch()["state"] == BatchState.IN_PROGRESS
 
 
-def test_an_insert_that_fails_costs_nothing_but_time(make: Make) -> None:
+def test_jobs_of_failed_insert_are_retried(make: Make) -> None:
     """Creation: a job that is there already spoils its INSERT; the others are asked for again."""
     side = make(2, 3, 4, 5)
     side.open()
@@ -606,7 +612,7 @@ def test_an_insert_that_fails_costs_nothing_but_time(make: Make) -> None:
     assert side.jobs() == [0, 1, 2, 3]
 
 
-def test_jobs_are_made_page_by_page(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_jobs_are_created_in_pages(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Creation: each page is staged and made by itself, and the next master reads all of them."""
     monkeypatch.setattr(batch_rows, "PAGE_SIZE", 2)
     side = make(2, 3, 4, 5, 6)
@@ -616,7 +622,7 @@ def test_jobs_are_made_page_by_page(make: Make, monkeypatch: pytest.MonkeyPatch)
         assert side.jobs() == [0, 1, 2, 3, 4]
 
 
-def test_the_sql_of_an_error_is_not_shown(make: Make) -> None:
+def test_create_work_error_omits_sql(make: Make) -> None:
     """Creation: after an error create_work prints all its SQL; what is shown of it is short."""
     side = make(2)
     side.open()
@@ -632,7 +638,7 @@ def test_the_sql_of_an_error_is_not_shown(make: Make) -> None:
 # ---------------------------------------------------------------- the row of the batch
 
 
-def test_the_row_of_a_batch_is_true(make: Make) -> None:
+def test_batch_row_tracks_state_and_counts(make: Make) -> None:
     """Batch: being made, in progress, and when all is handled retired: numbers, state and time."""
     side = make(2, 13)
     side.open()
@@ -668,7 +674,7 @@ def handle_all(side: BoincSide) -> None:
     side.directory.move_to_old(arrivals)
 
 
-def test_an_archive_goes_with_the_last_batch_that_needs_it(make: Make) -> None:
+def test_archive_is_removed_with_last_batch_using_it(make: Make) -> None:
     """Archives: shared by batches, left alone by the file deleter, removed by the last of them."""
     sides = [make(2), make(3)]
     for side in sides:
@@ -684,7 +690,7 @@ def test_an_archive_goes_with_the_last_batch_that_needs_it(make: Make) -> None:
     assert sides[0].project.downloads() == set()
 
 
-def test_no_archive_goes_while_a_list_of_them_is_damaged(make: Make) -> None:
+def test_corrupt_archive_list_prevents_archive_removal(make: Make) -> None:
     """Archives: the batch whose list can not be read may need any of them."""
     side = make(2)
     side.open()
@@ -697,7 +703,7 @@ def test_no_archive_goes_while_a_list_of_them_is_damaged(make: Make) -> None:
     assert any(name.endswith(".zip") for name in side.project.downloads())
 
 
-def test_an_abort_through_the_web_is_noticed(make: Make) -> None:
+def test_web_abort_is_detected(make: Make) -> None:
     """Batch: BOINC's abort_batch tells no daemon of jobs that were never sent; the master does."""
     side = make(2, 3, 4)
     side.open()
@@ -719,7 +725,7 @@ def test_an_abort_through_the_web_is_noticed(make: Make) -> None:
     assert (counts.done, counts.failed) == (1, 2)
 
 
-def test_a_batch_that_is_retired_on_the_web_pages(make: Make) -> None:
+def test_web_retire_cancels_remaining_jobs(make: Make) -> None:
     """Batch: "Retire" cancels what was never sent, and tells nobody; the rest is cancelled, too."""
     side = make(2, 3)
     side.world.fate = lambda name: "vanish"
@@ -738,7 +744,7 @@ def test_a_batch_that_is_retired_on_the_web_pages(make: Make) -> None:
     assert side.failure("1").cancelled
 
 
-def test_a_batch_that_was_retired_while_no_master_ran(make: Make) -> None:
+def test_batch_retired_while_master_was_down_is_reported(make: Make) -> None:
     """Batch: who comes back late hears what became of his jobs, and not only in ten days."""
     side = make(2, 3)
     side.open()
@@ -756,7 +762,7 @@ def test_a_batch_that_was_retired_while_no_master_ran(make: Make) -> None:
 # ---------------------------------------------------------------- late, lost, twice, purged
 
 
-def test_a_job_that_was_given_up_comes_back(make: Make) -> None:
+def test_late_output_of_failed_job_is_counted_once(make: Make) -> None:
     """Late: a failure that was told stays told; the late output does not make another job."""
     side = make(3)
     side.world.fate = lambda name: "vanish"
@@ -781,7 +787,7 @@ def test_a_job_that_was_given_up_comes_back(make: Make) -> None:
     assert side.jobs() == [0]
 
 
-def test_rows_that_were_purged_are_not_made_again(make: Make) -> None:
+def test_purged_jobs_are_not_recreated(make: Make) -> None:
     """Purge: jobs whose rows are gone are known to have been made, and count as done."""
     side = make(2, 3, 4)
     side.open()
@@ -802,7 +808,7 @@ def test_rows_that_were_purged_are_not_made_again(make: Make) -> None:
     assert side.outcomes()["0.out"] == 4
 
 
-def test_a_failure_whose_rows_were_purged(make: Make) -> None:
+def test_failure_is_reported_after_rows_are_purged(make: Make) -> None:
     """Purge: the assimilator's line tells of a job that was given up, though its row is gone."""
     side = make(2, 13)
     side.open()
@@ -817,7 +823,7 @@ def test_a_failure_whose_rows_were_purged(make: Make) -> None:
     assert "too many errors, the hosts' reports are no longer" in failure.reason
 
 
-def test_a_failure_that_an_old_server_has_purged(make: Make) -> None:
+def test_failed_job_purged_by_old_server_is_rerun(make: Make) -> None:
     """Purge: before 2024 a failure was told by number alone; the job is done again, and is told of.
 
     The master that comes back neither waits for ever, nor takes another job's failure for its own.
@@ -841,7 +847,9 @@ def test_a_failure_that_an_old_server_has_purged(make: Make) -> None:
     assert side.failure("1").cause == "ValueError: unlucky"
 
 
-def test_a_job_that_every_host_has_tried(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_job_fails_after_every_host_has_tried_it(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Hosts: each gets one result of a job, so that with two of them there are two tries.
 
     The others run Windows, say, and there is no app version for them.
@@ -863,7 +871,7 @@ def test_a_job_that_every_host_has_tried(make: Make, monkeypatch: pytest.MonkeyP
     assert failure.cause == "ValueError: unlucky"
 
 
-def test_a_config_that_is_being_edited(make: Make) -> None:
+def test_waiting_master_tolerates_partly_written_config(make: Make) -> None:
     """Hosts: a master that has waited for weeks doesn't end because a file is half written."""
     side = make(2)
     side.open()
@@ -876,7 +884,7 @@ def test_a_config_that_is_being_edited(make: Make) -> None:
     side.until(1)
 
 
-def test_who_asks_for_the_status_changes_no_job(make: Make) -> None:
+def test_status_does_not_modify_jobs(make: Make) -> None:
     """Status: a job that every host has tried is given up by its master, not by who looks at it."""
     side = make(13, max_errors=8)
     side.world.hosts = side.world.hosts[:2]
@@ -886,13 +894,13 @@ def test_who_asks_for_the_status_changes_no_job(make: Make) -> None:
     side.project.execute("update result set create_time=create_time-1000")
     lines = [f'project_dir = "{side.project.root}"', 'backend = "boinc"']
     (side.path / "pyboinc.toml").write_text("\n".join(lines))
-    assert "0 of 1 handled" in verb("status", side.path).stdout
+    assert "0 of 1 handled" in run_cli("status", side.path).stdout
     assert side.project.select("select error_mask from workunit") == [(0,)]
     side.until(1)
     assert side.failure("0").reason == "no host is left that has not tried it"
 
 
-def test_errors_are_told_at_the_first_failure(make: Make) -> None:
+def test_first_instance_failure_is_reported_during_retry(make: Make) -> None:
     """Failures: why an instance failed is said while its job is tried again."""
     side = make(2, max_errors=8)
     side.world.fate = lambda name: "error" if name.endswith("_0") else "vanish"
@@ -905,11 +913,11 @@ def test_errors_are_told_at_the_first_failure(make: Make) -> None:
     assert side.outcomes() == {}
     lines = [f'project_dir = "{side.project.root}"', 'backend = "boinc"']
     (side.path / "pyboinc.toml").write_text("\n".join(lines))
-    told = verb("errors", side.path)
+    told = run_cli("errors", side.path)
     assert told.exit_code == 0
     assert told.stdout.startswith("No job has failed.\n\n1 error so far in jobs that are being")
     assert "OSError: no luck" in told.stdout
-    assert "errors so far: pyboinc errors" in verb("status", side.path).stdout
+    assert "errors so far: pyboinc errors" in run_cli("status", side.path).stdout
 
 
 @pytest.mark.parametrize(
@@ -932,7 +940,7 @@ def test_a_limit_that_a_client_enforced_is_named(make: Make, status: int, said: 
     assert side.failure("0").cause == said
 
 
-def test_a_deadline_that_was_missed_is_named(make: Make) -> None:
+def test_missed_deadline_is_reported(make: Make) -> None:
     """Failures: "too many errors" would not tell that hosts needed more time, or went away."""
     side = make(2, delay_bound=3600)
     side.world.fate = lambda name: "vanish"
@@ -950,7 +958,7 @@ def test_a_deadline_that_was_missed_is_named(make: Make) -> None:
     )
 
 
-def test_failures_that_nobody_told_of_are_found(make: Make) -> None:
+def test_unreported_failures_are_detected(make: Make) -> None:
     """Failures: a line that is lost, or from an old server that names no batch, is no matter.
 
     Nor is it if somebody has removed the batch's row.
@@ -965,7 +973,7 @@ def test_failures_that_nobody_told_of_are_found(make: Make) -> None:
     assert sorted(side.outcomes()) == ["0.out", "1.error"]
 
 
-def test_an_output_that_is_gone_is_made_again(make: Make) -> None:
+def test_missing_output_is_recovered_or_recomputed(make: Make) -> None:
     """Outputs: one that the assimilator could not find is had again, from where it is or anew."""
     side = make(2)
     side.open()
@@ -982,7 +990,7 @@ def test_an_output_that_is_gone_is_made_again(make: Make) -> None:
     assert side.backend.counts().total == 1
 
 
-def test_an_output_that_is_still_uploaded_is_delivered_again(make: Make) -> None:
+def test_output_still_in_upload_directory_is_redelivered(make: Make) -> None:
     """Outputs: what lies where it was uploaded to is taken from there, unless it was refused."""
     side = make(2, 3)
     side.open()
@@ -1004,7 +1012,7 @@ def test_an_output_that_is_still_uploaded_is_delivered_again(make: Make) -> None
     assert side.project.workunits() == ["pyb_1_0", "pyb_1_1", "pyb_1_1_1"]
 
 
-def test_compressed_outputs(make: Make) -> None:
+def test_compressed_outputs_are_read(make: Make) -> None:
     """Outputs: those that hosts have compressed are read as all others."""
     side = make(2)
     side.world.gzip = True
@@ -1017,7 +1025,7 @@ def test_compressed_outputs(make: Make) -> None:
     assert side._load(side.directory.read(arrivals[0], 1000)) == 4
 
 
-def test_outputs_that_were_kept(make: Make) -> None:
+def test_kept_outputs_are_delivered_once(make: Make) -> None:
     """Outputs: what new/ did not take lies at the project, and comes from there, once for a job."""
     side = make(2, 3, 4)
     side.open()
@@ -1037,7 +1045,7 @@ def test_outputs_that_were_kept(make: Make) -> None:
 # ---------------------------------------------------------------- people
 
 
-def test_jobs_run_the_program_of_now(make: Make) -> None:
+def test_accept_changes_recreates_unfinished_jobs(make: Make) -> None:
     """--accept-changes: jobs that are not done are made anew, and the old ones cancelled."""
     side = make(2, 3)
     side.open()
@@ -1071,7 +1079,7 @@ def with_another_slave(side: BoincSide, text: str) -> str:
     return digest
 
 
-def test_what_the_slave_of_before_has_done_comes_too_late(make: Make) -> None:
+def test_late_output_of_old_slave_is_ignored(make: Make) -> None:
     """--accept-changes: a host had the job already, and reports it when there is a new slave."""
     side = make(2)
     side.world.fate = lambda name: "vanish" if name == "pyb_1_0_0" else "run"
@@ -1090,7 +1098,7 @@ def test_what_the_slave_of_before_has_done_comes_too_late(make: Make) -> None:
     assert list((side.project.ours / "failed").iterdir()) == []
 
 
-def test_the_slave_of_before_ends_its_jobs_while_the_new_one_is_signed(make: Make) -> None:
+def test_old_slave_output_is_ignored_while_awaiting_signature(make: Make) -> None:
     """--accept-changes: the key is elsewhere, and volunteers go on meanwhile; that counts not."""
     side = make(2)
     side.world.fate = lambda name: "vanish" if name == "pyb_1_0_0" else "run"
@@ -1113,7 +1121,7 @@ def test_the_slave_of_before_ends_its_jobs_while_the_new_one_is_signed(make: Mak
     side.until(1)
 
 
-def test_an_edit_that_is_undone_before_it_is_signed(make: Make) -> None:
+def test_edit_reverted_before_signing_keeps_old_jobs(make: Make) -> None:
     """--accept-changes: nothing of the old slave counts from then on, unless it is again that."""
     side = make(2)
     side.world.fate = lambda name: "vanish"
@@ -1138,7 +1146,7 @@ def test_an_edit_that_is_undone_before_it_is_signed(make: Make) -> None:
     assert side.project.workunits() == ["pyb_1_0"]
 
 
-def test_a_cancelled_job_is_not_done_again(make: Make) -> None:
+def test_cancelled_job_is_not_rerun(make: Make) -> None:
     """Cancelling: a validator that had read the row before writes back that nothing is wrong."""
     side = make(2)
     side.world.validates = False
@@ -1156,7 +1164,7 @@ def test_a_cancelled_job_is_not_done_again(make: Make) -> None:
     assert side.project.select("select error_mask<>0 from workunit") == [(1,)]
 
 
-def test_an_output_that_was_deleted_unseen_is_no_fault_of_its_host(
+def test_validator_accepts_deleted_output_of_cancelled_job(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Validator: BOINC's file deleter takes outputs of a job that is given up at once."""
@@ -1174,7 +1182,7 @@ def test_an_output_that_was_deleted_unseen_is_no_fault_of_its_host(
     assert validate.main([path]) == validate.ACCEPT
 
 
-def test_scattered_jobs_are_cancelled(make: Make) -> None:
+def test_cancel_skips_interleaved_jobs_of_other_batches(make: Make) -> None:
     """Cancelling: jobs of other batches in between are left alone."""
     sides = [make(2, 3), make(4, 5)]
     for side in sides:
@@ -1188,7 +1196,7 @@ def test_scattered_jobs_are_cancelled(make: Make) -> None:
     sides[1].until(2)
 
 
-def test_cancelled_jobs_hold_up_nobody(make: Make) -> None:
+def test_cancelled_jobs_do_not_block_assimilator(make: Make) -> None:
     """Cancelling: the assimilator, one for all batches, starts no script for any of the jobs."""
     side, other = make(*range(20, 40)), make(2)
     side.open()
@@ -1205,7 +1213,7 @@ def test_cancelled_jobs_hold_up_nobody(make: Make) -> None:
     assert len((side.project.daemons_at / "calls").read_text().splitlines()) == 1
 
 
-def test_an_instance_that_was_withdrawn_is_no_retry(make: Make) -> None:
+def test_withdrawn_instance_is_not_counted_as_retry(make: Make) -> None:
     """Counts: a second instance that no volunteer got, as its job was cancelled, was none."""
     side = make(2)
     side.world.fate = lambda name: "error" if name.endswith("_0") else "vanish"
@@ -1219,7 +1227,7 @@ def test_an_instance_that_was_withdrawn_is_no_retry(make: Make) -> None:
     assert side.backend.counts().retries == 0
 
 
-def test_a_batch_that_the_project_does_not_know(make: Make) -> None:
+def test_batch_unknown_to_project_exits_with_code_4(make: Make) -> None:
     """Another project, or an older database: exit code 4, and nothing is begun there."""
     side = make(2)
     side.open()
@@ -1230,7 +1238,7 @@ def test_a_batch_that_the_project_does_not_know(make: Make) -> None:
     assert side.project.select("select count(*) from batch") == [(0,)]
 
 
-def test_what_is_not_signed_is_not_made_into_jobs(make: Make) -> None:
+def test_unsigned_archive_creates_no_jobs(make: Make) -> None:
     """Signing: without a key the master says who has to sign; a foreign key is refused."""
     from pyboinc.archive import signing
 
@@ -1261,7 +1269,7 @@ def test_what_is_not_signed_is_not_made_into_jobs(make: Make) -> None:
 # ---------------------------------------------------------------- what volunteers say
 
 
-def test_a_crash_is_told_with_its_signal(make: Make) -> None:
+def test_crash_is_reported_with_signal(make: Make) -> None:
     """Failures: a slave that was killed by a signal is told of as that."""
     side = make(2)
     side.world.fate = lambda name: "crash"
@@ -1274,7 +1282,7 @@ def test_a_crash_is_told_with_its_signal(make: Make) -> None:
     assert failure.cause == "process got signal 11"
 
 
-def test_what_the_backend_needs_is_named(make: Make) -> None:
+def test_missing_project_setting_is_reported(make: Make) -> None:
     """Configuration: no project named."""
     side = make(2)
     settings = config.load(side.path, arguments={"backend": "boinc"}, environ={})
@@ -1282,7 +1290,9 @@ def test_what_the_backend_needs_is_named(make: Make) -> None:
         BoincBackend(side.directory, settings)
 
 
-def test_a_full_disk_at_the_project(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_project_disk_stops_run_and_next_run_resumes(
+    make: Make, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Staging: a disk that takes no more ends the run with the cause; the next one goes on."""
     side = make(2)
     side.open()

@@ -54,7 +54,7 @@ def author(tmp_path: Path) -> Iterator[Author]:
     project.close()
 
 
-def test_a_mended_slave_is_signed_and_run(author: Author) -> None:
+def test_fixed_slave_is_signed_and_run(author: Author) -> None:
     """sign: the archive that the jobs run now, whatever they were called with."""
     assert "it is not signed yet" in author.run("--max-errors=1").stderr
     assert "Signed:" in author.sign()
@@ -88,7 +88,7 @@ exec bin/real "$@"
 """
 
 
-def test_jobs_that_are_made_after_their_master_was_killed(author: Author) -> None:
+def test_jobs_created_after_kill_are_not_taken_for_new_slave(author: Author) -> None:
     """Recovery: what create_work still makes of the earlier slave doesn't pass for the new one."""
     root = author.project.root
     program = root / "bin/create_work"
@@ -109,7 +109,9 @@ def test_jobs_that_are_made_after_their_master_was_killed(author: Author) -> Non
     assert run.stdout == "The answer is 60\n", run
 
 
-def test_phases_with_slaves_of_their_own(author: Author, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_changed_slave_finishes_later_phase_with_its_data(
+    author: Author, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A changed slave does what is left of a later phase, with the file of that phase."""
     monkeypatch.setenv("SIGNS", str(author.project.root))
     key = {"PYBOINC_SIGNING_KEY": str(author.project.key)}

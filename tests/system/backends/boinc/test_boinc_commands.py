@@ -43,7 +43,7 @@ def place(tmp_path: Path) -> Iterator[Elsewhere]:
     project.close()
 
 
-def test_verbs_find_the_project_of_a_batch(place: Elsewhere) -> None:
+def test_commands_find_project_without_environment_variable(place: Elsewhere) -> None:
     """status, errors, output, cancel: in another terminal, where PYBOINC_DIR is not set."""
     assert "4 of 4 handled: 3 done, 1 failed" in place.verb("status").stdout
     assert "unlucky" in place.verb("errors").stdout
@@ -55,7 +55,7 @@ def test_verbs_find_the_project_of_a_batch(place: Elsewhere) -> None:
     assert place.verb("cancel").code == 0
 
 
-def test_a_project_that_is_gone(place: Elsewhere) -> None:
+def test_commands_show_local_state_if_project_is_missing(place: Elsewhere) -> None:
     """status, errors, output: they show what lies in the job directory, and say why it is all."""
     root = place.project.root
     away = root.rename(root.with_name("away"))
@@ -70,14 +70,14 @@ def test_a_project_that_is_gone(place: Elsewhere) -> None:
     assert [run.code for run in shown] == [1, 1, 0]
 
 
-def test_a_master_finds_the_project_of_its_batch(place: Elsewhere) -> None:
+def test_master_finds_project_but_requires_explicit_backend(place: Elsewhere) -> None:
     """Masters: the backend must be named, so nobody's jobs go to volunteers unasked."""
     place.verb("rerun", "--failed")
     assert "continue with --backend boinc" in place.run().stderr
     assert place.run("--backend=boinc").code == 0
 
 
-def test_a_batch_that_is_given_up_is_cancelled_at_its_project(place: Elsewhere) -> None:
+def test_fresh_cancels_abandoned_batch_at_project(place: Elsewhere) -> None:
     """--fresh: volunteers compute nothing for a batch whose program now runs on the laptop."""
     run = place.run("--fresh")
     assert run.code == 0 and "not cancelled" not in run.stderr, run

@@ -12,7 +12,7 @@ from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from click.testing import CliRunner
 from contract import BoincSide
-from masters import PATIENCE
+from masters import TIMEOUT
 
 from pyboinc.backends import failure_from_bytes
 from pyboinc.backends.boinc.batch_rows import BatchState
@@ -43,7 +43,7 @@ class Late(BoincSide):
 
     def until_so(self, condition: Callable[[], bool]) -> None:
         """Let backend and project go on until something is so."""
-        deadline = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + TIMEOUT
         while not condition():
             self.world.step()
             self.backend.wait(0.1)
@@ -85,7 +85,7 @@ def side(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Late]:
     StandIn.close_all()
 
 
-def test_a_success_after_a_failure_is_one_job_in_the_counts(side: Late) -> None:
+def test_success_after_handled_failure_is_counted_once(side: Late) -> None:
     """The boinc backend: a job handled as failed that comes back good stands for no other one."""
     side.cancel(0)
     side.until_so(lambda: "0.error" in side.arrived())
@@ -98,7 +98,7 @@ def test_a_success_after_a_failure_is_one_job_in_the_counts(side: Late) -> None:
     assert counts.queued + counts.running == 2
 
 
-def test_a_failure_after_a_success_was_handled_is_no_failure(side: Late) -> None:
+def test_failure_after_handled_success_is_not_counted(side: Late) -> None:
     """The boinc backend: what a master has handled is what the counts say in the end.
 
     Aborting a batch from the project's web pages marks also those that are done.
@@ -126,7 +126,7 @@ def test_a_cancelled_job_whose_late_output_is_lost_stays_cancelled(side: Late) -
     assert failure_from_bytes(path.read_bytes()).reason == "cancelled"
 
 
-def test_a_master_that_misses_a_cancelled_job_is_told_of_it(side: Late) -> None:
+def test_reissue_of_lost_cancelled_job_delivers_failure(side: Late) -> None:
     """The boinc backend: the same, where the lines of the assimilator are lost, too."""
     side.cancelled_and_done_and_lost(1)
     for lines in (side.project.ours / "failed").iterdir():
@@ -137,7 +137,7 @@ def test_a_master_that_misses_a_cancelled_job_is_told_of_it(side: Late) -> None:
     assert side.project.workunits() == [side.workunit(one) for one in range(3)]
 
 
-def test_a_batch_that_is_cleaned_away_leaves_nothing_at_the_project(side: Late) -> None:
+def test_clean_removes_batch_from_project(side: Late) -> None:
     """pyboinc clean: jobs are cancelled; no word of the batch is left, nor its slave's archive."""
     side.cancel(0)
     side.world.settle()
@@ -159,7 +159,7 @@ def test_a_batch_that_is_cleaned_away_leaves_nothing_at_the_project(side: Late) 
     assert masks == [(16,)]
 
 
-def test_the_row_of_the_batch_is_true_while_the_master_waits(side: Late) -> None:
+def test_waiting_master_keeps_batch_row_current(side: Late) -> None:
     """The boinc backend: the web site shows how far a batch is, and no daemon writes that."""
     side.world.late(side.workunit(0))
     side.cancel(1)

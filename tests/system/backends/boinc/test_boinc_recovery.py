@@ -140,7 +140,7 @@ FLAGS = {"cancel": ["--fresh"]}
     ],
     ids=str,
 )
-def test_killed_before_a_step_at_a_project(
+def test_master_recovers_from_kill_before_each_step(
     row: Row,
     project: StandIn,
     world: World,
@@ -167,7 +167,7 @@ def test_killed_before_a_step_at_a_project(
         check_recovery(place, world, run.killed)
 
 
-def test_the_table_of_a_real_project_is_complete(
+def test_step_table_covers_all_project_steps(
     reached: list[tuple[str, str]], project: StandIn
 ) -> None:
     """Protocol: every step that is taken at a project is in the table, or in those of all runs."""
@@ -193,7 +193,7 @@ def test_the_table_of_a_real_project_is_complete(
 
 
 @pytest.mark.sweep
-def test_killed_again_and_again_at_a_project(
+def test_master_recovers_from_repeated_kills(
     project: StandIn, world: World, tmp_path: Path, seed: int
 ) -> None:
     """Recovery on a project: crashes in the recovery from crashes, at any steps, change nothing."""

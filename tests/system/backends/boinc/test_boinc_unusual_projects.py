@@ -71,7 +71,7 @@ def with_purging_at_age_0(world: World) -> None:
         with_purging_at_age_0,
     ],
 )
-def test_an_odd_project_does_a_batch(
+def test_batch_runs_in_unusual_project_setup(
     world: World, tmp_path: Path, is_odd: Callable[[World], None]
 ) -> None:
     """Projects: the same answer from a directory with letters of two scripts."""

@@ -15,7 +15,7 @@ import pytest
 from boinc_project import mariadb
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
-from cli_apps import verb
+from cli_apps import run_cli
 from contract import BoincSide
 
 from pyboinc import codec
@@ -123,7 +123,7 @@ def test_limit_follows_measured_times_and_shrinks_near_the_end(make: Make) -> No
 
 
 @pytest.mark.parametrize("loser", ["absent", "aborted", "timed out", "error", "run"])
-def test_backup_wins_once_and_its_loser_is_no_retry(make: Make, loser: str) -> None:
+def test_backup_wins_once_and_loser_is_not_counted_as_retry(make: Make, loser: str) -> None:
     site = make()
     site.back_up_one_job()
     assert site.unsent() == []
@@ -308,7 +308,7 @@ def test_dead_daemon_is_named_while_other_jobs_run(
     assert site.counts().running == 1 + (daemon == "validator")
 
 
-def test_project_without_the_daemon_says_once_how_to_get_it(
+def test_missing_daemon_is_reported_once_with_fix(
     make: Make, capsys: pytest.CaptureFixture[str]
 ) -> None:
     site = make()
@@ -339,7 +339,7 @@ def test_daemon_sets_the_limit_until_it_is_stopped(make: Make) -> None:
 def test_remove_deletes_the_limit_of_a_killed_daemon(make: Make) -> None:
     site = make()
     site.review()
-    assert verb("setup", site.root, "--remove", "--force", "--yes").exit_code == 0
+    assert run_cli("setup", site.root, "--remove", "--force", "--yes").exit_code == 0
     assert not (site.root / "config_aux.xml").exists()
     assert "pyboinc_policy" not in (site.root / "config.xml").read_text()
 

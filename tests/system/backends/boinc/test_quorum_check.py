@@ -24,7 +24,7 @@ __all__ = ["side"]  # a fixture
 TYPES = "from pyboinc import close_to\ncompare = close_to(relative=1e-12)\n"
 
 
-def test_two_hosts_agree_though_a_bit_differs(side: BoincSide) -> None:
+def test_quorum_uses_compare_for_slightly_different_outputs(side: BoincSide) -> None:
     """Quorum: each result of a job is another host's; `compare` says whether they agree."""
     side.project.set_up(validator="script")
     (side.path / "app_types.py").write_text(TYPES)
@@ -39,7 +39,7 @@ def test_two_hosts_agree_though_a_bit_differs(side: BoincSide) -> None:
     assert len({*hosts}) == 2
 
 
-def test_hosts_that_never_agree(side: BoincSide) -> None:
+def test_disagreeing_outputs_are_reported_as_cause(side: BoincSide) -> None:
     """Quorum: outputs that differ on every host are the cause, also while the job is tried."""
     side.project.set_up(validator="bitwise")
     side.call(2)
@@ -55,7 +55,7 @@ def test_hosts_that_never_agree(side: BoincSide) -> None:
     assert any(OUTPUTS_DIFFER in text for text in side.backend.first_errors)
 
 
-def test_a_quorum_whose_validator_lacks_a_package(side: BoincSide) -> None:
+def test_package_missing_on_validator_is_reported_up_front(side: BoincSide) -> None:
     """Quorum: said before any volunteer works for outputs that nobody could ever compare."""
     side.project.set_up(validator="script")
     (side.path / "app_types.py").write_text("import is_on_volunteers_only\n" + TYPES)
@@ -66,7 +66,7 @@ def test_a_quorum_whose_validator_lacks_a_package(side: BoincSide) -> None:
     assert side.project.workunits() == []
 
 
-def test_a_validator_with_an_older_pyboinc(
+def test_outdated_validator_rejects_only_new_batches(
     side: BoincSide, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     """Quorum: a new batch is refused; one that was begun goes on, and a line says what to do."""
@@ -98,7 +98,7 @@ def _older(place: Path) -> Path:
     return python
 
 
-def test_a_validator_that_may_not_read_the_rules(
+def test_rules_unreadable_by_validator_are_reported_with_fix(
     side: BoincSide, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Quorum: a careful user's files may be closed to the project's owner; he is told what to type.
@@ -124,7 +124,7 @@ def test_a_validator_that_may_not_read_the_rules(
     assert len(side.project.workunits()) == 1
 
 
-def test_a_quorum_that_comes_later(side: BoincSide) -> None:
+def test_quorum_raised_on_resume_is_checked_like_new_batch(side: BoincSide) -> None:
     """Quorum: what a new batch is refused, one that was begun with quorum 1 is refused, too."""
     side.project.set_up(validator="trivial")
     record = side.directory.run_record
@@ -139,7 +139,7 @@ def test_a_quorum_that_comes_later(side: BoincSide) -> None:
     assert side.project.select("select min_quorum from workunit") == [(1,)]
 
 
-def test_a_validator_that_asks_no_rules(side: BoincSide) -> None:
+def test_bitwise_validator_does_not_load_rules(side: BoincSide) -> None:
     """Quorum: bytes are compared without the program's rules, so these need not load there."""
     side.project.set_up(validator="bitwise")
     (side.path / "app_types.py").write_text("import is_on_volunteers_only\n" + TYPES)
@@ -156,9 +156,7 @@ def test_a_validator_that_asks_no_rules(side: BoincSide) -> None:
         ("trivial", "treats all outputs as equal; .* --validator script"),
     ],
 )
-def test_a_quorum_that_means_nothing_is_refused(
-    side: BoincSide, validator: str, words: str
-) -> None:
+def test_ineffective_quorum_is_rejected(side: BoincSide, validator: str, words: str) -> None:
     """Quorum: not where one host may do all results, or where all are taken for the same."""
     side.project.set_up(validator=validator)
     if validator == "script":

@@ -27,7 +27,7 @@ def stand_in(tmp_path: Path) -> Iterator[StandIn]:
     place.close()
 
 
-def test_the_database_is_asked_what_it_knows(stand_in: StandIn) -> None:
+def test_registered_versions_are_read_from_database(stand_in: StandIn) -> None:
     """setup: versions count when the database has them, with their plan classes."""
     for number, plan in ((100, ""), (102, "cuda")):
         stand_in.execute(
@@ -48,7 +48,7 @@ def test_the_database_is_asked_what_it_knows(stand_in: StandIn) -> None:
     ).has_app
 
 
-def test_batches_without_a_master(stand_in: StandIn, tmp_path: Path) -> None:
+def test_doctor_reports_orphaned_batches(stand_in: StandIn, tmp_path: Path) -> None:
     """doctor --project: job directories that are gone, or have begun another batch."""
     for number, name in ((3, "job"), (7, "begun anew"), (8, "damaged"), (9, "gone")):
         job = tmp_path / name

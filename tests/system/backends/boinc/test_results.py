@@ -45,7 +45,7 @@ def slave_stderr(text: str) -> str:
     return make_attempt(row).stderr
 
 
-def test_what_a_slave_wrote_is_shown_as_it_wrote_it() -> None:
+def test_slave_stderr_is_shown_verbatim() -> None:
     """A client passes < and & and ]]> on as they are, and writes bytes above 127 as numbers."""
     assert slave_stderr(RAISED).strip() == (
         "ValueError: this one <can> & must not be done: é € ]]> </stderr_txt>"
@@ -74,25 +74,25 @@ def test_what_a_slave_wrote_is_shown_as_it_wrote_it() -> None:
         ("<core_client_version>7</core_client_version>\n<![CDATA[\n]]>", ""),
     ],
 )
-def test_a_clients_wrapping_is_taken_off(text: str, said: str) -> None:
+def test_client_tags_are_stripped_from_stderr(text: str, said: str) -> None:
     """Failures: what the slave wrote, or what its client says, without tags."""
     assert slave_stderr(text) == said
 
 
-def test_numbers_that_are_no_text_stay_readable() -> None:
+def test_invalid_character_references_stay_readable() -> None:
     """A slave may write anything: what are no bytes of UTF-8 must not stop the report."""
     text = slave_stderr("<stderr_txt>\na&#255;b &#65; &#1234; &amp;\n</stderr_txt>")
     assert text.strip() == "a\N{REPLACEMENT CHARACTER}b &#65; &#1234; &amp;"
 
 
-def test_a_slave_that_wrote_nothing_is_told_of_in_the_clients_words() -> None:
+def test_silent_slave_failure_shows_client_message() -> None:
     """An output that is missing is found by the client, after an exit status of 0."""
     assert slave_stderr(NO_OUTPUT).startswith("upload failure: <file_xfer_error>")
     assert "-161 (not found)" in slave_stderr(NO_OUTPUT)
 
 
 @pytest.mark.parametrize("outcome", [1, 3, 6])
-def test_a_slave_that_failed_without_an_error_of_its_client(outcome: int) -> None:
+def test_slave_failure_is_detected_without_client_error(outcome: int) -> None:
     """The result is not judged yet, or it is wrong; or an older project wants an output."""
     text = NO_OUTPUT if outcome == 3 else NO_OUTPUT.partition("<message>")[0]
     text = text.replace("</stderr", "OSError: no luck\n\npyboinc: exit status 3\n\n</stderr")
@@ -102,19 +102,19 @@ def test_a_slave_that_failed_without_an_error_of_its_client(outcome: int) -> Non
     assert attempt.stderr == "OSError: no luck\n"
 
 
-def test_an_output_that_was_too_large_to_be_uploaded_has_advice() -> None:
+def test_oversized_upload_error_includes_advice() -> None:
     """The client alone knows the project's limit; what the slave wrote stays."""
     too_large = NO_OUTPUT.replace("-161 (not found)", "-131 (file size too big)")
     text = slave_stderr(too_large.replace("<stderr_txt>", "<stderr_txt>done"))
     assert text.startswith("done\nthe output is larger than the project allows")
 
 
-def test_each_bit_of_an_error_mask_is_said() -> None:
+def test_each_error_mask_bit_is_described() -> None:
     """A job that uses up both its errors and its instances has both bits: 10 is seen most often."""
     assert describe_error_mask(10) == "too many errors, too many total results"
 
 
-def test_a_signal_that_a_slave_writes_of_is_not_its_own() -> None:
+def test_signal_mentioned_in_stderr_is_not_taken_for_crash() -> None:
     """A slave may tell how a program ended that it had started; only the client tells of itself."""
     text = RAISED.replace("ValueError", "a tool: process got signal 9")
     row = ResultRow(7, "pyb_1_0_0", 5, 3, 0, 1, text, 3, 0, 0, 1.5, "a.example.org", "Linux", 0)
@@ -126,7 +126,7 @@ def test_a_signal_that_a_slave_writes_of_is_not_its_own() -> None:
 
 
 @pytest.mark.parametrize(("is_optional", "outcome", "status"), [(True, 6, 1), (False, 3, 0)])
-def test_a_slave_that_fails_is_no_error_of_its_client(
+def test_slave_failure_is_not_recorded_as_client_error(
     tmp_path: Path, is_optional: bool, outcome: int, status: int
 ) -> None:
     """Clients keep away after errors.  A project that was set up before has them as ever."""
@@ -152,7 +152,7 @@ def test_a_slave_that_fails_is_no_error_of_its_client(
     StandIn.close_all()
 
 
-def test_a_validator_that_would_take_failures_for_done(tmp_path: Path) -> None:
+def test_replaced_validator_is_rejected_until_setup(tmp_path: Path) -> None:
     """Its owner has put another one into config.xml, and not typed `pyboinc setup` since."""
     mariadb.require()
     side = BoincSide(tmp_path / "job")

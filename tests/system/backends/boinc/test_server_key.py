@@ -14,7 +14,7 @@ from boinc_project import mariadb
 from boinc_project.masters import BoincPlace
 from boinc_project.place import StandIn, private_key
 from boinc_project.world import World
-from cli_apps import verb
+from cli_apps import run_cli
 from click.testing import Result
 from contract import BoincSide
 from masters import Place
@@ -53,7 +53,7 @@ def project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[StandIn
 
 
 def setup(project: StandIn, *flags: object) -> Result:
-    return verb("setup", project.root, "--yes", *flags)
+    return run_cli("setup", project.root, "--yes", *flags)
 
 
 def active_versions(project: StandIn) -> list[int]:
@@ -221,12 +221,12 @@ def test_pool_that_ran_locally_is_signed_after_its_first_start_on_the_project(
     place, command = Place(tmp_path / "pool", {"fit.py": POOL}), [sys.executable, "fit.py"]
     sign = ("sign", "--yes", "--key", side.project.key, place.path)
     assert place.run(command=command).stdout == "49\n"
-    assert "has only run locally" in verb(*sign).stderr
+    assert "has only run locally" in run_cli(*sign).stderr
 
     environ = {"PYBOINC_DIR": str(side.project.root)}
     refused = place.run(command=command, environ={**environ, "PYBOINC_FRESH": "1"})
     assert "it is not signed yet" in refused.stderr
-    assert verb(*sign).output.count("Signed: ") == 1
+    assert run_cli(*sign).output.count("Signed: ") == 1
     with side.world.at_work():
         run = place.run(command=command, environ=environ)
     assert run.stdout == "49\n", run.stderr

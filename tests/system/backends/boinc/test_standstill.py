@@ -14,7 +14,7 @@ from boinc_project import mariadb
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import StandIn
 from boinc_project.world import Feeder
-from cli_apps import verb
+from cli_apps import run_cli
 from contract import BoincSide
 from project_directory import cached_key
 
@@ -62,7 +62,7 @@ def told(side: BoincSide, capsys: pytest.CaptureFixture[str], words: str) -> str
     return line
 
 
-def test_a_master_says_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFixture[str]) -> None:
+def test_master_reports_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFixture[str]) -> None:
     """Waiting: no computer, none that asked, all busy, a feeder without its flags, or else."""
     side = make(2)
     execute, config = side.project.execute, side.project.root / "config.xml"
@@ -93,7 +93,7 @@ def test_a_master_says_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFixt
 
 
 @pytest.mark.parametrize(("fate", "quorum"), [("error", 1), ("run", 2)])
-def test_jobs_that_need_another_computer(
+def test_jobs_needing_another_host_are_reported(
     make: Make, capsys: pytest.CaptureFixture[str], fate: str, quorum: int
 ) -> None:
     """Waiting: the only host has had the job, which no daemon is to blame for, nor doctor mends."""
@@ -109,11 +109,11 @@ def test_jobs_that_need_another_computer(
     line = told(side, capsys, "jobs are waiting to be sent")
     assert "needs another one" in line and "given up after 10 minutes" in line
     side.project.execute("update result set create_time=create_time-900")
-    found = verb("doctor", side.path, "--project", side.project.root).output
+    found = run_cli("doctor", side.path, "--project", side.project.root).output
     assert re.search(r"note  batch \d+ has waited for 16 minutes.* needs another one", found)
 
 
-def test_one_more_attempt_for_which_no_computer_asks(
+def test_pending_retry_reports_that_no_host_asked_for_work(
     make: Make, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Waiting: the daemons have done their part."""
@@ -125,7 +125,7 @@ def test_one_more_attempt_for_which_no_computer_asks(
     assert "none has asked for work" in told(side, capsys, "jobs are waiting to be sent")
 
 
-def test_jobs_that_were_sent_since_the_last_count_are_no_standstill(
+def test_recently_sent_jobs_are_not_reported_as_stalled(
     make: Make, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Waiting: a master counts running jobs now and then, and takes its own for nobody else's."""
@@ -142,9 +142,7 @@ def test_jobs_that_were_sent_since_the_last_count_are_no_standstill(
         assert "jobs are waiting to be sent" in capsys.readouterr().err
 
 
-def test_jobs_that_nobody_can_do_are_offered_last(
-    make: Make, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_jobs_no_host_can_run_are_offered_last(make: Make, monkeypatch: pytest.MonkeyPatch) -> None:
     """Waiting: any master sees to it, for that of such jobs may have ended."""
     monkeypatch.setattr(stuck_jobs, "_FEEDER_SLOTS", 1)
     bad = make(13, 13, max_errors=8)
@@ -160,17 +158,19 @@ def test_jobs_that_nobody_can_do_are_offered_last(
     assert [random == last for _, random in rows] == [True, True, False, False]
 
 
-def test_doctor_tells_of_jobs_that_wait(make: Make) -> None:
+def test_doctor_reports_waiting_jobs(make: Make) -> None:
     """doctor --project: after ten minutes, with the reason."""
     side = make(2)
-    assert "has waited" not in verb("doctor", side.path, "--project", side.project.root).output
+    assert "has waited" not in run_cli("doctor", side.path, "--project", side.project.root).output
     side.project.execute("update result set create_time=create_time-1000")
     side.project.execute("update host set rpc_time=unix_timestamp()")
-    found = verb("doctor", side.path, "--project", side.project.root).output
+    found = run_cli("doctor", side.path, "--project", side.project.root).output
     assert re.search(r"MEND  batch \d+ has waited for 16 minutes, and none of its jobs", found)
 
 
-def test_a_package_that_no_volunteer_has(make: Make, capsys: pytest.CaptureFixture[str]) -> None:
+def test_package_missing_on_hosts_is_reported_up_front(
+    make: Make, capsys: pytest.CaptureFixture[str]
+) -> None:
     """Packages: said before the first job fails, with the commands that bring it."""
     side = make(2)
     (side.path / "app_slave.py").write_text("import polars\n")
@@ -189,11 +189,11 @@ def test_a_package_that_no_volunteer_has(make: Make, capsys: pytest.CaptureFixtu
     line = capsys.readouterr().err
     assert "app_slave.py imports polars, which no app version of the project has" in line
     assert "pyboinc build --with polars --version 1.1, and then" in line
-    assert verb("doctor", side.path, "--project", side.project.root).output.count("polars") == 2
+    assert run_cli("doctor", side.path, "--project", side.project.root).output.count("polars") == 2
 
 
 @pytest.mark.parametrize("flags", ["", " --purge_stale 1 --random_order"])
-def test_jobs_of_one_user_that_fail_everywhere(
+def test_feeder_flags_keep_stuck_jobs_from_blocking_others(
     make: Make, flags: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Waiting: more jobs than the feeder offers failed on all hosts, and their master has ended.
@@ -220,7 +220,7 @@ def test_jobs_of_one_user_that_fail_everywhere(
     assert done == [(2 if flags else 0,)]
 
 
-def test_a_slow_answer_does_not_leave_a_master_blind() -> None:
+def test_scan_interval_is_capped_after_slow_query() -> None:
     """Counting: a fiftieth of the time, but not minutes later because one look took 8 s."""
     now = time.monotonic()
     assert watch._next_scan_time(now - 0.1) - now > 4

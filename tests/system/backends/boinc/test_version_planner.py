@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from boinc_project import mariadb
 from boinc_project.place import StandIn
-from cli_apps import verb
+from cli_apps import run_cli
 from click.testing import Result
 from project_directory import cached_key
 
@@ -52,7 +52,7 @@ class Site:
         return output
 
     def setup(self, *flags: object) -> Result:
-        return verb("setup", self.root, "--yes", *flags)
+        return run_cli("setup", self.root, "--yes", *flags)
 
     def rows(self) -> list[str]:
         """The versions that hosts get."""
@@ -71,7 +71,7 @@ def site(tmp_path: Path) -> Iterator[Site]:
     made.stand_in.close()
 
 
-def test_another_key_after_all_was_removed(site: Site) -> None:
+def test_new_key_after_removal_requires_new_version(site: Site) -> None:
     """setup: volunteers have files of the first time, and would refuse all slaves: say so."""
     first = site.build("old", "1.0")
     flags = ("--apps", first, "--public-key", site.key("old"))
@@ -95,7 +95,7 @@ def test_another_key_after_all_was_removed(site: Site) -> None:
     assert site.rows() == [f"101 {LINUX}"]
 
 
-def test_what_was_removed_comes_back(site: Site) -> None:
+def test_removed_versions_can_be_added_again(site: Site) -> None:
     """setup: the same files have the same names, so the same command does what it did."""
     flags = ("--apps", site.build("key", "1.0"), "--public-key", site.key("key"))
     assert site.setup(*flags).exit_code == 0
@@ -107,7 +107,7 @@ def test_what_was_removed_comes_back(site: Site) -> None:
     assert "There is nothing to do." in site.setup(*flags).output
 
 
-def test_a_version_without_the_packages_of_the_last_one(site: Site) -> None:
+def test_version_that_drops_packages_is_rejected(site: Site) -> None:
     """setup: slaves that import them would fail on every computer, whoever's they are."""
     flags = ("--public-key", site.key("key"), "--apps")
     assert site.setup(*flags, site.build("key", "1.0", brings=("numpy",))).exit_code == 0
@@ -120,7 +120,7 @@ def test_a_version_without_the_packages_of_the_last_one(site: Site) -> None:
     assert site.rows() == [f"100 {LINUX}", f"101 {LINUX}"]
 
 
-def test_platforms_that_a_version_with_packages_leaves_out(site: Site) -> None:
+def test_platforms_without_new_packages_are_retired(site: Site) -> None:
     """setup: their hosts would get jobs that need the packages, and fail them all."""
     flags = ("--public-key", site.key("key"), "--apps")
     assert site.setup(*flags, site.build("key", "1.0", LINUX, I686)).exit_code == 0
@@ -132,7 +132,7 @@ def test_platforms_that_a_version_with_packages_leaves_out(site: Site) -> None:
 
 
 def doctor(site: Site) -> str:
-    return verb("doctor", site.path, "--project", site.root).output
+    return run_cli("doctor", site.path, "--project", site.root).output
 
 
 def test_prune_deletes_replaced_versions_once_no_job_needs_them(site: Site) -> None:
@@ -166,7 +166,7 @@ def test_doctor_names_versions_of_another_release(
     assert "pyboinc build --with numpy --version 1.1" in shown
 
 
-def test_doctor_looks_at_app_versions(site: Site) -> None:
+def test_doctor_reports_wrong_key_and_missing_packages(site: Site) -> None:
     """doctor --project: files of another key, packages that a platform, or all, lack."""
     key = site.key("key")
     flags = ("--public-key", key, "--apps", site.build("key", "1.0", LINUX, I686))

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from boinc_lab import BOINC
-from cli_apps import verb
+from cli_apps import run_cli
 from clients import until
 from fake_client import FakeClient
 from masters import Place, finish
@@ -34,11 +34,11 @@ def certificate(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 def test_a_key_without_its_certificate_is_refused(tmp_path: Path) -> None:
     """HTTPS: nobody serves by plain HTTP who has given a key for HTTPS."""
-    result = verb("serve", "--tls-key=key.pem", tmp_path)
+    result = run_cli("serve", "--tls-key=key.pem", tmp_path)
     assert result.exit_code == 2 and "give that, too, with --tls-certificate" in result.output
 
 
-def test_all_that_clients_are_told_leads_through_the_proxy(tmp_path: Path) -> None:
+def test_client_urls_point_to_proxy(tmp_path: Path) -> None:
     """Proxy: page, scheduler, downloads and uploads; what is fetched there is there."""
     place, proxy = place_of(tmp_path / "job", 8), Proxy("/science")
     proxy.port = free_port()
@@ -67,7 +67,7 @@ def test_all_that_clients_are_told_leads_through_the_proxy(tmp_path: Path) -> No
     assert f"page is in {place.path}/.pyboinc/local/page.html" in run.stderr
 
 
-def test_clients_that_are_started_here_go_past_the_proxy(tmp_path: Path) -> None:
+def test_local_clients_bypass_proxy(tmp_path: Path) -> None:
     """Proxy: they need no name that leads out and in again, and no certificate that is known."""
     site = Site(tmp_path, ServedAt("127.0.0.1", 8080, "https://boinc.example.org/"))
     site.bench.create(2)
@@ -80,7 +80,7 @@ def test_clients_that_are_started_here_go_past_the_proxy(tmp_path: Path) -> None
     site.close()
 
 
-def test_behind_a_proxy_all_is_told_by_key_alone(tmp_path: Path) -> None:
+def test_access_through_proxy_requires_key(tmp_path: Path) -> None:
     """Strangers: whoever comes through a proxy comes from this computer, and is none of its users.
 
     Pages of a proxy on this computer are the project's own, whatever Host it asks for.
@@ -105,7 +105,7 @@ def test_behind_a_proxy_all_is_told_by_key_alone(tmp_path: Path) -> None:
     here.close()
 
 
-def test_a_proxy_has_to_know_the_port(tmp_path: Path) -> None:
+def test_proxy_requires_fixed_port(tmp_path: Path) -> None:
     """Errors: a port that is chosen anew is no place for a proxy to lead to."""
     run = Place(tmp_path / "job").run("--public-url", "https://boinc.example.org")
     assert run.code == 2
@@ -115,7 +115,7 @@ def test_a_proxy_has_to_know_the_port(tmp_path: Path) -> None:
 # ---------------------------------------------------------------- a certificate of its own
 
 
-def test_a_server_that_stands_tells_its_public_address(tmp_path: Path, certificate: Path) -> None:
+def test_standalone_server_advertises_public_url(tmp_path: Path, certificate: Path) -> None:
     """Proxy and HTTPS: masters need to know nothing of it; the file of settings is for both."""
     place, port = place_of(tmp_path / "job", 2), free_port()
     (place / "pyboinc.toml").write_text(
@@ -149,9 +149,7 @@ def say_hello(site: Site, trusted: Path) -> bytes:
         return rest(sock)
 
 
-def test_one_port_speaks_https_and_to_this_computer_http(
-    encrypted: Site, certificate: Path
-) -> None:
+def test_one_port_serves_https_and_local_http(encrypted: Site, certificate: Path) -> None:
     """HTTPS: who is silent keeps nobody waiting; clients that are started here need no TLS."""
     silent = encrypted.connect()
     assert say_hello(encrypted, certificate).startswith(b"HTTP/1.1 200")
@@ -178,7 +176,7 @@ def test_a_renewed_certificate_is_used_at_once(
         shutil.copy(before, certificate)
 
 
-def test_what_is_no_certificate_is_said(tmp_path: Path, certificate: Path) -> None:
+def test_invalid_certificate_is_reported(tmp_path: Path, certificate: Path) -> None:
     """Errors: a missing file, and a key that has a passphrase, which nobody is asked for."""
     with pytest.raises(ConfigurationError, match=r"nowhere[.]pem .* not a valid certificate"):
         Certificate(tmp_path / "nowhere.pem", certificate)
@@ -214,7 +212,7 @@ if __name__ == "__main__":
 
 @pytest.mark.skipif(*BOINC[0].args, **BOINC[0].kwargs)
 @pytest.mark.xdist_group("boinc")
-def test_a_real_client_behind_a_proxy_with_tls(tmp_path: Path, certificate: Path) -> None:
+def test_real_client_works_behind_tls_proxy(tmp_path: Path, certificate: Path) -> None:
     """Real clients: attached at the public address, one does all jobs, and has no complaint.
 
     They are calls of a pool: the script is a module there, with the files that it reads.

@@ -113,7 +113,7 @@ def test_every_job_is_in_one_state_and_the_numbers_add_up(site: Site) -> None:
         assert {one["state"] for one in listed} <= {state}
 
 
-def test_what_happens_is_seen_at_the_next_look(site: Site) -> None:
+def test_pages_show_latest_committed_state(site: Site) -> None:
     """Pages: they are live: they read what the server has committed."""
     before = site.now()["jobs"]
     client = site.bench.client(1, cpus=4)
@@ -123,14 +123,14 @@ def test_what_happens_is_seen_at_the_next_look(site: Site) -> None:
     assert site.now()["jobs"]["running"] == before["running"] + len(client.tasks)
 
 
-def test_errors_are_gathered_by_cause(site: Site) -> None:
+def test_errors_are_grouped_by_cause(site: Site) -> None:
     """Pages: each distinct cause once, with its number of instances and a job to look at."""
     (error,) = site.now()["errors"]
 
     assert error == {"cause": f"ValueError: {HOSTILE}", "instances": 2, "job": 1}
 
 
-def test_hosts_tell_what_they_did(site: Site) -> None:
+def test_hosts_are_listed_with_their_results(site: Site) -> None:
     """Pages: each host with what it got right and wrong, a client with its computer."""
     hosts = {one["name"]: one for one in site.now()["hosts"]}
 
@@ -138,7 +138,7 @@ def test_hosts_tell_what_they_did(site: Site) -> None:
     assert {(one["kind"], one["system"]) for one in hosts.values()} == {("client", "Linux Debian")}
 
 
-def test_a_job_is_told_with_its_attempts_and_their_stderr(site: Site) -> None:
+def test_job_page_shows_attempts_and_stderr(site: Site) -> None:
     """Pages: what a slave wrote is there, of every instance, as it is."""
     job = site.json("jobs/1")
 
@@ -156,7 +156,7 @@ def test_pages_hide_credentials_in_failures(site: Site) -> None:
         assert "made-up-123" not in shown
 
 
-def test_a_long_list_comes_in_pieces(site: Site) -> None:
+def test_long_job_list_is_paginated(site: Site) -> None:
     """Pages: any number of jobs can be looked through, a bounded number at a time."""
     first = site.json("jobs?most=2")
     second = site.json(f"jobs?most=2&first={first['next']}")
@@ -196,7 +196,7 @@ def test_calls_of_a_function_are_shown_in_the_list(site: Site) -> None:
     assert (job["calls"], job["slave"]) == ("model(1.0) = 0.5\nmodel(2.0) = 0.7", "model() of fit")
 
 
-def test_jobs_at_work_say_how_far_they_are(site: Site, tmp_path: Path) -> None:
+def test_running_jobs_show_progress(site: Site, tmp_path: Path) -> None:
     """Pages: the furthest first, with what their slaves say, which moves the whole batch."""
     bench, slots = site.bench, tmp_path / ".pyboinc/local/slots"
     for slot, said in enumerate(("0.25 0.01", "0.75 0.01")):
@@ -239,7 +239,7 @@ def test_the_bars_of_a_finished_batch_fill_the_chart(site: Site) -> None:
     assert sum(counts) == 4 and counts[0] > 0 and counts[-1] > 0
 
 
-def test_a_look_is_shared(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_viewers_share_cached_query(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
     """Pages: however many people look, the database is asked once in a while."""
     looks: list[int] = []
     whole = site.overview.compute
@@ -268,18 +268,18 @@ def test_a_look_is_shared(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
         ("static/index.html", 404),
     ],
 )
-def test_a_bad_question_is_refused(site: Site, what: str, status: int) -> None:
+def test_invalid_query_is_rejected(site: Site, what: str, status: int) -> None:
     """Strangers: what is no question gets a refusal and reaches no file."""
     assert site.get(what)[0] == status
 
 
-def test_a_page_of_a_strangers_can_not_read_over_our_address(site: Site) -> None:
+def test_dns_rebinding_is_rejected(site: Site) -> None:
     """Strangers: on loopback the name asked for must be an address (DNS rebinding)."""
     assert site.get("api/batch", Host="evil.example:8080")[0] == 403
     assert site.get("api/batch", Host=f"localhost:{site.port}")[0] == 200
 
 
-def test_where_others_can_reach_it_a_key_is_asked_for(site: Site) -> None:
+def test_non_loopback_address_requires_key(site: Site) -> None:
     """Strangers: on another address than loopback nothing is told without an account key."""
     site.bench.project.is_private = False
     key = site.bench.keys[0]
@@ -305,7 +305,7 @@ def test_a_client_finds_the_scheduler_on_the_page(site: Site) -> None:
     assert max(map(len, page.splitlines())) < 256
 
 
-def test_a_page_may_load_nothing_from_elsewhere(site: Site) -> None:
+def test_page_cannot_load_external_resources(site: Site) -> None:
     """Pages: they work without a network, and whatever is in them can send nothing away."""
     with urllib.request.urlopen(site.url, timeout=20) as answer:
         policy = answer.headers["Content-Security-Policy"]
@@ -362,7 +362,7 @@ def text(browser: Any, selector: str) -> str:
     return str(browser.execute_script(read, selector) or "").strip()
 
 
-def test_the_page_tells_how_far_it_is_and_goes_on_telling(site: Site, browser: Any) -> None:
+def test_page_shows_progress_and_updates_itself(site: Site, browser: Any) -> None:
     """Pages: in a browser the numbers are there, and change without anybody's doing.
 
     All that it loads comes from the project.
@@ -385,7 +385,7 @@ def test_the_page_tells_how_far_it_is_and_goes_on_telling(site: Site, browser: A
     until(browser, lambda page: "5 of 5 jobs finished, all is done" in text(page, "#summary"))
 
 
-def test_what_strangers_wrote_is_text_on_the_page(site: Site, browser: Any) -> None:
+def test_untrusted_markup_is_shown_as_text(site: Site, browser: Any) -> None:
     """Strangers: markup in a slave's stderr and in a trickle is shown, and does nothing."""
     browser.get(f"{site.url}jobs/1")
     until(browser, lambda page: "Job 1" in text(page, "#summary"))
@@ -428,7 +428,7 @@ def test_the_page_fits_a_phone(site: Site, browser: Any) -> None:
         browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
 
 
-def test_jobs_are_looked_through_by_state(site: Site, browser: Any) -> None:
+def test_jobs_can_be_filtered_by_state(site: Site, browser: Any) -> None:
     """Pages: a click shows the failed ones, and another leads to one of them."""
     browser.get(site.url)
     until(browser, lambda page: "jobs finished" in text(page, "#summary"))
@@ -443,7 +443,7 @@ def test_jobs_are_looked_through_by_state(site: Site, browser: Any) -> None:
     until(browser, lambda page: text(page, "#summary") == "Job 1 (1_1): failed")
 
 
-def test_a_key_opens_the_page_once_and_for_later(site: Site, browser: Any) -> None:
+def test_page_asks_for_key_and_remembers_it(site: Site, browser: Any) -> None:
     """Strangers: the page asks for the key, refuses a wrong one, and remembers the right one."""
     site.bench.project.is_private = False
     browser.get(site.url)
@@ -461,7 +461,7 @@ def test_a_key_opens_the_page_once_and_for_later(site: Site, browser: Any) -> No
     assert "pyboinc_key" not in browser.execute_script("return document.cookie")
 
 
-def test_a_server_that_is_gone_is_said_and_found_again(site: Site, browser: Any) -> None:
+def test_page_reports_outage_and_reconnects(site: Site, browser: Any) -> None:
     """Pages: while the project is restarted the page says so, and goes on by itself."""
     browser.get(site.url)
     until(browser, lambda page: "jobs finished" in text(page, "#summary"))

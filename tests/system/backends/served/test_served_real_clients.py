@@ -102,7 +102,7 @@ print("The answer is", total, sorted(failed))
 
 
 @pytest.mark.sweep
-def test_twenty_jobs_on_four_clients(tmp_path: Path) -> None:
+def test_four_clients_complete_twenty_jobs(tmp_path: Path) -> None:
     """Real clients: all jobs are done, each client does some, and no process is left behind.
 
     They run what ``pyboinc build`` made, and the slave's archive is signed with its key.
@@ -136,7 +136,7 @@ def _builds(place: Place) -> Path:
     return made.directory(place.path) / next(iter(files))
 
 
-def test_a_batch_with_everything_that_happens_to_volunteers(tmp_path: Path) -> None:
+def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
     """Real clients: suspended, aborted, killed, failed: the master ends with the right answer."""
     place = Place(
         tmp_path / "job", {"app_types.py": TYPES, "app_slave.py": SLAVE, "app_master.py": MASTER}
