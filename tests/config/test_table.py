@@ -7,7 +7,7 @@ import re
 from pathlib import Path
 
 import pytest
-from tables import DOCUMENT, with_table
+from settings_table import DOCUMENT, with_table
 
 from pyboinc.config import load
 from pyboinc.config.limits import Limits
@@ -20,7 +20,7 @@ def test_documented_settings_match_code() -> None:
     """Documents: docs/configuration.md lists every setting as the program knows it."""
     text = DOCUMENT.read_text(encoding="utf-8")
 
-    assert text == with_table(text), "python tests/support/tables.py writes the table anew"
+    assert text == with_table(text), "python tests/support/settings_table.py writes the table anew"
 
 
 def test_documented_config_file_is_valid(tmp_path: Path) -> None:

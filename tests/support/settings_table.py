@@ -1,6 +1,6 @@
 """The table of settings in docs/configuration.md, made from the source.
 
-``python tests/support/tables.py`` regenerates it.
+``python tests/support/settings_table.py`` regenerates it.
 """
 
 from __future__ import annotations
