@@ -196,12 +196,13 @@ class _FileFinder:
             entry = _DirectoryEntry(
                 os.path.join(directory.name, name), directory.path / name_on_disk
             )
+            # Unlike Path's methods, these return False for a path that can't be accessed.
             if part == ANY_DEPTH:
-                if entry.path.is_dir() and not entry.path.is_symlink():
+                if os.path.isdir(entry.path) and not os.path.islink(entry.path):
                     yield from self._descend(entry, parts)
-            elif rest and entry.path.is_dir():
+            elif rest and os.path.isdir(entry.path):
                 yield from self._descend(entry, rest)
-            elif not rest and entry.path.is_file():
+            elif not rest and os.path.isfile(entry.path):
                 yield entry
 
     def _matching_names(self, directory: Path, part: str) -> Iterator[tuple[str, str]]:

@@ -453,3 +453,16 @@ def test_importing_master_does_not_send_its_data(job: Path) -> None:
     bundle = packed(job, "from app_master import power\nopen('power.txt')")
 
     assert bundle.members == ("app_master.py", "app_slave.py", "patients.py", "power.txt")
+
+
+@pytest.mark.parametrize("pattern", ["tables/*.npy", "tables/*/*.npy", "tables/**/*.npy"])
+def test_unreadable_match_of_a_pattern_is_skipped(job: Path, pattern: str) -> None:
+    text = f"glob.glob({pattern!r}, recursive=True)"
+    readable = packed(job, text).data_files
+    closed = job / ".closed"
+    closed.mkdir(mode=0)
+    (job / "tables/link.npy").symlink_to(closed / "inside")
+    try:
+        assert packed(job, text).data_files == readable
+    finally:
+        closed.chmod(0o700)
