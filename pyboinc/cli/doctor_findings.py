@@ -15,7 +15,7 @@ class Status(StrEnum):
 
     OK = "OK"
     NOTE = "note"
-    FAULT = "MEND"
+    FAULT = "FAIL"
 
 
 class Finding(NamedTuple):

@@ -50,12 +50,12 @@ def test_doctor_passes_on_new_app(tmp_path: Path) -> None:
 
 
 def test_doctor_lists_problems_with_fixes(tmp_path: Path) -> None:
-    """doctor: exit code 2, MEND and the remedy below, and how many there are."""
+    """doctor: exit code 2, FAIL and the remedy below, and how many there are."""
     make_app(tmp_path, slave="import no_such_package, app_types\n")
     (tmp_path / "pyboinc.toml").write_text("quorum = 0\n")
     result = run_cli("doctor", "--no-trial", tmp_path)
     assert result.exit_code == 2
-    assert "MEND  the settings cannot be used\n        quorum in" in result.stdout
+    assert "FAIL  the settings cannot be used\n        quorum in" in result.stdout
     assert "1 problem to fix." in result.stdout
     assert "trial" not in result.stdout.replace(sys.prefix, "").replace(str(tmp_path), "")
 

@@ -398,7 +398,7 @@ def test_user_outside_project_group_gets_only_that_finding(
     result = run_cli("doctor", "--project", project)
     assert result.exit_code == 2
     _, user, cure, end = result.stdout.splitlines()
-    assert user.startswith("MEND  4001 cannot use this project of ")
+    assert user.startswith("FAIL  4001 cannot use this project of ")
     assert "usermod -a -G" in cure
     assert end == "1 problem to fix."
 

@@ -165,7 +165,7 @@ def test_doctor_reports_waiting_jobs(make: Make) -> None:
     side.project.execute("update result set create_time=create_time-1000")
     side.project.execute("update host set rpc_time=unix_timestamp()")
     found = run_cli("doctor", side.path, "--project", side.project.root).output
-    assert re.search(r"MEND  batch \d+ has waited for 16 minutes, and none of its jobs", found)
+    assert re.search(r"FAIL  batch \d+ has waited for 16 minutes, and none of its jobs", found)
 
 
 def test_package_missing_on_hosts_is_reported_up_front(

@@ -175,10 +175,10 @@ def test_doctor_reports_wrong_key_and_missing_packages(site: Site) -> None:
 
     (site.root / "pyboinc/batches/7").write_text("/job/new\n/job\nnumpy\n")
     assert re.search(
-        "MEND  batch 7 imports numpy, which no app version has\n"
+        "FAIL  batch 7 imports numpy, which no app version has\n"
         "        pyboinc build --with numpy --version 1.1, and then",
         doctor(site),
     )
     main = site.root / f"apps/pyboinc/1.0/{LINUX}/pyboinc_1.0_{LINUX}"
     main.write_text("as after a second `pyboinc build`, of another key")
-    assert f"MEND  1.0/{LINUX}: built with another key" in doctor(site)
+    assert f"FAIL  1.0/{LINUX}: built with another key" in doctor(site)
