@@ -306,10 +306,12 @@ def test_codec_and_slave_tests_pass_on_windows(system: Wine, tmp_path: Path) -> 
             if path.is_file():
                 copy.write_bytes(path.read_bytes())
     (tmp_path / "tests/pytest.ini").write_text("[pytest]\npythonpath = support\n")
-    # Not what encode() says of an error at home, nor what it refuses of a long double, which is
-    # none on Windows; nor tests that start a process for what others here show with the exe.
-    other = "with_its_path or encode_refuses or refusal_says or was_changed or was_signed"
-    other += " or by_hand or is_imported or inputs_module or local_module or a_slave_ or missing"
+    # Left out: encode()'s local error messages, long doubles (which Windows lacks), and tests that
+    # start a process for behaviour that the tests above cover with the launcher.
+    other = "what_to_send or reported_with_path or encode_rejects or tampered_archive"
+    other += " or signed_archive_runs or standalone or importing_slave or inputs_module"
+    other += " or local_module or a_slave_returns or injected_names or slave_resumes"
+    other += " or slave_traceback or missing_input or missing_package"
     options = ["-q", "-p", "no:cacheprovider", "--basetemp=temporary", "-k", f"not ({other})"]
     status, text = system.run("-m", "pytest", *options, *chosen, cwd=tmp_path / "tests")
     assert status == 0, text
