@@ -54,18 +54,20 @@ def test_a_copy_on_write_array_leaves_its_file_alone(tmp_path: Path) -> None:
 
 
 REUSED_PARALLEL = """
-import threading
+import os, time
 from joblib import Parallel, delayed
 from pyboinc.joblib_backend import PyboincBackend
 
 def energy(size):
+    # If joblib held tasks back until a result arrives, this would never end.
+    while not os.path.exists(f"submitted_{temperature}"):
+        time.sleep(0.01)
     return size * temperature
 
 def tasks():
     for size in range(300):
-        # joblib reads the tasks that it has held back in the thread that reports a result.
-        assert threading.current_thread() is threading.main_thread()
         yield delayed(energy)(size)
+    open(f"submitted_{temperature}", "w").close()
 
 with Parallel(2, PyboincBackend()) as parallel:
     for temperature in (1, 10):

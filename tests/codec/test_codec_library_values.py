@@ -6,6 +6,7 @@ import pickle
 import statistics
 import sys
 from collections.abc import Callable
+from importlib import import_module
 from typing import Any
 
 import numpy as np
@@ -121,6 +122,7 @@ def all_classes() -> list[type]:
 @pytest.mark.slow
 def test_result_classes_run_no_code_when_rebuilt() -> None:
     """Hostile bytes: none of these classes has code that is called when it is rebuilt."""
+    import_module("pyboinc.codec.sparse_matrices")  # the loader would import it on first use
     classes = ModuleRegistry([])
     made = 0
     for cls in filter(is_result_class, all_classes()):
