@@ -60,6 +60,8 @@ TARGETS = {
         quick=(
             "tests/jobdir/test_jobdir.py",
             "tests/jobdir/test_journal.py",
+            "tests/jobdir/test_outcomes.py",
+            "tests/jobdir/test_compact.py",
             "tests/test_disk.py",
             "tests/master/test_batch_opening.py",
             "tests/master/test_master.py",
@@ -83,8 +85,10 @@ TARGETS = {
             "tests/master/test_batch_opening.py",
             "tests/jobdir/test_jobdir.py",
             "tests/master/test_calls.py",
+            "tests/master/test_changed_slaves.py",
+            "tests/master/test_outcome_handling.py",
         ),
-        slow=("tests/master/test_outcome_handling.py", "tests/e2e/test_recovery.py"),
+        slow=("tests/e2e/test_recovery.py",),
     ),
 }
 """What is mutated, by the name that ``make mutants ONLY=...`` takes."""
