@@ -131,10 +131,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
     Those with long tests come first, or one of them would run alone at the end.
     """
-    place = random.Random(SEED)
+    rng = random.Random(SEED)
     modules = sorted({item.path for item in items})
-    rank = {path: place.random() + (path.stem not in LONG) for path in modules}
-    order = {id(item): place.random() for item in sorted(items, key=lambda item: item.nodeid)}
+    rank = {path: rng.random() + (path.stem not in LONG) for path in modules}
+    order = {id(item): rng.random() for item in sorted(items, key=lambda item: item.nodeid)}
     items.sort(key=lambda item: (rank[item.path], order[id(item)]))
 
 

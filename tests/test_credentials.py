@@ -18,7 +18,7 @@ from zipfile import ZipFile
 import numpy as np
 import pandas as pd
 import pytest
-from masters import Place, Run
+from masters import Run, Workdir
 from served_pools import run, said
 
 from pyboinc import codec
@@ -217,14 +217,14 @@ def test_shown_inputs_and_differences_hide_credentials() -> None:
     assert difference == "input['password'] holds a credential, and has changed"
 
 
-def assert_secret_is_kept(place: Place, ran: Run) -> None:
+def assert_secret_is_kept(place: Workdir, ran: Run) -> None:
     """Check the output, and every file that PyBOINC has stored, archives included."""
     assert SECRET not in ran.stdout + ran.stderr
     for path in filter(Path.is_file, (place / ".pyboinc").rglob("*")):
         assert SECRET.encode() not in path.read_bytes(), path
 
 
-def archived(place: Place) -> bytes:
+def archived(place: Workdir) -> bytes:
     contents = []
     for path in (place / ".pyboinc/bundles").glob("*.zip"):
         with ZipFile(path) as archive:
@@ -252,7 +252,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_pool_sends_no_credential_unless_allowed(tmp_path: Path) -> None:
-    place = Place(tmp_path, {"fit.py": EVERYWHERE, "db.ini": f"[db]\nurl = {URL}\n"})
+    place = Workdir(tmp_path, {"fit.py": EVERYWHERE, "db.ini": f"[db]\nurl = {URL}\n"})
     command, names = ("fit.py", f"--password={SECRET}"), "db.ini,fit.py,key,MY_API_TOKEN,argv"
     refused = run(place, *command, code=2, MY_API_TOKEN=SECRET)
     places = [line.strip().partition(" holds ")[0] for line in said(refused) if " holds " in line]
@@ -285,7 +285,7 @@ if __name__ == "__main__":
 
 
 def test_credential_in_the_last_call_stops_all_calls(tmp_path: Path) -> None:
-    place = Place(tmp_path, {"fit.py": ARGUMENTS})
+    place = Workdir(tmp_path, {"fit.py": ARGUMENTS})
     refused = run(place, "fit.py", code=2, WORD=SECRET)
     assert "the argument password of fetch() holds a password" in refused.stderr
     assert "takes this to" not in refused.stderr
@@ -314,7 +314,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_subprocess_gets_only_variables_that_are_read_or_named(tmp_path: Path) -> None:
-    place = Place(tmp_path, {"fit.py": SUBPROCESS})
+    place = Workdir(tmp_path, {"fit.py": SUBPROCESS})
     environ = {"RATE": "5", "SOLVER_MODE": "implicit", "UNRELATED": SECRET}
     refused = run(place, "fit.py", code=2, **environ)
     assert "--send-env" in refused.stderr
@@ -350,7 +350,7 @@ pyboinc_return_output(len(pyboinc_get_input()))
 def test_master_sends_no_credential_but_runs_locally(
     tmp_path: Path, line: str, word: str, where: str
 ) -> None:
-    place = Place(tmp_path, {"app_master.py": MASTER, "app_slave.py": line + SLAVE})
+    place = Workdir(tmp_path, {"app_master.py": MASTER, "app_slave.py": line + SLAVE})
     refused = run(place, "app_master.py", code=2, WORD=word)
     assert f"{where} holds a password in a URL" in refused.stderr
     assert_secret_is_kept(place, refused)
@@ -362,7 +362,7 @@ def test_master_sends_no_credential_but_runs_locally(
 
 def test_failure_report_and_log_hide_credentials(tmp_path: Path) -> None:
     slave = f"raise ConnectionError({URL!r})"
-    place = Place(tmp_path, {"app_master.py": MASTER, "app_slave.py": slave})
+    place = Workdir(tmp_path, {"app_master.py": MASTER, "app_slave.py": slave})
     environ = {"PYBOINC_BACKEND": "local", "WORD": "", "PYBOINC_MAX_ERRORS": "1"}
     failed = place.run(command=[sys.executable, "app_master.py", "--verbose"], environ=environ)
     assert "postgresql://ada:***@db.example.org" in failed.stderr

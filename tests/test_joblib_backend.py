@@ -8,7 +8,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc.joblib_backend import _as_shared
 
@@ -31,9 +31,9 @@ print(found.tolist())
 @pytest.mark.parametrize("given", ["found", "found[:]"])
 def test_calls_can_write_to_whole_memmap_but_not_to_slice(tmp_path: Path, given: str) -> None:
     """Calls write into it, as joblib's own processes do; a part of it can't be written to."""
-    place = Place(tmp_path, {"app.py": PROGRAM.replace("FOUND", given)})
+    workdir = Workdir(tmp_path, {"app.py": PROGRAM.replace("FOUND", given)})
     for _ in range(2):
-        ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+        ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
         if given == "found":
             assert (ran.code, ran.stdout) == (0, "[0.0, 2.0, 4.0, 6.0]\n"), ran.stderr
         else:
@@ -78,6 +78,6 @@ with Parallel(2, PyboincBackend()) as parallel:
 @pytest.mark.slow
 def test_reused_parallel_submits_all_calls_with_current_variables(tmp_path: Path) -> None:
     """``GridSearchCV`` also calls one ``Parallel`` inside a ``with`` statement."""
-    place = Place(tmp_path, {"app.py": REUSED_PARALLEL})
-    ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+    workdir = Workdir(tmp_path, {"app.py": REUSED_PARALLEL})
+    ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
     assert (ran.code, ran.stdout) == (0, "44850\n448500\n"), ran.stderr

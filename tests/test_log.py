@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc import log as module
 from pyboinc.log import log, say, start_log
@@ -31,17 +31,17 @@ def _as_before() -> Iterator[None]:
 @pytest.mark.slow
 def test_log_summarizes_run_and_lists_jobs_only_on_request(tmp_path: Path) -> None:
     """Log: master and project say what they did; jobs are there only when they are asked for."""
-    place = Place(tmp_path / "job", calls=9)
-    place.check(place.run("--failure-rate=0.2"))
-    lines = (place / ".pyboinc/log").read_text().splitlines()
+    workdir = Workdir(tmp_path / "job", calls=9)
+    workdir.check(workdir.run("--failure-rate=0.2"))
+    lines = (workdir / ".pyboinc/log").read_text().splitlines()
     assert all(map(LINE.fullmatch, lines))
     assert {line.split()[2].partition("[")[0] for line in lines} == {"master", "project"}
     assert not [line for line in lines if re.search(r"\d_\d+_\d", line) and "says" not in line]
 
-    run = place.run("--fresh", "--verbose", "--quiet")
+    run = workdir.run("--fresh", "--verbose", "--quiet")
     for job in range(9):
         assert re.search(rf"project\[\d+\] DEBUG 2_{job}_0 ended after .* status 0", run.stderr)
-    assert (place / ".pyboinc/log").read_text().endswith(run.stderr.splitlines()[-1] + "\n")
+    assert (workdir / ".pyboinc/log").read_text().endswith(run.stderr.splitlines()[-1] + "\n")
 
 
 def test_log_is_rotated_at_size_limit(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

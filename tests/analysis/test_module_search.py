@@ -50,8 +50,8 @@ print("The answer is", sum(squares))
 POWER = "from {0}units import SQUARE\ndef power(number):\n    return number ** SQUARE\n"
 
 
-def write(place: Path, package: str, dots: str) -> Path:
-    """Write the program as *package* in *place*, with imports that begin with *dots*, or not."""
+def write(workdir: Path, package: str, dots: str) -> Path:
+    """Write the program as *package* in *workdir*, with imports that begin with *dots*, or not."""
     files = {
         "__init__.py": "",
         "app_types.py": TYPES.format(dots),
@@ -61,9 +61,9 @@ def write(place: Path, package: str, dots: str) -> Path:
         "models/__init__.py": "",
         "models/power.py": POWER.format("." + dots if dots == "." else dots),
     }
-    directory = place.joinpath(*package.split("."))
+    directory = workdir.joinpath(*package.split("."))
     for above in directory.parents:
-        if above.is_relative_to(place) and above != place:
+        if above.is_relative_to(workdir) and above != workdir:
             write_all(above, {"__init__.py": ""})
     write_all(directory, files)
     return directory
@@ -76,9 +76,9 @@ def write_all(directory: Path, files: Mapping[str, str]) -> None:
         (directory / name).write_text(text)
 
 
-def answer(place: Path, *command: str) -> str:
-    """Return what a command prints that is run in *place*, which says nothing else."""
-    ran = python("-m", *command, cwd=place)
+def answer(workdir: Path, *command: str) -> str:
+    """Return what a command prints that is run in *workdir*, which says nothing else."""
+    ran = python("-m", *command, cwd=workdir)
     assert (ran.returncode, ran.stderr) == (0, "")
     return ran.stdout
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc.analysis import content_key, data_files, outside_files
 from pyboinc.archive.bundle import Bundle, pack
@@ -188,21 +188,21 @@ def test_stale_and_fresh_results_are_not_mixed(
         "app_master.py": MASTER.format(calls=2),
         "app_slave.py": slave.replace("SHARED", str(shared)) + returns,
     }
-    place = Place(shared.parent / "job", files)
-    run = place.run()
+    workdir = Workdir(shared.parent / "job", files)
+    run = workdir.run()
     assert run.stdout == "0 3\n"
     assert f"{shared}/" in run.stderr
 
     if name == "other.py":
         (shared / name).write_text("factor = 3  # as measured")
-        assert place.run().stdout == "0 3\n"
+        assert workdir.run().stdout == "0 3\n"
     (shared / name).write_text(now)
-    (place / "app_master.py").write_text(MASTER.format(calls=3))
-    run = place.run()
+    (workdir / "app_master.py").write_text(MASTER.format(calls=3))
+    run = workdir.run()
     assert (run.stdout, run.code) == ("", 4)
     said = str(shared / name) if name == "data.csv" else name
     assert f": {said} changed" in run.stderr
-    assert place.run("--fresh").stdout == "0 5 10\n"
+    assert workdir.run("--fresh").stdout == "0 5 10\n"
 
 
 def test_too_many_outside_files_are_reported_and_not_read(

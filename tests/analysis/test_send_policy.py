@@ -178,16 +178,16 @@ PATTERNS = st.one_of(NAMES, st.sampled_from(["*", "**/*", ".", "a/*", "*/*", ".*
 )
 def test_only_requested_files_are_packed(files: dict[str, str], patterns: list[str]) -> None:
     """Include: each file has a pattern; a hidden or secret one its name; a key has none."""
-    with TemporaryDirectory() as place:
+    with TemporaryDirectory() as workdir:
         there = {}
         for name, text in files.items():
             try:
-                write(Path(place, name), text)
+                write(Path(workdir, name), text)
                 there[name] = text
             except OSError:  # a folder has this name, or a file has that of a folder
                 continue
         try:
-            names = sent(Path(place), *patterns)
+            names = sent(Path(workdir), *patterns)
         except ConfigurationError:
             return  # it matches nothing, or is a key's name
 

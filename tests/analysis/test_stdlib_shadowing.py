@@ -7,14 +7,14 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import PROGRAM, TIMEOUT, Place
+from masters import PROGRAM, TIMEOUT, Workdir
 
 
-def run(place: Place, name: str = PROGRAM[1]) -> subprocess.CompletedProcess[str]:
+def run(workdir: Workdir, name: str = PROGRAM[1]) -> subprocess.CompletedProcess[str]:
     """Run the program in an interpreter that has imported nothing yet."""
     command = [sys.executable, name, *PROGRAM[2:]]
     return subprocess.run(
-        command, cwd=place.path, capture_output=True, text=True, timeout=TIMEOUT, check=False
+        command, cwd=workdir.path, capture_output=True, text=True, timeout=TIMEOUT, check=False
     )
 
 
@@ -35,7 +35,7 @@ def test_file_shadowing_needed_stdlib_module_is_reported(
 ) -> None:
     """Whenever PyBOINC, or a module of Python's that it uses, first needs the real one."""
     master = f"from pyboinc import {imported}\npyboinc_master(lambda: pyboinc_call('a', 1), id)"
-    ran = run(Place(tmp_path, {f"{name}.py": text, "app_master.py": master}))
+    ran = run(Workdir(tmp_path, {f"{name}.py": text, "app_master.py": master}))
 
     assert ran.returncode == 2
     assert f"{name}.py has the name of the standard library's module {name!r}" in ran.stderr
@@ -46,20 +46,20 @@ def test_file_shadowing_needed_stdlib_module_is_reported(
 @pytest.mark.slow
 def test_program_may_share_name_with_stdlib_module(tmp_path: Path) -> None:
     """Who imports that module gets Python's, and not the program once more."""
-    place = Place(tmp_path)
-    (place / "app_master.py").rename(place / "random.py")
-    ran = run(place, "random.py")
+    workdir = Workdir(tmp_path)
+    (workdir / "app_master.py").rename(workdir / "random.py")
+    ran = run(workdir, "random.py")
 
     assert ran.stdout == "The answer is 14\n", ran.stderr
 
 
 def test_shadowing_unused_module_is_harmless(tmp_path: Path) -> None:
     """Nor are errors of the program's own any others than without it."""
-    place = Place(tmp_path, {"turtle.py": "mine = 1\n"})
-    assert run(place).stdout == "The answer is 14\n"
+    workdir = Workdir(tmp_path, {"turtle.py": "mine = 1\n"})
+    assert run(workdir).stdout == "The answer is 14\n"
 
-    (place / "app_master.py").write_text("import pyboinc, turtle\npyboinc.Job\nturtle.other\n")
-    ran = run(place)
+    (workdir / "app_master.py").write_text("import pyboinc, turtle\npyboinc.Job\nturtle.other\n")
+    ran = run(workdir)
     assert ran.returncode == 1
     assert "AttributeError: module 'turtle' has no attribute 'other'" in ran.stderr
     assert "Traceback" in ran.stderr

@@ -7,7 +7,7 @@ from unicodedata import normalize
 
 import click
 import pytest
-from masters import MASTER, SLAVE, Place
+from masters import MASTER, SLAVE, Workdir
 
 from pyboinc import config
 from pyboinc.archive.bundle import pack
@@ -50,6 +50,6 @@ def test_accents_match_in_either_form(tmp_path: Path, typed: str) -> None:
 
 def test_slave_with_decomposed_unicode_name_runs(tmp_path: Path) -> None:
     master = MASTER.format(calls=3).replace("app_slave", normalize("NFC", "größe"))
-    place = Place(tmp_path, {"app_master.py": master, normalize("NFD", "größe.py"): SLAVE})
-    run = place.run()
+    workdir = Workdir(tmp_path, {"app_master.py": master, normalize("NFD", "größe.py"): SLAVE})
+    run = workdir.run()
     assert run.stdout == "The answer is 5\n", run.stderr

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import click
 import pytest
-from cli_apps import make_app, python, run_cli, typed
+from cli_apps import make_app, python, run_cli, run_process
 from pyboinc_simulator.volunteers import presets
 from source import DATA, ROOT
 
@@ -30,7 +30,7 @@ def test_version_flag_prints_name_and_version() -> None:
 
 def test_python_m_pyboinc_matches_console_script(tmp_path: Path) -> None:
     """``python -m pyboinc`` is ``pyboinc``, also in what it says of itself."""
-    run = typed("--help", cwd=tmp_path)
+    run = run_process("--help", cwd=tmp_path)
     assert run.returncode == 0
     assert run.stdout.startswith("Usage: pyboinc [OPTIONS] COMMAND")
 
@@ -104,7 +104,7 @@ def test_flag_and_command_spelling_variants_are_accepted(
 def test_program_arguments_are_passed_unchanged(tmp_path: Path) -> None:
     """Usage: what stands behind a program that is run is its own, long dashes and all."""
     (tmp_path / "own.py").write_text("import sys; print(ascii(sys.argv[1:]))")
-    run = typed("run", "\u2013seed", "7", "own.py", "\u2013seed", "-json", "--", cwd=tmp_path)
+    run = run_process("run", "\u2013seed", "7", "own.py", "\u2013seed", "-json", "--", cwd=tmp_path)
     assert run.stdout == "['\\u2013seed', '-json', '--']\n", run.stderr
 
 

@@ -58,11 +58,11 @@ def at_work() -> Iterator[int]:
 @pytest.fixture(scope="module")
 def example(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A project that was set up, from which the others are copied."""
-    place = tmp_path_factory.mktemp("example")
-    root = start_project(make_project(place / "project"))
-    (place / "key.pub").write_text(cached_key("first"))
+    workdir = tmp_path_factory.mktemp("example")
+    root = start_project(make_project(workdir / "project"))
+    (workdir / "key.pub").write_text(cached_key("first"))
     put_program(root / "bin/start", "#!/usr/bin/env sh\n")
-    assert run_cli("setup", root, "--yes", "--public-key", place / "key.pub").exit_code == 0
+    assert run_cli("setup", root, "--yes", "--public-key", workdir / "key.pub").exit_code == 0
     return root
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 from click.testing import CliRunner, Result
-from masters import Place
+from masters import Workdir
 
 from pyboinc import cli
 from pyboinc.archive import signing
@@ -282,7 +282,7 @@ def test_sign_finds_pending_archives_in_job_directory(
     One that is not what was called is refused.
     """
     job = tmp_path / "job"
-    assert Place(job).run().code == 0
+    assert Workdir(job).run().code == 0
     monkeypatch.chdir(job)
     signed = run("sign", "--key", pair / keygen.PRIVATE_KEY_FILE, "--yes")
     assert signed.exit_code == 0, signed.output

@@ -16,7 +16,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 from cli_apps import wait_for
-from masters import Place
+from masters import Workdir
 
 from pyboinc.slave import stdout
 from pyboinc.validation.shown_values import program_name, texts_of_job
@@ -43,16 +43,16 @@ OUTPUT = (sys.executable, "-m", "pyboinc", "output")
 @pytest.mark.slow
 def test_output_shows_done_failed_and_running_jobs(tmp_path: Path) -> None:
     """output: input, result and all that was printed, in its order; so far, of a job that runs."""
-    place = Place(tmp_path / "app", calls=4)
-    (place / "app_slave.py").write_text(SLAVE.replace("HERE", repr(str(place.path))))
-    place.mkfifo("go on")
-    with place.start("--max-errors", "1") as master:
-        wait_for(place / "begun", master)
-        wait_for(place / "old" / "1_0.out", master)  # the first job is done, and committed
-        done, running, queued = (place.run(job, command=OUTPUT) for job in ("0", "1_2", "3"))
-        (place / "go on").write_text("")
-        master.wait(place.patience)
-    failed = place.run("1", command=OUTPUT)
+    workdir = Workdir(tmp_path / "app", calls=4)
+    (workdir / "app_slave.py").write_text(SLAVE.replace("HERE", repr(str(workdir.path))))
+    workdir.mkfifo("go on")
+    with workdir.start("--max-errors", "1") as master:
+        wait_for(workdir / "begun", master)
+        wait_for(workdir / "old" / "1_0.out", master)  # the first job is done, and committed
+        done, running, queued = (workdir.run(job, command=OUTPUT) for job in ("0", "1_2", "3"))
+        (workdir / "go on").write_text("")
+        master.wait(workdir.timeout)
+    failed = workdir.run("1", command=OUTPUT)
 
     assert [run.code for run in (done, failed, running, queued)] == [0, 1, 3, 3]
     assert done.stdout.startswith(
@@ -71,7 +71,7 @@ def test_output_shows_done_failed_and_running_jobs(tmp_path: Path) -> None:
     assert running.stdout.endswith(" (in progress):\nbegins with 2\na warning\n")
     assert queued.stdout == "Job 3, app_slave.py: queued\ninput: Input(number=3)\n"
 
-    data = json.loads(place.run("0", "--json", command=OUTPUT).stdout)
+    data = json.loads(workdir.run("0", "--json", command=OUTPUT).stdout)
     assert (data["state"], data["output"]) == ("done", "Output(value=0)")
     assert data["attempts"][0]["printed"] == "begins with 0\na warning\n"
 

@@ -19,10 +19,10 @@ from cli_apps import (
     SLAVE,
     copy_of,
     make_app,
-    master_at_work,
     python,
     run_cli,
-    typed,
+    run_process,
+    running_master,
 )
 from click.testing import CliRunner, Result
 
@@ -94,7 +94,7 @@ def killed_before_each_step(
 def test_replay_reproduces_failure(done: Path, tmp_path: Path) -> None:
     """replay: the exact input, the slave's own traceback, its exit status; no file is touched."""
     before = files(done)
-    run = typed("replay", 3, done, cwd=tmp_path, TMPDIR=str(tmp_path))
+    run = run_process("replay", 3, done, cwd=tmp_path, TMPDIR=str(tmp_path))
     assert list(tmp_path.iterdir()) == []
     assert run.returncode == 1
     assert run.stdout == ""
@@ -106,14 +106,14 @@ def test_replay_reproduces_failure(done: Path, tmp_path: Path) -> None:
 
 def test_replay_prints_the_output_of_a_job_that_works(done: Path) -> None:
     """replay: exit code 0, and the output alone on stdout."""
-    run = typed("replay", "old/1_4.out", cwd=done)
+    run = run_process("replay", "old/1_4.out", cwd=done)
     assert (run.returncode, run.stdout) == (0, "Output(square=16)\n")
     assert "it worked here; its output:" in run.stderr
 
 
 def test_replay_pdb_opens_debugger_at_failure(done: Path) -> None:
     """replay --pdb: post mortem in the slave's frames, with its variables."""
-    run = typed("replay", 3, "--pdb", cwd=done, stdin="up\nup\nup\np work.number * 1000\nq\n")
+    run = run_process("replay", 3, "--pdb", cwd=done, stdin="up\nup\nup\np work.number * 1000\nq\n")
     assert run.returncode == 1
     assert "3000" in run.stdout
     assert "JSONDecodeError" in run.stderr
@@ -121,7 +121,7 @@ def test_replay_pdb_opens_debugger_at_failure(done: Path) -> None:
 
 def test_replay_pdb_skips_debugger_on_success(done: Path) -> None:
     """replay --pdb: nothing to debug, no debugger."""
-    run = typed("replay", 4, "--pdb", cwd=done)
+    run = run_process("replay", 4, "--pdb", cwd=done)
     assert (run.returncode, run.stdout) == (0, "Output(square=16)\n")
 
 
@@ -134,10 +134,10 @@ def test_error_without_traceback_skips_debugger(capsys: pytest.CaptureFixture[st
 def test_replay_of_changed_slave_uses_recorded_archive(app: Path) -> None:
     """replay: reproduces with the recorded archive; --current tries the repair."""
     (app / "app_slave.py").write_text(GOOD_SLAVE)
-    run = typed("replay", 3, cwd=app)
+    run = run_process("replay", 3, cwd=app)
     assert run.returncode == 1
     assert "as it was when it was called (--current runs it as it is now)" in run.stderr
-    run = typed("replay", 3, "--current", cwd=app)
+    run = run_process("replay", 3, "--current", cwd=app)
     assert (run.returncode, run.stdout) == (0, "Output(square=9)\n")
     assert "app_slave.py as it is now" in run.stderr
 
@@ -145,10 +145,10 @@ def test_replay_of_changed_slave_uses_recorded_archive(app: Path) -> None:
 def test_replay_of_broken_slave_uses_recorded_archive(app: Path) -> None:
     """replay: a slave that is gone or no Python any more can still be reproduced."""
     (app / "app_slave.py").write_text("print(")
-    run = typed("replay", 3, cwd=app)
+    run = run_process("replay", 3, cwd=app)
     assert run.returncode == 1
     assert "app_slave.py as it was when it was called, in" in run.stderr
-    run = typed("replay", 3, "--current", cwd=app)
+    run = run_process("replay", 3, "--current", cwd=app)
     assert run.returncode == 2
     assert "not valid Python" in run.stderr
 
@@ -157,11 +157,11 @@ def test_replay_reports_missing_archive(app: Path) -> None:
     """replay: an archive that was removed by hand is named, with what still works."""
     (app / "app_slave.py").write_text(GOOD_SLAVE)
     shutil.rmtree(app / ".pyboinc" / "bundles")
-    run = typed("replay", 3, cwd=app)
+    run = run_process("replay", 3, cwd=app)
     assert run.returncode == 2
     assert ".zip is gone" in run.stderr
     advised = run.stderr.partition("pyboinc replay ")[2].split()
-    run = typed("replay", *advised, cwd=app)
+    run = run_process("replay", *advised, cwd=app)
     assert (run.returncode, run.stdout) == (0, "Output(square=9)\n")
 
 
@@ -179,7 +179,7 @@ WAITING = "import app_types, time\nprint('ready', flush=True)\ntime.sleep(60)\n"
 def test_replay_reports_signal_that_killed_slave(app: Path) -> None:
     """replay: the signal is named."""
     (app / "app_slave.py").write_text(KILLED)
-    run = typed("replay", 3, "--current", cwd=app)
+    run = run_process("replay", 3, "--current", cwd=app)
     assert run.returncode == 1
     assert run.stderr.endswith("pyboinc: the slave was killed by SIGSEGV\n")
 
@@ -225,9 +225,9 @@ def test_output_and_replay_honor_raised_output_limit(tmp_path: Path) -> None:
     app = make_app(tmp_path / "large", slave=slave, master=master)
     run = python("app_master.py", "--max-output=100MB", cwd=app)
     assert (run.returncode, run.stdout) == (0, "The answer is 66000000\n"), run.stderr
-    looked = typed("output", 0, cwd=app, PYBOINC_MAX_OUTPUT="10")
+    looked = run_process("output", 0, cwd=app, PYBOINC_MAX_OUTPUT="10")
     assert (looked.returncode, "app_slave.py: done" in looked.stdout) == (0, True), looked
-    assert typed("replay", 0, cwd=app).returncode == 0
+    assert run_process("replay", 0, cwd=app).returncode == 0
 
 
 @pytest.mark.slow
@@ -236,7 +236,7 @@ def test_replay_honors_small_output_limit(tmp_path: Path) -> None:
     app = make_app(tmp_path / "small", master=SMALL)
     run = python("app_master.py", "--max-output=1000", cwd=app)
     assert (run.returncode, run.stdout) == (0, "2000\n"), run.stderr
-    replayed = typed("replay", 0, cwd=app)
+    replayed = run_process("replay", 0, cwd=app)
     assert (replayed.returncode, replayed.stdout[:7]) == (0, "length("), replayed
 
 
@@ -244,7 +244,7 @@ def test_replay_truncates_long_output(app: Path) -> None:
     """replay: an output of a megabyte does not fill the terminal."""
     slave = GOOD_SLAVE.replace("Output(work.number ** 2)", "Output([work.number] * 5000)")
     (app / "app_slave.py").write_text(slave)
-    run = typed("replay", 4, "--current", cwd=app)
+    run = run_process("replay", 4, "--current", cwd=app)
     assert run.returncode == 0
     assert len(run.stdout) < 2_100
     assert "characters)" in run.stdout or "..." in run.stdout
@@ -272,7 +272,7 @@ def test_rerun_failed_uses_fixed_slave(app: Path) -> None:
     assert run_cli("status", app).exit_code == 0
     assert run_cli("rerun", "--failed", app).stdout.startswith("No job has failed")
     # What jobs run since then is what a replay runs.
-    run = typed("replay", 3, cwd=app)
+    run = run_process("replay", 3, cwd=app)
     assert (run.returncode, run.stdout) == (0, "Output(square=9)\n")
     assert "as it was changed and accepted" in run.stderr
 
@@ -394,7 +394,7 @@ def test_rerun_with_unknown_job_changes_nothing(app: Path) -> None:
 def test_cancelled_jobs_fail_and_can_be_rerun(tmp_path: Path) -> None:
     """cancel: what was not done is failed, says why, and rerun brings it back."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
-    with master_at_work(app) as master:
+    with running_master(app) as master:
         master.send_signal(signal.SIGINT)
         assert master.wait(60) == 130
     result = run_cli("cancel", app)
@@ -420,9 +420,9 @@ def test_suggested_command_accounts_for_changed_slave(tmp_path: Path) -> None:
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
     assert python("app_master.py", cwd=app).returncode == 0
     (app / "app_slave.py").write_text(GOOD_SLAVE.replace("** 2", "** 2 + 1"))
-    again = typed("rerun", "7", cwd=app).stdout
-    status = typed("status", cwd=app).stdout
-    cancelled = typed("cancel", cwd=app).stdout
+    again = run_process("rerun", "7", cwd=app).stdout
+    status = run_process("status", cwd=app).stdout
+    cancelled = run_process("cancel", cwd=app).stdout
     command = "python app_master.py --accept-changes\n  (app_slave.py changed)\n"
     assert again.endswith(f"  Now run: {command}")
     assert status.endswith(f"  to resume:    {command}")

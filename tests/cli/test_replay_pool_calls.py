@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 import starter
-from masters import Place
+from masters import Workdir
 
 SCRIPT = """
 import random
@@ -41,11 +41,11 @@ if __name__ == "__main__":
 """
 
 
-def replay(place: Place, *words: str, stdin: str = "") -> tuple[int, str, str]:
+def replay(workdir: Workdir, *words: str, stdin: str = "") -> tuple[int, str, str]:
     """Type ``pyboinc replay``; return the exit code, and what it has printed."""
     environ = {**os.environ, "PYTHONDONTWRITEBYTECODE": "1"}
     command = [sys.executable, "-m", "pyboinc", "replay", *words]
-    ran = starter.run(command, place.path, environ, stdin)
+    ran = starter.run(command, workdir.path, environ, stdin)
     return ran.returncode, ran.stdout, ran.stderr
 
 
@@ -55,33 +55,33 @@ def test_call_is_replayed_inside_its_program(tmp_path: Path) -> None:
 
     It can be debugged with ``--pdb`` where it fails, or at a breakpoint in an edited program.
     """
-    place = Place(tmp_path, {"fit.py": SCRIPT})
-    ran = place.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
+    workdir = Workdir(tmp_path, {"fit.py": SCRIPT})
+    ran = workdir.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
     *_, drawn, third = ran.stdout.splitlines()
     assert third == "0 1 2 3", ran
-    before = (place / ".pyboinc/journal").read_bytes()
+    before = (workdir / ".pyboinc/journal").read_bytes()
 
-    code, printed, said = replay(place, "3")
+    code, printed, said = replay(workdir, "3")
     assert (code, printed) == (0, f"second(11, 'a') = {drawn.split()[0]}\n"), said
 
-    code, printed, said = replay(place, "4", "--pdb", stdin="p x * 1000, rate\nq\n")
+    code, printed, said = replay(workdir, "4", "--pdb", stdin="p x * 1000, rate\nq\n")
     assert code == 1 and printed.endswith("second(12, 'a') raised ValueError: no 12\n"), said
     assert "(12000, 5)" in printed
     assert "computes" not in said and 'fit.py", line ' in said
 
-    code, printed, said = replay(place, "6")
+    code, printed, said = replay(workdir, "6")
     assert code == 0 and printed.endswith("third(0) = 0\n"), said
     assert "pyboinc: this job has 4 calls; replaying the first" in said
-    code, printed, said = replay(place, "9")  # the number of the last call, but not of its job
+    code, printed, said = replay(workdir, "9")  # the number of the last call, but not of its job
     assert code == 2 and "there is no job 9" in said
     assert "calls share a job" in said and "pyboinc errors" in said and "pyboinc output 6" in said
-    assert (place / ".pyboinc/journal").read_bytes() == before
+    assert (workdir / ".pyboinc/journal").read_bytes() == before
 
     stops = SCRIPT.replace("    found = random", "    breakpoint()\n    found = random")
-    (place / "fit.py").write_text(stops)
-    code, printed, said = replay(place, "3", stdin="p x * 1000, rate\nc\n")
+    (workdir / "fit.py").write_text(stops)
+    code, printed, said = replay(workdir, "3", stdin="p x * 1000, rate\nc\n")
     assert code == 0 and "(11000, 5)" in printed, said
 
-    (place / "fit.py").write_text(SCRIPT.replace("second", "another"))
-    code, printed, said = replay(place, "3")
+    (workdir / "fit.py").write_text(SCRIPT.replace("second", "another"))
+    code, printed, said = replay(workdir, "3")
     assert code == 2 and "ended without reaching this call" in said

@@ -10,7 +10,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_apps import MASTER, make_app, master_at_work, python, run_cli, typed
+from cli_apps import MASTER, make_app, python, run_cli, run_process, running_master
 
 from pyboinc import config
 from pyboinc.cli import init
@@ -132,7 +132,7 @@ def test_run_sets_argv_path_and_globals_like_python(where: str, tmp_path: Path) 
     program = os.path.relpath(app / "app_master.py", cwd)
     words = [program, "--own", "flag", "-x"]
     expected = python(*words, cwd=cwd, **WHOLE)
-    found = typed("run", *words, cwd=cwd)
+    found = run_process("run", *words, cwd=cwd)
     assert expected.returncode == 0
     assert (found.returncode, found.stdout, found.stderr) == (0, expected.stdout, "")
 
@@ -143,7 +143,7 @@ def test_run_resolves_symlink_for_sys_path(tmp_path: Path) -> None:
     make_app(tmp_path / "app", master=PROBE)
     (tmp_path / "link.py").symlink_to("app/app_master.py")
     expected = python("link.py", cwd=tmp_path, **WHOLE)
-    found = typed("run", "link.py", cwd=tmp_path)
+    found = run_process("run", "link.py", cwd=tmp_path)
     assert expected.returncode == 0
     assert found.stdout == expected.stdout
 
@@ -162,7 +162,7 @@ def test_run_matches_python_exit_code_and_output(ending: str, tmp_path: Path) ->
     """run: exit code, standard output and traceback are python's, with no frame of ours."""
     (tmp_path / "own.py").write_text(f"import os, sys, pyboinc\nprint('began')\n{ending}\n")
     expected = python("own.py", cwd=tmp_path, **WHOLE)
-    found = typed("run", "own.py", cwd=tmp_path)
+    found = run_process("run", "own.py", cwd=tmp_path)
     # A shell shows 130 for a death by SIGINT, which is how python itself ends.
     code = 130 if expected.returncode == -signal.SIGINT else expected.returncode
     text = expected.stderr.replace('"own.py"', f'"{tmp_path / "own.py"}"')
@@ -174,7 +174,7 @@ def test_an_error_in_what_a_program_imports_shows_only_the_users_frames(tmp_path
     """run: also where PyBOINC imports app_types for a program that does not import pyboinc."""
     (tmp_path / "app_types.py").write_text("import os\nos.nonsense\n")
     (tmp_path / "own.py").write_text("print('never')\n")
-    run = typed("run", "own.py", cwd=tmp_path)
+    run = run_process("run", "own.py", cwd=tmp_path)
     assert run.returncode == 1
     assert run.stdout == ""
     assert "app_types.py" in run.stderr
@@ -236,7 +236,7 @@ def test_flags_before_program_are_not_passed_to_it(tmp_path: Path) -> None:
     """run: one table of settings; a program with strict flags of its own is not disturbed."""
     (tmp_path / "own.py").write_text(SHOWS_SETTINGS)
     flags = ["--seed", "7", "--fault", "crash=0.1", "--fault", "late=0.2", "--fresh"]
-    run = typed(
+    run = run_process(
         "run", *flags, "--include", "a.csv", "own.py", "file", cwd=tmp_path, PYBOINC_SEED="5"
     )
     assert run.returncode == 0, run.stderr
@@ -253,7 +253,7 @@ def test_flags_before_program_are_not_passed_to_it(tmp_path: Path) -> None:
 def test_a_flag_after_the_program_wins(tmp_path: Path) -> None:
     """run: ``pyboinc run --seed 7 app.py --seed 8`` means 8, as a later flag does."""
     (tmp_path / "own.py").write_text(SHOWS_SETTINGS)
-    run = typed("run", "--seed", "7", "own.py", "--seed", "8", cwd=tmp_path)
+    run = run_process("run", "--seed", "7", "own.py", "--seed", "8", cwd=tmp_path)
     assert run.stdout.splitlines()[0] == "seed 8 --seed"
     assert run.stdout.splitlines()[-1] == "[]"  # its own parser would refuse them
 
@@ -280,7 +280,7 @@ def test_program_receives_flags_that_it_defines(tmp_path: Path) -> None:
     assert run.stdout.splitlines()[0] == "Namespace(n=5, seed=8, hosts='a.example,b.example')"
     assert "  seed=8  " in run.stderr
     assert "-n" not in run.stderr
-    run = typed("run", "--seed", "7", "app_master.py", *flags, cwd=tmp_path)
+    run = run_process("run", "--seed", "7", "app_master.py", *flags, cwd=tmp_path)
     assert run.stdout.splitlines()[0] == "Namespace(n=5, seed=8, hosts='a.example,b.example')"
     assert "  seed=7  " in run.stderr and "--seed is" not in run.stderr
 
@@ -311,7 +311,7 @@ import reading
     (tmp_path / "own.py").write_text(program)
     (tmp_path / "reading.py").write_text("def read():\n    import options\n")
     assert python("own.py", "--seed=7", cwd=tmp_path).stdout == f"{left}\n"
-    assert typed("run", "own.py", "--seed=7", cwd=tmp_path).stdout == f"{left}\n"
+    assert run_process("run", "own.py", "--seed=7", cwd=tmp_path).stdout == f"{left}\n"
 
 
 @pytest.mark.parametrize("words", [("--seed", "7", "--help"), ("-h",)])
@@ -321,7 +321,7 @@ def test_help_after_a_program_runs_nothing(tmp_path: Path, words: tuple[str, ...
     before = sorted(tmp_path.iterdir())
     for run in (
         python("app_master.py", *words, cwd=tmp_path, PYTHONDONTWRITEBYTECODE="1"),
-        typed("run", "app_master.py", *words, cwd=tmp_path, PYTHONDONTWRITEBYTECODE="1"),
+        run_process("run", "app_master.py", *words, cwd=tmp_path, PYTHONDONTWRITEBYTECODE="1"),
     ):
         assert (run.returncode, run.stdout) == (0, config.usage("app_master.py") + "\n"), run.stderr
         assert sorted(tmp_path.iterdir()) == before
@@ -342,16 +342,16 @@ def test_run_injects_names_into_program_without_imports(
     types = f"{exported}class Input: pass\nhidden = _private = 1\n"
     (tmp_path / "app_types.py").write_text(types)
     (tmp_path / "own.py").write_text(NAMES)
-    run = typed("run", "own.py", cwd=tmp_path)
+    run = run_process("run", "own.py", cwd=tmp_path)
     assert run.stdout == f"pyboinc_call Input {hidden} {not hidden}\n", run.stderr
 
 
 def test_run_injects_nothing_if_program_imports_pyboinc(tmp_path: Path) -> None:
     """run: an ordinary program's globals are its own."""
     (tmp_path / "own.py").write_text("import os, pyboinc\nprint('pyboinc_call' in globals())\n")
-    assert typed("run", "own.py", cwd=tmp_path).stdout == "False\n"
+    assert run_process("run", "own.py", cwd=tmp_path).stdout == "False\n"
     (tmp_path / "own.py").write_text("print('pyboinc_call' in globals())\n")
-    assert typed("run", "own.py", cwd=tmp_path).stdout == "True\n"
+    assert run_process("run", "own.py", cwd=tmp_path).stdout == "True\n"
 
 
 @pytest.mark.slow
@@ -370,7 +370,7 @@ def test_interrupt_stops_master_and_shows_resume_command(tmp_path: Path) -> None
     anew in a slot of its own, and not among the files of another.
     """
     run_cli("init", tmp_path / "app")
-    with master_at_work(tmp_path / "app", "--seed", "3") as master:
+    with running_master(tmp_path / "app", "--seed", "3") as master:
         master.send_signal(signal.SIGINT)
         assert master.wait(60) == 130
         assert master.stderr is not None
@@ -380,7 +380,7 @@ def test_interrupt_stops_master_and_shows_resume_command(tmp_path: Path) -> None
     shown = run_cli("status", tmp_path / "app")
     assert shown.exit_code == 3
     assert "0 of 100 handled: 0 done, 0 failed, 0 running, 100 queued" in shown.stdout
-    run = typed("run", "app_master.py", cwd=tmp_path / "app")
+    run = run_process("run", "app_master.py", cwd=tmp_path / "app")
     assert (run.returncode, run.stdout) == (0, init.EXPECTED_ANSWER + "\n"), run.stderr
 
 
@@ -399,7 +399,7 @@ def test_interrupted_serve_shows_restart_command(
     stops = "import os, signal\nmake_calls = lambda: os.kill(os.getpid(), signal.SIGINT)\n"
     make_app(tmp_path, master=f"{stops}pyboinc_master(make_calls, print)\n")
     (tmp_path / "pyboinc.toml").write_text(settings)
-    run = typed(*words.split(), cwd=tmp_path)
+    run = run_process(*words.split(), cwd=tmp_path)
     assert run.returncode == 130
     assert f"run pyboinc run app_master.py{flags} to start" in run.stderr
 

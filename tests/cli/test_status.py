@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 
 import pytest
-from cli_apps import MASTER, copy_of, make_app, master_at_work, python, run_cli, typed
+from cli_apps import MASTER, copy_of, make_app, python, run_cli, run_process, running_master
 from source import ROOT
 
 from pyboinc.backends import Counts
@@ -146,11 +146,11 @@ def test_status_of_finished_empty_batch_exits_0(tmp_path: Path) -> None:
 
 def test_status_counts_quarantined_files(half: Path) -> None:
     """status: what was set aside in quarantine is not a secret."""
-    place = half / ".pyboinc" / "quarantine"
-    place.mkdir(exist_ok=True)
-    (place / "x.reason").write_text("'odd'")
+    workdir = half / ".pyboinc" / "quarantine"
+    workdir.mkdir(exist_ok=True)
+    (workdir / "x.reason").write_text("'odd'")
     assert "  1 file was refused: see .pyboinc/quarantine" in run_cli("status", half).stdout
-    (place / "y.reason").write_text("'odd'")
+    (workdir / "y.reason").write_text("'odd'")
     assert "  2 files were refused" in run_cli("status", half).stdout
     assert json.loads(run_cli("status", half, "--json").stdout)["quarantined"] == 2
 
@@ -187,7 +187,7 @@ def test_file_moved_during_listing_counts_as_old(tmp_path: Path) -> None:
 def test_running_master_allows_only_read_only_commands(tmp_path: Path) -> None:
     """Beside a master: status and errors read; what would change is refused and says who."""
     app = make_app(tmp_path / "app")
-    with master_at_work(app) as master:
+    with running_master(app) as master:
         data = json.loads(run_cli("status", app, "--json").stdout)
         assert (data["running"], data["process"]) == (True, master.pid)
         assert (data["jobs"]["total"], data["jobs"]["handled"]) == (8, 0)
@@ -203,7 +203,7 @@ def test_running_master_allows_only_read_only_commands(tmp_path: Path) -> None:
             assert result.exit_code == 3, result.output
             assert f"process {master.pid} is running in {app}" in result.stderr
             assert f"kill -INT {master.pid}" in result.stderr
-        assert typed("run", "app_master.py", cwd=app).returncode == 3
+        assert run_process("run", "app_master.py", cwd=app).returncode == 3
         assert master.poll() is None
 
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from subprocess import CompletedProcess
 
 import pytest
-from masters import Place
+from masters import Workdir
 from released_data import COMMITS, FIRST, LATER, WITH_LABS
 from released_directory import Released
 from served_masters import serve, stop
@@ -193,7 +193,7 @@ def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path
     """Released: a line says, once, that a pool computes its earlier results anew."""
     released = Released(commit, "pool", tmp_path)
     before = released.outcomes()
-    assert "run its script to recompute it" in released.verb("replay", "3").stderr
+    assert "run its script to recompute it" in released.cli("replay", "3").stderr
     first = released.run(script="measure.py")
     numbers = [
         [line.split()[0] for line in text.splitlines()]
@@ -234,14 +234,14 @@ def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> No
 def test_finished_batch_is_not_recomputed(commit: str, tmp_path: Path) -> None:
     """Released: a finished batch is printed again without a job; every verb knows it."""
     released = Released(commit, "finished", tmp_path)
-    status = released.verb("status", "--json")
+    status = released.cli("status", "--json")
     assert status.returncode == 0
     assert json.loads(status.stdout)["jobs"]["handled"] == 12
-    assert released.verb("errors").returncode == 0
+    assert released.cli("errors").returncode == 0
     assert ended(released.run()) == (0, SQUARES)
     assert released.new_runs() == []
     assert ended(released.replay("4")) == (0, "Output(square=16)\n")
-    assert ended(released.verb("clean", "--yes"))[0] == 0
+    assert ended(released.cli("clean", "--yes"))[0] == 0
     left = {path.name for path in released.path.iterdir()} - {"new", "old", "__pycache__"}
     assert left == {
         "app_master.py",
@@ -256,15 +256,15 @@ def test_released_program_prints_same_output(commit: str, tmp_path: Path) -> Non
     released = Released(commit, "every_name", tmp_path)
     printed = released.printed()
     assert ended(released.run()) == (0, printed)
-    assert ended(released.verb("clean", "--yes"))[0] == 0
+    assert ended(released.cli("clean", "--yes"))[0] == 0
     assert ended(released.run()) == (0, printed)
 
 
 def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> None:
     """Released: a failed job is explained, replayed, and done again when its cause is mended."""
     released = Released(commit, "failed", tmp_path)
-    assert released.verb("status").returncode == 1
-    errors = released.verb("errors")
+    assert released.cli("status").returncode == 1
+    errors = released.cli("errors")
     assert errors.returncode == 1
     assert "ValueError: seven again" in errors.stdout
     replay = released.replay("7")
@@ -272,8 +272,8 @@ def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> No
     assert "seven again" in replay.stderr
     assert released.run().returncode == 1
     assert released.new_runs() == []
-    released.mend()
-    assert ended(released.verb("rerun", "--failed"))[0] == 0
+    released.repair()
+    assert ended(released.cli("rerun", "--failed"))[0] == 0
     assert ended(released.run()) == (0, SQUARES)
     assert released.new_runs() == ["7"]
 
@@ -282,7 +282,7 @@ def test_serve_resumes_killed_batch(commit: str, tmp_path: Path) -> None:
     """Released: `pyboinc serve` goes on with what was killed half-way, and its master too."""
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     programs = {path.name: path.read_text() for path in released.path.glob("*.py")}
-    server, _ = serve(Place(released.path, programs), "--workers=1")
+    server, _ = serve(Workdir(released.path, programs), "--workers=1")
     run = released.run()
     assert ended(run) == (0, SQUARES)
     assert f"pyboinc serve, process {server.pid}" in run.stderr
@@ -294,7 +294,7 @@ def test_cancelled_jobs_can_be_rerun(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "cancelled", tmp_path)
     assert released.run().returncode == 1
     assert released.new_runs() == []
-    assert ended(released.verb("rerun", "--failed"))[0] == 0
+    assert ended(released.cli("rerun", "--failed"))[0] == 0
     assert ended(released.run()) == (0, SQUARES)
     assert len(released.inputs()) == 12
 

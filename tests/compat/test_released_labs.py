@@ -20,14 +20,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from cli_apps import python, typed
+from cli_apps import python, run_process
 from fake_client import FakeClient, Task
 from lab_site import REQUEST, LabSite, OfficeComputer
 from masters import TIMEOUT
 from released.http_answers import answer_to, client_values, send
 from released.read_interface import structure
 from released_data import WITH_LABS, missing, recorded, unpack
-from served_masters import Address, address_of, pause, place_of, square, stop
+from served_masters import Address, address_of, make_workdir, pause, square, stop
 from starter import Process
 
 from pyboinc import codec
@@ -61,7 +61,7 @@ class ReleasedLab:
     def __init__(self, site: LabSite) -> None:
         self.site = site
         self.url = site.address.url
-        self.path = site.place.path.parent
+        self.path = site.workdir.path.parent
         text = (self.path / "held.json").read_text()
         held = json.loads(text.replace(json.loads(text)["lab"], self.url))  # the port may differ
         self.keys: dict[str, str] = held["keys"]
@@ -76,7 +76,7 @@ class ReleasedLab:
     def join(self, name: str) -> int:
         """Run ``pyboinc join`` with the key of *name*, and return its exit code."""
         home = str(self.path / name)
-        run = typed("join", self.url, self.keys[name], cwd=self.path, XDG_CONFIG_HOME=home)
+        run = run_process("join", self.url, self.keys[name], cwd=self.path, XDG_CONFIG_HOME=home)
         return run.returncode
 
 
@@ -151,20 +151,20 @@ def test_lab_routes_answer(commit: str, lab: ReleasedLab) -> None:
 
 def test_served_project_routes_answer(commit: str, tmp_path: Path) -> None:
     """Released: each route of a served project does, too."""
-    place = place_of(tmp_path / "job", 12)
-    master = place.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
+    workdir = make_workdir(tmp_path / "job", 12)
+    master = workdir.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
     try:
-        address = address_of(place, master)
+        address = address_of(workdir, master)
         client = FakeClient(address.keys[0], address.post, cpus=2)
         wait_until(lambda: client.ask() and client.tasks, master)
         client.finish(next(iter(client.tasks)), square(0), elapsed=3600.0)
-        wait_until(lambda: client.ask() and list(place.path.glob("*/1_0.out")), master)
+        wait_until(lambda: client.ask() and list(workdir.path.glob("*/1_0.out")), master)
         values = client_values(client, address.url)
         values |= {"server": address.url.rsplit("/", 2)[0] + "/", "reading_key": client.key}
         assert changed_answers(recorded(commit, "routes.json")["served"], values) == []
     finally:
         stop(master)
-        place.wait_for_processes()
+        workdir.wait_for_processes()
 
 
 # ---------------------------------------------------------------- the protocol of masters

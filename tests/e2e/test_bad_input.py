@@ -13,7 +13,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from masters import MASTER, PROGRAM, Place, Run, crash, finish
+from masters import MASTER, PROGRAM, Run, Workdir, crash, finish
 from variants import swept, swept_except
 
 TELLING = """
@@ -47,9 +47,9 @@ def handled(run: Run) -> list[int]:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def workdir(tmp_path: Path) -> Workdir:
     """A job directory with the simplest program."""
-    return Place(tmp_path / "job")
+    return Workdir(tmp_path / "job")
 
 
 def stops(run: Run, code: int, *texts: str) -> None:
@@ -62,26 +62,26 @@ def stops(run: Run, code: int, *texts: str) -> None:
         assert text in run.stderr, run
 
 
-def goes_on(place: Place, *flags: str, answer: int = 14) -> None:
+def goes_on(workdir: Workdir, *flags: str, answer: int = 14) -> None:
     """Check that the program, run again, ends well."""
-    run = place.run(*flags)
+    run = workdir.run(*flags)
     assert run.code == 0, run
     assert run.stdout.endswith(f"The answer is {answer}\n"), run
-    place.check()
+    workdir.check()
 
 
 # ---------------------------------------------------------------- slaves that misbehave
 
 
 @pytest.mark.slow
-def test_slave_syntax_error_is_reported_before_jobs_are_created(place: Place) -> None:
+def test_slave_syntax_error_is_reported_before_jobs_are_created(workdir: Workdir) -> None:
     """Bad input: a slave that is not Python is named with its line, before any job is made."""
-    slave = place / "app_slave.py"
+    slave = workdir / "app_slave.py"
     right = slave.read_text()
     slave.write_text("import app_types\ndef wrong(:\n")
-    stops(place.run(), 2, "app_slave.py", "line 2")
+    stops(workdir.run(), 2, "app_slave.py", "line 2")
     slave.write_text(right)
-    goes_on(place)
+    goes_on(workdir)
 
 
 SLAVES = {
@@ -150,8 +150,8 @@ def test_misbehaving_slave_fails_job_with_reason(tmp_path: Path, what: str) -> N
         "app_slave.py": MISBEHAVING.replace("WHAT", code),
         "app_master.py": telling(f", max_errors=1, memory=200e6, disk=20e6{limits}"),
     }
-    place = Place(tmp_path / "job", files)
-    run = place.run("--max-output=1000000")
+    workdir = Workdir(tmp_path / "job", files)
+    run = workdir.run("--max-output=1000000")
     assert run.code == 1, run
     assert handled(run) == [0, 1, 3]
     assert "1 of 4 jobs can not be done; the other results were handled" in run.stderr
@@ -160,8 +160,8 @@ def test_misbehaving_slave_fails_job_with_reason(tmp_path: Path, what: str) -> N
     assert "host-" in run.stderr
     assert "pyboinc rerun --failed" in run.stderr
     assert not list(tmp_path.rglob("HACKED"))
-    assert sum(path.lstat().st_size for path in place.path.rglob("*")) < 2_000_000
-    place.check()
+    assert sum(path.lstat().st_size for path in workdir.path.rglob("*")) < 2_000_000
+    workdir.check()
 
 
 @pytest.mark.slow
@@ -169,20 +169,20 @@ def test_failed_job_reruns_after_slave_is_fixed(tmp_path: Path) -> None:
     """Bad input: it stays failed until it is mended and rerun; no good job is done twice."""
     bad = MISBEHAVING.replace("WHAT", "raise ValueError(number)")
     files = {"app_slave.py": bad, "app_master.py": telling(", max_errors=1")}
-    place = Place(tmp_path / "job", files)
-    assert place.run().code == 1
-    instances = place.select("select count(*) from result")
-    again = place.run()
+    workdir = Workdir(tmp_path / "job", files)
+    assert workdir.run().code == 1
+    instances = workdir.select("select count(*) from result")
+    again = workdir.run()
     assert (again.code, handled(again)) == (1, [0, 1, 3]), again
     assert "ValueError: 2" in again.stderr
-    assert place.select("select count(*) from result") == instances
+    assert workdir.select("select count(*) from result") == instances
     good = "select count(*) from result where outcome = 1"
-    assert place.select(good) == [(3,)]
-    (place / "app_slave.py").write_text(bad.replace("number == 2", "False"))
-    rerun = place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
+    assert workdir.select(good) == [(3,)]
+    (workdir / "app_slave.py").write_text(bad.replace("number == 2", "False"))
+    rerun = workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     assert rerun.code == 0, rerun
-    goes_on(place, "--accept-changes")
-    assert place.select(good) == [(4,)]
+    goes_on(workdir, "--accept-changes")
+    assert workdir.select(good) == [(4,)]
 
 
 def test_forked_children_of_slave_are_killed(tmp_path: Path) -> None:
@@ -202,7 +202,7 @@ for new_session in (False, True):
             time.sleep(60)
 pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 """
-    goes_on(Place(tmp_path / "job", {"app_slave.py": slave}))
+    goes_on(Workdir(tmp_path / "job", {"app_slave.py": slave}))
 
 
 # ---------------------------------------------------------------- handlers that raise
@@ -216,46 +216,46 @@ def test_handler_exception_keeps_earlier_results(tmp_path: Path) -> None:
         "    global total, count\n    count += 1\n    if count == 7: open('no such file')\n",
     )
     program = program.replace("total = 0\n", "total = count = 0\n")
-    place = Place(tmp_path / "job", {"app_master.py": program})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": program})
     for _ in range(2):  # run again unmended, it replays the six and stops at the same place
-        run = place.run()
+        run = workdir.run()
         assert (run.stdout, run.code) == ("", 1)
         assert (
             "FileNotFoundError: [Errno 2] No such file or directory: 'no such file'" in run.stderr
         )
         assert "while handling the output of job" in run.stderr
         assert "run the same command; nothing is lost" in run.stderr
-        assert len(place.handled()) == 6
-        assert len(place.names("old")) == 6
-    first_six = place.handled()
-    (place / "app_master.py").write_text(program.replace("count == 7", "False"))
-    goes_on(place, answer=sum(n * n for n in range(12)))
-    assert place.handled()[:6] == first_six
+        assert len(workdir.handled()) == 6
+        assert len(workdir.names("old")) == 6
+    first_six = workdir.handled()
+    (workdir / "app_master.py").write_text(program.replace("count == 7", "False"))
+    goes_on(workdir, answer=sum(n * n for n in range(12)))
+    assert workdir.handled()[:6] == first_six
 
 
-def test_exception_in_make_calls_creates_no_jobs(place: Place) -> None:
+def test_exception_in_make_calls_creates_no_jobs(workdir: Workdir) -> None:
     """Bad input: calls made before make_calls raised are no jobs; the next run makes them all."""
-    master = place / "app_master.py"
+    master = workdir / "app_master.py"
     right = master.read_text()
     wrong = right.replace("\ndef handle", "    raise ValueError('half-way')\n\ndef handle", 1)
     master.write_text(wrong)
-    run = place.run()
+    run = workdir.run()
     assert run.code == 1
     assert "ValueError: half-way" in run.stderr
-    assert not (place / ".pyboinc").exists()
+    assert not (workdir / ".pyboinc").exists()
     master.write_text(right)
-    goes_on(place)
+    goes_on(workdir)
 
 
-def test_missing_slave_leaves_no_state_behind(place: Place) -> None:
+def test_missing_slave_leaves_no_state_behind(workdir: Workdir) -> None:
     """Bad input: nothing is left of a run that found no slave; files of the user's stay."""
-    (place / "app_slave.py").rename(place / "slave.py")
-    (place / "new").mkdir()
-    (place / "new/mine").touch()
-    before = {path.name for path in place.path.iterdir()}
-    stops(place.run(), 2, "app_slave.py does not exist", "did you mean", "app_master.py, line")
-    assert {path.name for path in place.path.iterdir()} == before
-    assert place.names("new") == {"mine"}
+    (workdir / "app_slave.py").rename(workdir / "slave.py")
+    (workdir / "new").mkdir()
+    (workdir / "new/mine").touch()
+    before = {path.name for path in workdir.path.iterdir()}
+    stops(workdir.run(), 2, "app_slave.py does not exist", "did you mean", "app_master.py, line")
+    assert {path.name for path in workdir.path.iterdir()} == before
+    assert workdir.names("new") == {"mine"}
 
 
 # ---------------------------------------------------------------- the job directory
@@ -266,16 +266,16 @@ def test_second_master_in_directory_exits_immediately(tmp_path: Path) -> None:
     program = MASTER.format(calls=4).replace(
         "    global total\n", "    global total\n    open('first').read()\n", 1
     )
-    place = Place(tmp_path / "job", {"app_master.py": program})
-    os.mkfifo(place / "first")
-    first = place.start()
-    with open(place / "first", "w"):  # opens when the first master handles its first result
-        stops(place.run(), 3, f"process {first.pid}", "is running in", str(place.path))
-        (place / "first").unlink()
-        (place / "first").touch()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": program})
+    os.mkfifo(workdir / "first")
+    first = workdir.start()
+    with open(workdir / "first", "w"):  # opens when the first master handles its first result
+        stops(workdir.run(), 3, f"process {first.pid}", "is running in", str(workdir.path))
+        (workdir / "first").unlink()
+        (workdir / "first").touch()
     run = finish(first)
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
+    workdir.check()
 
 
 NOT_WRITABLE = {
@@ -299,50 +299,51 @@ STOPPED_AT = [
 
 @pytest.mark.parametrize(("step", "subject", "error"), STOPPED_AT)
 def test_disk_error_is_reported_and_run_resumes(
-    place: Place, step: str, subject: str, error: str
+    workdir: Workdir, step: str, subject: str, error: str
 ) -> None:
     """Bad input: one message that says what to do, and the same command goes on afterwards."""
-    stops(place.run(environ=crash(step, subject, what=error)), 2, NOT_WRITABLE[error])
-    goes_on(place)
+    stops(workdir.run(environ=crash(step, subject, what=error)), 2, NOT_WRITABLE[error])
+    goes_on(workdir)
 
 
-def test_unwritable_directory_leaves_no_state_behind(place: Place) -> None:
+def test_unwritable_directory_leaves_no_state_behind(workdir: Workdir) -> None:
     """Bad input: nothing is left of a run that could not make its directory."""
-    run = place.run(environ=crash("make directory", ".pyboinc", what="EROFS"))
+    run = workdir.run(environ=crash("make directory", ".pyboinc", what="EROFS"))
     stops(run, 2, NOT_WRITABLE["EROFS"], "cannot make the directory")
-    assert place.names(".") == {"app_master.py", "app_slave.py", "app_types.py", "crashed"}
+    assert workdir.names(".") == {"app_master.py", "app_slave.py", "app_types.py", "crashed"}
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("step", ["sync uploads", "write rows", "deliver"])
-def test_full_project_disk_is_reported_without_failing_jobs(place: Place, step: str) -> None:
+def test_full_project_disk_is_reported_without_failing_jobs(workdir: Workdir, step: str) -> None:
     """Bad input: a full disk under the emulated project is one message, and no job has failed."""
-    run = place.run(environ=crash(step, who="server", what="ENOSPC"))
+    run = workdir.run(environ=crash(step, who="server", what="ENOSPC"))
     stops(run, 2, "the disk is full; nothing is lost")
-    goes_on(place)
+    goes_on(workdir)
 
 
-def in_own_mounts(place: Place, script: str) -> Run | None:
+def in_own_mounts(workdir: Workdir, script: str) -> Run | None:
     """Run a shell script that mounts file systems for itself; None where that is not allowed."""
     flags = "-m" if os.geteuid() == 0 else "-rm"
     allowed = ["unshare", flags, "sh", "-c", "mount -t tmpfs none /mnt"]
     if shutil.which("unshare") is None or subprocess.run(allowed, capture_output=True).returncode:
         return None
     script = f"set -e\nprogram() {{ {' '.join(PROGRAM)} ; }}\n{script}"
-    return place.run(command=["unshare", flags, "sh", "-c", script])
+    return workdir.run(command=["unshare", flags, "sh", "-c", script])
 
 
 @pytest.mark.sweep
-def test_read_only_file_system_is_reported(place: Place) -> None:
+def test_read_only_file_system_is_reported(workdir: Workdir) -> None:
     """Bad input: on a read-only file system nothing is begun, and the message says what to do."""
     run = in_own_mounts(
-        place, 'mount --bind "$PWD" "$PWD" && mount -o remount,bind,ro "$PWD" && cd "$PWD"\nprogram'
+        workdir,
+        'mount --bind "$PWD" "$PWD" && mount -o remount,bind,ro "$PWD" && cd "$PWD"\nprogram',
     )
     if run is None:
-        run = place.run(environ=crash("make directory", ".pyboinc", what="EROFS"))
+        run = workdir.run(environ=crash("make directory", ".pyboinc", what="EROFS"))
     stops(run, 2, "read-only; copy the job directory")
-    assert not (place / ".pyboinc").exists()
-    goes_on(place)
+    assert not (workdir / ".pyboinc").exists()
+    goes_on(workdir)
 
 
 @pytest.mark.slow
@@ -359,7 +360,7 @@ pyboinc_return_output(Output(bytes(200_000)))
 """
     program = MASTER.format(calls=12).replace("output.value", "len(output.value)")
     files = {"app_types.py": types, "app_slave.py": slave, "app_master.py": program}
-    place = Place(tmp_path / "job", files)
+    workdir = Workdir(tmp_path / "job", files)
     script = """
 mkdir disk && mount -t tmpfs -o size=2m none disk && cp *.py disk && cd disk
 PYBOINC_TEST_DIRECTORY=$PWD
@@ -367,12 +368,12 @@ if program > ../full.out 2> ../full.err; then exit 9; else echo $? > ../full.cod
 mount -o remount,size=20m none "$PWD"
 program
 """
-    run = in_own_mounts(place, script)
+    run = in_own_mounts(workdir, script)
     if run is None:
-        full = place.run(environ=crash("append", ".pyboinc/journal", 2, what="ENOSPC"))
-        run = place.run()
+        full = workdir.run(environ=crash("append", ".pyboinc/journal", 2, what="ENOSPC"))
+        run = workdir.run()
     else:
-        out, err, code = ((place / f"full.{what}").read_text() for what in ("out", "err", "code"))
+        out, err, code = ((workdir / f"full.{what}").read_text() for what in ("out", "err", "code"))
         full = Run(out, err, int(code))
     assert full.code in (2, 3), full
     assert "full" in full.stderr, full
@@ -381,20 +382,20 @@ program
 
 
 @pytest.mark.slow
-def test_file_in_place_of_directory_is_reported(place: Place) -> None:
+def test_file_in_place_of_directory_is_reported(workdir: Workdir) -> None:
     """Bad input: a file where new/ should be is named, and nothing is begun."""
-    (place / "new").write_text("")
-    stops(place.run(), 2, f"{place / 'new'} is a file", "give it another name")
-    (place / "new").unlink()
-    goes_on(place)
+    (workdir / "new").write_text("")
+    stops(workdir.run(), 2, f"{workdir / 'new'} is a file", "give it another name")
+    (workdir / "new").unlink()
+    goes_on(workdir)
 
 
-def test_missing_job_directory_is_reported(place: Place) -> None:
+def test_missing_job_directory_is_reported(workdir: Workdir) -> None:
     """Bad input: a directory that does not exist is named."""
-    master = place / "app_master.py"
+    master = workdir / "app_master.py"
     text = master.read_text()
     master.write_text(text.replace("handle_result)", "handle_result, directory='nowhere')"))
-    stops(place.run(), 2, str(place / "nowhere"), "is not a directory")
+    stops(workdir.run(), 2, str(workdir / "nowhere"), "is not a directory")
 
 
 # ---------------------------------------------------------------- strange files in new/
@@ -413,33 +414,33 @@ STRANGE: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("what", swept_except(STRANGE, "torn", "pipe"))
-def test_invalid_outcome_is_quarantined_and_job_reruns(place: Place, what: str) -> None:
+def test_invalid_outcome_is_quarantined_and_job_reruns(workdir: Workdir, what: str) -> None:
     """Bad input: it is set aside with its reason, and the job is done again."""
-    assert place.run(environ=crash("load", "*_1.out")).killed
-    place.wait_for_processes()
-    STRANGE[what](place / "new/1_1.out")
-    goes_on(place)
-    assert list(place.quarantined()) == ["1_1.out"]
-    assert os.path.lexists(place / ".pyboinc/quarantine/1_1.out")
-    assert not list(place.path.rglob("HACKED"))
+    assert workdir.run(environ=crash("load", "*_1.out")).killed
+    workdir.wait_for_processes()
+    STRANGE[what](workdir / "new/1_1.out")
+    goes_on(workdir)
+    assert list(workdir.quarantined()) == ["1_1.out"]
+    assert os.path.lexists(workdir / ".pyboinc/quarantine/1_1.out")
+    assert not list(workdir.path.rglob("HACKED"))
 
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("what", ["torn", "directory"])
-def test_invalid_file_in_old_is_quarantined_and_replaced(place: Place, what: str) -> None:
+def test_invalid_file_in_old_is_quarantined_and_replaced(workdir: Workdir, what: str) -> None:
     """Bad input: an outcome that was handled before is had again if its file is not what it was."""
-    goes_on(place)
-    STRANGE[what](place / "old/1_1.out")
-    order = place.handled()
-    goes_on(place)
-    assert place.handled() == order
-    assert list(place.quarantined()) == ["1_1.out"]
+    goes_on(workdir)
+    STRANGE[what](workdir / "old/1_1.out")
+    order = workdir.handled()
+    goes_on(workdir)
+    assert workdir.handled() == order
+    assert list(workdir.quarantined()) == ["1_1.out"]
 
 
-def test_unrelated_files_in_new_are_ignored(place: Place) -> None:
+def test_unrelated_files_in_new_are_ignored(workdir: Workdir) -> None:
     """Bad input: files that are no outcomes stay as they are, whatever their names."""
-    assert place.run(environ=crash("load", "*")).killed
-    place.wait_for_processes()
+    assert workdir.run(environ=crash("load", "*")).killed
+    workdir.wait_for_processes()
     names = [
         "README",
         "2_0.out",
@@ -449,40 +450,40 @@ def test_unrelated_files_in_new_are_ignored(place: Place) -> None:
         "a b;$(c)",
         "\x1b[2J",
     ]
-    (place / "new/1_4.out").write_text("of no job")
+    (workdir / "new/1_4.out").write_text("of no job")
     for name in names:
-        (place / "new" / name).write_text("not an outcome")
-    (place / "new" / os.fsdecode(b"\xff\xfe")).write_text("not UTF-8")
-    run = place.run()
+        (workdir / "new" / name).write_text("not an outcome")
+    (workdir / "new" / os.fsdecode(b"\xff\xfe")).write_text("not UTF-8")
+    run = workdir.run()
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
     assert "\x1b" not in run.stderr
-    place.check()
-    assert list(place.quarantined()) == ["1_4.out"]
-    assert {(place / "new" / name).read_text() for name in names} == {"not an outcome"}
-    assert len(place.names("new")) == len(names) + 1
+    workdir.check()
+    assert list(workdir.quarantined()) == ["1_4.out"]
+    assert {(workdir / "new" / name).read_text() for name in names} == {"not an outcome"}
+    assert len(workdir.names("new")) == len(names) + 1
 
 
 @pytest.mark.sweep
-def test_existing_file_with_outcome_name_is_harmless(place: Place) -> None:
+def test_existing_file_with_outcome_name_is_harmless(workdir: Workdir) -> None:
     """Bad input: what lies in new/ under the name of an outcome before that comes does no harm."""
-    assert place.run(environ=crash("make jobs")).killed
-    place.wait_for_processes()
-    (place / "new/1_0.out").write_bytes(b"nonsense")
-    (place / "new/1_1.out").symlink_to("/etc/passwd")
-    (place / "new/1_2.out").mkdir()
-    (place / "new/1_3.out").write_bytes(b"nonsense")
-    goes_on(place)
+    assert workdir.run(environ=crash("make jobs")).killed
+    workdir.wait_for_processes()
+    (workdir / "new/1_0.out").write_bytes(b"nonsense")
+    (workdir / "new/1_1.out").symlink_to("/etc/passwd")
+    (workdir / "new/1_2.out").mkdir()
+    (workdir / "new/1_3.out").write_bytes(b"nonsense")
+    goes_on(workdir)
 
 
-def test_deleted_outcome_is_recovered(place: Place) -> None:
+def test_deleted_outcome_is_recovered(workdir: Workdir) -> None:
     """Bad input: an outcome that disappears is noticed and had again; the master does not hang."""
-    assert place.run(environ=crash("load", "*_1.out")).killed
-    place.wait_for_processes()
-    (place / "new/1_1.out").unlink()
-    goes_on(place)
-    for path in (place / "old").iterdir():
+    assert workdir.run(environ=crash("load", "*_1.out")).killed
+    workdir.wait_for_processes()
+    (workdir / "new/1_1.out").unlink()
+    goes_on(workdir)
+    for path in (workdir / "old").iterdir():
         path.unlink()
-    goes_on(place)
+    goes_on(workdir)
 
 
 # ---------------------------------------------------------------- files of PyBOINC that are damaged
@@ -496,48 +497,54 @@ def flip(path: Path, position: int) -> None:
 
 
 @pytest.fixture(scope="module")
-def half(tmp_path_factory: pytest.TempPathFactory) -> Place:
+def half(tmp_path_factory: pytest.TempPathFactory) -> Workdir:
     """A batch of 4 that was killed when two results were handled; to be copied, not used."""
-    place = Place(tmp_path_factory.mktemp("half") / "job")
+    workdir = Workdir(tmp_path_factory.mktemp("half") / "job")
     for _ in range(2):
-        assert place.run(environ=crash("retire")).killed
-        assert place.crashed()
-        place.wait_for_processes()
-    return place
+        assert workdir.run(environ=crash("retire")).killed
+        assert workdir.crashed()
+        workdir.wait_for_processes()
+    return workdir
 
 
 @pytest.fixture
-def half_done(half: Place, tmp_path: Path) -> Place:
+def half_done(half: Workdir, tmp_path: Path) -> Workdir:
     """A batch of 4 that was killed when one result or more was handled."""
     shutil.copytree(half.path, tmp_path / "job")
-    return Place(tmp_path / "job")
+    return Workdir(tmp_path / "job")
 
 
-DAMAGES: dict[str, tuple[Callable[[Place], object], str]] = {
-    "run.json": (lambda place: (place / ".pyboinc/run.json").write_text("{"), "run.json"),
-    "run.json without": (lambda place: (place / ".pyboinc/run.json").unlink(), "run.json is gone"),
+DAMAGES: dict[str, tuple[Callable[[Workdir], object], str]] = {
+    "run.json": (lambda workdir: (workdir / ".pyboinc/run.json").write_text("{"), "run.json"),
+    "run.json without": (
+        lambda workdir: (workdir / ".pyboinc/run.json").unlink(),
+        "run.json is gone",
+    ),
     "run.json other": (
-        lambda place: (place / ".pyboinc/run.json").write_text('{"format": 1, "x": 2}'),
+        lambda workdir: (workdir / ".pyboinc/run.json").write_text('{"format": 1, "x": 2}'),
         "run.json",
     ),
-    "checkpoint": (lambda place: (place / "pyboinc_checkpoint").write_text(""), "checkpoint"),
+    "checkpoint": (lambda workdir: (workdir / "pyboinc_checkpoint").write_text(""), "checkpoint"),
     "checkpoint foreign": (
-        lambda place: (place / "pyboinc_checkpoint").write_text("1\nsomething else\n"),
+        lambda workdir: (workdir / "pyboinc_checkpoint").write_text("1\nsomething else\n"),
         "is not a checkpoint of PyBOINC",
     ),
     "checkpoint link": (
-        lambda place: (
-            (place / "pyboinc_checkpoint").unlink(),
-            (place / "pyboinc_checkpoint").symlink_to("/etc/passwd"),
+        lambda workdir: (
+            (workdir / "pyboinc_checkpoint").unlink(),
+            (workdir / "pyboinc_checkpoint").symlink_to("/etc/passwd"),
         ),
         "a symbolic link",
     ),
-    "journal first line": (lambda place: flip(place / ".pyboinc/journal", 7), "journal is damaged"),
-    "journal emptied": (lambda place: os.truncate(place / ".pyboinc/journal", 0), "journal"),
-    "journal without": (lambda place: (place / ".pyboinc/journal").unlink(), "journal"),
-    "spool header": (lambda place: flip(place / ".pyboinc/spool", 20), "damaged at call 0"),
-    "spool cut": (lambda place: os.truncate(place / ".pyboinc/spool", 300), "damaged at call"),
-    "spool without": (lambda place: (place / ".pyboinc/spool").unlink(), "damaged at call 0"),
+    "journal first line": (
+        lambda workdir: flip(workdir / ".pyboinc/journal", 7),
+        "journal is damaged",
+    ),
+    "journal emptied": (lambda workdir: os.truncate(workdir / ".pyboinc/journal", 0), "journal"),
+    "journal without": (lambda workdir: (workdir / ".pyboinc/journal").unlink(), "journal"),
+    "spool header": (lambda workdir: flip(workdir / ".pyboinc/spool", 20), "damaged at call 0"),
+    "spool cut": (lambda workdir: os.truncate(workdir / ".pyboinc/spool", 300), "damaged at call"),
+    "spool without": (lambda workdir: (workdir / ".pyboinc/spool").unlink(), "damaged at call 0"),
 }
 
 
@@ -548,7 +555,7 @@ DAMAGES: dict[str, tuple[Callable[[Place], object], str]] = {
         DAMAGES, "run.json other", "checkpoint link", "journal first line", "spool header"
     ),
 )
-def test_corrupt_state_file_is_reported_and_left_unchanged(half_done: Place, what: str) -> None:
+def test_corrupt_state_file_is_reported_and_left_unchanged(half_done: Workdir, what: str) -> None:
     """Bad input: a damaged file is named, and nothing is changed; --fresh begins anew."""
     damage, told = DAMAGES[what]
     damage(half_done)
@@ -562,28 +569,28 @@ def test_corrupt_state_file_is_reported_and_left_unchanged(half_done: Place, wha
     assert len(list((half_done / ".pyboinc/previous/1").glob("*/*.out"))) >= 1
 
 
-def contents(place: Place) -> dict[str, bytes]:
+def contents(workdir: Workdir) -> dict[str, bytes]:
     """Every file of the batch but those that tell who is there, and who was."""
     telling = ("lock", "log", "project.sqlite-shm", "project.sqlite-wal")
     return {
-        str(path.relative_to(place.path)): path.read_bytes()
-        for path in place.path.rglob("*")
+        str(path.relative_to(workdir.path)): path.read_bytes()
+        for path in workdir.path.rglob("*")
         if path.is_file() and path.name not in telling
     }
 
 
 @pytest.mark.slow
-def test_corrupt_input_is_never_sent_to_slave(place: Place) -> None:
+def test_corrupt_input_is_never_sent_to_slave(workdir: Workdir) -> None:
     """Bad input: an input that is not as it was called is never given to a slave."""
-    assert place.run(environ=crash("make jobs")).killed
-    place.wait_for_processes()
-    flip(place / ".pyboinc/spool", -3)
-    stops(place.run(), 2, "spool is damaged at call 3", "restore it from a backup")
-    flip(place / ".pyboinc/spool", -3)
-    goes_on(place)
+    assert workdir.run(environ=crash("make jobs")).killed
+    workdir.wait_for_processes()
+    flip(workdir / ".pyboinc/spool", -3)
+    stops(workdir.run(), 2, "spool is damaged at call 3", "restore it from a backup")
+    flip(workdir / ".pyboinc/spool", -3)
+    goes_on(workdir)
 
 
-def test_corrupt_database_is_reported(half_done: Place) -> None:
+def test_corrupt_database_is_reported(half_done: Workdir) -> None:
     """Bad input: a damaged database of the project is named, with what to do."""
     database = half_done / ".pyboinc/local/project.sqlite"
     for other in database.parent.glob("project.sqlite-*"):
@@ -594,7 +601,7 @@ def test_corrupt_database_is_reported(half_done: Place) -> None:
 
 
 @pytest.mark.parametrize("name", ["pyboinc_checkpoint", ".pyboinc/run.json"])
-def test_checkpoint_of_newer_version_is_rejected(half_done: Place, name: str) -> None:
+def test_checkpoint_of_newer_version_is_rejected(half_done: Workdir, name: str) -> None:
     """Bad input: what a newer PyBOINC wrote is left alone: exit 4, and what to do."""
     path = half_done / name
     text = path.read_text()
@@ -611,7 +618,7 @@ def test_checkpoint_of_newer_version_is_rejected(half_done: Place, name: str) ->
 
 
 @pytest.mark.slow
-def test_changed_slave_on_resume_lists_files_and_options(half_done: Place) -> None:
+def test_changed_slave_on_resume_lists_files_and_options(half_done: Workdir) -> None:
     """Bad input: a slave that was changed on resume names the files and three choices."""
     for name in ("app_slave.py", "app_types.py"):
         (half_done / name).write_text((half_done / name).read_text() + "\nMENDED = True\n")
@@ -624,7 +631,7 @@ def test_changed_slave_on_resume_lists_files_and_options(half_done: Place) -> No
 
 
 @pytest.mark.slow
-def test_other_master_in_directory_reuses_matching_results(half_done: Place) -> None:
+def test_other_master_in_directory_reuses_matching_results(half_done: Workdir) -> None:
     """Bad input: another master beside it takes the results of its own calls, and says so."""
     squares = (half_done / "app_master.py").read_text()
     (half_done / "other_master.py").write_text(squares.replace("range(4)", "range(5)"))
@@ -637,19 +644,19 @@ def test_other_master_in_directory_reuses_matching_results(half_done: Place) -> 
 
 
 @pytest.mark.slow
-def test_rejected_program_does_not_change_resume_command(place: Place) -> None:
+def test_rejected_program_does_not_change_resume_command(workdir: Workdir) -> None:
     """Bad input: what is to be typed next is still the command of the batch's own program."""
-    assert place.run(environ=crash("handle")).killed
-    squares = (place / "app_master.py").read_text()
-    (place / "other_master.py").write_text(squares.replace("range(4)", "range(50, 54)"))
+    assert workdir.run(environ=crash("handle")).killed
+    squares = (workdir / "app_master.py").read_text()
+    (workdir / "other_master.py").write_text(squares.replace("range(4)", "range(50, 54)"))
     other = (sys.executable, "other_master.py", "--workers=1")
-    stops(place.run(command=other), 4, "the program was app_master.py, now other_master.py")
-    status = place.run("status", command=(sys.executable, "-m", "pyboinc")).stdout
-    assert status.startswith(f"app_master.py in {place.path} (not running)\n")
+    stops(workdir.run(command=other), 4, "the program was app_master.py, now other_master.py")
+    status = workdir.run("status", command=(sys.executable, "-m", "pyboinc")).stdout
+    assert status.startswith(f"app_master.py in {workdir.path} (not running)\n")
     assert "to resume:    python app_master.py\n" in status
 
 
-def test_accepted_changes_survive_kill(half_done: Place) -> None:
+def test_accepted_changes_survive_kill(half_done: Workdir) -> None:
     """Bad input: accepted is accepted, even if the run that accepted was killed at once."""
     slave = half_done / "app_slave.py"
     slave.write_text(slave.read_text().replace("number ** 2", "number ** 2 + 0"))
@@ -661,7 +668,7 @@ def test_accepted_changes_survive_kill(half_done: Place) -> None:
     assert len(archives) == 1
 
 
-def test_suggested_command_quotes_program_name_with_spaces(half_done: Place) -> None:
+def test_suggested_command_quotes_program_name_with_spaces(half_done: Workdir) -> None:
     """Bad input: the command in a message can be typed as it stands."""
     (half_done / "app_master.py").rename(half_done / "my master.py")
     slave = half_done / "app_slave.py"
@@ -670,13 +677,13 @@ def test_suggested_command_quotes_program_name_with_spaces(half_done: Place) -> 
     stops(run, 4, "python 'my master.py' --accept-changes")
 
 
-def test_fresh_with_quiet_prints_no_notes(half_done: Place) -> None:
+def test_fresh_with_quiet_prints_no_notes(half_done: Workdir) -> None:
     """Bad input: --quiet says nothing but errors: no note on flags or on the earlier batch."""
     run = half_done.run("--fresh", "--quiet", "--sead=1")
     assert (run.stdout, run.stderr, run.code) == ("The answer is 14\n", "", 0), run
 
 
-def test_fresh_keeps_the_earlier_batch(half_done: Place) -> None:
+def test_fresh_keeps_the_earlier_batch(half_done: Workdir) -> None:
     """Bad input: --fresh loses nothing: the earlier batch lies in .pyboinc/previous."""
     old = {path.name for path in half_done.path.glob("*/1_*.out")}
     run = half_done.run("--fresh")
@@ -713,12 +720,12 @@ print("The answer is", total)
 @pytest.mark.slow
 def test_nondeterministic_replay_stops_master(tmp_path: Path) -> None:
     """Bad input: an unchanged program that makes other calls is stopped, and the call is named."""
-    place = Place(tmp_path / "job", {"app_master.py": REPLAYED})
-    goes_on(place, answer=20)
-    (place / "again").touch()
-    stops(place.run(), 4, "call 1 differs", "has changed", "--fresh")
-    (place / "again").unlink()  # a refusal changes nothing
-    goes_on(place, answer=20)
+    workdir = Workdir(tmp_path / "job", {"app_master.py": REPLAYED})
+    goes_on(workdir, answer=20)
+    (workdir / "again").touch()
+    stops(workdir.run(), 4, "call 1 differs", "has changed", "--fresh")
+    (workdir / "again").unlink()  # a refusal changes nothing
+    goes_on(workdir, answer=20)
 
 
 # ---------------------------------------------------------------- wrong calls and settings
@@ -734,14 +741,14 @@ CALLS = {
 
 
 @pytest.mark.parametrize("what", CALLS)
-def test_invalid_call_argument_is_rejected(place: Place, what: str) -> None:
+def test_invalid_call_argument_is_rejected(workdir: Workdir, what: str) -> None:
     """Bad input: what cannot be sent, or is no limit, is refused with its name."""
     value, code, told = CALLS[what]
-    master = place / "app_master.py"
+    master = workdir / "app_master.py"
     right = master.read_text()
     wrong = right.replace("Input(number)", value)
     master.write_text(f"class Mine: pass\n{wrong}")
-    stops(place.run(), code, *told)
+    stops(workdir.run(), code, *told)
 
 
 FUNCTIONS = {
@@ -752,26 +759,26 @@ FUNCTIONS = {
 
 
 @pytest.mark.parametrize("what", FUNCTIONS)
-def test_invalid_master_callback_is_rejected(place: Place, what: str) -> None:
+def test_invalid_master_callback_is_rejected(workdir: Workdir, what: str) -> None:
     """Bad input: what is given to pyboinc_master is looked at before any job is made."""
     given, message = FUNCTIONS[what]
-    (place / "app_master.py").write_text(
+    (workdir / "app_master.py").write_text(
         "from pyboinc import pyboinc_master\n"
         "def make_calls(): return 7\n"
         "def generator(): yield\n"
         "async def coroutine(output): pass\n"
         f"pyboinc_master({given})\n"
     )
-    stops(place.run(), 2, message, "app_master.py, line 5")
-    assert not (place / ".pyboinc").exists()
+    stops(workdir.run(), 2, message, "app_master.py, line 5")
+    assert not (workdir / ".pyboinc").exists()
 
 
-def test_call_outside_master_is_rejected(place: Place) -> None:
+def test_call_outside_master_is_rejected(workdir: Workdir) -> None:
     """Bad input: pyboinc_call where nobody waits for results says where it belongs."""
-    (place / "app_master.py").write_text(
+    (workdir / "app_master.py").write_text(
         "from pyboinc import pyboinc_call\npyboinc_call('app_slave.py', 1)\n"
     )
-    stops(place.run(), 2, "outside make_calls and handle_result", "app_master.py, line 2")
+    stops(workdir.run(), 2, "outside make_calls and handle_result", "app_master.py, line 2")
 
 
 SETTINGS = {
@@ -783,26 +790,26 @@ SETTINGS = {
 
 
 @pytest.mark.parametrize("what", SETTINGS)
-def test_invalid_setting_exits_with_code_2(place: Place, what: str) -> None:
+def test_invalid_setting_exits_with_code_2(workdir: Workdir, what: str) -> None:
     """Bad input: an unknown backend or fault, or no probability: exit 2, and nothing is begun."""
     flags, environ, told = SETTINGS[what]
-    stops(place.run(*flags, environ=environ), 2, *told)
-    assert not (place / ".pyboinc").exists()
+    stops(workdir.run(*flags, environ=environ), 2, *told)
+    assert not (workdir / ".pyboinc").exists()
 
 
-def test_invalid_project_directory_is_rejected(place: Place) -> None:
+def test_invalid_project_directory_is_rejected(workdir: Workdir) -> None:
     """Bad input: the backend boinc without a project's directory names it, and begins no batch."""
     stops(
-        place.run("--backend", "boinc"),
+        workdir.run("--backend", "boinc"),
         2,
         "set PYBOINC_DIR to its directory, or run the program with --project-dir",
     )
-    stops(place.run("--project-dir", "."), 2, "is not a BOINC project: it has no config.xml")
-    assert not (place / ".pyboinc/run.json").exists()
+    stops(workdir.run("--project-dir", "."), 2, "is not a BOINC project: it has no config.xml")
+    assert not (workdir / ".pyboinc/run.json").exists()
 
 
 @pytest.mark.slow
-def test_fresh_with_invalid_project_keeps_results(half_done: Place) -> None:
+def test_fresh_with_invalid_project_keeps_results(half_done: Workdir) -> None:
     """Bad input: --fresh sets no result aside for a batch that is refused."""
     for flag, why in (
         ("--backend=boinc", "project"),
@@ -815,15 +822,15 @@ def test_fresh_with_invalid_project_keeps_results(half_done: Place) -> None:
     assert re.search("resume: [1-4] of 4 handled", half_done.run().stderr)
 
 
-def test_simulated_backend_requires_simulate_command(place: Place) -> None:
+def test_simulated_backend_requires_simulate_command(workdir: Workdir) -> None:
     """Bad input: the backend simulated is one end of a command, which is named."""
-    stops(place.run("--backend", "simulated"), 2, "run: pyboinc simulate app_master.py")
-    lost = place.run("--backend", "simulated", environ={"PYBOINC_SIMULATION": "99"})
+    stops(workdir.run("--backend", "simulated"), 2, "run: pyboinc simulate app_master.py")
+    lost = workdir.run("--backend", "simulated", environ={"PYBOINC_SIMULATION": "99"})
     stops(lost, 3, "the socket to pyboinc simulate is closed")
 
 
 @pytest.mark.slow
-def test_different_backend_on_resume_is_rejected(half_done: Place) -> None:
+def test_different_backend_on_resume_is_rejected(half_done: Workdir) -> None:
     """Bad input: a batch goes on where it was begun, and says so if it is asked otherwise."""
     run_json = half_done / ".pyboinc/run.json"
     text = run_json.read_text()
@@ -867,24 +874,24 @@ def peaks_of(path: Path, calls: int) -> list[int]:
     """The most memory of a master until it handles each result; two masters, both killed."""
     counting = MASTER.format(calls=calls)
     measuring = counting.replace("    global total\n", "    measure(); global total\n")
-    place = Place(path, {"app_master.py": MEMORY + measuring})
-    place.measured = False
+    workdir = Workdir(path, {"app_master.py": MEMORY + measuring})
+    workdir.measured = False
     for number in (1, 20):
-        assert place.run(environ=crash("handled", number=number)).killed
-        place.wait_for_processes()
-        assert place.crashed()
-    assert place.calls() == len(place.workunits("1")) == calls
+        assert workdir.run(environ=crash("handled", number=number)).killed
+        workdir.wait_for_processes()
+        assert workdir.crashed()
+    assert workdir.calls() == len(workdir.workunits("1")) == calls
     unit = 1 if sys.platform == "darwin" else 1024
-    return [int(line) * unit for line in (place / "memory").read_text().split()]
+    return [int(line) * unit for line in (workdir / "memory").read_text().split()]
 
 
 # ---------------------------------------------------------------- ^C
 
 
 @pytest.mark.sweep
-def test_first_interrupt_stops_gracefully(place: Place) -> None:
+def test_first_interrupt_stops_gracefully(workdir: Workdir) -> None:
     """^C: pressed once, what is at hand is finished, and the last line says how to go on."""
-    run = place.run(environ=crash("handle", what="interrupt"))
+    run = workdir.run(environ=crash("handle", what="interrupt"))
     assert run.code == 130, run
     assert "pyboinc: stopping; press ^C again to stop at once" in run.stderr
     last = run.stderr.splitlines()[-1]
@@ -892,19 +899,19 @@ def test_first_interrupt_stops_gracefully(place: Place) -> None:
         "pyboinc: stopped with 1 of 4 handled; to resume: python app_master.py", last
     )
     assert "Traceback" not in run.stderr
-    assert len(place.handled()) == 1
-    goes_on(place)
+    assert len(workdir.handled()) == 1
+    goes_on(workdir)
 
 
 @pytest.mark.slow
-def test_second_interrupt_stops_immediately(place: Place) -> None:
+def test_second_interrupt_stops_immediately(workdir: Workdir) -> None:
     """^C: pressed twice, it stops now; what was at hand will be handled by the next run."""
-    run = place.run(environ=crash("handle", what="interrupt twice"))
+    run = workdir.run(environ=crash("handle", what="interrupt twice"))
     assert run.code == 130, run
     assert "stopped with 0 of 4 handled; to resume: python app_master.py" in run.stderr
     assert "Traceback" not in run.stderr
-    assert place.handled() == []
-    goes_on(place)
+    assert workdir.handled() == []
+    goes_on(workdir)
 
 
 @pytest.mark.slow
@@ -917,19 +924,19 @@ from pyboinc import pyboinc_get_input, pyboinc_return_output
 (Path("PLACE") / "pipe").read_text()
 pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 """
-    place = Place(tmp_path / "job", calls=1)
-    (place / "app_slave.py").write_text(slave.replace("PLACE", str(place.path)))
-    os.mkfifo(place / "pipe")
-    master = place.start()
-    with open(place / "pipe", "w"):  # opens when the slave is at work
+    workdir = Workdir(tmp_path / "job", calls=1)
+    (workdir / "app_slave.py").write_text(slave.replace("PLACE", str(workdir.path)))
+    os.mkfifo(workdir / "pipe")
+    master = workdir.start()
+    with open(workdir / "pipe", "w"):  # opens when the slave is at work
         os.killpg(master.pid, signal.SIGINT)
         run = finish(master)
     assert run.code == 130, run
-    place.wait_for_processes()
-    (place / "pipe").unlink()
-    (place / "pipe").touch()
-    goes_on(place, answer=0)
-    assert place.select("select count(*) from result") == [(1,)]
+    workdir.wait_for_processes()
+    (workdir / "pipe").unlink()
+    (workdir / "pipe").touch()
+    goes_on(workdir, answer=0)
+    assert workdir.select("select count(*) from result") == [(1,)]
 
 
 # ---------------------------------------------------------------- a strange environment
@@ -940,33 +947,33 @@ STREAMS = ("<&- >&- 2>&-", "2>&-", "2>/dev/full", "2>&1 >answer | true")
 
 @pytest.mark.slow
 @pytest.mark.parametrize("streams", swept_except(STREAMS, "<&- >&- 2>&-"))
-def test_batch_completes_without_stderr(place: Place, streams: str) -> None:
+def test_batch_completes_without_stderr(workdir: Workdir, streams: str) -> None:
     """Bad input: without a stderr the batch is done as with one, and no file gets its lines."""
     line = f"{{ {shlex.join(PROGRAM)} --fault=error=0.3; echo $? >code; }} {streams}"
-    run = place.run(command=("sh", "-c", line))
-    assert (place / "code").read_text() == "0\n", run
+    run = workdir.run(command=("sh", "-c", line))
+    assert (workdir / "code").read_text() == "0\n", run
     assert run.stderr == ""
     if streams.startswith("2"):
-        answer = (place / "answer").read_text() if "answer" in streams else run.stdout
+        answer = (workdir / "answer").read_text() if "answer" in streams else run.stdout
         assert answer == "The answer is 14\n"
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.parametrize("streams", [swept("2>&-"), "2>/dev/full"])
-def test_error_sets_exit_code_without_stderr(place: Place, streams: str) -> None:
+def test_error_sets_exit_code_without_stderr(workdir: Workdir, streams: str) -> None:
     """Bad input: without a stderr a refusal still is in the exit code, and not on stdout."""
-    run = place.run(command=("sh", "-c", f"{shlex.join(PROGRAM)} --backend=none {streams}"))
+    run = workdir.run(command=("sh", "-c", f"{shlex.join(PROGRAM)} --backend=none {streams}"))
     assert (run.code, run.stdout) == (2, ""), run
 
 
 @pytest.mark.slow
-def test_current_directory_does_not_shadow_modules(place: Place) -> None:
+def test_current_directory_does_not_shadow_modules(workdir: Workdir) -> None:
     """Bad input: a file of the directory that one happens to be in replaces no module."""
-    elsewhere = place / "elsewhere"
+    elsewhere = workdir / "elsewhere"
     elsewhere.mkdir()
     for name in ("json", "queue", "select", "sqlite3", "pyboinc"):
         (elsewhere / f"{name}.py").write_text("raise SystemExit('not what was meant')\n")
     line = f"cd elsewhere; {sys.executable} ../app_master.py --workers=1"
-    run = place.run(command=("sh", "-c", line))
+    run = workdir.run(command=("sh", "-c", line))
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
+    workdir.check()

@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from masters import SLAVE, Place, Run, crash
+from masters import SLAVE, Run, Workdir, crash
 from variants import swept, swept_except
 
 from pyboinc.backends import Counts
@@ -44,7 +44,7 @@ print("{label}", *sorted(seen))
 """
 
 
-class Study(Place):
+class Study(Workdir):
     """A program of which the jobs that were computed are known."""
 
     def __init__(self, path: Path, inputs: str, label: str = "squares") -> None:
@@ -153,13 +153,13 @@ def test_file_read_before_first_pyboinc_call_is_tracked(tmp_path: Path, imports:
         "tables.py": "numbers = open('numbers.txt').read().split()\n"
         "def keep(*seen):\n    open('seen.txt', 'a').write(str(seen))\n",
     }
-    place = Place(tmp_path / "job", files)
-    (place / "numbers.txt").write_text("1 2")
+    workdir = Workdir(tmp_path / "job", files)
+    (workdir / "numbers.txt").write_text("1 2")
     new_python = ("sh", "-c", f"PYTHONPATH= {sys.executable} app_master.py")  # without our hooks
-    assert place.run(command=new_python).stdout == "1 2\n"
-    assert "made before" not in place.run(command=new_python).stderr
-    (place / "numbers.txt").write_text("1 2 3")
-    assert place.run(command=new_python).stdout == "1 2 3\n"
+    assert workdir.run(command=new_python).stdout == "1 2\n"
+    assert "made before" not in workdir.run(command=new_python).stderr
+    (workdir / "numbers.txt").write_text("1 2 3")
+    assert workdir.run(command=new_python).stdout == "1 2 3\n"
 
 
 IN_C = """
@@ -192,15 +192,15 @@ print(*sorted(seen), glob.glob("*.png"))
 def test_file_opened_by_c_library_is_tracked(tmp_path: Path) -> None:
     """polars, HDF5 and netCDF open files without Python; their changes count all the same."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
-    place = Place(tmp_path / "job", {"app_master.py": IN_C, "app_slave.py": slave})
-    (place / "data").mkdir()
-    (place / "data/a.csv").write_text("1 2")
-    assert place.run().stdout == "1 2 []\n"
-    (place / "plot.png").touch()
-    again = place.run()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": IN_C, "app_slave.py": slave})
+    (workdir / "data").mkdir()
+    (workdir / "data/a.csv").write_text("1 2")
+    assert workdir.run().stdout == "1 2 []\n"
+    (workdir / "plot.png").touch()
+    again = workdir.run()
     assert (again.stdout, "changed" in again.stderr) == ("1 2 ['plot.png']\n", False), again
-    (place / "data/a.csv").write_text("1 2 3")
-    last = place.run()
+    (workdir / "data/a.csv").write_text("1 2 3")
+    last = workdir.run()
     assert last.stdout == "1 2 3 ['plot.png']\n"
     assert "data/a.csv changed: 2 of 3 calls were made before" in last.stderr
 
@@ -298,7 +298,7 @@ def test_file_existence_check_is_tracked(tmp_path: Path, place: str) -> None:
     parts = {"imports": "", "before": "", "input": "number", **ASKS_IN[place]}
     module = "import os\ndef has_more():\n    return os.path.exists('extra')\n"
     files = {"app_master.py": ASKS.format(**parts), "app_slave.py": SQUARE, "data.py": module}
-    study = Place(tmp_path / "job", files)
+    study = Workdir(tmp_path / "job", files)
     (study / "done").mkdir()
     name = "done/2.txt" if place == "names" else "extra"
     for is_there in (False, True, True, False):
@@ -316,7 +316,7 @@ def test_existence_check_of_own_output_keeps_inputs(tmp_path: Path) -> None:
     """What a program writes itself is no reason to draw its inputs again."""
     parts = {"imports": "", "before": "old = os.path.exists('report.txt')", "asks": "True"}
     program = ASKS.format(**parts, input="10 * random.random()")
-    study = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
+    study = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
     first, second = study.run(), study.run()
     assert (second.code, second.stdout) == (0, first.stdout), second.stderr
 
@@ -390,7 +390,7 @@ def test_file_created_by_program_counts_only_when_edited(tmp_path: Path) -> None
     before += "scale = int(cache.read_text())"
     parts = {"imports": "", "before": before, "asks": "True", "input": "scale + random.random()"}
     files = {"app_master.py": ASKS.format(**parts), "app_slave.py": SQUARE}
-    study = Place(tmp_path / "job", files)
+    study = Workdir(tmp_path / "job", files)
     first, second = study.run(), study.run()
     assert (second.code, second.stdout) == (0, first.stdout), second.stderr
     (study / "cache").write_text("50")
@@ -473,14 +473,14 @@ def test_writing_to_existing_output_files_is_not_change(tmp_path: Path) -> None:
     slave += "pyboinc_return_output(SCALE * pyboinc_get_input())\n"
     settings = "SCALE = 2\nRESULTS = {'last': 'last.txt'}\n"
     files = {"app_master.py": RESULTS, "app_slave.py": slave, "settings.py": settings}
-    place = Place(tmp_path, files)
+    workdir = Workdir(tmp_path, files)
     for name in "table", "a", "b":
-        (place / name).write_text("")
-    ran = place.run("table", "a", "-o", "b")
-    assert (place / "a").read_text() == (place / "b").read_text() != ""
-    assert place.run("table", "a", "-o", "b").stdout == ran.stdout != ""
-    (place / "table").write_text("1")
-    asked = place.run("table", "a", "-o", "b")
+        (workdir / name).write_text("")
+    ran = workdir.run("table", "a", "-o", "b")
+    assert (workdir / "a").read_text() == (workdir / "b").read_text() != ""
+    assert workdir.run("table", "a", "-o", "b").stdout == ran.stdout != ""
+    (workdir / "table").write_text("1")
+    asked = workdir.run("table", "a", "-o", "b")
     assert "now matches an earlier result: table changed. Choose" in asked.stderr
 
 
@@ -510,7 +510,7 @@ print(sum(results))
 def test_earlier_pool_counts_as_change_only_if_results_differ(tmp_path: Path) -> None:
     """Before a pyboinc_master: its own files are no change, and other results of it are one."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())"
-    study = Place(tmp_path, {"app_master.py": POOL_BEFORE, "app_slave.py": slave})
+    study = Workdir(tmp_path, {"app_master.py": POOL_BEFORE, "app_slave.py": slave})
     (study / "rate.txt").write_text("3")
     first = study.run()
     (study / "a_new_file.txt").touch()
@@ -772,17 +772,17 @@ print(*sorted(seen))
 @pytest.mark.slow
 def test_pyboinc_flags_are_hidden_from_program_parser(tmp_path: Path) -> None:
     """What a message tells to type works: the program's own parser never sees PyBOINC's flags."""
-    place = Place(tmp_path / "job", {"app_master.py": PARSING})
-    assert place.run("0", "--workers=1").stdout == "0 1 4\n"
-    asked = place.run("5", "--workers", "1")
+    workdir = Workdir(tmp_path / "job", {"app_master.py": PARSING})
+    assert workdir.run("0", "--workers=1").stdout == "0 1 4\n"
+    asked = workdir.run("5", "--workers", "1")
     assert asked.code == 4 and "python app_master.py 5 --accept-changes" in asked.stderr
-    accepted = place.run("5", "--accept-changes")
+    accepted = workdir.run("5", "--accept-changes")
     assert accepted.stdout == "0 1 4\n"
     assert "its arguments changed: continuing with the recorded calls" in accepted.stderr
-    assert place.run("--fresh", "5").stdout == "25 36 49\n"
-    both = place.run("5", "--seed", "1")  # a flag of the program's stays one
+    assert workdir.run("--fresh", "5").stdout == "25 36 49\n"
+    both = workdir.run("5", "--seed", "1")  # a flag of the program's stays one
     assert both.stdout == "36 49 64\n"
-    assert place.run("5", "--frsh").code == 2
+    assert workdir.run("5", "--frsh").code == 2
 
 
 SCALED = """
@@ -811,11 +811,11 @@ print(*sorted(seen))
 @pytest.mark.slow
 def test_generated_slave_file_is_part_of_cache_key(tmp_path: Path) -> None:
     """Equal inputs with another file beside the slave are other calls; back again, known ones."""
-    place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": WRITING})
-    assert place.run("1").stdout == "0.0 1.0 2.0\n"
-    assert place.run("10").code == 4
-    assert place.run("1").stdout == "0.0 1.0 2.0\n"
-    assert place.run("10", "--fresh").stdout == "0.0 10.0 20.0\n"
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": WRITING})
+    assert workdir.run("1").stdout == "0.0 1.0 2.0\n"
+    assert workdir.run("10").code == 4
+    assert workdir.run("1").stdout == "0.0 1.0 2.0\n"
+    assert workdir.run("10", "--fresh").stdout == "0.0 10.0 20.0\n"
 
 
 ROUNDS = """
@@ -839,12 +839,12 @@ for _ in range(3):
 @pytest.mark.slow
 def test_run_resumes_with_file_rewritten_in_each_phase(tmp_path: Path) -> None:
     """A program that goes by its results is killed in its second round, and ends as it should."""
-    place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": ROUNDS})
-    assert place.run(environ=crash("load", "1_4.out")).killed
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": ROUNDS})
+    assert workdir.run(environ=crash("load", "1_4.out")).killed
     for _ in range(2):
-        run = place.run()
+        run = workdir.run()
         assert (run.stdout, run.code) == ("4.0\n16.0\n64.0\n", 0), run
-    assert len(place.workunits("1")) == 9
+    assert len(workdir.workunits("1")) == 9
 
 
 HANDLERS_WRITE = """
@@ -869,13 +869,13 @@ for _ in range(3):
 @pytest.mark.sweep
 def test_run_resumes_with_file_written_by_handlers(tmp_path: Path) -> None:
     """The same, if the file is written by ``handle_result``: nothing is asked, or done again."""
-    place = Place(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": HANDLERS_WRITE})
-    (place / "scale.txt").write_text("1.0")
-    assert place.run("--include=scale.txt", environ=crash("load", "1_4.out")).killed
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": SCALED, "app_master.py": HANDLERS_WRITE})
+    (workdir / "scale.txt").write_text("1.0")
+    assert workdir.run("--include=scale.txt", environ=crash("load", "1_4.out")).killed
     for _ in range(2):
-        run = place.run()
+        run = workdir.run()
         assert (run.stdout, run.code) == ("3.0\n15.0\n63.0\n", 0), run
-    assert len(place.workunits("1")) == 9
+    assert len(workdir.workunits("1")) == 9
 
 
 SKIPS_STAGES = """
@@ -953,10 +953,10 @@ def test_phase_after_skipped_phase_gets_its_own_results(
     tmp_path: Path, program: str, answer: str, step: str
 ) -> None:
     """Killed in its second phase, a program begins with that one: it gets no results of others."""
-    place = Place(tmp_path / "job", {"app_slave.py": SQUARE, "app_master.py": program})
-    assert place.run(environ=crash(step, number=2 if step == "make calls" else 5)).killed
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": SQUARE, "app_master.py": program})
+    assert workdir.run(environ=crash(step, number=2 if step == "make calls" else 5)).killed
     for _ in range(2):
-        run = place.run()
+        run = workdir.run()
         assert (run.stdout, run.code) == (f"{answer}\n", 0), run
 
 
@@ -964,10 +964,10 @@ def test_phase_after_skipped_phase_gets_its_own_results(
 def test_unfinished_first_phase_is_not_skipped(tmp_path: Path) -> None:
     """Its inputs were drawn at random: they stay, and nothing is asked."""
     program = "import random" + SKIPS_STAGES.replace("+ number", "+ random.random()")
-    place = Place(tmp_path / "job", {"app_slave.py": SQUARE, "app_master.py": program})
-    assert place.run(environ=crash("handled", number=2)).killed
-    assert place.run().code == 0
-    assert len(place.workunits("1")) == 9
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": SQUARE, "app_master.py": program})
+    assert workdir.run(environ=crash("handled", number=2)).killed
+    assert workdir.run().code == 0
+    assert len(workdir.workunits("1")) == 9
 
 
 @pytest.mark.slow
@@ -977,21 +977,21 @@ def test_job_number_is_consistent_across_commands(tmp_path: Path) -> None:
     study.go()
     study.write("[9, 8, 'seven', 2]")
 
-    def verb(*words: str) -> Run:
+    def cli(*words: str) -> Run:
         return study.run(command=[sys.executable, "-m", "pyboinc", *words])
 
     run = study.run("--max-errors", "1")
-    for said in (run.stderr, verb("errors").stdout):
+    for said in (run.stderr, cli("errors").stdout):
         assert "jobs:    2\n" in said
         assert "replay:  pyboinc replay 2\n" in said
-    told = json.loads(verb("errors", "--json").stdout)["causes"][0]
+    told = json.loads(cli("errors", "--json").stdout)["causes"][0]
     assert (told["jobs"], told["replay"]) == ([2], "pyboinc replay 2")
     for job, slave in (("2", "job 2, "), ("1_6", "job 2, "), ("1_0", "job 1_0, ")):
-        assert slave in verb("replay", job).stderr
-    assert verb("replay", "3").stdout == verb("replay", "1_2").stdout != ""
-    assert "there is no job 4" in verb("replay", "4").stderr
-    assert "1 job will be done again" in verb("rerun", "--job", "2").stdout
-    assert verb("rerun", "--failed", "--job", "1_6").stdout.startswith("Job 2 has no outcome yet")
+        assert slave in cli("replay", job).stderr
+    assert cli("replay", "3").stdout == cli("replay", "1_2").stdout != ""
+    assert "there is no job 4" in cli("replay", "4").stderr
+    assert "1 job will be done again" in cli("rerun", "--job", "2").stdout
+    assert cli("rerun", "--failed", "--job", "1_6").stdout.startswith("Job 2 has no outcome yet")
 
 
 SEARCHING = """
@@ -1018,17 +1018,17 @@ print(*seen)
 def test_changed_handler_calls_keep_random_inputs(tmp_path: Path) -> None:
     """Inputs that were drawn stay; what the changed handler calls for is new, or known again."""
     slave = "from pyboinc import *\npyboinc_return_output(2 * pyboinc_get_input())\n"
-    place = Place(tmp_path / "job", {"app_slave.py": slave})
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave})
     answers = []
     for best in (5, 6, 5):
-        (place / "app_master.py").write_text(SEARCHING.format(best=best))
-        run = place.run()
+        (workdir / "app_master.py").write_text(SEARCHING.format(best=best))
+        run = workdir.run()
         assert run.code == 0, run
         assert ("its calls are made again" in run.stderr) == bool(answers)
         answers.append(run.stdout.split())
         assert answers[-1][3] == str(2 * best)
     assert answers[0] == answers[2] and answers[0][:3] == answers[1][:3]
-    assert len(place.workunits("1")) == 5
+    assert len(workdir.workunits("1")) == 5
 
 
 @pytest.mark.slow
@@ -1126,8 +1126,8 @@ def test_slave_reading_master_arguments_warns(
     """It has none and takes the defaults, which a line says: in the first run and later ones."""
     options, slave = SHARED_OPTIONS.format(args=args), SHARING_SLAVE.format(factor=factor)
     files = {"app_master.py": SHARING_MASTER, "app_slave.py": slave, "options.py": options}
-    place = Place(tmp_path / "job", files)
-    without, *runs = place.run(), place.run("--rate", "3"), place.run("--rate", "4")
+    workdir = Workdir(tmp_path / "job", files)
+    without, *runs = workdir.run(), workdir.run("--rate", "3"), workdir.run("--rate", "4")
     said = "app_slave.py, or a module of it, reads the program's arguments; a slave has none"
     assert [said in run.stderr for run in (without, *runs)] == [False, is_told, is_told], runs
 
@@ -1211,13 +1211,13 @@ def test_handler_writes_to_already_open_file_are_not_changes(
     """What handlers write into a file that was opened before them is no change, either."""
     program = APPENDS.format(**parts)
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": program})
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": program})
     if has_file:
-        (place / "first.py").write_text(parts["open"].replace("\n", "\nimport os\n", 1))
-        assert place.run(command=[sys.executable, "first.py"]).code == 0
-    assert place.run(environ=crash("handled", number=4)).killed
+        (workdir / "first.py").write_text(parts["open"].replace("\n", "\nimport os\n", 1))
+        assert workdir.run(command=[sys.executable, "first.py"]).code == 0
+    assert workdir.run(environ=crash("handled", number=4)).killed
     for _ in range(2):
-        run = place.run()
+        run = workdir.run()
         assert (run.code, run.stdout) == (0, "6 [0, 1, 2, 3, 4, 5]\n"), run
 
 
@@ -1246,12 +1246,12 @@ print(*sorted(done.values()))
 def test_deleted_answer_file_is_recomputed(tmp_path: Path) -> None:
     """A program that skips what it has in a file computes that anew when the file is gone."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": KEEPS})
-    (place / "done.json").write_text('{"0": 100}')
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": KEEPS})
+    (workdir / "done.json").write_text('{"0": 100}')
     for _ in range(2):
-        assert place.run().stdout == "1 2 100\n"
-    (place / "done.json").unlink()
-    again = place.run()
+        assert workdir.run().stdout == "1 2 100\n"
+    (workdir / "done.json").unlink()
+    again = workdir.run()
     assert again.stdout == "0 1 2\n", again
     assert "done.json is gone: 2 of 3 calls were made before" in again.stderr
 
@@ -1260,26 +1260,26 @@ def test_deleted_answer_file_is_recomputed(tmp_path: Path) -> None:
 def test_files_changed_by_handlers_do_not_drop_results(tmp_path: Path) -> None:
     """A program that skips what it has done still gets all results again, also after a kill."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": SKIPS})
-    (place / "waiting").mkdir()
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": SKIPS})
+    (workdir / "waiting").mkdir()
     for number in range(6):
-        (place / "waiting" / str(number)).touch()
-    assert place.run(environ=crash("handled", number=4)).killed
-    assert len(list((place / "done").iterdir())) == 4
+        (workdir / "waiting" / str(number)).touch()
+    assert workdir.run(environ=crash("handled", number=4)).killed
+    assert len(list((workdir / "done").iterdir())) == 4
     for _ in range(2):
-        run = place.run()
+        run = workdir.run()
         assert (run.code, run.stdout) == (0, "6 [0, 1, 2, 3, 4, 5]\n"), run
-    assert len(place.workunits("1")) == 6
-    (place / "waiting/7").touch()
-    assert "waiting changed" in place.run().stderr
+    assert len(workdir.workunits("1")) == 6
+    (workdir / "waiting/7").touch()
+    assert "waiting changed" in workdir.run().stderr
 
 
 def test_slave_reading_master_environment_warns(tmp_path: Path) -> None:
     """A host has another one, which a line says if the variable is set here."""
     slave = SHARING_SLAVE.format(factor='float(os.environ.get("RATE", "1"))')
     files = {"app_slave.py": f"import os{slave}", "options.py": SHARED_OPTIONS.format(args="")}
-    place = Place(tmp_path / "job", {"app_master.py": SHARING_MASTER, **files})
-    runs = [place.run("--fresh", environ=environ) for environ in ({}, {"RATE": "3"})]
+    workdir = Workdir(tmp_path / "job", {"app_master.py": SHARING_MASTER, **files})
+    runs = [workdir.run("--fresh", environ=environ) for environ in ({}, {"RATE": "3"})]
     said = "app_slave.py, or a module of it, reads RATE from the environment; hosts have their"
     assert [said in run.stderr for run in runs] == [False, True], runs
 
@@ -1352,8 +1352,8 @@ def test_setting_variable_in_slave_module_warns(tmp_path: Path, sets: str, told:
     """The slave has the module as it stands in its file, which a line says."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input().value())\n"
     files = {"app_types.py": SHARED, "app_slave.py": slave}
-    place = Place(tmp_path / "job", {"app_master.py": SET_HERE.format(sets=sets), **files})
-    run = place.run()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": SET_HERE.format(sets=sets), **files})
+    run = workdir.run()
     assert run.stdout == "1.0\n", run
     said = f"the program has set {told}, and its slaves don't see that"
     assert (said in run.stderr, "has set" in run.stderr) == (bool(told), bool(told)), run.stderr
@@ -1397,8 +1397,8 @@ def test_slave_importing_master_variables_warns(
         "pyboinc_return_output(scaled(pyboinc_get_input()))\n"
     )
     program = FROM_MASTER.format(sets=sets, calls=calls or "pass")
-    place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": slave})
-    run = place.run("2")
+    workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": slave})
+    run = workdir.run("2")
     assert run.stdout == "1.0\n", run
     assert ("the program has set app_master.gain, and its slaves" in run.stderr) == told, run
     assert told or "has set" not in run.stderr
@@ -1450,17 +1450,17 @@ def test_phase_depending_on_recomputed_results_remakes_calls(
 ) -> None:
     """Its calls are made anew: those of before had only what there was then, if anything."""
     files = {"app_master.py": AVERAGES, "app_slave.py": ROOT.format(least=failed), "sum.py": SUM}
-    place = Place(tmp_path / "job", files)
-    assert place.run().stdout == answers[0]
-    (place / "app_slave.py").write_text(ROOT.format(least=0))
+    workdir = Workdir(tmp_path / "job", files)
+    assert workdir.run().stdout == answers[0]
+    (workdir / "app_slave.py").write_text(ROOT.format(least=0))
     if again == "rerun":
-        place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
+        workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     else:
-        for report in (place / "old").glob("*.error"):
+        for report in (workdir / "old").glob("*.error"):
             report.unlink()
-    run = place.run("--accept-changes")
+    run = workdir.run("--accept-changes")
     assert (run.code, run.stdout) == (0, answers[1]), run.stderr
-    assert place.run().stdout == run.stdout
+    assert workdir.run().stdout == run.stdout
 
 
 GAIN = """
@@ -1497,16 +1497,16 @@ READS_A_SCALE = {
 }
 
 
-def write_scale(place: Place, scale: int) -> None:
+def write_scale(workdir: Workdir, scale: int) -> None:
     """Put *scale* where the handlers of :data:`GAIN` read it."""
-    (place / "scale").write_text(str(scale))
-    with closing(sqlite3.connect(place / "scale.db")) as database, database:
+    (workdir / "scale").write_text(str(scale))
+    with closing(sqlite3.connect(workdir / "scale.db")) as database, database:
         database.execute("create table if not exists scales (scale)")
         database.execute("delete from scales")
         database.execute("insert into scales values (?)", [scale])
-    shutil.rmtree(place / "scales", ignore_errors=True)
+    shutil.rmtree(workdir / "scales", ignore_errors=True)
     for number in range(scale):
-        (place / f"scales/{number}").mkdir(parents=True)
+        (workdir / f"scales/{number}").mkdir(parents=True)
 
 
 SQUARE = """
@@ -1536,15 +1536,15 @@ def test_file_read_by_handler_is_tracked_for_later_calls(
     else:
         parts["after"] = "if len(scaled) == 1: second()"
         master = GAIN.format(**parts)
-    place = Place(tmp_path / "job", {"app_master.py": master, "app_slave.py": SQUARE})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": master, "app_slave.py": SQUARE})
     answers = {
         1: ("4\n[]\n", "4\n"),
         3: ("12\n[144]\n", "12 432\n"),
         5: ("20\n[400]\n", "20 2000\n"),
     }
     for scale in (1, 3, 3, 5, 3, 1) if read == "file" else (1, 3, 3):
-        write_scale(place, scale)
-        run = place.run()
+        write_scale(workdir, scale)
+        run = workdir.run()
         assert (run.code, run.stdout) == (0, answers[scale][after != "a phase"]), run.stderr
 
 

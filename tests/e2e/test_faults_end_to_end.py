@@ -8,7 +8,7 @@ from itertools import count
 from pathlib import Path
 
 import pytest
-from masters import MASTER, Place, Run
+from masters import MASTER, Run, Workdir
 
 from pyboinc.faults import FaultKind, FaultPlan, format_faults, parse_faults
 from pyboinc.project import ClientState, Outcome, ValidateState
@@ -20,22 +20,24 @@ ANSWER = f"The answer is {sum(number**2 for number in range(JOBS))}\n"
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def workdir(tmp_path: Path) -> Workdir:
     """A program with eight jobs."""
-    return Place(tmp_path / "job", calls=JOBS)
+    return Workdir(tmp_path / "job", calls=JOBS)
 
 
-def ends_well(place: Place, *flags: str) -> Run:
+def ends_well(workdir: Workdir, *flags: str) -> Run:
     """Run the program; whatever strikes, the answer is right and nothing is left over."""
-    run = place.run(*flags)
+    run = workdir.run(*flags)
     assert (run.stdout, run.code) == (ANSWER, 0), run
-    place.check()
+    workdir.check()
     return run
 
 
-def results(place: Place, columns: str = "outcome") -> dict[tuple[int, int], tuple[object, ...]]:
+def results(
+    workdir: Workdir, columns: str = "outcome"
+) -> dict[tuple[int, int], tuple[object, ...]]:
     """The instances that were sent: columns of their rows, by job and instance."""
-    rows = place.select(
+    rows = workdir.select(
         f"select w.sequence, r.instance, {columns} from result r "
         "join workunit w on w.id = r.workunit where r.host is not null"
     )
@@ -60,16 +62,16 @@ GOOD = (Outcome.SUCCESS, ClientState.FILES_UPLOADED, ValidateState.VALID)
 
 
 @pytest.mark.slow
-def test_injected_faults_match_seeded_plan(place: Place) -> None:
+def test_injected_faults_match_seeded_plan(workdir: Workdir) -> None:
     """Faults: what the seed draws is what happens, to each instance, and the answer is right."""
     probabilities = dict.fromkeys(SEEN, 0.08)
     plans = (FaultPlan(0.0, probabilities, seed) for seed in count())
     plan = next(plan for plan in plans if first_faults(plan) == set(SEEN))
 
     flags = f"--fault={format_faults(probabilities)}", f"--seed={plan.seed}"
-    ends_well(place, *flags, "--max-output=100000")
+    ends_well(workdir, *flags, "--max-output=100000")
 
-    seen = results(place, "outcome, client_state, validate_state")
+    seen = results(workdir, "outcome, client_state, validate_state")
     for (job, instance), row in seen.items():
         drawn = plan.draw(job, instance)
         assert row in (SEEN[drawn[0]] if drawn else {GOOD}), (job, instance)
@@ -82,21 +84,21 @@ def first_faults(plan: FaultPlan) -> set[FaultKind]:
 
 
 @pytest.mark.slow
-def test_delay_faults_cost_only_time(place: Place, seed: int) -> None:
+def test_delay_faults_cost_only_time(workdir: Workdir, seed: int) -> None:
     """Faults: a late answer, a second report, a busy host or server cost nothing but time."""
     faults = "late=0.4,duplicate=0.5,suspend=0.5,server_outage=0.3"
-    ends_well(place, f"--fault={faults}", f"--seed={seed}")
+    ends_well(workdir, f"--fault={faults}", f"--seed={seed}")
     plan = FaultPlan(0.0, parse_faults(faults), seed)
-    for (job, instance), (outcome,) in results(place).items():
+    for (job, instance), (outcome,) in results(workdir).items():
         if outcome != Outcome.SUCCESS:  # late itself, or at work when an earlier one's answer came
             assert any(FaultKind.LATE in plan.draw(job, number) for number in range(instance + 1))
 
 
 @pytest.mark.slow
-def test_batch_completes_with_all_faults_combined(place: Place, seed: int) -> None:
+def test_batch_completes_with_all_faults_combined(workdir: Workdir, seed: int) -> None:
     """Faults: the mix, and every fault on the way, with slaves that are spawned."""
     ends_well(
-        place,
+        workdir,
         "--failure-rate=0.3",
         "--fault=duplicate=0.2,restart=0.2,suspend=0.2,server_outage=0.1",
         f"--seed={seed}",
@@ -105,7 +107,7 @@ def test_batch_completes_with_all_faults_combined(place: Place, seed: int) -> No
 
 
 @pytest.mark.slow
-def test_wrong_values_are_outvoted(place: Place) -> None:
+def test_wrong_values_are_outvoted(workdir: Workdir) -> None:
     """Faults: with a quorum, a wrong value is found out; the rows say which host sent it."""
     quorum = 2
     for seed in range(100):  # one that has something to outvote, and more than one instance of it
@@ -113,8 +115,8 @@ def test_wrong_values_are_outvoted(place: Place) -> None:
         wrong = [n for n in range(JOBS) for i in range(quorum) if plan.draw(n, i)]
         if len(wrong) >= 3:
             break
-    ends_well(place, "--fault=wrong=0.25", f"--quorum={quorum}", f"--seed={seed}")
-    verdicts = results(place, "validate_state, host")
+    ends_well(workdir, "--fault=wrong=0.25", f"--quorum={quorum}", f"--seed={seed}")
+    verdicts = results(workdir, "validate_state, host")
     for (job, instance), (verdict, _) in verdicts.items():
         if plan.draw(job, instance):
             assert verdict != ValidateState.VALID
@@ -124,9 +126,9 @@ def test_wrong_values_are_outvoted(place: Place) -> None:
         assert len(hosts) == len(set(hosts)) >= quorum
 
 
-def test_a_wrong_value_is_delivered_without_a_quorum(place: Place) -> None:
+def test_a_wrong_value_is_delivered_without_a_quorum(workdir: Workdir) -> None:
     """Faults: at quorum 1 nobody can tell; this is why a failure rate never draws it."""
-    run = place.run("--fault=wrong=1", "--seed=1")
+    run = workdir.run("--fault=wrong=1", "--seed=1")
     assert run.code == 0
     assert run.stdout.startswith("The answer is ")
     assert run.stdout != ANSWER
@@ -161,14 +163,14 @@ pyboinc_return_output(Output(total))
 @pytest.mark.slow
 def test_restarted_host_resumes_from_checkpoint(tmp_path: Path) -> None:
     """Faults: a restart loses no more than the step at hand, and the job is not sent again."""
-    place = Place(tmp_path / "job", calls=3)
-    slave = STEPPING.replace("PLACE", str(place.path)).replace("STEPS", str(STEPS))
-    (place / "app_slave.py").write_text(slave)
-    run = place.run("--fault=restart=1")
+    workdir = Workdir(tmp_path / "job", calls=3)
+    slave = STEPPING.replace("PLACE", str(workdir.path)).replace("STEPS", str(STEPS))
+    (workdir / "app_slave.py").write_text(slave)
+    run = workdir.run("--fault=restart=1")
     assert (run.stdout, run.code) == (f"The answer is {STEPS * 3}\n", 0), run
-    place.check()
-    assert set(results(place)) == {(job, 0) for job in range(3)}
-    lines = (place / "log").read_text().splitlines()
+    workdir.check()
+    assert set(results(workdir)) == {(job, 0) for job in range(3)}
+    lines = (workdir / "log").read_text().splitlines()
     for job in range(3):
         begun = [line for line in lines if line.startswith(f"{job} begins")]
         steps = Counter(line.split()[1] for line in lines if line.startswith(f"{job} "))
@@ -182,30 +184,30 @@ def test_restarted_host_resumes_from_checkpoint(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_slave_resumes_from_checkpoint_after_master_is_killed(tmp_path: Path) -> None:
     """Recovery: kill -9 in the middle of a job loses no more than the step at hand."""
-    place = Place(tmp_path / "job", calls=2)
-    slave = STEPPING.replace("PLACE", str(place.path)).replace("STEPS", str(STEPS))
+    workdir = Workdir(tmp_path / "job", calls=2)
+    slave = STEPPING.replace("PLACE", str(workdir.path)).replace("STEPS", str(STEPS))
     kill = (
         "        if step == 5 and first == 0: Path('PLACE/pipe').write_text('x'); time.sleep(60)\n"
     )
     marker = "        pyboinc_fraction_done"
-    slave = slave.replace(marker, kill.replace("PLACE", str(place.path)) + marker)
-    (place / "app_slave.py").write_text(slave)
-    place.mkfifo("pipe")
-    master = place.start()
-    (place / "pipe").read_text()
+    slave = slave.replace(marker, kill.replace("PLACE", str(workdir.path)) + marker)
+    (workdir / "app_slave.py").write_text(slave)
+    workdir.mkfifo("pipe")
+    master = workdir.start()
+    (workdir / "pipe").read_text()
     master.kill()
     master.communicate()
-    place.wait_for_processes()
-    master = place.start()
-    (place / "pipe").read_text()  # the other job's slave
+    workdir.wait_for_processes()
+    master = workdir.start()
+    (workdir / "pipe").read_text()  # the other job's slave
     master.kill()
     master.communicate()
-    place.wait_for_processes()
-    run = place.run()
+    workdir.wait_for_processes()
+    run = workdir.run()
     assert (run.stdout, run.code) == (f"The answer is {STEPS}\n", 0), run
-    place.check()
-    assert set(results(place)) == {(0, 0), (1, 0)}
-    steps = Counter((place / "log").read_text().splitlines())
+    workdir.check()
+    assert set(results(workdir)) == {(0, 0), (1, 0)}
+    steps = Counter((workdir / "log").read_text().splitlines())
     assert steps["0 begins at 6"] >= 1
     assert steps["1 begins at 6"] >= 1
     assert {steps[f"{job} {step}"] for job in (0, 1) for step in range(STEPS)} == {1}
@@ -215,59 +217,59 @@ def test_same_seed_injects_same_faults(tmp_path: Path, seed: int) -> None:
     """Faults: two runs with one seed have the same hosts and outcomes, however many workers."""
     rows = []
     for workers in (1, 2):
-        place = Place(tmp_path / f"job{workers}", calls=JOBS)
+        workdir = Workdir(tmp_path / f"job{workers}", calls=JOBS)
         flags = "--fault=crash=0.1,error=0.1,vanish=0.1,garbage=0.1,lost_upload=0.1,hang=0.1"
-        ends_well(place, flags, "--max-errors=50", f"--seed={seed}", f"--workers={workers}")
+        ends_well(workdir, flags, "--max-errors=50", f"--seed={seed}", f"--workers={workers}")
         columns = "host, outcome, client_state, exit_status, signal, validate_state"
-        rows.append(results(place, columns))
+        rows.append(results(workdir, columns))
     assert rows[0] == rows[1]
 
 
 @pytest.mark.slow
-def test_latency_delays_results(place: Place) -> None:
+def test_latency_delays_results(workdir: Workdir) -> None:
     """Faults: an answer takes as long as the distribution says, at least."""
-    ends_well(place, "--latency=uniform:0.2,0.4")
-    spans = results(place, "received_time - sent_time")
+    ends_well(workdir, "--latency=uniform:0.2,0.4")
+    spans = results(workdir, "received_time - sent_time")
     assert len(spans) == JOBS
     assert all(float(str(span)) >= 0.2 for (span,) in spans.values())
 
 
 @pytest.mark.slow
-def test_always_failing_job_raises_jobs_failed(place: Place) -> None:
+def test_always_failing_job_raises_jobs_failed(workdir: Workdir) -> None:
     """Faults: when every instance fails the retries end, and JobsFailed tells what happened."""
-    run = place.run("--fault=error=1", "--max-errors=1", "--seed=3")
+    run = workdir.run("--fault=error=1", "--max-errors=1", "--seed=3")
     assert run.code == 1
     assert f"{JOBS} of {JOBS} jobs can not be done" in run.stderr
     assert "Traceback (most recent call last)" in run.stderr
     assert "too many errors" in run.stderr
-    assert set(results(place)) == {(job, instance) for job in range(JOBS) for instance in (0, 1)}
-    place.check()
+    assert set(results(workdir)) == {(job, instance) for job in range(JOBS) for instance in (0, 1)}
+    workdir.check()
 
 
 @pytest.mark.slow
 def test_repeatedly_killed_master_finishes_batch(tmp_path: Path, seed: int) -> None:
     """Faults: master_killed strikes at steps as drawn; the same command goes on until the end."""
-    place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
     flags = ("--fault=master_killed=0.04", f"--seed={seed}")
     killed = 0
-    while (run := place.run(*flags)).killed:
+    while (run := workdir.run(*flags)).killed:
         assert "(--fault master_killed)" in run.stderr
         killed += 1
-        place.wait_for_processes()
+        workdir.wait_for_processes()
         assert killed < 60
     assert (run.stdout, run.code) == ("The answer is 5\n", 0), run
-    place.check()
+    workdir.check()
     print(f"killed {killed} times")
 
 
 @pytest.mark.slow
 def test_repeated_disk_full_is_reported_and_loses_nothing(tmp_path: Path, seed: int) -> None:
     """Faults: disk_full gives the message of a full disk each time, and nothing is lost."""
-    place = Place(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
     draw = random.Random(seed)
     stopped = 0
     for _ in range(60):
-        run = place.run("--fault=disk_full=0.1", f"--seed={draw.randrange(10**6)}")
+        run = workdir.run("--fault=disk_full=0.1", f"--seed={draw.randrange(10**6)}")
         if run.code == 0:
             break
         assert run.code == 2, run
@@ -276,5 +278,5 @@ def test_repeated_disk_full_is_reported_and_loses_nothing(tmp_path: Path, seed: 
         assert "Traceback" not in run.stderr
         stopped += 1
     assert (run.stdout, run.code) == ("The answer is 5\n", 0), run
-    place.check()
+    workdir.check()
     print(f"stopped {stopped} times")

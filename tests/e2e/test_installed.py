@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pyboinc_simulator
 import pytest
-from masters import Place
+from masters import Workdir
 from source import PACKAGE, SIMULATOR
 
 import pyboinc
@@ -61,8 +61,8 @@ def test_nothing_is_imported_from_the_checkout() -> None:
 
 def test_masters_and_slaves_import_installed_package(tmp_path: Path) -> None:
     """Installed: so do a master, and the slave that its emulated project runs."""
-    place = Place(tmp_path, {"app_slave.py": SLAVE, "app_master.py": MASTER})
-    assert place.run().stdout.splitlines() == [pyboinc.__file__] * 2
+    workdir = Workdir(tmp_path, {"app_slave.py": SLAVE, "app_master.py": MASTER})
+    assert workdir.run().stdout.splitlines() == [pyboinc.__file__] * 2
 
 
 def test_installed_files_match_checkout() -> None:

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from masters import HOOKS, Place
+from masters import HOOKS, Workdir
 from variants import swept
 
 pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
@@ -36,13 +36,13 @@ def go():
 class Session:
     """Somebody who types at Python's prompt in a job directory."""
 
-    def __init__(self, place: Place) -> None:
-        self._place = place
-        self._said = open(place / "said", "w+")  # noqa: SIM115 - closed by close()
+    def __init__(self, workdir: Workdir) -> None:
+        self._place = workdir
+        self._said = open(workdir / "said", "w+")  # noqa: SIM115 - closed by close()
         self._process = subprocess.Popen(
             [sys.executable, "-q", "-i"],
-            cwd=place.path,
-            env={"PYTHONPATH": str(HOOKS), "PATH": "/usr/bin:/bin", "HOME": str(place.path)},
+            cwd=workdir.path,
+            env={"PYTHONPATH": str(HOOKS), "PATH": "/usr/bin:/bin", "HOME": str(workdir.path)},
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=self._said,
@@ -86,7 +86,7 @@ class Session:
 @pytest.fixture
 def session(tmp_path: Path) -> Iterator[Session]:
     """A session with the cells of above."""
-    session = Session(Place(tmp_path / "job"))
+    session = Session(Workdir(tmp_path / "job"))
     yield session
     session.close()
 
@@ -122,32 +122,32 @@ def test_edited_slave_is_used_without_prompt(session: Session, tmp_path: Path) -
 
 def test_fixed_slave_runs_failed_jobs(session: Session, tmp_path: Path) -> None:
     """Jobs that have failed are done by the slave of now, after ``pyboinc rerun``, too."""
-    place = Place(tmp_path / "job")
-    slave = place / "app_slave.py"
+    workdir = Workdir(tmp_path / "job")
+    slave = workdir / "app_slave.py"
     squares = slave.read_text()
     slave.write_text(squares.replace("** 2", "// 0"))
     session.fail("settings['max_errors'] = 1")
-    assert place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"]).code == 0
+    assert workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"]).code == 0
     slave.write_text(squares)
     assert session.go()[0] == [1, 4, 9]
 
 
 def test_idle_session_releases_directory(session: Session, tmp_path: Path) -> None:
     """While nothing runs in it, others may have the directory; then it goes on."""
-    place = Place(tmp_path / "job")
+    workdir = Workdir(tmp_path / "job")
 
-    def verb(*words: str) -> str:
-        run = place.run(command=[sys.executable, "-m", "pyboinc", *words])
+    def cli(*words: str) -> str:
+        run = workdir.run(command=[sys.executable, "-m", "pyboinc", *words])
         assert run.code == 0, run
         return run.stdout
 
     session.go()
-    status = json.loads(verb("status", "--json"))
+    status = json.loads(cli("status", "--json"))
     assert (status["process"], status["running"]) == (session.number, False)
-    assert f"idle, process {session.number}" in verb("status")
-    assert "1 job will be done again" in verb("rerun", "--job", "1")
+    assert f"idle, process {session.number}" in cli("status")
+    assert "1 job will be done again" in cli("rerun", "--job", "1")
     assert session.go()[0] == [1, 4, 9]
-    assert "Removed." in verb("clean", "--yes")
+    assert "Removed." in cli("clean", "--yes")
     assert session.go()[0] == [1, 4, 9]
 
 
@@ -161,15 +161,15 @@ WRONG = {
 @pytest.mark.parametrize("flags", [["-q"], swept(["-q", "-i"])], ids=" ".join)
 def test_error_does_not_end_session(tmp_path: Path, flags: list[str]) -> None:
     """At a prompt an error is told in a few lines, and all variables are still there."""
-    place = Place(tmp_path / "job")
+    workdir = Workdir(tmp_path / "job")
     more = "import signal\ndef fail():\n    pyboinc_call('app_slave.py', Input('no number'))\n\n"
     lines = [line for text in WRONG.values() for line in (text, "print('STILL', inputs)")]
     terminal, end = pty.openpty()
     with os.fdopen(terminal, "w") as typing, os.fdopen(end) as stdin:
         process = subprocess.Popen(
             [sys.executable, *flags],
-            cwd=place.path,
-            env={"PATH": "/usr/bin:/bin", "HOME": str(place.path), "TERM": "dumb"},
+            cwd=workdir.path,
+            env={"PATH": "/usr/bin:/bin", "HOME": str(workdir.path), "TERM": "dumb"},
             stdin=stdin,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -182,16 +182,16 @@ def test_error_does_not_end_session(tmp_path: Path, flags: list[str]) -> None:
     assert "Traceback" not in said.replace("| Traceback", ""), said
     for word in ("host", "stopped before any job was made", "1 of 1 jobs can not be done"):
         assert word in said, said
-    rerun = place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
+    rerun = workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     assert rerun.stdout == "1 job will be done again.  Now run the cell again\n"
 
 
 def test_rerun_tells_session_user_to_run_cell_again(tmp_path: Path) -> None:
     """At a prompt no command can be typed to go on: the cell has to be run again."""
-    place = Place(tmp_path / "job")
-    session = Session(place)
+    workdir = Workdir(tmp_path / "job")
+    session = Session(workdir)
     session.type("from pyboinc import Executor\nwith Executor() as pool:\n")
     session.type("    done = pool.submit(abs, -1).result()\n\n")
     session.close()
-    said = place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "0"]).stdout
+    said = workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "0"]).stdout
     assert "1 job will be done again.  Now run the cell again\n" in said

@@ -18,7 +18,7 @@ from unittest.mock import Mock
 from xml.etree import ElementTree
 
 import pytest
-from doc_sessions import blocks, environment_with_tools, masked, name_of, shortened, type_in
+from doc_sessions import blocks, environment_with_tools, masked, name_of, run_session, shortened
 from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.checks.read_options import read_options
 from pyboinc_simulator.checks.registry import NAMES
@@ -50,10 +50,10 @@ def write_example(job: Path) -> None:
         (job / name).write_text(init.read_template(name))
 
 
-def sessions(page: str, place: Path, *, real_clients: bool = False) -> Iterator[tuple[str, str]]:
-    """Follow a page in *place*; yield each session as the page shows it, and as it ran."""
-    environment = environment_with_tools(place)
-    job = place / ("percolation" if page == TUTORIAL else PAGES[page][0])
+def sessions(page: str, workdir: Path, *, real_clients: bool = False) -> Iterator[tuple[str, str]]:
+    """Follow a page in *workdir*; yield each session as the page shows it, and as it ran."""
+    environment = environment_with_tools(workdir)
+    job = workdir / ("percolation" if page == TUTORIAL else PAGES[page][0])
     job.mkdir()
     if page in START_FROM_INIT:
         write_example(job)
@@ -62,14 +62,14 @@ def sessions(page: str, place: Path, *, real_clients: bool = False) -> Iterator[
             (job / name).parent.mkdir(exist_ok=True)
             (job / name).write_text(content)
         elif language == "console" and (real_clients or "--boinc-clients" not in content):
-            printed = type_in(content, job, environment).replace(str(place), "/home/ada")
+            printed = run_session(content, job, environment).replace(str(workdir), "/home/ada")
             yield content, shortened(printed, content)
 
 
-def check_page(page: str, place: Path, *, real_clients: bool = False) -> int:
+def check_page(page: str, workdir: Path, *, real_clients: bool = False) -> int:
     """Assert that each session prints what the page shows; return the number of sessions."""
     count = 0
-    for shown, actual in sessions(page, place, real_clients=real_clients):
+    for shown, actual in sessions(page, workdir, real_clients=real_clients):
         difference = list(difflib.unified_diff(masked(shown), masked(actual), page, "run"))
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
         count += 1
@@ -98,7 +98,7 @@ def test_tutorial_works_on_the_emulator(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setitem(sys.modules, "matplotlib.pyplot", matplotlib.pyplot)
     monkeypatch.chdir(tmp_path / "percolation")
     # This run replaces the one on real clients, which writes the table with the fixed master.
-    type_in("$ python app_master.py", Path.cwd(), environment_with_tools(Path.cwd()))
+    run_session("$ python app_master.py", Path.cwd(), environment_with_tools(Path.cwd()))
     runpy.run_path("plot.py")
     small, large = (
         dict(zip(*call.args[:2], strict=True)) for call in matplotlib.pyplot.plot.call_args_list
@@ -123,7 +123,7 @@ def test_ci_command_writes_its_reports(tmp_path: Path) -> None:
     master = job / "app_master.py"
     master.write_text(master.read_text().replace("range(100)", "range(10)"))
 
-    printed = type_in(f"$ {github}; echo $?", job, environment_with_tools(tmp_path))
+    printed = run_session(f"$ {github}; echo $?", job, environment_with_tools(tmp_path))
 
     assert printed.splitlines()[-1] == "0", printed
     assert len(ElementTree.parse(job / "simulate.xml").findall(".//testcase")) == len(NAMES)

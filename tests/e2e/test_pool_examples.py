@@ -8,7 +8,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 from source import ROOT
 
 pytestmark = pytest.mark.unmeasured
@@ -29,18 +29,18 @@ LINES = dict(
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def workdir(tmp_path: Path) -> Workdir:
     """A copy of the examples."""
     shutil.copytree(POOLS, tmp_path, dirs_exist_ok=True)
-    found = Place(tmp_path)
+    found = Workdir(tmp_path)
     found.measured = False  # to watch how libraries are imported takes longer than to do it
     return found
 
 
-def _run(place: Place, *command: str, **environ: str) -> Run:
+def _run(workdir: Workdir, *command: str, **environ: str) -> Run:
     # With bytecode kept, the libraries are compiled once, and not in each process.
     environ = {"PYBOINC_BACKEND": "local", "PYTHONDONTWRITEBYTECODE": "", **environ}
-    return place.run(command=[sys.executable, *command], environ=environ)
+    return workdir.run(command=[sys.executable, *command], environ=environ)
 
 
 @pytest.mark.slow
@@ -48,25 +48,25 @@ def _run(place: Place, *command: str, **environ: str) -> Run:
     "program",
     [PROGRAMS[0], *(pytest.param(name, marks=pytest.mark.sweep) for name in PROGRAMS[1:])],
 )
-def test_output_matches_librarys_own_pool(place: Place, program: str) -> None:
+def test_output_matches_librarys_own_pool(workdir: Workdir, program: str) -> None:
     """The README has all lines that differ: without them it is a program of the library's own."""
-    text = (place / program).read_text()
+    text = (workdir / program).read_text()
     for removed, added in re.findall(r"((?:^-.*\n)?)^\+(.*\n)", LINES[program], re.M):
         assert added in text
         text = text.replace(added, removed[1:])
     assert "pyboinc" not in text
-    (place / program).write_text(text)
-    ran = _run(place, program)
+    (workdir / program).write_text(text)
+    ran = _run(workdir, program)
     assert (ran.stdout, ran.code) == (EXPECTED[program], 0), ran.stderr
 
 
 @pytest.mark.sweep
-def test_killed_run_resumes_with_cached_results(place: Place) -> None:
+def test_killed_run_resumes_with_cached_results(workdir: Workdir) -> None:
     """Run again, it has at once what was computed."""
     program = PROGRAMS[0]
-    killed = _run(place, program, **crash("handled", number=12))
+    killed = _run(workdir, program, **crash("handled", number=12))
     assert killed.killed and not killed.stdout, killed.stderr
-    ran = _run(place, program)
+    ran = _run(workdir, program)
     assert (ran.stdout, ran.code) == (EXPECTED[program], 0), ran.stderr
     known = re.search(r"(\d+) calls are those of an earlier run", ran.stderr)
     assert known and int(known[1]) >= 12, ran.stderr
@@ -74,8 +74,8 @@ def test_killed_run_resumes_with_cached_results(place: Place) -> None:
 
 @pytest.mark.sweep
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_output_is_unchanged_by_faults_and_master_kill(place: Place, program: str) -> None:
+def test_output_is_unchanged_by_faults_and_master_kill(workdir: Workdir, program: str) -> None:
     """In virtual time, with a kill, it prints what it does without faults."""
     command = "-m", "pyboinc", "simulate", program, "--master-crashes=1", "--seed=1"
-    ran = _run(place, *command, "--select=faults", PYBOINC_BACKEND="")
+    ran = _run(workdir, *command, "--select=faults", PYBOINC_BACKEND="")
     assert ran.code == 0 and "the same answer as without" in ran.stdout, ran.stdout + ran.stderr

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 from cli_apps import run_cli
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 from quick_simulations import quick_simulations
 
 pytestmark = pytest.mark.slow
@@ -35,15 +35,15 @@ def check_in_one_call(pool, right):
 """A module beside each script."""
 
 
-def place_of(path: Path, script: str, **modules: str) -> Place:
+def make_workdir(path: Path, script: str, **modules: str) -> Workdir:
     """A folder with *script* as ``fit.py``, and *modules* beside it."""
     texts = {f"{name}.py": text for name, text in {**modules, "right": RIGHT}.items()}
-    return Place(path, {"fit.py": script, **texts})
+    return Workdir(path, {"fit.py": script, **texts})
 
 
-def run(place: Place, *words: str, command: Sequence[str] = ("fit.py",), **environ: str) -> Run:
+def run(workdir: Workdir, *words: str, command: Sequence[str] = ("fit.py",), **environ: str) -> Run:
     """Run the script as its author does; all of its answers are to be right."""
-    ran = place.run(
+    ran = workdir.run(
         command=[sys.executable, *command, *words],
         environ={"PYBOINC_BACKEND": "local", **environ},
     )
@@ -51,11 +51,11 @@ def run(place: Place, *words: str, command: Sequence[str] = ("fit.py",), **envir
     return ran
 
 
-def simulated(place: Place) -> str:
+def simulated(workdir: Workdir) -> str:
     """Run the script among simulated volunteers, whose jobs begin with a fresh import of it."""
     with quick_simulations():
         flags = ("--select=faults", "--hosts=5", "--processes=1", "--seed=1")
-        result = run_cli("simulate", place / "fit.py", *flags)
+        result = run_cli("simulate", workdir / "fit.py", *flags)
     assert result.exit_code == 0, result.output
     return result.output
 
@@ -156,7 +156,7 @@ def scaled(number):
 
 def test_calls_see_settings_made_by_program(tmp_path: Path) -> None:
     """Settings of Python, of packages and of its own, at its top and in functions."""
-    run(place_of(tmp_path, SETTINGS, units=UNITS))
+    run(make_workdir(tmp_path, SETTINGS, units=UNITS))
 
 
 FUNCTIONS = """
@@ -282,7 +282,7 @@ WITHOUT_NAMES = """
 
 def test_all_kinds_of_functions_can_be_submitted(tmp_path: Path) -> None:
     """Chosen by an option, wrapped, made in a loop, found by name or type, without a name."""
-    run(place_of(tmp_path, FUNCTIONS + WITHOUT_NAMES))
+    run(make_workdir(tmp_path, FUNCTIONS + WITHOUT_NAMES))
 
 
 @pytest.mark.unmeasured
@@ -293,7 +293,7 @@ def test_all_kinds_of_functions_can_be_submitted(tmp_path: Path) -> None:
 )
 def test_volunteers_return_same_results(tmp_path: Path, script: str) -> None:
     """Their computers import the script, and get what it has set since."""
-    output = simulated(place_of(tmp_path, script, units=UNITS))
+    output = simulated(make_workdir(tmp_path, script, units=UNITS))
     assert "on this computer's" not in output  # nobody has said how large the jobs are
 
 
@@ -415,7 +415,7 @@ with Executor(1) as pool:
 
 def test_all_kinds_of_values_can_be_sent(tmp_path: Path) -> None:
     """Arguments, results and variables: what a pool of processes takes, and more."""
-    run(place_of(tmp_path, VALUES + WITH_A_TABLE))
+    run(make_workdir(tmp_path, VALUES + WITH_A_TABLE))
 
 
 FILES = """
@@ -491,16 +491,16 @@ expr "$1" '*' 10
 
 def test_calls_read_and_write_files_at_script_paths(tmp_path: Path) -> None:
     """They lie where the script has them."""
-    place = place_of(tmp_path, FILES)
+    workdir = make_workdir(tmp_path, FILES)
     for folder in ("runs", "lib"):
-        (place / folder).mkdir()
+        (workdir / folder).mkdir()
     for number in (1, 2, 3):
-        (place / "runs" / f"{number}.txt").write_text(f"{number}0")
-        os.utime(place / "runs" / f"{number}.txt", (0, number % 3))
-    (place / "lib" / "table.py").write_text("width = 5\n")
-    (place / "solver").write_text(SOLVER)
-    (place / "solver").chmod(0o755)
-    run(place)
+        (workdir / "runs" / f"{number}.txt").write_text(f"{number}0")
+        os.utime(workdir / "runs" / f"{number}.txt", (0, number % 3))
+    (workdir / "lib" / "table.py").write_text("width = 5\n")
+    (workdir / "solver").write_text(SOLVER)
+    (workdir / "solver").chmod(0o755)
+    run(workdir)
 
 
 SOLVES = """
@@ -523,7 +523,7 @@ if __name__ == "__main__":
 @pytest.mark.sweep
 def test_calls_can_use_same_file_names(tmp_path: Path) -> None:
     """As a loop has them, one after the other: a solver's input, and its output."""
-    run(place_of(tmp_path, SOLVES))
+    run(make_workdir(tmp_path, SOLVES))
 
 
 PROCESS = """
@@ -575,13 +575,13 @@ assert len(open("results/began.txt").readlines()) == 1
 
 def test_calls_can_use_process_state_of_program(tmp_path: Path) -> None:
     """Threads and their locks, shared memory, random numbers; and no line of it is run twice."""
-    ran = run(place_of(tmp_path, PROCESS))
+    ran = run(make_workdir(tmp_path, PROCESS))
     assert sorted(ran.stdout.splitlines()) == ["found 0", "found 1", "found 2"]
 
 
-def jobs_in(place: Place) -> int:
+def jobs_in(workdir: Workdir) -> int:
     """How many jobs were ever done there; what a later run adds was computed anew."""
-    return sum(len(os.listdir(place / folder)) for folder in ("new", "old"))
+    return sum(len(os.listdir(workdir / folder)) for folder in ("new", "old"))
 
 
 ARGUMENTS = """
@@ -640,17 +640,17 @@ def rate():
 
 def test_calls_see_and_depend_on_argv_and_environment(tmp_path: Path) -> None:
     """A function has the program's; another value makes other calls where it is read."""
-    place = place_of(tmp_path, ARGUMENTS, options=OPTIONS)
+    workdir = make_workdir(tmp_path, ARGUMENTS, options=OPTIONS)
     for rate, variable, answers, jobs in [
         ("3", "3", "6.0 6.0 6.0 6.0 6.0 2.0\n", 6),
         ("5", "3", "10.0 10.0 10.0 10.0 6.0 2.0\n", 10),
         ("5", "4", "10.0 10.0 10.0 10.0 8.0 2.0\n", 11),
     ]:
-        assert run(place, "--rate", rate, RATE=variable).stdout == answers
-        assert jobs_in(place) == jobs
-    run(place, "--rate", "3", "--output", "table.txt", RATE="3")
-    assert (place / "table.txt").read_text() == "6.0 6.0 6.0 6.0 6.0 2.0\n"
-    assert jobs_in(place) == 14, "two read all arguments, and one's module may have other options"
+        assert run(workdir, "--rate", rate, RATE=variable).stdout == answers
+        assert jobs_in(workdir) == jobs
+    run(workdir, "--rate", "3", "--output", "table.txt", RATE="3")
+    assert (workdir / "table.txt").read_text() == "6.0 6.0 6.0 6.0 6.0 2.0\n"
+    assert jobs_in(workdir) == 14, "two read all arguments, and one's module may have other options"
 
 
 COUNTS = """
@@ -681,7 +681,7 @@ if __name__ == "__main__":
 
 def test_changes_between_runs_invalidate_cache(tmp_path: Path) -> None:
     """Where links and folders lead, an upgraded package, a new file; not the script's own table."""
-    place = place_of(tmp_path / "job", COUNTS)
+    workdir = make_workdir(tmp_path / "job", COUNTS)
     packages = tmp_path / "lib" / "python3" / "site-packages"
     packages.mkdir(parents=True)
     package, sources = packages / "pendulum_of_ours.py", tmp_path / "src"
@@ -690,25 +690,25 @@ def test_changes_between_runs_invalidate_cache(tmp_path: Path) -> None:
     (sources / "inner.py").write_text("FACTOR = 1\n")
     package.write_text("def period(length): return length\n")
     for folder, number in (("monday", "1"), ("tuesday", "20")):
-        (place / folder).mkdir()
-        (place / folder / "count.txt").write_text(number)
-    (place / "latest").symlink_to("monday")
+        (workdir / folder).mkdir()
+        (workdir / folder / "count.txt").write_text(number)
+    (workdir / "latest").symlink_to("monday")
     named = "latest/count.txt", "monday/count.txt"
-    assert run(place, *named).stdout == "1 1 count.txt\n"
-    jobs = jobs_in(place)
-    assert run(place, *named).stdout == "1 1 count.txt\n"
-    assert jobs_in(place) == jobs
-    (place / "latest").unlink()
-    (place / "latest").symlink_to("tuesday")
-    assert run(place, *named).stdout == "20 1 count.txt\n"
-    (place / "monday").rename(place / "sunday")
-    (place / "tuesday").rename(place / "monday")
-    (place / "monday" / "new.txt").touch()
-    assert run(place, named[1]).stdout == "20 count.txt new.txt\n"
+    assert run(workdir, *named).stdout == "1 1 count.txt\n"
+    jobs = jobs_in(workdir)
+    assert run(workdir, *named).stdout == "1 1 count.txt\n"
+    assert jobs_in(workdir) == jobs
+    (workdir / "latest").unlink()
+    (workdir / "latest").symlink_to("tuesday")
+    assert run(workdir, *named).stdout == "20 1 count.txt\n"
+    (workdir / "monday").rename(workdir / "sunday")
+    (workdir / "tuesday").rename(workdir / "monday")
+    (workdir / "monday" / "new.txt").touch()
+    assert run(workdir, named[1]).stdout == "20 count.txt new.txt\n"
     package.write_text("def period(length): return 10 * length\n")
-    assert run(place, named[1]).stdout == "200 count.txt new.txt\n"
+    assert run(workdir, named[1]).stdout == "200 count.txt new.txt\n"
     (sources / "inner.py").write_text("FACTOR = -1\n")
-    assert run(place, named[1]).stdout == "-200 count.txt new.txt\n"
+    assert run(workdir, named[1]).stdout == "-200 count.txt new.txt\n"
 
 
 EDITED = """
@@ -728,9 +728,9 @@ if __name__ == "__main__":
 
 def test_module_edited_during_run_is_recomputed_next_run(tmp_path: Path) -> None:
     """A run has one version of it, and the next run computes anew."""
-    place = place_of(tmp_path, EDITED, model="def energy(x): return x")
-    assert run(place, "edit").stdout == "0 1 2\n0 1 2 3 4\n"
-    again = run(place)
+    workdir = make_workdir(tmp_path, EDITED, model="def energy(x): return x")
+    assert run(workdir, "edit").stdout == "0 1 2\n0 1 2 3 4\n"
+    again = run(workdir)
     assert again.stdout == "0 10 20\n0 10 20 30 40\n"
     assert "energy() is recomputed: since the last run model.energy changed\n" in again.stderr
 
@@ -784,10 +784,10 @@ def test_relative_paths_resolve_from_working_directory(
     for folder in ("lab", "data"):
         (tmp_path / folder).mkdir()
     (tmp_path / "data" / "count.txt").write_text("5")
-    place = Place(tmp_path, {f"lab/{name}": text for name, text in PACKAGE.items()})
+    workdir = Workdir(tmp_path, {f"lab/{name}": text for name, text in PACKAGE.items()})
     start = "import sys; sys.path[0] = '.'\n" + PACKAGE["__main__.py"]
-    (place / "lab" / "start.py").write_text(start)
-    assert run(place, command=command).stdout == "(4, '5') 6\n"
+    (workdir / "lab" / "start.py").write_text(start)
+    assert run(workdir, command=command).stdout == "(4, '5') 6\n"
 
 
 SQUARES = """
@@ -810,7 +810,7 @@ with Executor(1) as pool:
 )
 def test_pool_works_when_program_is_not_main_file(tmp_path: Path, command: tuple[str, ...]) -> None:
     """It is run by a profiler, or has no file at all."""
-    assert run(place_of(tmp_path, SQUARES), command=command).stdout == "0 1 4 9\n"
+    assert run(make_workdir(tmp_path, SQUARES), command=command).stdout == "0 1 4 9\n"
 
 
 SPAWNED = """
@@ -838,7 +838,7 @@ if __name__ == "__main__":
 @pytest.mark.sweep
 def test_pool_works_in_spawned_process(tmp_path: Path) -> None:
     """There the program's main module has another name."""
-    run(place_of(tmp_path, SPAWNED))
+    run(make_workdir(tmp_path, SPAWNED))
 
 
 SHARED = """
@@ -875,9 +875,9 @@ if __name__ == "__main__":
 
 def test_shared_dataset_is_stored_once(tmp_path: Path) -> None:
     """It is kept once, and each call finds it as it was."""
-    place = place_of(tmp_path, SHARED)
-    run(place)
-    kept = [path.stat().st_size for path in (place / ".pyboinc").rglob("*") if path.is_file()]
+    workdir = make_workdir(tmp_path, SHARED)
+    run(workdir)
+    kept = [path.stat().st_size for path in (workdir / ".pyboinc").rglob("*") if path.is_file()]
     assert sum(kept) < 2_000_000, "30 calls have 160 kB of data each"
 
 
@@ -896,10 +896,10 @@ if __name__ == "__main__":
 
 def test_status_shows_command_with_its_arguments(tmp_path: Path) -> None:
     """After a script was killed: without them it would do something else, or nothing."""
-    place = place_of(tmp_path, KILLED)
+    workdir = make_workdir(tmp_path, KILLED)
     command = [sys.executable, "fit.py", "3", "--name=a b"]
-    assert place.run(command=command, environ=crash("handled", number=1)).killed
-    status = place.run(command=[sys.executable, "-m", "pyboinc", "status"])
+    assert workdir.run(command=command, environ=crash("handled", number=1)).killed
+    status = workdir.run(command=[sys.executable, "-m", "pyboinc", "status"])
     assert "to resume:    python fit.py 3 '--name=a b'\n" in status.stdout, status
 
 
@@ -919,10 +919,12 @@ if __name__ == "__main__":
 
 def test_killed_run_finishes_after_comment_is_added(tmp_path: Path) -> None:
     """Only a copy of the program as it was then could go on with the jobs that were left."""
-    place = place_of(tmp_path, UNFINISHED)
-    assert place.run(command=[sys.executable, "fit.py"], environ=crash("handled", number=2)).killed
-    (place / "fit.py").write_text(UNFINISHED + "# a comment\n")
-    ran = run(place)
+    workdir = make_workdir(tmp_path, UNFINISHED)
+    assert workdir.run(
+        command=[sys.executable, "fit.py"], environ=crash("handled", number=2)
+    ).killed
+    (workdir / "fit.py").write_text(UNFINISHED + "# a comment\n")
+    ran = run(workdir)
     assert ran.stdout == "0 1 2 3 4 5\n"
     assert "0 failed, 0 retries" in ran.stderr, ran
 
@@ -951,12 +953,12 @@ if __name__ == "__main__":
 
 def test_start_time_does_not_invalidate_cache(tmp_path: Path) -> None:
     """That is another time in each run, and makes no other calls of those that only show it."""
-    place = place_of(tmp_path, TIMES)
-    run(place)
-    jobs = jobs_in(place)
-    ran = run(place)
+    workdir = make_workdir(tmp_path, TIMES)
+    run(workdir)
+    jobs = jobs_in(workdir)
+    ran = run(workdir)
     assert "double() is recomputed" not in ran.stderr, ran
-    assert jobs_in(place) < jobs + 9, "one is compared, and two of the others are made again"
+    assert jobs_in(workdir) < jobs + 9, "one is compared, and two of the others are made again"
 
 
 DRAWS = """
@@ -994,8 +996,8 @@ if __name__ == "__main__":
 
 def test_generator_arguments_draw_expected_numbers(tmp_path: Path) -> None:
     """One for all calls draws others in each; one for each call draws what it draws at home."""
-    place = place_of(tmp_path / "job", DRAWS)
-    first, again = run(place), run(place, "--fresh")
+    workdir = make_workdir(tmp_path / "job", DRAWS)
+    first, again = run(workdir), run(workdir, "--fresh")
     assert first.stdout.startswith("5 5 5 5 True "), first.stderr
     assert again.stdout == first.stdout
 
@@ -1020,9 +1022,9 @@ if __name__ == "__main__":
 
 def test_calls_that_write_shared_memory_are_recomputed(tmp_path: Path) -> None:
     """What they write there is in no result: so they are made again in each run."""
-    place = place_of(tmp_path / "job", FILLED)
+    workdir = make_workdir(tmp_path / "job", FILLED)
     for _ in range(2):
-        ran = run(place)
+        ran = run(workdir)
         assert ran.stdout == "1.0 2.0 3.0 1.0 2.0 3.0 1.0 2.0 3.0\n", ran.stderr
 
 
@@ -1061,7 +1063,7 @@ if __name__ == "__main__":
 )
 def test_fork_unsafe_program_is_imported_in_new_process(tmp_path: Path, script: str) -> None:
     """Some packages have threads of their own: then a fresh process imports the script."""
-    run(place_of(tmp_path, f"import polars\n{script}", units=UNITS, polars=""))
+    run(make_workdir(tmp_path, f"import polars\n{script}", units=UNITS, polars=""))
 
 
 CHOSEN = """
@@ -1116,9 +1118,9 @@ if __name__ == "__main__":
 
 def test_settings_made_by_other_arguments_invalidate_cache(tmp_path: Path) -> None:
     """Precisions, options of packages, variables for other programs: no name leads there."""
-    place = place_of(tmp_path, CHOSEN)
+    workdir = make_workdir(tmp_path, CHOSEN)
     for words in (("area", "2"), ("border", "3")):
-        run(place, *words)
+        run(workdir, *words)
 
 
 WRITES = """
@@ -1164,11 +1166,11 @@ if __name__ == "__main__":
 
 def test_spot_check_compares_files_and_printed_output(tmp_path: Path) -> None:
     """Large files and printed texts; after a comment, nothing."""
-    place = place_of(tmp_path, WRITES)
-    assert run(place, ",").stdout == "left,right\n" * 3 + "0 1 2 3\n"
-    assert run(place, ";").stdout == "left;right\n" * 3 + "0 1 2 3\n"
-    (place / "fit.py").write_text(f"{WRITES}# a comment\n")
-    ran = run(place, ";")
+    workdir = make_workdir(tmp_path, WRITES)
+    assert run(workdir, ",").stdout == "left,right\n" * 3 + "0 1 2 3\n"
+    assert run(workdir, ";").stdout == "left;right\n" * 3 + "0 1 2 3\n"
+    (workdir / "fit.py").write_text(f"{WRITES}# a comment\n")
+    ran = run(workdir, ";")
     assert ran.stdout == "left;right\n" * 3 + "0 1 2 3\n"
     assert "recomput" not in ran.stderr, ran
 
@@ -1203,14 +1205,14 @@ if __name__ == "__main__":
 
 def test_edit_of_dynamically_named_function_is_detected(tmp_path: Path) -> None:
     """An edit of one is seen, though the first call has another one."""
-    place = place_of(tmp_path, BY_NAME)
+    workdir = make_workdir(tmp_path, BY_NAME)
     (tmp_path / "models").mkdir()
     for name, value in (("line", "x"), ("square", "x * x")):
         (tmp_path / "models" / f"{name}.py").write_text(f"def energy(x): return {value}\n")
-    assert run(place).stdout == "3 9 3 9\n"
-    (place / "fit.py").write_text(BY_NAME.replace("x * x", "x * x + 1"))
+    assert run(workdir).stdout == "3 9 3 9\n"
+    (workdir / "fit.py").write_text(BY_NAME.replace("x * x", "x * x + 1"))
     (tmp_path / "models" / "square.py").write_text("def energy(x): return x * x + 2\n")
-    assert run(place).stdout == "3 10 3 11\n"
+    assert run(workdir).stdout == "3 10 3 11\n"
 
 
 LOGGED = """
@@ -1232,11 +1234,11 @@ if __name__ == "__main__":
 
 def test_open_log_gets_lines_of_all_calls_in_each_run(tmp_path: Path) -> None:
     """It has the lines of all calls in each run, as what they print is shown in each."""
-    place = place_of(tmp_path, LOGGED)
+    workdir = make_workdir(tmp_path, LOGGED)
     for _ in range(2):
-        run(place)
+        run(workdir)
         lines = "begin", *(f"square of {x}" for x in range(3)), "sum 5"
-        assert (place / "run.log").read_text().splitlines() == list(lines)
+        assert (workdir / "run.log").read_text().splitlines() == list(lines)
 
 
 OTHERS = """
@@ -1272,15 +1274,17 @@ if __name__ == "__main__":
 
 def test_files_opened_by_subprocesses_and_c_code_are_tracked(tmp_path: Path) -> None:
     """Other programs, with their modules, libraries in C, and processes of a call."""
-    place = place_of(tmp_path, OTHERS, report="import rate\nprint(rate.RATE)\n", rate="RATE = 1\n")
+    workdir = make_workdir(
+        tmp_path, OTHERS, report="import rate\nprint(rate.RATE)\n", rate="RATE = 1\n"
+    )
     (tmp_path / "data").mkdir()
     for text in ("1", "2"):
         (tmp_path / "data" / "1.txt").write_text(text)
-        (place / "rate.py").write_text(f"RATE = {text}  # {'.' * int(text)}\n")
-        run(place)
-    jobs = jobs_in(place)
-    run(place)
-    assert jobs_in(place) == jobs
+        (workdir / "rate.py").write_text(f"RATE = {text}  # {'.' * int(text)}\n")
+        run(workdir)
+    jobs = jobs_in(workdir)
+    run(workdir)
+    assert jobs_in(workdir) == jobs
 
 
 EARLIER = """
@@ -1325,14 +1329,14 @@ if __name__ == "__main__":
 
 def test_files_read_or_opened_by_program_are_tracked(tmp_path: Path) -> None:
     """Nobody hears a call read them; and a relative name means another file elsewhere."""
-    place, jobs = place_of(tmp_path, EARLIER), []
+    workdir, jobs = make_workdir(tmp_path, EARLIER), []
     for folder, text in (("one", "1"), ("two", "2"), ("two", "3")):
         (tmp_path / folder).mkdir(exist_ok=True)
         (tmp_path / folder / "table.txt").write_text(text)
         latest = tmp_path / "latest"
         latest.unlink(missing_ok=True)
         latest.symlink_to(folder)
-        run(place, folder)
-        jobs.append(jobs_in(place))
-    run(place, "two")
-    assert [*jobs, jobs_in(place)] == [5, 10, 15, 15]  # each was computed once
+        run(workdir, folder)
+        jobs.append(jobs_in(workdir))
+    run(workdir, "two")
+    assert [*jobs, jobs_in(workdir)] == [5, 10, 15, 15]  # each was computed once

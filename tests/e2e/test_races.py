@@ -17,7 +17,7 @@ from backups import Mixture, Moments, scratch, some, try_one
 from cli_apps import run_cli
 from crowds import MASTER, crowd
 from masters import MASTER as SUM
-from masters import Place, crash, finish
+from masters import Workdir, crash, finish
 from sweep.races import GATED, VERBS, wrong
 from ticks import dates_kept
 
@@ -38,72 +38,74 @@ BUSY = re.compile(r"pyboinc: process (\d+|unknown) is running in .*\n")
 @pytest.mark.slow
 def test_only_one_concurrent_master_runs(tmp_path: Path) -> None:
     """Lock: of 8 masters started together one does the batch; the rest say one line."""
-    place = Place(tmp_path / "job", {"app_master.py": GATED})
-    place.mkfifo("gate")
-    members = crowd(place, [MASTER] * 8, held=True)
+    workdir = Workdir(tmp_path / "job", {"app_master.py": GATED})
+    workdir.mkfifo("gate")
+    members = crowd(workdir, [MASTER] * 8, held=True)
     first = [one for one in members if one.code == 0]
     assert [one.stdout for one in first] == ["The answer is 14\n"], members
     for one in members:
         if one.code:
             assert (one.code, one.stdout) == (3, ""), one
             assert BUSY.fullmatch(one.stderr), one
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.sweep
 def test_only_one_concurrent_master_resumes(tmp_path: Path) -> None:
     """Lock: also when there is a batch to go on with, and leftovers of a killed master."""
-    place = Place(tmp_path / "job", {"app_master.py": GATED.replace("open('gate').read()", "pass")})
-    assert place.run(environ=crash("retire", number=2)).killed
-    place.wait_for_processes()
-    (place / ".pyboinc/.run.json.1.tmp").write_text("torn")
-    members = crowd(place, [MASTER] * 3)
+    workdir = Workdir(
+        tmp_path / "job", {"app_master.py": GATED.replace("open('gate').read()", "pass")}
+    )
+    assert workdir.run(environ=crash("retire", number=2)).killed
+    workdir.wait_for_processes()
+    (workdir / ".pyboinc/.run.json.1.tmp").write_text("torn")
+    members = crowd(workdir, [MASTER] * 3)
     for one in members:
         assert (one.code, one.stdout) in ((0, "The answer is 14\n"), (3, "")), one
     assert 0 in [one.code for one in members]
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.slow
 def test_commands_racing_with_masters_report_conflict(tmp_path: Path, seed: int) -> None:
     """Races: whoever comes second says so in a line; a plain run afterwards ends well."""
-    place = Place(tmp_path / "job")
+    workdir = Workdir(tmp_path / "job")
     draw = random.Random(seed)
     commands = [MASTER, MASTER, *draw.sample(VERBS, 5), ["status"]]
     draw.shuffle(commands)
-    for one in crowd(place, commands):
+    for one in crowd(workdir, commands):
         assert wrong(one.code, one.stderr) == "", one
-    place.wait_for_processes()
-    rerun = place.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
+    workdir.wait_for_processes()
+    rerun = workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "--failed"])
     assert rerun.code in (0, 2), rerun
-    run = place.run()
+    run = workdir.run()
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.slow
 def test_partly_removed_directory_is_reported_as_in_use(tmp_path: Path) -> None:
     """Races: beside --fresh or clean, what looks damaged is said to be in somebody's hands."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
-    (place / ".pyboinc/run.json").unlink()
+    workdir = Workdir(tmp_path / "job")
+    assert workdir.run().code == 0
+    (workdir / ".pyboinc/run.json").unlink()
     words = [sys.executable, "-m", "pyboinc", "status"]
-    damaged = place.run(command=words)
+    damaged = workdir.run(command=words)
     assert (damaged.code, "restore it" in damaged.stderr) == (2, True), damaged
-    lock = locks.take_lock(place / ".pyboinc/lock")
-    busy = place.run(command=words)
+    lock = locks.take_lock(workdir / ".pyboinc/lock")
+    busy = workdir.run(command=words)
     os.close(lock)
     assert (busy.code, f"process {os.getpid()} is changing" in busy.stderr) == (3, True), busy
 
 
 def test_read_during_removal_is_not_reported_as_damage(tmp_path: Path) -> None:
     """Races: what was read in part, before another process removed the rest, is not damaged."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
+    workdir = Workdir(tmp_path / "job")
+    assert workdir.run().code == 0
 
     def look(removed: str) -> None:
-        with open_to_read(place.path), dates_kept(place / ".pyboinc"):
-            (place / ".pyboinc" / removed).unlink(missing_ok=True)
+        with open_to_read(workdir.path), dates_kept(workdir / ".pyboinc"):
+            (workdir / ".pyboinc" / removed).unlink(missing_ok=True)
             raise DirectoryDamaged("the spool is damaged")
 
     with pytest.raises(DirectoryDamaged):
@@ -115,12 +117,12 @@ def test_read_during_removal_is_not_reported_as_damage(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_reader_tolerates_removal_of_new_and_old(tmp_path: Path) -> None:
     """Races: --fresh and clean remove new/ and old/ while another looks; then none lies there."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
-    shutil.rmtree(place / "new")
-    shutil.rmtree(place / "old")
+    workdir = Workdir(tmp_path / "job")
+    assert workdir.run().code == 0
+    shutil.rmtree(workdir / "new")
+    shutil.rmtree(workdir / "old")
     for words in (["status"], ["errors"], ["errors", "--all"]):
-        looked = place.run(command=[sys.executable, "-m", "pyboinc", *words])
+        looked = workdir.run(command=[sys.executable, "-m", "pyboinc", *words])
         assert (looked.code, looked.stderr) == (0, ""), looked
 
 
@@ -149,12 +151,12 @@ def test_master_started_during_clean_keeps_its_lock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Races: clean removes the lock last; who then gets one finds nothing, and keeps it."""
-    place = Place(tmp_path / "job")
-    assert place.run().code == 0
+    workdir = Workdir(tmp_path / "job")
+    assert workdir.run().code == 0
     came = []
 
     def come(step: str, about: str) -> None:
-        if step == "remove" and about == str(place / ".pyboinc") and not came:
+        if step == "remove" and about == str(workdir / ".pyboinc") and not came:
             came.append(JobDirectory(tmp_path / "job"))
             came[0].lock()
             came[0].load()
@@ -247,23 +249,23 @@ def test_master_tolerates_concurrent_writes_to_new(tmp_path: Path, seed: int) ->
 
     Each job is handled once; what is no outcome, or comes too late to be one, is set aside.
     """
-    place = Place(tmp_path / "job", {"app_master.py": CAREFUL.replace("CALLS", "30")})
-    assert place.run(environ=crash("handled", number=5)).killed
-    place.wait_for_processes()
-    command = [sys.executable, "-c", WRITER, str(place.path), str(seed)]
+    workdir = Workdir(tmp_path / "job", {"app_master.py": CAREFUL.replace("CALLS", "30")})
+    assert workdir.run(environ=crash("handled", number=5)).killed
+    workdir.wait_for_processes()
+    command = [sys.executable, "-c", WRITER, str(workdir.path), str(seed)]
     with subprocess.Popen(command) as writer:
         try:
-            runs = [place.run("--latency=uniform:0,0.2") for _ in range(2)]
+            runs = [workdir.run("--latency=uniform:0,0.2") for _ in range(2)]
         finally:
             writer.kill()
     for run in runs:
         assert (run.stdout, run.code) == ("handled True\n", 0), run
         assert "Traceback" not in run.stderr
-    for name in place.names("new"):
+    for name in workdir.names("new"):
         if name.startswith("."):
-            (place / "new" / name).unlink()  # what the writer was killed at
-    assert place.run().stdout == "handled True\n"
-    assert sorted(place.handled()) == list(range(30))
+            (workdir / "new" / name).unlink()  # what the writer was killed at
+    assert workdir.run().stdout == "handled True\n"
+    assert sorted(workdir.handled()) == list(range(30))
 
 
 @pytest.mark.slow
@@ -293,36 +295,36 @@ STEPPING = SUM.format(calls=12).replace(
 @pytest.mark.slow
 def test_clock_jump_loses_no_job_or_time(tmp_path: Path, seed: int) -> None:
     """Clock: set ahead and back in mid-run and between runs, it costs no job and no time."""
-    place = Place(tmp_path / "job", {"app_master.py": STEPPING})
-    clock = place / "clock"
+    workdir = Workdir(tmp_path / "job", {"app_master.py": STEPPING})
+    clock = workdir / "clock"
     environ = {"PYBOINC_TEST_CLOCK": str(clock)}
     flags = (f"--seed={seed}", "--fault=vanish=0.1,late=0.1,hang=0.1", "--latency=0.01")
     for step, ahead in (("retire", DAY), ("load", -DAY), ("handled", 400 * DAY)):
         clock.write_text(str(ahead))
-        killed = place.run(*flags, environ={**environ, **crash(step, number=4)})
+        killed = workdir.run(*flags, environ={**environ, **crash(step, number=4)})
         assert killed.killed or killed.code == 0, killed
-        place.crashed()
-        place.wait_for_processes()
+        workdir.crashed()
+        workdir.wait_for_processes()
     clock.write_text(str(-DAY))
-    run = place.run(*flags, environ=environ)
+    run = workdir.run(*flags, environ=environ)
     assert (run.stdout, run.code) == ("The answer is 506\n", 0), run
     assert not re.search(r"-\d", run.stderr.partition("\n")[2]), run
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.slow
 def test_status_is_never_negative_after_clock_jump(tmp_path: Path) -> None:
     """Clock: a rate and a time left are never negative; what is not known is not guessed."""
-    place = Place(tmp_path / "job", {"app_master.py": GATED})
-    place.mkfifo("gate")
-    clock = place / "clock"
+    workdir = Workdir(tmp_path / "job", {"app_master.py": GATED})
+    workdir.mkfifo("gate")
+    clock = workdir / "clock"
     clock.write_text("0")
-    master = place.start()
-    with open(place / "gate", "w"):
+    master = workdir.start()
+    with open(workdir / "gate", "w"):
         for ahead in (DAY, -DAY, -30):
             clock.write_text(str(ahead))
             words = [sys.executable, "-m", "pyboinc", "status"]
-            told = place.run(command=words, environ={"PYBOINC_TEST_CLOCK": str(clock)})
+            told = workdir.run(command=words, environ={"PYBOINC_TEST_CLOCK": str(clock)})
             assert told.code == 3, told
             assert not re.search(r" -\d", told.stdout), told
     assert finish(master).code == 0
@@ -345,22 +347,22 @@ def test_suspended_batch_continues_without_loss(tmp_path: Path) -> None:
 
     The slave's time limit passes while it stands still, and is not counted.
     """
-    place = Place(tmp_path / "job", calls=1)
-    (place / "app_slave.py").write_text(PATIENT.replace("PLACE", str(place.path)))
-    place.mkfifo("pipe")
-    place.mkfifo("go")
-    master = place.start("--delay-bound=3")
-    (place / "pipe").read_text()
-    family = place.processes()
+    workdir = Workdir(tmp_path / "job", calls=1)
+    (workdir / "app_slave.py").write_text(PATIENT.replace("PLACE", str(workdir.path)))
+    workdir.mkfifo("pipe")
+    workdir.mkfifo("go")
+    master = workdir.start("--delay-bound=3")
+    (workdir / "pipe").read_text()
+    family = workdir.processes()
     assert len(family) >= 4
     for one in family:
         os.kill(one, signal.SIGSTOP)
     time.sleep(3.5)  # not to wait for something: what passes here is the limit
     for one in family:
         os.kill(one, signal.SIGCONT)
-    with open(place / "go", "w"):
+    with open(workdir / "go", "w"):
         pass
     run = finish(master)
     assert (run.stdout, run.code) == ("The answer is 0\n", 0), run
-    assert place.select("select count(*) from result") == [(1,)]
-    place.check()
+    assert workdir.select("select count(*) from result") == [(1,)]
+    workdir.check()

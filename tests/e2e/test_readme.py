@@ -30,8 +30,8 @@ from doc_sessions import (
     environment_with_tools,
     masked,
     name_of,
+    run_session,
     shortened,
-    type_in,
 )
 from source import ROOT
 
@@ -55,28 +55,28 @@ def tools(tmp_path: Path, tmp_path_factory: pytest.TempPathFactory) -> dict[str,
     return environment_with_tools(tmp_path, str(python))
 
 
-def sessions(text: str, place: Path, environment: dict[str, str]) -> Iterator[tuple[str, str]]:
-    """Do what the README says in *place*; yield each session as it is shown, and as it was."""
+def sessions(text: str, workdir: Path, environment: dict[str, str]) -> Iterator[tuple[str, str]]:
+    """Do what the README says in *workdir*; yield each session as it is shown, and as it was."""
     files = {name: init.read_template(name) for name in init.APP_FILES}
     files |= {name_of(content): content for _, content in blocks(text) if name_of(content)}
     shown = [content for language, content in blocks(text) if language == "console"]
     for number, session in enumerate(shown):
-        job = place / str(number) / "squares"
+        job = workdir / str(number) / "squares"
         for name, content in files.items():
             (job / name).parent.mkdir(parents=True, exist_ok=True)
             (job / name).write_text(content)
-        directory = installed_copy(place) if "$ make" in session else job
-        yield session, shortened(type_in(session, directory, environment), session)
+        directory = installed_copy(workdir) if "$ make" in session else job
+        yield session, shortened(run_session(session, directory, environment), session)
 
 
-def installed_copy(place: Path) -> Path:
+def installed_copy(workdir: Path) -> Path:
     """What ``make demo`` needs of the repository, with an environment that is there already."""
-    copy = place / "pyboinc"
+    copy = workdir / "pyboinc"
     (copy / ".venv" / "bin").mkdir(parents=True)
     for name in ("Makefile", "pyproject.toml"):
         shutil.copy(ROOT / name, copy)
     shutil.copytree(ROOT / "examples", copy / "examples")
-    shutil.copy(place / "tools" / "python", copy / ".venv" / "bin")
+    shutil.copy(workdir / "tools" / "python", copy / ".venv" / "bin")
     (copy / ".venv" / "installed").touch()
     return copy
 
@@ -113,9 +113,9 @@ def program(text: str) -> str:
     return ast.unparse(tree)
 
 
-def rewrite(text: str, place: Path) -> str:
+def rewrite(text: str, workdir: Path) -> str:
     """The README's text with what its commands print now."""
-    for shown, actual in sessions(text, place, environment_with_tools(place)):
+    for shown, actual in sessions(text, workdir, environment_with_tools(workdir)):
         text = text.replace(shown, re.sub(r"(/[\w.-]+)+/squares", "/home/ada/squares", actual), 1)
     return text
 

@@ -19,7 +19,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 
 import pytest
-from masters import Place, Run, crash, finish, parent, wait_for_end
+from masters import Run, Workdir, crash, finish, parent, wait_for_end
 from protocol_steps import named
 from source import ROOT
 from starter import WHOLE
@@ -117,35 +117,35 @@ LAST_OF_EACH_LINE = {row.line: row for row in DISTINCT_ROWS}.values()
 # ---------------------------------------------------------------- the runs
 
 
-def a_new_one(place: Place) -> None:
+def a_new_one(workdir: Workdir) -> None:
     """Nothing has happened yet."""
 
 
-def half_done(place: Place) -> None:
+def half_done(workdir: Workdir) -> None:
     """A run was killed when it had handled a part; what it was writing lies about, torn."""
-    killed = place.run(environ=crash("load", "*_3.out"))
-    assert killed.killed and place.crashed(), killed
-    (place / ".pyboinc_checkpoint.1.tmp").write_text("torn")
-    with open(place / ".pyboinc/spool", "ab") as spool:
+    killed = workdir.run(environ=crash("load", "*_3.out"))
+    assert killed.killed and workdir.crashed(), killed
+    (workdir / ".pyboinc_checkpoint.1.tmp").write_text("torn")
+    with open(workdir / ".pyboinc/spool", "ab") as spool:
         spool.write(b'{"call":4,"bytes":17,"crc')
-    with open(place / ".pyboinc/journal", "ab") as journal:
+    with open(workdir / ".pyboinc/journal", "ab") as journal:
         journal.write(b"handled 3 ou")
 
 
-def with_foreign_files(place: Place) -> None:
+def with_foreign_files(workdir: Workdir) -> None:
     """A run was killed, and then an outcome was cut short and another file put beside it."""
-    killed = place.run(environ=crash("load", "*_3.out"))
-    assert killed.killed and place.crashed(), killed
-    (outcome,) = (place / "new").glob("*_3.out")
+    killed = workdir.run(environ=crash("load", "*_3.out"))
+    assert killed.killed and workdir.crashed(), killed
+    (outcome,) = (workdir / "new").glob("*_3.out")
     outcome.write_bytes(outcome.read_bytes()[:-2])
-    (place / "new/README").write_text("not an outcome")
+    (workdir / "new/README").write_text("not an outcome")
 
 
 @dataclass(frozen=True)
 class Scenario:
     """What a table is about: how it begins, and how the run is started that is killed."""
 
-    prepare: Callable[[Place], None] = a_new_one
+    prepare: Callable[[Workdir], None] = a_new_one
     flags: tuple[str, ...] = ()
     environ: Mapping[str, str] = field(default_factory=dict)
 
@@ -165,7 +165,7 @@ class Stage:
     def __init__(self, scenario: Scenario, path: Path) -> None:
         self.scenario = scenario
         self._path = path
-        self._prepared = Place(path / "prepared", {"app_master.py": PROGRAM})
+        self._prepared = Workdir(path / "prepared", {"app_master.py": PROGRAM})
         self._copies = 0
         scenario.prepare(self._prepared)
         self._prepared.wait_for_processes()
@@ -177,21 +177,21 @@ class Stage:
         reached = [line.split("\t") for line in steps.read_text().splitlines()]
         self.reached = [(who, step, about) for who, step, about in reached]
 
-    def copy(self) -> Place:
+    def copy(self) -> Workdir:
         """The prepared directory once more, for somebody to break."""
         self._copies += 1
         path = self._path / f"copy{self._copies}"
         shutil.copytree(self._prepared.path, path, symlinks=True)
-        return Place(path, {"app_master.py": PROGRAM})
+        return Workdir(path, {"app_master.py": PROGRAM})
 
-    def run(self, place: Place, environ: Mapping[str, str] | None = None) -> Run:
+    def run(self, workdir: Workdir, environ: Mapping[str, str] | None = None) -> Run:
         """The run that is killed, or that is not."""
         both = {**self.scenario.environ, **(environ or {})}
-        return place.run(*self.scenario.flags, environ=both)
+        return workdir.run(*self.scenario.flags, environ=both)
 
-    def run_again(self, place: Place) -> Run:
+    def run_again(self, workdir: Workdir) -> Run:
         """The plain run afterwards."""
-        return place.run(environ=self.scenario.environ)
+        return workdir.run(environ=self.scenario.environ)
 
     def occurrences(self, row: Row) -> int:
         """How often a run that nobody kills reaches the step of *row*."""
@@ -228,20 +228,20 @@ def chosen(occurrences: int, seed: int) -> list[int]:
 def test_kill_before_any_step_resumes_to_same_answer(row: Row, stage: Stage, seed: int) -> None:
     """Recovery: same answer to the byte, one job a call, every result handled once and in order."""
     for number in chosen(stage.occurrences(row), seed):
-        place = stage.copy()
+        workdir = stage.copy()
         what = crash(row.step, row.about, number, who=row.who)
-        run = stage.run(place, what)
-        if not place.crashed():
+        run = stage.run(workdir, what)
+        if not workdir.crashed():
             # How many outcomes are handled together is a matter of timing.
             assert number > 1, f"{row} is never reached"
         elif row.who == "master":
             assert run.killed, run
-            place.check_at_rest()
-            recorded = place.recorded()
-            run = stage.run_again(place)
-            assert place.logged()[-1][: len(recorded)] == recorded
-        place.check(run, stage.expected.stdout)
-        shutil.rmtree(place.path)
+            workdir.check_at_rest()
+            recorded = workdir.recorded()
+            run = stage.run_again(workdir)
+            assert workdir.logged()[-1][: len(recorded)] == recorded
+        workdir.check(run, stage.expected.stdout)
+        shutil.rmtree(workdir.path)
 
 
 @pytest.mark.parametrize("row", [Row(table, "", "", "") for table in SCENARIOS], ids=str)
@@ -261,20 +261,20 @@ def test_the_tables_of_the_protocol_are_complete(row: Row, stage: Stage) -> None
 
 def test_repeated_kills_resume_to_same_answer(on_disk: Path, seed: int) -> None:
     """Recovery: crashes in the recovery from crashes, at any steps, change nothing."""
-    place = Place(on_disk / "job", {"app_master.py": PROGRAM})
+    workdir = Workdir(on_disk / "job", {"app_master.py": PROGRAM})
     draw = random.Random(seed)
     for _ in range(6):
         step = draw.randint(1, 60)
         print("killed before step", step)
-        recorded = place.recorded()
-        place.run(environ=crash("*", "*", step))
-        place.crashed()
-        if len(place.logged()) and recorded:
-            handled = place.logged()[-1]
+        recorded = workdir.recorded()
+        workdir.run(environ=crash("*", "*", step))
+        workdir.crashed()
+        if len(workdir.logged()) and recorded:
+            handled = workdir.logged()[-1]
             assert handled[: len(recorded)] == recorded[: len(handled)]
-        place.wait_for_processes()
-    place.check(place.run(), "handled [0, 1, 2, 3] answer 105\n")
-    place.check_again("handled [0, 1, 2, 3] answer 105\n")
+        workdir.wait_for_processes()
+    workdir.check(workdir.run(), "handled [0, 1, 2, 3] answer 105\n")
+    workdir.check_again("handled [0, 1, 2, 3] answer 105\n")
 
 
 # ---------------------------------------------------------------- processes killed at work
@@ -300,19 +300,19 @@ pyboinc_return_output(Output(number ** 2))
 
 
 @pytest.fixture
-def waiting(on_disk: Path) -> Place:
+def waiting(on_disk: Path) -> Workdir:
     """A program whose first slave is at work for as long as it is let live."""
-    place = Place(on_disk / "job")
-    slave = WAITING_SLAVE.replace("PLACE", str(place.path))
-    (place / "app_slave.py").write_text(slave)
-    os.mkfifo(place / "pipe")
-    os.mkfifo(place / "never")
-    return place
+    workdir = Workdir(on_disk / "job")
+    slave = WAITING_SLAVE.replace("PLACE", str(workdir.path))
+    (workdir / "app_slave.py").write_text(slave)
+    os.mkfifo(workdir / "pipe")
+    os.mkfifo(workdir / "never")
+    return workdir
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ancestor", [swept("slave"), swept("fork server"), "keeper", "server"])
-def test_killed_child_process_only_costs_time(waiting: Place, ancestor: str) -> None:
+def test_killed_child_process_only_costs_time(waiting: Workdir, ancestor: str) -> None:
     """Recovery: a slave, fork server, keeper or project server that is killed costs time only."""
     master = waiting.start(environ=WHOLE)
     process = int((waiting / "pipe").read_text())
@@ -327,7 +327,7 @@ def test_killed_child_process_only_costs_time(waiting: Place, ancestor: str) -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", swept("spawn")])
-def test_no_process_outlives_killed_master(waiting: Place, isolation: str) -> None:
+def test_no_process_outlives_killed_master(waiting: Workdir, isolation: str) -> None:
     """Recovery: kill -9 of the master ends every process behind it, and the next run goes on."""
     master = waiting.start(f"--isolation={isolation}")
     slave = int((waiting / "pipe").read_text())
@@ -341,7 +341,7 @@ def test_no_process_outlives_killed_master(waiting: Place, isolation: str) -> No
 
 
 @pytest.mark.slow
-def test_run_resumes_after_all_processes_are_killed(waiting: Place) -> None:
+def test_run_resumes_after_all_processes_are_killed(waiting: Workdir) -> None:
     """Recovery: with master, server, keeper, fork server and slave gone, the next run goes on."""
     master = waiting.start(environ=WHOLE)
     process = int((waiting / "pipe").read_text())
@@ -391,21 +391,21 @@ print("The answer is", sum(squares))
 @pytest.mark.slow
 def test_orphaned_handler_pool_holds_no_lock_or_project(on_disk: Path) -> None:
     """Recovery: what the master has forked holds neither its lock nor its project."""
-    place = Place(on_disk / "job", {"app_master.py": WITH_A_POOL})
-    os.mkfifo(place / "pipe")
-    master = place.start()
-    worker = int((place / "pipe").read_text())
+    workdir = Workdir(on_disk / "job", {"app_master.py": WITH_A_POOL})
+    os.mkfifo(workdir / "pipe")
+    master = workdir.start()
+    worker = int((workdir / "pipe").read_text())
     os.kill(master.pid, signal.SIGKILL)
-    (place / "pipe").unlink()
-    run = place.run()
+    (workdir / "pipe").unlink()
+    run = workdir.run()
     os.kill(worker, signal.SIGKILL)
     assert finish(master).killed
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.sweep
-def test_run_resumes_after_process_group_is_killed(waiting: Place) -> None:
+def test_run_resumes_after_process_group_is_killed(waiting: Workdir) -> None:
     """Recovery: what a terminal does when it is closed leaves nothing, and the next run goes on."""
     master = waiting.start()
     (waiting / "pipe").read_text()
@@ -420,25 +420,25 @@ def test_run_resumes_after_process_group_is_killed(waiting: Place) -> None:
 @pytest.mark.slow
 def test_crash_looping_server_fails_master(tmp_path: Path) -> None:
     """Recovery: a project server that can not live ends the master with one message, no hang."""
-    place = Place(tmp_path / "job")
-    run = place.run(environ=crash("write rows", who="server", what="always kill"))
+    workdir = Workdir(tmp_path / "job")
+    run = workdir.run(environ=crash("write rows", who="server", what="always kill"))
     assert (run.code, run.stdout) == (3, "")
     assert "the emulated project's server died" in run.stderr
     assert "run the same command to resume" in run.stderr
     assert "Traceback" not in run.stderr
-    run = place.run()
+    run = workdir.run()
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
+    workdir.check()
 
 
 def test_resume_removes_leftovers_of_killed_processes(tmp_path: Path) -> None:
     """Recovery: half of an unpacked archive and a slot go when the batch goes on."""
-    place = Place(tmp_path / "job")
-    assert place.run(environ=crash("load")).killed
-    place.wait_for_processes()
-    (place / ".pyboinc/bundles/.unpacked.17.tmp").write_text("ha")
-    slot = place / ".pyboinc/local/slots/7"  # a power cut can bring back one that was removed
+    workdir = Workdir(tmp_path / "job")
+    assert workdir.run(environ=crash("load")).killed
+    workdir.wait_for_processes()
+    (workdir / ".pyboinc/bundles/.unpacked.17.tmp").write_text("ha")
+    slot = workdir / ".pyboinc/local/slots/7"  # a power cut can bring back one that was removed
     slot.mkdir(parents=True)
     (slot / "out.tmp").write_text("ha")
-    place.check(place.run(), "The answer is 14\n")
+    workdir.check(workdir.run(), "The answer is 14\n")
     assert not slot.exists()

@@ -9,16 +9,16 @@ from pathlib import Path
 from zipfile import ZipFile
 
 import pytest
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 
 from pyboinc.reuse.hashing import digest
 
 pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
 
-def run(place: Place, *words: str, **environ: str) -> Run:
+def run(workdir: Workdir, *words: str, **environ: str) -> Run:
     environ = {"PYBOINC_BACKEND": "local", **environ}
-    return place.run(command=[sys.executable, "fit.py", *words], environ=environ)
+    return workdir.run(command=[sys.executable, "fit.py", *words], environ=environ)
 
 
 def reused(ran: Run) -> int:
@@ -72,27 +72,27 @@ def install(environment: Path, installer: str, factor: int = 2, program: str = "
 
 def test_cache_is_valid_for_same_package_in_other_environment(tmp_path: Path) -> None:
     """Its results hold, also for arguments of its classes; with other files they don't."""
-    place = Place(tmp_path / "job", {"fit.py": WITH_PACKAGE})
-    assert run(place, PYTHONPATH=install(tmp_path / "first", "pip")).stdout == "2 4 Bob\n"
-    outputs = set((place / "old").iterdir())
-    same = run(place, PYTHONPATH=install(tmp_path / "same", "uv"))
+    workdir = Workdir(tmp_path / "job", {"fit.py": WITH_PACKAGE})
+    assert run(workdir, PYTHONPATH=install(tmp_path / "first", "pip")).stdout == "2 4 Bob\n"
+    outputs = set((workdir / "old").iterdir())
+    same = run(workdir, PYTHONPATH=install(tmp_path / "same", "uv"))
     assert (same.stdout, reasons(same)) == ("2 4 Bob\n", [])
-    assert set((place / "old").iterdir()) == outputs
+    assert set((workdir / "old").iterdir()) == outputs
 
     reason = "is recomputed: since the last run package swing changed"
     changed = [f"period() {reason}", f"name() {reason}"]
-    patched = run(place, PYTHONPATH=install(tmp_path / "patched", "pip", factor=3))
+    patched = run(workdir, PYTHONPATH=install(tmp_path / "patched", "pip", factor=3))
     assert (patched.stdout, reasons(patched), reused(patched)) == ("3 6 Bob\n", changed, 0)
-    rebuilt = run(place, PYTHONPATH=install(tmp_path / "rebuilt", "pip", program="another ELF"))
+    rebuilt = run(workdir, PYTHONPATH=install(tmp_path / "rebuilt", "pip", program="another ELF"))
     assert (reasons(rebuilt), reused(rebuilt)) == (changed, 0)
 
 
 def test_package_hash_matches_earlier_versions(tmp_path: Path) -> None:
     """That is the hash of its whole RECORD; with any other their results would be lost."""
-    place, site = Place(tmp_path / "job", {"fit.py": WITH_PACKAGE}), install(tmp_path, "pip")
-    assert run(place, PYTHONPATH=site).code == 0
+    workdir, site = Workdir(tmp_path / "job", {"fit.py": WITH_PACKAGE}), install(tmp_path, "pip")
+    assert run(workdir, PYTHONPATH=site).code == 0
     editions = ""
-    for path in (place / ".pyboinc/bundles").glob("*.zip"):
+    for path in (workdir / ".pyboinc/bundles").glob("*.zip"):
         with ZipFile(path) as archive:
             editions += "".join(archive.read(name).decode() for name in archive.namelist())
     record = Path(site, "swing-1.0.dist-info/RECORD").read_bytes()
@@ -116,9 +116,9 @@ if __name__ == "__main__":
 
 def test_only_finished_calls_count_as_cached_after_kill(tmp_path: Path) -> None:
     """The jobs that were left unfinished go on, but their calls are yet to be computed."""
-    place = Place(tmp_path, {"fit.py": HELD})
-    assert run(place, **crash("handled")).killed
-    assert [reused(run(place)) for _ in range(2)] == [1, 2]
+    workdir = Workdir(tmp_path, {"fit.py": HELD})
+    assert run(workdir, **crash("handled")).killed
+    assert [reused(run(workdir)) for _ in range(2)] == [1, 2]
 
 
 EDITED = """
@@ -139,11 +139,11 @@ if __name__ == "__main__":
 
 def test_recompute_reason_names_change_since_last_run(tmp_path: Path) -> None:
     """Not an edit before that, whether it was kept, taken back, or its run was killed."""
-    place = Place(tmp_path, {"fit.py": EDITED, "first": "0", "second": "0"})
+    workdir = Workdir(tmp_path, {"fit.py": EDITED, "first": "0", "second": "0"})
 
     def reasons_with(settings: str, *words: str, **environ: str) -> list[str]:
-        (place / "settings").write_text(settings)
-        said = reasons(run(place, *words, **environ))
+        (workdir / "settings").write_text(settings)
+        said = reasons(run(workdir, *words, **environ))
         return [line.removeprefix("total() is recomputed: since the last run ") for line in said]
 
     assert reasons_with("0 0 0") == []
@@ -153,5 +153,5 @@ def test_recompute_reason_names_change_since_last_run(tmp_path: Path) -> None:
     assert reasons_with("0 1 0", **crash("handled", number=1)) == ["b changed"]
     assert reasons_with("0 1 1") == ["c changed"]
     for name in "first", "second":
-        (place / name).write_text("1")
+        (workdir / name).write_text("1")
         assert reasons_with("0 1 1") == [f"{name} was changed: calls that used it are recomputed"]

@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 from cli_apps import run_cli
-from masters import Place, Run, crash, finish
+from masters import Run, Workdir, crash, finish
 
 import pyboinc
 
@@ -268,7 +268,7 @@ LOCAL = {"PYBOINC_BACKEND": "local", "PYBOINC_WORKERS": "1"}
 """The emulated project, with one worker: tests share the computer."""
 
 
-class Script(Place):
+class Script(Workdir):
     """A script with a pool, ``fit.py``."""
 
     name = "fit.py"

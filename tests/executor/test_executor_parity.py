@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 PROGRAM = """
 import os
@@ -36,8 +36,8 @@ with ProcessPoolExecutor(1) as pool:
 def test_crash_and_unloadable_result_fail_only_their_own_calls(tmp_path: Path) -> None:
     """The function also refers to two modules that import each other."""
     modules = {"first.py": "import second\nVALUE = 7\n", "second.py": "import first\n"}
-    place = Place(tmp_path, {"app.py": PROGRAM, **modules})
-    ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+    workdir = Workdir(tmp_path, {"app.py": PROGRAM, **modules})
+    ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
 
     assert (ran.code, ran.stdout) == (0, "7 7\n"), ran.stderr
 
@@ -48,7 +48,7 @@ def test_fresh_run_accepts_a_declared_file_outside_the_job_directory(tmp_path: P
     mesh.write_text("1")
     pool = f"Pool(1, include=[{str(mesh)!r}], fresh=True)"
     program = f"from pyboinc import Pool\nwith {pool} as pool:\n    print(pool.map(abs, [-1]))\n"
-    place = Place(tmp_path / "job", {"app.py": program})
+    workdir = Workdir(tmp_path / "job", {"app.py": program})
     for _ in range(2):
-        ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+        ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
         assert (ran.code, ran.stdout) == (0, "[1]\n"), ran.stderr

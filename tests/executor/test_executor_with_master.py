@@ -6,7 +6,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import Place, crash
+from masters import Workdir, crash
 
 pytestmark = pytest.mark.slow
 
@@ -42,10 +42,10 @@ if __name__ == "__main__":
 """
 
 
-def both(path: Path, *steps: str) -> Place:
+def both(path: Path, *steps: str) -> Workdir:
     """A program that does these *steps*."""
     text = BOTH.format(steps="\n    ".join(steps))
-    return Place(path / "job", {"tens.py": SLAVE, "both.py": text})
+    return Workdir(path / "job", {"tens.py": SLAVE, "both.py": text})
 
 
 def test_pool_and_master_each_get_their_own_results(tmp_path: Path) -> None:
@@ -150,6 +150,6 @@ if __name__ == "__main__":
 
 def test_pool_and_phase_run_concurrently(tmp_path: Path) -> None:
     """Both: each works in a directory of its own, at once."""
-    there = Place(tmp_path / "job", {"tens.py": SLAVE, "both.py": AT_ONCE})
+    there = Workdir(tmp_path / "job", {"tens.py": SLAVE, "both.py": AT_ONCE})
     run = there.run(command=[sys.executable, "both.py"])
     assert (run.code, run.stdout) == (0, "10\n"), run

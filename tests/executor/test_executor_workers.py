@@ -10,7 +10,7 @@ from pathlib import Path
 
 import numpy
 import pytest
-from masters import Place, Run
+from masters import Run, Workdir
 
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.pickles import copier, create_secret_key, seal, unseal
@@ -22,17 +22,17 @@ from pyboinc import Executor, ProcessPoolExecutor
 """
 
 
-def place_with(tmp_path: Path, script: str) -> Place:
-    return Place(tmp_path / "job", {"fit.py": HEADER + script})
+def workdir_with(tmp_path: Path, script: str) -> Workdir:
+    return Workdir(tmp_path / "job", {"fit.py": HEADER + script})
 
 
-def run(place: Place, *arguments: str) -> Run:
+def run(workdir: Workdir, *arguments: str) -> Run:
     environ = {"PYBOINC_BACKEND": "local", "PYBOINC_WORKERS": "2"}
-    return place.run(command=[sys.executable, "fit.py", *arguments], environ=environ)
+    return workdir.run(command=[sys.executable, "fit.py", *arguments], environ=environ)
 
 
-def lines_of(place: Place, *arguments: str) -> list[str]:
-    ran = run(place, *arguments)
+def lines_of(workdir: Workdir, *arguments: str) -> list[str]:
+    ran = run(workdir, *arguments)
     assert ran.code == 0, ran
     return ran.stdout.splitlines()
 
@@ -71,9 +71,9 @@ if __name__ == "__main__":
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["Fork", "Spawn", "ForkServer"])
 def test_worker_serves_all_functions_until_shutdown(tmp_path: Path, name: str) -> None:
-    place = place_with(tmp_path, SHARED_BY_FUNCTIONS)
-    assert lines_of(place, name.lower()) == [f"{name}Process-1", "5 5 5 3", "1 exited"]
-    place.wait_for_processes()
+    workdir = workdir_with(tmp_path, SHARED_BY_FUNCTIONS)
+    assert lines_of(workdir, name.lower()) == [f"{name}Process-1", "5 5 5 3", "1 exited"]
+    workdir.wait_for_processes()
 
 
 CHANGED_VARIABLE = """
@@ -106,7 +106,7 @@ print(*buffered)
 @pytest.mark.slow
 def test_function_sees_the_program_as_at_its_first_call(tmp_path: Path) -> None:
     """Its locks are free there, and its thread pools work."""
-    assert lines_of(place_with(tmp_path, CHANGED_VARIABLE)) == ["2", "20 30", "40 50"]
+    assert lines_of(workdir_with(tmp_path, CHANGED_VARIABLE)) == ["2", "20 30", "40 50"]
 
 
 RECYCLED = """
@@ -123,7 +123,7 @@ with ProcessPoolExecutor(1, max_tasks_per_child=2) as pool:
 
 @pytest.mark.slow
 def test_worker_is_replaced_after_max_tasks(tmp_path: Path) -> None:
-    assert lines_of(place_with(tmp_path, RECYCLED)) == ["2 2 2", "6 6"]
+    assert lines_of(workdir_with(tmp_path, RECYCLED)) == ["2 2 2", "6 6"]
 
 
 INITIALIZER_GENERATOR = """
@@ -143,8 +143,8 @@ with ProcessPoolExecutor(2, initializer=begin) as pool:
 
 @pytest.mark.slow
 def test_generator_of_initializer_has_a_stream_per_call(tmp_path: Path) -> None:
-    place = place_with(tmp_path, INITIALIZER_GENERATOR)
-    first, resumed = lines_of(place, "4"), lines_of(place, "8")
+    workdir = workdir_with(tmp_path, INITIALIZER_GENERATOR)
+    first, resumed = lines_of(workdir, "4"), lines_of(workdir, "8")
     assert (resumed[:4], len(set(resumed))) == (first, 8)
 
 
@@ -160,9 +160,9 @@ with ProcessPoolExecutor(1, max_output="100kB") as pool:
 
 @pytest.mark.slow
 def test_results_and_output_of_any_size_are_delivered_and_reused(tmp_path: Path) -> None:
-    place = place_with(tmp_path, LARGE)
-    assert lines_of(place) == ["x" * 2_000_000, "4000000"]
-    again = run(place)
+    workdir = workdir_with(tmp_path, LARGE)
+    assert lines_of(workdir) == ["x" * 2_000_000, "4000000"]
+    again = run(workdir)
     assert again.stdout.split() == ["x" * 2_000_000, "4000000"]
     assert "earlier run" in again.stderr
 
@@ -175,7 +175,7 @@ with ProcessPoolExecutor(1) as pool:
 
 @pytest.mark.slow
 def test_arguments_may_exceed_the_limit_on_inputs(tmp_path: Path) -> None:
-    assert lines_of(place_with(tmp_path, LARGE_ARGUMENTS)) == [f"{70 << 20} {5 << 20}"]
+    assert lines_of(workdir_with(tmp_path, LARGE_ARGUMENTS)) == [f"{70 << 20} {5 << 20}"]
 
 
 def test_damaged_large_result_is_rejected(tmp_path: Path) -> None:
@@ -211,13 +211,13 @@ with ProcessPoolExecutor(1, memory="100MB") as pool:
 
 @pytest.mark.slow
 def test_bad_call_fails_alone_and_finished_calls_are_not_repeated(tmp_path: Path) -> None:
-    place = place_with(tmp_path, BAD_CALLS)
-    first, exited, unpicklable, memory, last = lines_of(place)
+    workdir = workdir_with(tmp_path, BAD_CALLS)
+    first, exited, unpicklable, memory, last = lines_of(workdir)
     assert (first, last) == ("a b", "c")
     assert "exit status 4" in exited
     assert "cannot pickle 'generator'" in unpicklable
     assert "memory limit 100 MB reached" in memory
-    calls = (place / "calls.txt").read_text().split()
+    calls = (workdir / "calls.txt").read_text().split()
     assert [call for call in calls if len(call) == 1] == ["a", "b", "c"]
 
 
@@ -229,7 +229,7 @@ with ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), lambda: None) 
 
 @pytest.mark.slow
 def test_worker_that_cannot_start_fails_the_future(tmp_path: Path) -> None:
-    (line,) = lines_of(place_with(tmp_path, CANNOT_START))
+    (line,) = lines_of(workdir_with(tmp_path, CANNOT_START))
     assert "pickle" in line
 
 
@@ -252,7 +252,7 @@ except KeyError:
 @pytest.mark.slow
 def test_exit_after_exception_waits_and_calls_get_their_own_data(tmp_path: Path) -> None:
     """As in Python, the calls of a chunk share one copy."""
-    assert lines_of(place_with(tmp_path, EXCEPTION_IN_BLOCK)) == ["1 1 1 1 2 1 2"]
+    assert lines_of(workdir_with(tmp_path, EXCEPTION_IN_BLOCK)) == ["1 1 1 1 2 1 2"]
 
 
 def test_copies_of_a_partial_have_their_own_arrays() -> None:
@@ -287,9 +287,9 @@ with ProcessPoolExecutor(1) as pool:
 @pytest.mark.parametrize("method", ["terminate_workers", "kill_workers"])
 def test_ending_workers_breaks_only_their_pool(tmp_path: Path, method: str) -> None:
     os.mkfifo(tmp_path / "gate")
-    place = place_with(tmp_path, TERMINATED)
-    assert lines_of(place, str(tmp_path / "gate"), method) == ["BrokenProcessPool", "1"]
-    place.wait_for_processes()
+    workdir = workdir_with(tmp_path, TERMINATED)
+    assert lines_of(workdir, str(tmp_path / "gate"), method) == ["BrokenProcessPool", "1"]
+    workdir.wait_for_processes()
 
 
 CANCELLED = """
@@ -310,9 +310,9 @@ print(sum(future.cancelled() for future in as_completed(futures)))
 @pytest.mark.slow
 def test_cancelled_future_completes_after_shutdown_without_waiting(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "gate")
-    place = place_with(tmp_path, CANCELLED)
-    assert lines_of(place, str(tmp_path / "gate")) == ["1"]
-    place.wait_for_processes()
+    workdir = workdir_with(tmp_path, CANCELLED)
+    assert lines_of(workdir, str(tmp_path / "gate")) == ["1"]
+    workdir.wait_for_processes()
 
 
 DROPPED = """
@@ -330,7 +330,7 @@ print(future.result())
 @pytest.mark.slow
 def test_workers_of_a_dropped_pool_exit_when_done(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "gate")
-    assert lines_of(place_with(tmp_path, DROPPED), str(tmp_path / "gate")) == ["1"]
+    assert lines_of(workdir_with(tmp_path, DROPPED), str(tmp_path / "gate")) == ["1"]
 
 
 KILLED = """
@@ -350,9 +350,9 @@ with ProcessPoolExecutor(1) as pool:
 
 def test_workers_do_not_outlive_a_killed_program(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "gate")
-    place = place_with(tmp_path, KILLED)
-    assert run(place, str(tmp_path / "gate")).killed
-    place.wait_for_processes()
+    workdir = workdir_with(tmp_path, KILLED)
+    assert run(workdir, str(tmp_path / "gate")).killed
+    workdir.wait_for_processes()
 
 
 QUEUE = """
@@ -371,7 +371,7 @@ print(*sorted(queue.get(timeout=30) for _ in range(4)))
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["ProcessPoolExecutor", "Executor"])
 def test_calls_can_use_the_programs_queue(tmp_path: Path, name: str) -> None:
-    assert lines_of(place_with(tmp_path, QUEUE), name) == ["0 1 2 3"]
+    assert lines_of(workdir_with(tmp_path, QUEUE), name) == ["0 1 2 3"]
 
 
 OPEN_FILE = """
@@ -385,8 +385,8 @@ print(*sorted(open("rows.txt").read().split()))
 
 
 def test_rows_in_an_inherited_file_are_there_after_each_run(tmp_path: Path) -> None:
-    place = place_with(tmp_path, OPEN_FILE)
-    assert [lines_of(place), lines_of(place)] == [["a b c"], ["a b c"]]
+    workdir = workdir_with(tmp_path, OPEN_FILE)
+    assert [lines_of(workdir), lines_of(workdir)] == [["a b c"], ["a b c"]]
 
 
 BARRIER = """
@@ -406,7 +406,7 @@ if __name__ == "__main__":
 
 @pytest.mark.parametrize("arguments", ["Pool fork 3", "Pool spawn 2", "ProcessPoolExecutor fork 0"])
 def test_all_workers_run_the_initializer_for_one_call(tmp_path: Path, arguments: str) -> None:
-    assert lines_of(place_with(tmp_path, BARRIER), *arguments.split()) == ["1 4 3 2 1"]
+    assert lines_of(workdir_with(tmp_path, BARRIER), *arguments.split()) == ["1 4 3 2 1"]
 
 
 BLOCKED_INITIALIZER = """
@@ -423,7 +423,7 @@ with Pool(2, begin) as pool:
 
 @pytest.mark.slow
 def test_terminated_pool_does_not_wait_for_an_initializer(tmp_path: Path) -> None:
-    assert lines_of(place_with(tmp_path, BLOCKED_INITIALIZER)) == ["1"]
+    assert lines_of(workdir_with(tmp_path, BLOCKED_INITIALIZER)) == ["1"]
 
 
 FAILING_INITIALIZER = """
@@ -434,7 +434,7 @@ with ProcessPoolExecutor(3, initializer=int, initargs=["no number"]) as pool:
 
 @pytest.mark.slow
 def test_error_of_initializer_is_reported_by_any_worker(tmp_path: Path) -> None:
-    assert lines_of(place_with(tmp_path, FAILING_INITIALIZER)) == ["True"]
+    assert lines_of(workdir_with(tmp_path, FAILING_INITIALIZER)) == ["True"]
 
 
 RESUMED = """
@@ -458,15 +458,15 @@ with getattr(pyboinc, sys.argv[1])(2) as pool:
 @pytest.mark.slow
 @pytest.mark.parametrize("arguments", ["ProcessPoolExecutor map", "Pool imap"])
 def test_killed_program_resumes_with_its_results_and_files(tmp_path: Path, arguments: str) -> None:
-    gate, place = tmp_path / "gate", place_with(tmp_path, RESUMED)
+    gate, workdir = tmp_path / "gate", workdir_with(tmp_path, RESUMED)
     os.mkfifo(gate)  # the last call blocks on it
-    killed = run(place, *arguments.split())
+    killed = run(workdir, *arguments.split())
     assert killed.killed
-    place.wait_for_processes()
+    workdir.wait_for_processes()
     gate.unlink()
     gate.touch()
 
-    tokens = lines_of(place, *arguments.split())
+    tokens = lines_of(workdir, *arguments.split())
 
     assert tokens[:2] == killed.stdout.split()
-    assert tokens == [(place / f"{x}.txt").read_text() for x in range(3)]
+    assert tokens == [(workdir / f"{x}.txt").read_text() for x in range(3)]

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import measuring
 import pytest
-from masters import Place
+from masters import Workdir
 from served_pools import SERVED, run, said
 
 if measuring.is_on():
@@ -80,8 +80,8 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_all_kinds_of_functions_can_be_sent(tmp_path: Path) -> None:
     """Volunteers: without a name, of an object, in an argument; and classes as arguments."""
-    place = Place(tmp_path, {"fit.py": KINDS})
-    assert run(place, "fit.py").stdout == "all right\n"
+    workdir = Workdir(tmp_path, {"fit.py": KINDS})
+    assert run(workdir, "fit.py").stdout == "all right\n"
 
 
 MODEL = """
@@ -146,8 +146,8 @@ def test_package_run_as_module_can_be_sent(tmp_path: Path) -> None:
     }
     for folder in ("trip", "data", "others"):
         (tmp_path / folder).mkdir()
-    place = Place(tmp_path, files)
-    ran = run(place, "-m", "trip.app", PYTHONPATH=str(tmp_path / "others"), PYBOINC_HOSTS="2")
+    workdir = Workdir(tmp_path, files)
+    ran = run(workdir, "-m", "trip.app", PYTHONPATH=str(tmp_path / "others"), PYBOINC_HOSTS="2")
     places = "(Place(105), 3) (Place(115), 3) (Place(125), 3)"
     assert ran.stdout == f"{places} ('turn back', Place(135))\n0 4 8\n"
 
@@ -214,11 +214,11 @@ for number, cell in enumerate(Path("cells.txt").read_text().split("# %%\\n")):
 @pytest.mark.slow
 def test_notebook_functions_and_classes_can_be_sent(tmp_path: Path) -> None:
     """Volunteers: there is no script that they could import."""
-    place = Place(tmp_path, {"kernel.py": KERNEL, "cells.txt": CELLS})
+    workdir = Workdir(tmp_path, {"kernel.py": KERNEL, "cells.txt": CELLS})
     first = "Point(x=3, kind=<Kind.NEAR: 'near'>), Size(width=1), 4"
     second = "Point(x=6, kind=<Kind.NEAR: 'near'>), Size(width=2), 5"
     third = "Point(x=5, kind=<Kind.NEAR: 'near'>), Size(width=1), 6"
-    assert run(place, "kernel.py").stdout == f"({first}) ({second})\n({third})\n0.5\n"
+    assert run(workdir, "kernel.py").stdout == f"({first}) ({second})\n({third})\n0.5\n"
 
 
 @pytest.mark.slow
@@ -230,7 +230,7 @@ rate = 3
 def scaled(x): return rate * x
 with Executor() as pool: print(*pool.map(scaled, range(3)))
 """
-    assert run(Place(tmp_path, {}), "-c", text).stdout == "0 3 6\n"
+    assert run(Workdir(tmp_path, {}), "-c", text).stdout == "0 3 6\n"
 
 
 TOLD = """
@@ -256,9 +256,9 @@ if __name__ == "__main__":
 
 def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     """Volunteers: files with sizes, variables with what they hold, the environment, packages."""
-    place = Place(tmp_path, {"fit.py": TOLD, "prices.csv": "1,2\n"})
+    workdir = Workdir(tmp_path, {"fit.py": TOLD, "prices.csv": "1,2\n"})
     environ = {"RATE": "5", "TZ": "Asia/Tokyo", "PYBOINC_ALLOW_CREDENTIALS": "fit.py,password"}
-    first = run(place, "fit.py", "1", **environ)
+    first = run(workdir, "fit.py", "1", **environ)
     assert said(first) == [
         "pyboinc: look() takes this to volunteers' computers, where others can read it:",
         "  files         fit.py (453 bytes), prices.csv (4 bytes)",
@@ -268,10 +268,10 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     ]
     row = "(0.0, 2, 11, '1,2\\n', '5')"
     assert first.stdout == f"{row}\n"
-    more = run(place, "fit.py", "3", **environ)
+    more = run(workdir, "fit.py", "3", **environ)
     assert (said(more)[1:], more.stdout) == ([], f"{row} {row} {row}\n")
-    (place / "prices.csv").write_text("3,4,5\n")
-    changed = run(place, "fit.py", "1", **environ)
+    (workdir / "prices.csv").write_text("3,4,5\n")
+    changed = run(workdir, "fit.py", "1", **environ)
     assert changed.stdout == "(0.0, 2, 11, '3,4,5\\n', '5')\n"
     assert "  files         fit.py (453 bytes), prices.csv (6 bytes)" in said(changed)
 
@@ -322,10 +322,10 @@ def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     (tmp_path / "data").mkdir()
     data = {f"data/{number}.txt": str(number) for number in range(3)}
     solver = "#!/bin/sh\necho $((10 * $(cat input.txt)))\n"
-    place = Place(tmp_path, {"fit.py": FILES, "bias.txt": "100", "solver": solver, **data})
-    (place / "solver").chmod(0o755)
+    workdir = Workdir(tmp_path, {"fit.py": FILES, "bias.txt": "100", "solver": solver, **data})
+    (workdir / "solver").chmod(0o755)
 
-    ran = run(place, "fit.py", code=2)
+    ran = run(workdir, "fit.py", code=2)
     assert ran.stdout.splitlines() == [
         "('data/0.txt', 100) ('data/1.txt', 102) ('data/2.txt', 104)",
         "True 100 102 104",
@@ -338,8 +338,8 @@ def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     assert "nothing was sent to volunteers' computers: by_number() fails there" in ran.stderr
     assert "Executor(include=['data'])" in ran.stderr
 
-    (place / "bias.txt").write_text("100")
-    ran = run(place, "fit.py", "--include")
+    (workdir / "bias.txt").write_text("100")
+    ran = run(workdir, "fit.py", "--include")
     assert ran.stdout.splitlines()[4:] == ["0 1 2"]
 
 
@@ -373,8 +373,10 @@ if __name__ == "__main__":
 def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) -> None:
     """Volunteers: what can't come back, what is set below the guard, a file that only I have."""
     script = REFUSED.replace("HOME", str(tmp_path))
-    place = Place(tmp_path, {"fit.py": script, "table.txt": "1"})
-    fitted, precise, read = re.split(r"^(?:precise|read) ", run(place, "fit.py").stdout, flags=re.M)
+    workdir = Workdir(tmp_path, {"fit.py": script, "table.txt": "1"})
+    fitted, precise, read = re.split(
+        r"^(?:precise|read) ", run(workdir, "fit.py").stdout, flags=re.M
+    )
     assert "nothing was sent" in fitted and "Model has its own __setstate__" in fitted
     assert "gives '0.33333' here, and '0.3333333333333333333333333333' there" in precise
     assert "decimal.getcontext() has another value: set it outside the `if __name__`" in precise
@@ -413,7 +415,7 @@ def test_slow_first_call_is_stopped_and_sent_to_hosts(tmp_path: Path) -> None:
 
     That holds for a program that survives no fork, too.  A call that no signal ends is killed.
     """
-    ran = run(Place(tmp_path, {"fit.py": LONG, "table.txt": "7", "polars.py": ""}), "fit.py")
+    ran = run(Workdir(tmp_path, {"fit.py": LONG, "table.txt": "7", "polars.py": ""}), "fit.py")
     assert ran.stdout == "7 8\n"
     for name in ("wait", "wait_in_c"):
         assert f"a call of {name}() takes long, so only its beginning was tried" in ran.stderr
@@ -442,12 +444,12 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
     """Volunteers: not if results vary anyway, nor if calls wait for an earlier one's repetition."""
-    place = Place(tmp_path, {"fit.py": FAILS_ELSEWHERE})
-    assert run(place, "fit.py", ONLY_HERE="1").stdout == "NoneType NoneType ConfigurationError\n"
+    workdir = Workdir(tmp_path, {"fit.py": FAILS_ELSEWHERE})
+    assert run(workdir, "fit.py", ONLY_HERE="1").stdout == "NoneType NoneType ConfigurationError\n"
     ending = 'if not ctypes.CDLL(None).getenv(b"ONLY_HERE"):\n    os._exit(3)\n'
     edited = FAILS_ELSEWHERE.replace("def double", f"{ending}def double")
-    (place / "fit.py").write_text(edited)
-    assert run(place, "fit.py", ONLY_HERE="1").stdout.split() == ["ConfigurationError"] * 3
+    (workdir / "fit.py").write_text(edited)
+    assert run(workdir, "fit.py", ONLY_HERE="1").stdout.split() == ["ConfigurationError"] * 3
 
 
 DATABASE = """
@@ -466,13 +468,13 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_database_opened_by_calls_is_sent(tmp_path: Path) -> None:
     """Volunteers: it travels, though they change such a file in place; at home it is the same."""
-    place = Place(tmp_path, {"fit.py": DATABASE})
-    with closing(sqlite3.connect(place / "prices.db")) as database, database:
+    workdir = Workdir(tmp_path, {"fit.py": DATABASE})
+    with closing(sqlite3.connect(workdir / "prices.db")) as database, database:
         database.execute("create table prices as select 7 as price")
-    assert run(place, "fit.py").stdout == "7 14\n"
+    assert run(workdir, "fit.py").stdout == "7 14\n"
     command = [sys.executable, "fit.py", "--fresh"]
-    assert place.run(command=command).stdout == "7 14\n"
-    again = place.run(command=command[:2])
+    assert workdir.run(command=command).stdout == "7 14\n"
+    again = workdir.run(command=command[:2])
     assert "2 calls are those of an earlier run" in again.stderr
 
 
@@ -495,8 +497,10 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_without_fork_only_named_or_included_files_are_sent(tmp_path: Path) -> None:
     """Volunteers: on a Mac nothing is tried; files travel that calls name or the user includes."""
-    place = Place(tmp_path, {"fit.py": ELSEWHERE, "bias.txt": "5", "one.txt": "1", "two.txt": "2"})
-    assert run(place, "fit.py").stdout == "6 7\n"
+    workdir = Workdir(
+        tmp_path, {"fit.py": ELSEWHERE, "bias.txt": "5", "one.txt": "1", "two.txt": "2"}
+    )
+    assert run(workdir, "fit.py").stdout == "6 7\n"
 
 
 EQUAL = """
@@ -526,7 +530,7 @@ if __name__ == "__main__":
 def test_equal_results_match_despite_internal_layout(tmp_path: Path) -> None:
     """A table that came back is equal to that at home, though pandas holds it in another way."""
     pytest.importorskip("pandas")
-    assert run(Place(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "6\n"
+    assert run(Workdir(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "6\n"
 
 
 SUBCLASSES = """
@@ -558,8 +562,8 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_generator_subclasses_keep_methods_and_numbers(tmp_path: Path) -> None:
     """They have their methods and attributes, and each call draws what it draws at home."""
-    ran = run(Place(tmp_path / "away", {"dice.py": SUBCLASSES}), "dice.py")
-    home = Place(tmp_path / "home", {"dice.py": SUBCLASSES})
+    ran = run(Workdir(tmp_path / "away", {"dice.py": SUBCLASSES}), "dice.py")
+    home = Workdir(tmp_path / "home", {"dice.py": SUBCLASSES})
     assert ran.stdout.startswith("3 [(")
     assert ran.stdout == home.run(command=[sys.executable, "dice.py"]).stdout
 
@@ -580,7 +584,9 @@ if __name__ == "__main__":
 
 
 def test_imported_modules_are_named_before_they_are_sent(tmp_path: Path) -> None:
-    place = Place(tmp_path, {"fit.py": TELLS, "service.py": "name = 'db'\n", "account.txt": "ada"})
-    told = "\n".join(said(run(place, "fit.py", PYBOINC_ALLOW_CREDENTIALS="fit.py,PASSWORD")))
+    workdir = Workdir(
+        tmp_path, {"fit.py": TELLS, "service.py": "name = 'db'\n", "account.txt": "ada"}
+    )
+    told = "\n".join(said(run(workdir, "fit.py", PYBOINC_ALLOW_CREDENTIALS="fit.py,PASSWORD")))
     for name in ("fit.py", "service.py", "account.txt", "PASSWORD"):
         assert name in told

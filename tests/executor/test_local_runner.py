@@ -13,7 +13,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 
 import pytest
-from masters import Place, Run
+from masters import Run, Workdir
 
 import pyboinc
 from pyboinc.executor.local_runner import LocalRunner
@@ -26,10 +26,10 @@ from pyboinc.worker.copy_socket import copy_address, is_same_user
 pytestmark = pytest.mark.unmeasured
 
 
-def run(place: Place, *words: str) -> Run:
+def run(workdir: Workdir, *words: str) -> Run:
     """Run the script as its author does."""
     environ = {"PYBOINC_BACKEND": "local", "PYBOINC_WORKERS": "2"}
-    return place.run(command=[sys.executable, "fit.py", *words], environ=environ)
+    return workdir.run(command=[sys.executable, "fit.py", *words], environ=environ)
 
 
 BAD = """
@@ -62,8 +62,8 @@ if __name__ == "__main__":
 def test_call_that_breaks_its_process_fails_alone(tmp_path: Path) -> None:
     """Its future names cause and next step; others have results, which the next run has at once."""
     log = tmp_path / "log"
-    place = Place(tmp_path / "job", {"fit.py": BAD.format(log=log)})
-    first = run(place)
+    workdir = Workdir(tmp_path / "job", {"fit.py": BAD.format(log=log)})
+    first = run(workdir)
     said = [line for line in first.stdout.splitlines() if not line.startswith("says ")]
     assert [line for line in said if len(line) == 1] == list("abcde"), first
     for line, cause in zip(
@@ -78,7 +78,7 @@ def test_call_that_breaks_its_process_fails_alone(tmp_path: Path) -> None:
     ):
         assert re.fullmatch(rf"call\(\) failed: {cause} \(try it here: pyboinc replay \d+\)", line)
     log.write_text("")
-    again = run(place)
+    again = run(workdir)
     assert [line for line in again.stdout.splitlines() if len(line) == 1] == list("abcde")
     assert {*log.read_text().split()} == {"exit", "signal", "memory", "print"}
 
@@ -117,13 +117,13 @@ def test_edit_triggers_spot_check_of_one_cached_result(tmp_path: Path) -> None:
     """
     log = tmp_path / "log"
     text = EDITED.format(log=log)
-    place = Place(tmp_path / "job", {"fit.py": text})
+    workdir = Workdir(tmp_path / "job", {"fit.py": text})
     runs = []
     more_precise = text.replace("digits = 5", "digits = 6")
     for edited in (text, f"LABEL = 1\n{text}", more_precise, more_precise):
-        (place / "fit.py").write_text(edited)
+        (workdir / "fit.py").write_text(edited)
         log.write_text("")
-        ran = run(place)
+        ran = run(workdir)
         lines = ran.stdout.splitlines()
         answers = [line for line in lines if line[0] == "="]
         said = sorted(line for line in lines if line[0] != "=")
@@ -180,10 +180,10 @@ def test_file_edited_during_call_invalidates_result(tmp_path: Path) -> None:
     for gate in gates:
         os.mkfifo(gate)
     texts = dict.fromkeys(("opened.txt", "named.txt", "found.txt"), "1")
-    place = Place(
+    workdir = Workdir(
         tmp_path / "job", {"fit.py": EDITED_MEANWHILE, "imported.py": "value = 1", **texts}
     )
-    assert [run(place, *gates).stdout for _ in range(2)] == ["1 1 1 1\n", "2 2 2 2\n"]
+    assert [run(workdir, *gates).stdout for _ in range(2)] == ["1 1 1 1\n", "2 2 2 2\n"]
 
 
 ASKING = """
@@ -215,14 +215,14 @@ def test_changed_server_response_recomputes_all_calls(tmp_path: Path) -> None:
         def log_message(self, *_: object) -> None:
             """Print nothing."""
 
-    place = Place(tmp_path, {"fit.py": ASKING})
+    workdir = Workdir(tmp_path, {"fit.py": ASKING})
     with ThreadingHTTPServer(("127.0.0.1", 0), Shop) as server:
         threading.Thread(target=server.serve_forever).start()
         address = f"http://127.0.0.1:{server.server_port}/"
-        assert [run(place, address).stdout for _ in range(3)] == ["3 1 4\n"] * 3
+        assert [run(workdir, address).stdout for _ in range(3)] == ["3 1 4\n"] * 3
         assert len(asked) == 5
         prices["/tea"], prices["/milk"], prices["/bread"] = 13, 11, 14
-        assert run(place, address).stdout == "13 11 14\n"
+        assert run(workdir, address).stdout == "13 11 14\n"
         server.shutdown()
 
 
@@ -287,9 +287,9 @@ def run():
 )
 def test_calls_sharing_a_resource_run_once_per_run(tmp_path: Path, what: str) -> None:
     """They do so as in any pool, in each run, and nothing is done twice."""
-    place = Place(tmp_path / "job", {"fit.py": IMPORTS + TOGETHER[what]})
+    workdir = Workdir(tmp_path / "job", {"fit.py": IMPORTS + TOGETHER[what]})
     name = f"pyboinc-test-{os.getpid()}"
-    assert [run(place, name).stdout for _ in range(3)] == ["0 1 2 3\n"] * 3
+    assert [run(workdir, name).stdout for _ in range(3)] == ["0 1 2 3\n"] * 3
 
 
 LOCKED = """
@@ -321,7 +321,7 @@ if __name__ == "__main__":
 @pytest.mark.sweep
 def test_lock_held_by_program_thread_is_free_in_jobs(tmp_path: Path) -> None:
     """Jobs find it free, although they have no such thread."""
-    ran = run(Place(tmp_path, {"fit.py": LOCKED}))
+    ran = run(Workdir(tmp_path, {"fit.py": LOCKED}))
     assert ran.stdout.split() == list("012"), ran
 
 
@@ -350,9 +350,9 @@ def test_no_process_outlives_killed_program(tmp_path: Path) -> None:
     gates = [str(tmp_path / name) for name in ("one", "two")]
     for gate in gates:
         os.mkfifo(gate)
-    place = Place(tmp_path / "job", {"fit.py": KILLED})
-    assert run(place, *gates).killed
-    place.wait_for_processes()
+    workdir = Workdir(tmp_path / "job", {"fit.py": KILLED})
+    assert run(workdir, *gates).killed
+    workdir.wait_for_processes()
 
 
 def copy_without_jobs() -> ProgramCopy:
@@ -400,12 +400,12 @@ with Executor(1) as pool:
 @pytest.mark.slow
 def test_job_succeeds_with_pyboinc_in_program_directory(on_disk: Path) -> None:
     """Python writes its bytecode there, as a file of the job; the job still returns its result."""
-    place = Place(on_disk, {"fit.py": IMPORTS_LATE})
+    workdir = Workdir(on_disk, {"fit.py": IMPORTS_LATE})
     packages = on_disk / "environment/site-packages"
     no_bytecode = shutil.ignore_patterns("__pycache__")
     shutil.copytree(Path(pyboinc.__file__).parent, packages / "pyboinc", ignore=no_bytecode)
     environ = {"PYTHONPATH": str(packages), "PYTHONDONTWRITEBYTECODE": ""}
-    ran = place.run(command=[sys.executable, "fit.py"], environ=environ)
+    ran = workdir.run(command=[sys.executable, "fit.py"], environ=environ)
     assert (ran.stdout, ran.code) == ("3\n", 0), ran
 
 

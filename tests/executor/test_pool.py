@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc import Pool
 
@@ -113,8 +113,8 @@ with Pool(1, maxtasksperchild=1) as outer:
 
 
 def run(path: Path, source: str) -> Any:
-    place = Place(path, {"app.py": source})
-    ran = place.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+    workdir = Workdir(path, {"app.py": source})
+    ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
     assert ran.code == 0, ran.stderr
     return ran
 
@@ -139,9 +139,9 @@ def test_script_prints_the_same_as_with_multiprocessing(body: str, tmp_path: Pat
 
 def test_second_run_reuses_results_whatever_the_method(tmp_path: Path) -> None:
     body = "with Pool(2) as pool:\n    print(*getattr(pool, sys.argv[1])(square, range(4)))"
-    place = Place(tmp_path, {"app.py": script(f"import sys\n{body}")})
+    workdir = Workdir(tmp_path, {"app.py": script(f"import sys\n{body}")})
     first, second = (
-        place.run(command=[sys.executable, "app.py", name], environ={"PYBOINC_BACKEND": "local"})
+        workdir.run(command=[sys.executable, "app.py", name], environ={"PYBOINC_BACKEND": "local"})
         for name in ("map", "imap")
     )
 

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.executor.unobserved_files import UnobservedFiles
@@ -36,23 +36,23 @@ class Script:
     """A program whose calls ``note`` that they were computed."""
 
     def __init__(self, path: Path, text: str, files: dict[str, str] | None = None) -> None:
-        self.place = Place(path / "job", {"fit.py": HEADER + text, **(files or {})})
+        self.workdir = Workdir(path / "job", {"fit.py": HEADER + text, **(files or {})})
         self.log = path / "calls.log"
         self.stderr = ""
 
     def run(self, *words: str, is_killed: bool = False, **environ: str) -> tuple[str, str]:
         """Return what the program printed, and the calls that were computed."""
         self.log.write_text("")
-        ran = self.place.run(command=[sys.executable, "fit.py", *words], environ=environ)
+        ran = self.workdir.run(command=[sys.executable, "fit.py", *words], environ=environ)
         assert ran.killed if is_killed else ran.code == 0, ran
         self.stderr = ran.stderr
         return ran.stdout.strip(), " ".join(sorted(self.log.read_text().split()))
 
     def write(self, name: str, text: str) -> None:
-        (self.place / name).write_text(text)
+        (self.workdir / name).write_text(text)
 
     def edit(self, old: str, new: str) -> None:
-        self.write("fit.py", (self.place / "fit.py").read_text().replace(old, new))
+        self.write("fit.py", (self.workdir / "fit.py").read_text().replace(old, new))
 
 
 @pytest.mark.slow
@@ -258,7 +258,7 @@ print(len(list(Path().glob("runs/*/field.csv"))))
 """
     script = Script(tmp_path, text)
     assert [script.run(), script.run()] == [("6", "0 1 2 3 4 5"), ("6", "")]
-    (script.place / "runs/3/field.csv").unlink()
+    (script.workdir / "runs/3/field.csv").unlink()
     answer, computed = script.run()
     assert (answer, "3" in computed) == ("6", True)
 
@@ -286,7 +286,7 @@ for file in list(files.values())[:-1]:
     script = Script(tmp_path, text)
     for name in names:
         script.write(name, "0")
-    (script.place / "link").symlink_to("../target")
+    (script.workdir / "link").symlink_to("../target")
     script.run()
     script.write("a.csv", "1")
     assert script.run()[1] == "edited link opens outside"

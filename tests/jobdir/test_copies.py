@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import scripted
 from clients import until
-from masters import Place, Run, crash, finish
+from masters import Run, Workdir, crash, finish
 from scripted import Project, names, run
 
 from pyboinc import disk, pyboinc_call
@@ -31,7 +31,7 @@ def project(monkeypatch: pytest.MonkeyPatch) -> Project:
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     """A job directory with a slave program."""
-    return scripted.place(tmp_path / "job")
+    return scripted.make_directory(tmp_path / "job")
 
 
 def two_calls() -> None:
@@ -147,9 +147,9 @@ def test_changed_device_number_is_not_mistaken_for_copy(project: Project, direct
     """Moves: a directory is no copy of itself, though a restart numbers its disk anew."""
     half_done(directory)
     run_json = directory / ".pyboinc/run.json"
-    place = JobDirectory(directory, read_only=True)
-    place.load()
-    run_json.write_text(run_json.read_text().replace(place.run_record.directory_inode, "1:2"))
+    workdir = JobDirectory(directory, read_only=True)
+    workdir.load()
+    run_json.write_text(run_json.read_text().replace(workdir.run_record.directory_inode, "1:2"))
     (directory.parent / "link").symlink_to("job")
     run(directory.parent / "link", two_calls, ignore)
     assert names(directory / "old") == ["1_0.out", "1_1.out"]
@@ -190,52 +190,52 @@ def test_unrelated_content_at_old_path_is_not_the_original(
 
 
 @pytest.fixture(scope="module")
-def prepared(tmp_path_factory: pytest.TempPathFactory) -> Place:
+def prepared(tmp_path_factory: pytest.TempPathFactory) -> Workdir:
     """A batch that was killed when it had handled nothing yet; to be copied, not used."""
-    place = Place(tmp_path_factory.mktemp("prepared") / "job")
-    assert place.run(environ=crash("load")).killed
-    place.wait_for_processes()
-    return place
+    workdir = Workdir(tmp_path_factory.mktemp("prepared") / "job")
+    assert workdir.run(environ=crash("load")).killed
+    workdir.wait_for_processes()
+    return workdir
 
 
-def copied(prepared: Place, path: Path) -> Place:
+def copied(prepared: Workdir, path: Path) -> Workdir:
     shutil.copytree(prepared.path, path)
-    return Place(path)
+    return Workdir(path)
 
 
-def pyboinc(place: Place, *words: str) -> Run:
+def pyboinc(workdir: Workdir, *words: str) -> Run:
     """Type ``pyboinc WORDS``."""
-    return place.run(command=[sys.executable, "-m", "pyboinc", *words], environ=ITSELF)
+    return workdir.run(command=[sys.executable, "-m", "pyboinc", *words], environ=ITSELF)
 
 
 @pytest.mark.slow
-def test_commands_in_copy_do_not_change_original_batch(prepared: Place, tmp_path: Path) -> None:
+def test_commands_in_copy_do_not_change_original_batch(prepared: Workdir, tmp_path: Path) -> None:
     """Copies: what changes a batch is refused, what looks at it is not, and clean is local."""
-    place = copied(prepared, tmp_path / "copy")
+    workdir = copied(prepared, tmp_path / "copy")
     for words in (["cancel"], ["rerun", "--job", "0"]):
-        refused = pyboinc(place, *words)
+        refused = pyboinc(workdir, *words)
         assert (refused.code, "is a copy of" in refused.stderr) == (4, True), refused
         assert refused.stdout == ""
-    assert pyboinc(place, "status").code == 3
-    assert pyboinc(place, "errors").code == 0
-    before = place.select("select name, error_mask from workunit")
+    assert pyboinc(workdir, "status").code == 3
+    assert pyboinc(workdir, "errors").code == 0
+    before = workdir.select("select name, error_mask from workunit")
     assert {mask for _, mask in before} == {0}
-    cleaned = pyboinc(place, "clean", "--yes")
+    cleaned = pyboinc(workdir, "clean", "--yes")
     assert f"they keep running for {prepared.path}" in cleaned.stdout, cleaned
-    assert not (place / ".pyboinc").exists()
+    assert not (workdir / ".pyboinc").exists()
 
 
 @pytest.mark.slow
-def test_copy_exits_with_code_4_until_accepted(prepared: Place, tmp_path: Path) -> None:
+def test_copy_exits_with_code_4_until_accepted(prepared: Workdir, tmp_path: Path) -> None:
     """Copies: exit code 4 and the choices; accepted, it ends with the right answer."""
-    place = copied(prepared, tmp_path / "copy")
-    refused = place.run(environ=ITSELF)
+    workdir = copied(prepared, tmp_path / "copy")
+    refused = workdir.run(environ=ITSELF)
     assert (refused.code, refused.stdout) == (4, ""), refused
     assert "python app_master.py --accept-copy" in refused.stderr
-    run = place.run("--accept-copy", environ=ITSELF)
+    run = workdir.run("--accept-copy", environ=ITSELF)
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
-    assert place.run(environ=ITSELF).code == 0
+    workdir.check()
+    assert workdir.run(environ=ITSELF).code == 0
 
 
 SLOW = """
@@ -258,29 +258,29 @@ def test_moving_directory_stops_master_and_batch_resumes(tmp_path: Path, replace
     Also if a copy was put in its place, of which it must not touch anything.
     """
     files = {"app_slave.py": SLOW.replace("PLACE", str(tmp_path / "job"))}
-    place = Place(tmp_path / "job", files)
-    place.mkfifo("pipe")
-    master = place.start("--max-errors=1", environ=ITSELF)
-    with open(place / "pipe", "w"):  # opens when the slave of job 3 is at work
+    workdir = Workdir(tmp_path / "job", files)
+    workdir.mkfifo("pipe")
+    master = workdir.start("--max-errors=1", environ=ITSELF)
+    with open(workdir / "pipe", "w"):  # opens when the slave of job 3 is at work
         # Files of other jobs are moved by their paths, which may lead into the copy by then.
-        until(lambda: len(place.names("old")) == 3)
-        place.path.rename(tmp_path / "moved")
-        moved = Place(tmp_path / "moved", files)
+        until(lambda: len(workdir.names("old")) == 3)
+        workdir.path.rename(tmp_path / "moved")
+        moved = Workdir(tmp_path / "moved", files)
         (moved / "pipe").unlink()
         if replaced:
-            shutil.copytree(moved.path, place.path)
-            before = {str(path): path.stat().st_mtime_ns for path in place.path.rglob("*")}
+            shutil.copytree(moved.path, workdir.path)
+            before = {str(path): path.stat().st_mtime_ns for path in workdir.path.rglob("*")}
         ended = finish(master)
     assert (ended.code, ended.stdout) == (2, ""), ended
     assert "was moved or replaced while a master was running in it" in ended.stderr
     assert "Traceback" not in ended.stderr
-    place.wait_for_processes()
+    workdir.wait_for_processes()
     moved.wait_for_processes()
     if replaced:
-        after = {str(path): path.stat().st_mtime_ns for path in place.path.rglob("*")}
+        after = {str(path): path.stat().st_mtime_ns for path in workdir.path.rglob("*")}
         assert after == before
-        shutil.rmtree(place.path)
-    assert not place.path.exists()
+        shutil.rmtree(workdir.path)
+    assert not workdir.path.exists()
     run = moved.run(environ=ITSELF)
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
     moved.check()
@@ -311,14 +311,16 @@ def test_directory_moved_mid_step_is_reported(
 @pytest.mark.slow
 def test_removing_lock_file_stops_running_master(tmp_path: Path) -> None:
     """Lock: without its file it would keep nobody out, so the master at work stops."""
-    place = Place(tmp_path / "job", {"app_slave.py": SLOW.replace("PLACE", str(tmp_path / "job"))})
-    place.mkfifo("pipe")
-    master = place.start()
-    with open(place / "pipe", "w"):
-        os.unlink(place / ".pyboinc/lock")
+    workdir = Workdir(
+        tmp_path / "job", {"app_slave.py": SLOW.replace("PLACE", str(tmp_path / "job"))}
+    )
+    workdir.mkfifo("pipe")
+    master = workdir.start()
+    with open(workdir / "pipe", "w"):
+        os.unlink(workdir / ".pyboinc/lock")
         ended = finish(master)
     assert (ended.code, ended.stdout) == (2, ""), ended
-    (place / "pipe").unlink()
-    run = place.run()
+    (workdir / "pipe").unlink()
+    run = workdir.run()
     assert (run.stdout, run.code) == ("The answer is 14\n", 0), run
-    place.check()
+    workdir.check()

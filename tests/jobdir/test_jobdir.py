@@ -394,11 +394,13 @@ def steps_of(directory: JobDirectory, monkeypatch: pytest.MonkeyPatch) -> list[t
     """The steps from now on, each with its place in the directory; syncs of directories too."""
     done: list[tuple[str, str]] = []
 
-    def place(path: object) -> str:
+    def workdir(path: object) -> str:
         return os.path.relpath(str(path), directory.path)
 
-    monkeypatch.setattr(disk, "before_step", lambda step, about: done.append((step, place(about))))
-    monkeypatch.setattr(disk, "sync_directory", lambda path: done.append(("sync", place(path))))
+    monkeypatch.setattr(
+        disk, "before_step", lambda step, about: done.append((step, workdir(about)))
+    )
+    monkeypatch.setattr(disk, "sync_directory", lambda path: done.append(("sync", workdir(path))))
     return done
 
 

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from masters import MASTER, Place, Run, crash
+from masters import MASTER, Run, Workdir, crash
 from variants import swept
 
 from pyboinc.jobdir import JobDirectory, cleaning
@@ -52,130 +52,130 @@ def contents(folder: Path) -> dict[str, object]:
     return found
 
 
-def verb(place: Place, *words: str) -> Run:
+def cli(workdir: Workdir, *words: str) -> Run:
     """Run one of PyBOINC's commands in the job directory."""
-    return place.run(command=(sys.executable, "-m", "pyboinc", *words))
+    return workdir.run(command=(sys.executable, "-m", "pyboinc", *words))
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Iterator[Place]:
+def workdir(tmp_path: Path) -> Iterator[Workdir]:
     """A program with folders new/ and old/ of the user's own."""
-    place = Place(tmp_path / "job")
+    workdir = Workdir(tmp_path / "job")
     for name in ("new", "old"):
-        (place / name).mkdir()
-        furnish(place / name)
-    before = {name: contents(place / name) for name in ("new", "old")}
-    yield place
-    place.wait_for_processes()
+        (workdir / name).mkdir()
+        furnish(workdir / name)
+    before = {name: contents(workdir / name) for name in ("new", "old")}
+    yield workdir
+    workdir.wait_for_processes()
     for name, files in before.items():
-        now = contents(place / name)
+        now = contents(workdir / name)
         assert {one: now.get(one) for one in files} == files, f"{name}/ is not as it was"
 
 
 @pytest.fixture(scope="module")
 def original(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A job directory whose batch is finished; not to be changed."""
-    place = Place(tmp_path_factory.mktemp("finished") / "job")
-    assert place.run().code == 0
-    return place.path
+    workdir = Workdir(tmp_path_factory.mktemp("finished") / "job")
+    assert workdir.run().code == 0
+    return workdir.path
 
 
 @pytest.fixture
-def finished(original: Path, tmp_path: Path) -> Place:
+def finished(original: Path, tmp_path: Path) -> Workdir:
     """A copy of it."""
-    return Place(shutil.copytree(original, tmp_path / "job"))
+    return Workdir(shutil.copytree(original, tmp_path / "job"))
 
 
 @pytest.mark.slow
-def test_run_resume_and_fresh_keep_user_files(place: Place) -> None:
+def test_run_resume_and_fresh_keep_user_files(workdir: Workdir) -> None:
     """Ownership: runs that end, are killed, go on or begin anew leave the user's files alone."""
-    assert place.run(environ=crash("retire", "*_2.out")).killed
-    place.wait_for_processes()
+    assert workdir.run(environ=crash("retire", "*_2.out")).killed
+    workdir.wait_for_processes()
     for flags in ([], ["--fresh"]):
-        run = place.run(*flags)
+        run = workdir.run(*flags)
         assert (run.stdout, run.code) == (ANSWER, 0), run
         assert "aside" not in run.stderr
-        place.check()
-    assert place.quarantined() == {}
-    kept = place / ".pyboinc/previous/1"
+        workdir.check()
+    assert workdir.quarantined() == {}
+    kept = workdir / ".pyboinc/previous/1"
     assert {path.name for path in (kept / "old").iterdir()} == {f"2_{n}.out" for n in range(4)}
 
 
 @pytest.mark.slow
-def test_rerun_cancel_and_clean_keep_user_files(place: Place) -> None:
+def test_rerun_cancel_and_clean_keep_user_files(workdir: Workdir) -> None:
     """Ownership: rerun, cancel and clean, too; clean leaves nothing else behind."""
-    before = set(place.names("old"))
-    assert place.run().code == 0
-    assert verb(place, "rerun", "--job", "1").code == 0
-    assert verb(place, "cancel").code == 0
-    assert verb(place, "rerun", "--failed").code == 0
-    assert place.run().stdout == ANSWER
-    cleaned = verb(place, "clean", "--yes")
+    before = set(workdir.names("old"))
+    assert workdir.run().code == 0
+    assert cli(workdir, "rerun", "--job", "1").code == 0
+    assert cli(workdir, "cancel").code == 0
+    assert cli(workdir, "rerun", "--failed").code == 0
+    assert workdir.run().stdout == ANSWER
+    cleaned = cli(workdir, "clean", "--yes")
     assert cleaned.code == 0, cleaned
-    assert f"{place / 'old'} holds files of your own and stays" in cleaned.stderr
-    assert place.names("old") == before
-    assert not (place / ".pyboinc").exists()
+    assert f"{workdir / 'old'} holds files of your own and stays" in cleaned.stderr
+    assert workdir.names("old") == before
+    assert not (workdir / ".pyboinc").exists()
 
 
 @pytest.mark.slow
 def test_clean_removes_only_directories_pyboinc_created(tmp_path: Path) -> None:
     """Ownership: an empty folder of the user's stays, PyBOINC's own goes, also after a restart."""
-    place = Place(tmp_path / "job")
-    (place / "old").mkdir()
-    assert place.run(environ=crash("make directory", "new")).killed
+    workdir = Workdir(tmp_path / "job")
+    (workdir / "old").mkdir()
+    assert workdir.run(environ=crash("make directory", "new")).killed
     for flags in ([], ["--fresh"]):
-        assert place.run(*flags).stdout == ANSWER
-    assert owned_directories(place.path) == {"new"}
-    assert verb(place, "clean", "--yes").code == 0
-    assert (place / "old").is_dir()
-    assert not (place / "new").exists()
+        assert workdir.run(*flags).stdout == ANSWER
+    assert owned_directories(workdir.path) == {"new"}
+    assert cli(workdir, "clean", "--yes").code == 0
+    assert (workdir / "old").is_dir()
+    assert not (workdir / "new").exists()
 
 
-def test_clean_without_manifest_removes_empty_directories(finished: Place) -> None:
+def test_clean_without_manifest_removes_empty_directories(finished: Workdir) -> None:
     """Ownership: without a list of what was made, empty folders are PyBOINC's, as they were."""
-    place = finished
-    (place / ".pyboinc/made").unlink()
-    assert place.run().stdout == ANSWER
-    assert verb(place, "clean", "--yes").code == 0
-    assert not (place / "old").exists() and not (place / "new").exists()
+    workdir = finished
+    (workdir / ".pyboinc/made").unlink()
+    assert workdir.run().stdout == ANSWER
+    assert cli(workdir, "clean", "--yes").code == 0
+    assert not (workdir / "old").exists() and not (workdir / "new").exists()
 
 
-def test_clean_restores_files_moved_by_earlier_versions(finished: Place) -> None:
+def test_clean_restores_files_moved_by_earlier_versions(finished: Workdir) -> None:
     """Ownership: files of the user's in quarantine and previous/ come back to their folders."""
-    place = finished
-    assert place.run("--fresh").code == 0
-    state = place / ".pyboinc"
+    workdir = finished
+    assert workdir.run("--fresh").code == 0
+    state = workdir / ".pyboinc"
     (state / "quarantine").mkdir()
     for name in ("notes.txt", "notes.txt.reason", "1_0.out", "1_0.out.2", "1_0.out.reason"):
         (state / "quarantine" / name).write_text("mine")
     (state / "previous/1/old/folder").mkdir()
     (state / "previous/1/old/folder/table.csv").write_text("mine")
-    (place / "new/notes.txt").write_text("newer")
-    cleaned = verb(place, "clean", "--yes")
+    (workdir / "new/notes.txt").write_text("newer")
+    cleaned = cli(workdir, "clean", "--yes")
     assert cleaned.code == 0, cleaned
     assert "files of your own" in cleaned.stderr
     assert not state.exists()
-    left = {name: (place / name).read_text() for name in ("new/notes.txt", "new/notes.txt.2")}
+    left = {name: (workdir / name).read_text() for name in ("new/notes.txt", "new/notes.txt.2")}
     assert left == {"new/notes.txt": "newer", "new/notes.txt.2": "mine"}
-    assert place.names("old") == {"folder"}
-    assert (place / "old/folder/table.csv").read_text() == "mine"
+    assert workdir.names("old") == {"folder"}
+    assert (workdir / "old/folder/table.csv").read_text() == "mine"
 
 
 @pytest.mark.slow
 def test_results_follow_symlinked_directory(on_disk: Path) -> None:
     """Ownership: results go where a link leads, also into another file system; it stays a link."""
-    place = Place(on_disk / "job")
+    workdir = Workdir(on_disk / "job")
     for name, where in (("new", on_disk), ("old", Path("/dev/shm"))):
-        (place / name).symlink_to(where / f"{on_disk.name}-{os.getpid()}-{name}")
-        (place / name).resolve().mkdir()
-    elsewhere = (place / "old").resolve()
+        (workdir / name).symlink_to(where / f"{on_disk.name}-{os.getpid()}-{name}")
+        (workdir / name).resolve().mkdir()
+    elsewhere = (workdir / "old").resolve()
     try:
         (elsewhere / "mine").write_text("mine")
         for flags in ([], ["--fresh"]):
-            run = place.run(*flags)
+            run = workdir.run(*flags)
             assert (run.stdout, run.code) == (ANSWER, 0), run
-        assert verb(place, "clean", "--yes").code == 0
-        assert (place / "old").is_symlink() and (place / "new").is_symlink()
+        assert cli(workdir, "clean", "--yes").code == 0
+        assert (workdir / "old").is_symlink() and (workdir / "new").is_symlink()
         assert [path.name for path in elsewhere.iterdir()] == ["mine"]
     finally:
         shutil.rmtree(elsewhere)
@@ -193,39 +193,39 @@ def test_unusable_results_directory_is_rejected(
     tmp_path: Path, name: str, make: Callable[[Path], object], told: str
 ) -> None:
     """Ownership: a file called old is left as it is, and nothing is written beside it."""
-    place = Place(tmp_path / "job")
-    make(place / name)
-    before = set(os.listdir(place.path))
-    run = place.run()
+    workdir = Workdir(tmp_path / "job")
+    make(workdir / name)
+    before = set(os.listdir(workdir.path))
+    run = workdir.run()
     assert run.code == 2
-    assert f"{place / name} {told}" in run.stderr
-    assert set(os.listdir(place.path)) == before
+    assert f"{workdir / name} {told}" in run.stderr
+    assert set(os.listdir(workdir.path)) == before
 
 
-def test_clean_keeps_file_in_place_of_directory(finished: Place) -> None:
+def test_clean_keeps_file_in_place_of_directory(finished: Workdir) -> None:
     """Ownership: the rest is removed, the file stays."""
-    place = finished
-    shutil.rmtree(place / "old")
-    (place / "old").write_text("mine")
-    cleaned = verb(place, "clean", "--yes")
+    workdir = finished
+    shutil.rmtree(workdir / "old")
+    (workdir / "old").write_text("mine")
+    cleaned = cli(workdir, "clean", "--yes")
     assert cleaned.code == 0, cleaned
-    assert (place / "old").read_text() == "mine"
-    assert not (place / ".pyboinc").exists()
+    assert (workdir / "old").read_text() == "mine"
+    assert not (workdir / ".pyboinc").exists()
 
 
 @pytest.mark.slow
-def test_outcomes_without_records_are_kept_but_not_reused(finished: Place) -> None:
+def test_outcomes_without_records_are_kept_but_not_reused(finished: Workdir) -> None:
     """Ownership: who removes .pyboinc by hand gets no old answer, and loses no old result."""
-    place = finished
-    before = contents(place / "old")
-    shutil.rmtree(place / ".pyboinc")
-    (place / "pyboinc_checkpoint").unlink()
-    master = place / "app_master.py"
+    workdir = finished
+    before = contents(workdir / "old")
+    shutil.rmtree(workdir / ".pyboinc")
+    (workdir / "pyboinc_checkpoint").unlink()
+    master = workdir / "app_master.py"
     master.write_text(master.read_text().replace("range(4)", "range(1, 5)"))
-    run = place.run()
+    run = workdir.run()
     assert (run.stdout, run.code) == ("The answer is 30\n", 0), run
-    assert contents(place / "old").items() > before.items()
-    assert known_batches(place.path) == {"2"}
+    assert contents(workdir / "old").items() > before.items()
+    assert known_batches(workdir.path) == {"2"}
 
 
 def test_known_batches_come_from_intact_records(tmp_path: Path) -> None:
@@ -261,13 +261,13 @@ def test_user_file_in_new_adds_call_but_outcomes_do_not(tmp_path: Path, listed: 
         f'for number in sorted(int(name[:-4]) for name in {listed} if name.endswith(".txt")):',
     )
     imports = "import os\nfrom glob import glob\n"
-    place = Place(tmp_path / "job", {"app_master.py": imports + master})
-    (place / "new").mkdir()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": imports + master})
+    (workdir / "new").mkdir()
     for number in (2, 3):
-        (place / f"new/{number}.txt").touch()
-    assert place.run().stdout == "The answer is 13\n"
-    again = place.run()
+        (workdir / f"new/{number}.txt").touch()
+    assert workdir.run().stdout == "The answer is 13\n"
+    again = workdir.run()
     assert again.stdout == "The answer is 13\n" and "changed" not in again.stderr
-    (place / "new/4.txt").touch()
-    run = place.run()
+    (workdir / "new/4.txt").touch()
+    run = workdir.run()
     assert run.stdout == "The answer is 29\n" and "1 is a new job" in run.stderr, run

@@ -19,10 +19,10 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from cli_apps import make_app, python, run_cli, typed
+from cli_apps import make_app, python, run_cli, run_process
 from displays import Clock, Terminal, counts, display
 from emulator_bench import Bench
-from masters import PROGRAM, Place, crash
+from masters import PROGRAM, Workdir, crash
 
 from pyboinc import codec, disk, rmtree
 from pyboinc.backends import Attempt, Failure, failure_from_bytes, failure_to_bytes
@@ -219,7 +219,7 @@ NAMES = (
 @pytest.mark.slow
 def test_hostile_entries_in_new_do_not_stop_batch(tmp_path: Path) -> None:
     """Names and kinds: none of them stops the batch, or gets a character onto the terminal."""
-    place = Place(tmp_path / "job")
+    place = Workdir(tmp_path / "job")
     assert place.run(environ=crash("load", "*")).killed
     place.wait_for_processes()
     new = place / "new"
@@ -270,7 +270,7 @@ def test_directory_at_outcome_path_is_moved_aside(bench: Bench) -> None:
 @pytest.mark.parametrize("place", ["new", "old"])
 def test_directory_named_like_outcome_loses_no_outcome(tmp_path: Path, place: str) -> None:
     """Delivery: a directory under an outcome's name costs no outcome, wherever it lies."""
-    job = Place(tmp_path / "job")
+    job = Workdir(tmp_path / "job")
     assert job.run(environ=crash("load", "*_3.out")).killed
     job.wait_for_processes()
     outcome = next(iter((job / "old").iterdir()), job / "old/1_9.out").name
@@ -405,7 +405,7 @@ print("The answer is", total, "without", sorted(failed))
 @pytest.mark.slow
 def test_hostile_slave_does_not_affect_other_jobs(open_place: Path) -> None:
     """Slaves: whatever they make of their slot, the others' jobs are done and nothing stays."""
-    place = Place(open_place / "job")
+    place = Workdir(open_place / "job")
     place.path.chmod(0o777)
     (place / "app_slave.py").write_text(HOSTILE.replace("PLACE", str(place.path)))
     (place / "app_master.py").write_text(WITH_FAILURES)
@@ -458,7 +458,7 @@ def bomb() -> bytes:
 @pytest.mark.slow
 def test_replaced_archive_is_restored_not_unpacked(tmp_path: Path) -> None:
     """Archives: what was put in the place of a slave's archive is never unpacked, and mended."""
-    place = Place(tmp_path / "job")
+    place = Workdir(tmp_path / "job")
     assert place.run(environ=crash("make jobs")).killed
     place.wait_for_processes()
     (archive,) = (place / ".pyboinc/bundles").glob("*.zip")
@@ -572,7 +572,7 @@ def test_failure_report_with_wrong_type_is_rejected(name: str) -> None:
 @pytest.mark.slow
 def test_failure_report_of_another_job_is_rejected(tmp_path: Path) -> None:
     """Text: a failure report that names another job than its file does is refused."""
-    place = Place(tmp_path / "job")
+    place = Workdir(tmp_path / "job")
     assert place.run(environ=crash("load", "*_3.out")).killed
     place.wait_for_processes()
     (place / "new/1_2.error").write_bytes(failure_to_bytes(evil_failure(1)))
@@ -611,7 +611,7 @@ pyboinc_master(make_calls, print)
     app = make_app(tmp_path / "app", slave=EXITS, master=master)
     assert python(*PROGRAM[1:], cwd=app).returncode == 1
     for words in (["errors", "--json"], ["errors", "--all"], ["status"]):
-        told = typed(*words, cwd=app, PYTHONIOENCODING="ascii")
+        told = run_process(*words, cwd=app, PYTHONIOENCODING="ascii")
         assert "Traceback" not in told.stderr, told
         assert told.stdout
         looks_harmless(told.stdout)

@@ -21,8 +21,8 @@ from urllib.parse import urlsplit
 
 import pytest
 from fake_client import FakeClient
-from lab_site import ALONE, REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
-from served_masters import Address, address_of, pause, place_of
+from lab_site import MASTER_COMMAND, REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
+from served_masters import Address, address_of, make_workdir, pause
 from served_site import free_port
 from source import SUPPORT
 
@@ -143,10 +143,10 @@ def _values(project_url: str, client: FakeClient) -> dict[str, str]:
 def _lab(path: Path, environ: dict[str, str]) -> Iterator[Server]:
     lab = LabSite(path, **environ)
     people = {name: lab.invite(name) for name in ("owner", "other", "withdrawn")}
-    AccessKeys(lab.place.path).withdraw("withdrawn")
+    AccessKeys(lab.workdir.path).withdraw("withdrawn")
     master = begin(program(path / "job", 4), people["owner"])
     try:
-        computer = OfficeComputer(lab.address, lab.word, 1)
+        computer = OfficeComputer(lab.address, lab.password, 1)
         while not computer.works_for or not computer.projects[computer.works_for].tasks:
             assert pause(master), master.communicate()
             computer.ask_lab()
@@ -154,8 +154,8 @@ def _lab(path: Path, environ: dict[str, str]) -> Iterator[Server]:
                 client.ask()
         client = computer.projects[computer.works_for]
         keys = {name: key_of(person) for name, person in people.items()}
-        keys |= {"none": "", "wrong": "0" * 32, "office": lab.word, "administrator": lab.key}
-        (batch,) = (lab.place / "people/owner").iterdir()
+        keys |= {"none": "", "wrong": "0" * 32, "office": lab.password, "administrator": lab.key}
+        (batch,) = (lab.workdir / "people/owner").iterdir()
         yield Server(
             [(row, row.at_lab) for row in TABLE if row.at_lab is not None],
             urlsplit(lab.address.url).port,
@@ -170,11 +170,11 @@ def _lab(path: Path, environ: dict[str, str]) -> Iterator[Server]:
 
 @contextmanager
 def _served_project(path: Path, environ: dict[str, str]) -> Iterator[Server]:
-    place, port = place_of(path / "job", 4), free_port()
+    workdir, port = make_workdir(path / "job", 4), free_port()
     flags = f"--serve=127.0.0.1:{port}", "--public-url=http://project.test/"
-    master = place.start(*flags, environ=environ, command=ALONE)
+    master = workdir.start(*flags, environ=environ, command=MASTER_COMMAND)
     try:
-        public = address_of(place, master)
+        public = address_of(workdir, master)
         address = Address(f"http://127.0.0.1:{port}{urlsplit(public.url).path}", public.keys)
         client = FakeClient(address.keys[0], address.post)
         while not client.tasks:

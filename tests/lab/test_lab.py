@@ -21,7 +21,7 @@ from urllib.parse import urljoin
 import pytest
 from cli_apps import run_cli
 from lab_site import LabSite, OfficeComputer, begin, key_of, kill, program
-from masters import Place, Run, finish
+from masters import Run, Workdir, finish
 from reverse_proxy import Proxy
 from served_masters import Address, files, pause
 from served_site import free_port
@@ -57,10 +57,10 @@ def shared_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabSite]:
     site.kill(signal.SIGTERM)
 
 
-def check(place: Place, run: Run, answer: str) -> None:
+def check(workdir: Workdir, run: Run, answer: str) -> None:
     """The program has its answer, and each outcome is in old/."""
     assert (run.stdout, run.code) == (answer, 0), run
-    assert os.listdir(place / "new") == []
+    assert os.listdir(workdir / "new") == []
 
 
 @pytest.mark.slow
@@ -76,8 +76,8 @@ def test_several_users_share_the_same_hosts(tmp_path: Path) -> None:
         lab = LabSite(tmp_path, f"--serve=127.0.0.1:{proxy.port}", f"--public-url={proxy.url}")
         try:
             places = [program(tmp_path / name, 8) for name in ("ann", "bob")]
-            masters = [begin(place, lab.invite(place.path.name)) for place in places]
-            other, new = (OfficeComputer(lab.address, lab.word, number) for number in (8, 9))
+            masters = [begin(workdir, lab.invite(workdir.path.name)) for workdir in places]
+            other, new = (OfficeComputer(lab.address, lab.password, number) for number in (8, 9))
             while other.ask_lab().count("<account>") < 2:
                 assert all(map(pause, masters)), masters
             assert [new.ask_lab().count("<dont_request_more_work>0<") for _ in range(3)] == [
@@ -86,8 +86,8 @@ def test_several_users_share_the_same_hosts(tmp_path: Path) -> None:
                 2,
             ]
             with lab.office(2) as computers:
-                for place, master in zip(places, masters, strict=True):
-                    check(place, finish(master, 60), ANSWER)
+                for workdir, master in zip(places, masters, strict=True):
+                    check(workdir, finish(master, 60), ANSWER)
         finally:
             lab.kill(signal.SIGTERM)
     assert sum(computer.done.total() for computer in computers) == 16
@@ -110,7 +110,7 @@ def test_lab_works_behind_proxy_with_path_prefix(tmp_path: Path) -> None:
                 headers = browser.getresponse().headers
             assert headers["Location"] == "/science/"
             assert "Path=/science/" in headers["Set-Cookie"].split("; ")
-            assert "Lab at" in OfficeComputer(direct, lab.word, 1).ask_lab()
+            assert "Lab at" in OfficeComputer(direct, lab.password, 1).ask_lab()
             assert "platforms" in DoorClient(JoinedLab(direct.url, key), "ann").request("/", {})[0]
 
         lab.kill()
@@ -119,7 +119,7 @@ def test_lab_works_behind_proxy_with_path_prefix(tmp_path: Path) -> None:
                 stack.enter_context(closing(HTTPConnection("127.0.0.1", port))) for _ in ways
             ]
             for client, (passed_on, direct) in zip(clients, ways.items(), strict=True):
-                assert "<repeat_sec>" in OfficeComputer(direct, lab.word, 1).ask_lab()
+                assert "<repeat_sec>" in OfficeComputer(direct, lab.password, 1).ask_lab()
                 client.request("GET", f"{passed_on}x/download/file")
             lab.start()
             transfer = f"{lab.address.url}x/download/file"
@@ -136,22 +136,22 @@ def test_hosts_keep_working_while_master_is_offline(shared_lab: LabSite, tmp_pat
     While it is at work, the same program on a second laptop is refused.
     """
     lab = shared_lab
-    ann, place = lab.invite("ann"), program(tmp_path / "job", 8)
-    master = begin(place, ann)
-    batches = lab.place / "people" / "ann"
-    while not (place / "pyboinc_checkpoint").exists():
+    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 8)
+    master = begin(workdir, ann)
+    batches = lab.workdir / "people" / "ann"
+    while not (workdir / "pyboinc_checkpoint").exists():
         assert pause(master), master.communicate()
-    shutil.copytree(place.path, tmp_path / "copy", ignore=shutil.ignore_patterns("lock"))
-    second = finish(begin(Place(tmp_path / "copy", files(8)), ann))
+    shutil.copytree(workdir.path, tmp_path / "copy", ignore=shutil.ignore_patterns("lock"))
+    second = finish(begin(Workdir(tmp_path / "copy", files(8)), ann))
     assert (second.code, "is already running this batch" in second.stderr) == (3, True), second
     kill(master)
     with lab.office(1) as (computer,):
         while len(list(batches.glob("*/new/*.out"))) < 8:
             assert pause(lab.process)
-    check(place, finish(begin(place, ann)), ANSWER)
+    check(workdir, finish(begin(workdir, ann)), ANSWER)
     assert sum(computer.done.values()) == 8
     command = [sys.executable, "-m", "pyboinc", "simulate", "--like", ".", "--seeds", "1"]
-    plan = finish(place.start(environ=ann, command=command))
+    plan = finish(workdir.start(environ=ann, command=command))
     assert "on 1 host (as recorded)" in plan.stdout, plan
     assert "in the real run" in plan.stdout
 
@@ -163,10 +163,10 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
     Computers that ask meanwhile are told to come again soon, and their transfers wait.  A lab
     without Pythons says which computers can work.
     """
-    ann, place = lab.invite("ann"), program(tmp_path / "job", 40)
-    other = OfficeComputer(lab.address, lab.word, 9)
+    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 40)
+    other = OfficeComputer(lab.address, lab.password, 9)
     with lab.office(1) as (computer,), ThreadPoolExecutor() as threads:
-        master = begin(place, ann)
+        master = begin(workdir, ann)
         while not computer.done:
             assert pause(master), master.communicate()
         lab.kill()
@@ -177,7 +177,7 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
         assert transfer.result()[0] == 404, "it is sent on to the lab, which has no x"
         assert (other.lab.url, "Lab at" in other.ask_lab()) == (lab.address.url, True)
         run = finish(master)
-    check(place, run, "The answer is 20540\n")
+    check(workdir, run, "The answer is 20540\n")
     assert "does not answer" in run.stderr
     assert sum(computer.done.values()) == 40
     assert "only computers with Linux or macOS work" in lab.kill(signal.SIGTERM).stderr
@@ -206,9 +206,9 @@ def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_jobs_lost_by_host_are_recomputed(shared_lab: LabSite, tmp_path: Path) -> None:
     """Computer: a project that was removed there comes back, and its jobs are done again."""
-    place = program(tmp_path / "job", 2)
-    master = begin(place, shared_lab.invite("bob"))
-    computer = OfficeComputer(shared_lab.address, shared_lab.word, 7)
+    workdir = program(tmp_path / "job", 2)
+    master = begin(workdir, shared_lab.invite("bob"))
+    computer = OfficeComputer(shared_lab.address, shared_lab.password, 7)
     while not computer.works_for or not computer.projects[computer.works_for].tasks:
         assert pause(master), master.communicate()
         computer.ask_lab()
@@ -218,21 +218,21 @@ def test_jobs_lost_by_host_are_recomputed(shared_lab: LabSite, tmp_path: Path) -
     while master.poll() is None and pause(master):
         computer.ask_lab()
         computer.work()
-    check(place, finish(master), "The answer is 1\n")
+    check(workdir, finish(master), "The answer is 1\n")
 
 
 def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
     """Keys: the office's word and another invitation read no job; the administrator reads all."""
-    ann, bob, place = lab.invite("ann"), lab.invite("bob"), program(tmp_path / "job", 4)
-    master = begin(place, ann)
-    computer = OfficeComputer(lab.address, lab.word, 1)
+    ann, bob, workdir = lab.invite("ann"), lab.invite("bob"), program(tmp_path / "job", 4)
+    master = begin(workdir, ann)
+    computer = OfficeComputer(lab.address, lab.password, 1)
     while not computer.works_for:
         assert pause(master), master.communicate()
         computer.ask_lab()
     project = Address(computer.works_for, ())
     keys = {
         "office": computer.projects[computer.works_for].key,
-        "word": lab.word,
+        "word": lab.password,
         "nobody": "",
         **{name: key_of(person) for name, person in (("ann", ann), ("bob", bob))},
         "administrator": lab.key,
@@ -246,7 +246,7 @@ def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
         **dict.fromkeys(("ann", "administrator"), 200),
     }
     _check_overview(lab)
-    token = json.loads((place / ".pyboinc/run.json").read_text())["token"]
+    token = json.loads((workdir / ".pyboinc/run.json").read_text())["token"]
     theirs = DoorClient(JoinedLab(lab.address.url, key_of(bob)), "theirs")
     for action in ("look-up", "do", "calls", "archive"):
         with pytest.raises(BackendError, match="has not been started"):
@@ -272,7 +272,7 @@ def _check_overview(lab: LabSite) -> None:
     for text in (b"ann: app_master.py in job", b"office-1", b"Linux Debian"):
         assert text in page
     assert b"ann" not in lab.address.get("")[1]
-    assert b"ann" not in lab.address.get("", {"Cookie": f"pyboinc_lab={lab.word}"})[1]
+    assert b"ann" not in lab.address.get("", {"Cookie": f"pyboinc_lab={lab.password}"})[1]
 
 
 @pytest.mark.slow
@@ -280,19 +280,21 @@ def test_invalid_keys_are_reported_with_next_step(
     lab: LabSite, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Bad input: one line each, and the next step."""
-    ann, place = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}, program(tmp_path / "job", 4)
+    ann, workdir = {"XDG_CONFIG_HOME": str(tmp_path / "ann")}, program(tmp_path / "job", 4)
     monkeypatch.setenv("XDG_CONFIG_HOME", ann["XDG_CONFIG_HOME"])
-    join = run_cli("lab", lab.place.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
+    join = run_cli("lab", lab.workdir.path, "--invite", "ann").stdout.split("pyboinc ")[-1].split()
     join[1] = join[1].replace("127.0.0.1", "localhost")  # only BOINC's projects need a dot
     assert run_cli(*join).exit_code == 0
-    stranger = finish(begin(place, {"XDG_CONFIG_HOME": str(tmp_path)}))
+    stranger = finish(begin(workdir, {"XDG_CONFIG_HOME": str(tmp_path)}))
     assert "you have not joined a lab yet: run the command" in stranger.stderr
     assert OfficeComputer(lab.address, "guess", 1).ask_lab().count("Wrong name or password") == 1
-    assert run_cli("lab", lab.place.path, "--withdraw", "ann").exit_code == 0
-    assert "the lab does not know your key, or has withdrawn it" in finish(begin(place, ann)).stderr
-    assert run_cli("lab", lab.place.path, "--withdraw", "ann").exit_code == 2
+    assert run_cli("lab", lab.workdir.path, "--withdraw", "ann").exit_code == 0
+    assert (
+        "the lab does not know your key, or has withdrawn it" in finish(begin(workdir, ann)).stderr
+    )
+    assert run_cli("lab", lab.workdir.path, "--withdraw", "ann").exit_code == 2
     lab.kill(signal.SIGTERM)
-    away = finish(begin(place, ann))
+    away = finish(begin(workdir, ann))
     assert (away.code, "can't be reached: Connection refused" in away.stderr) == (3, True)
 
 
@@ -322,9 +324,9 @@ def test_lab_validates_quorum_without_running_authors_code(
 ) -> None:
     """Quorum: the lab compares values; the author's own function is called when they are back."""
     lab = shared_lab
-    cyd, place = lab.invite("cyd"), program(tmp_path / "job", 2)
+    cyd, workdir = lab.invite("cyd"), program(tmp_path / "job", 2)
     with lab.office(2):
-        check(place, finish(begin(place, cyd, "--quorum=2")), "The answer is 1\n")
+        check(workdir, finish(begin(workdir, cyd, "--quorum=2")), "The answer is 1\n")
     own = program(tmp_path / "own", 4)
     types = "def compare(a, b):\n    print(a, b, file=open('compared', 'a'))\n"
     with open(own / "app_types.py", "a") as file:
@@ -336,14 +338,14 @@ def test_lab_validates_quorum_without_running_authors_code(
     with lab.office(2) as computers:
         for computer in computers:
             computer.answer = partial(_own_square, computer.number)
-        while len(list(lab.place.path.rglob("*.question"))) < 4:
+        while len(list(lab.workdir.path.rglob("*.question"))) < 4:
             assert pause(lab.process)
         lab.kill()
         lab.start()
         run = finish(begin(own, cyd, "--quorum=2"))
     assert (run.stdout[-3:], run.code) == ("14\n", 0), run
     assert len((own / "compared").read_text().splitlines()) >= 4
-    assert not list(lab.place.path.rglob("compared"))
+    assert not list(lab.workdir.path.rglob("compared"))
 
 
 def _own_square(computer: int, sequence: int) -> bytes:

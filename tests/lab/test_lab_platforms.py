@@ -19,7 +19,7 @@ MAC = "arm64-apple-darwin"
 
 def built(lab: LabSite) -> set[str]:
     """The lab's app versions, as VERSION/PLATFORM."""
-    return set(map(str, versions_in(lab.place / "apps" / "pyboinc")))
+    return set(map(str, versions_in(lab.workdir / "apps" / "pyboinc")))
 
 
 def stop_when_serving(lab: LabSite) -> Run:
@@ -33,17 +33,17 @@ def check_downloads(lab: LabSite, job: Path, version: str) -> None:
     master = begin(program(job, 40), lab.invite("ann"))
     try:
         for number, platform in enumerate(TARGETS):
-            computer = OfficeComputer(lab.address, lab.word, number, platform=platform)
+            computer = OfficeComputer(lab.address, lab.password, number, platform=platform)
             while not computer.works_for:
                 assert pause(master), master.communicate()
                 computer.ask_lab()
             client = computer.projects[computer.works_for]
             client.ask()
-            folder = lab.place / "apps" / "pyboinc" / version / platform
+            folder = lab.workdir / "apps" / "pyboinc" / version / platform
             url = next(iter(client.tasks.values())).files[""]
             original = folder / url.rpartition("/")[2]
             assert Address(url, ()).get("") == (200, original.read_bytes())
-            (served,) = (lab.place / "people").glob(f"*/*/.pyboinc/**/{original.name}")
+            (served,) = (lab.workdir / "people").glob(f"*/*/.pyboinc/**/{original.name}")
             assert served.samefile(original), "each program would keep a copy of every Python"
     finally:
         master.kill()
@@ -74,6 +74,6 @@ def test_each_platform_gets_its_version(tmp_path: Path) -> None:
 
     # Macs would keep a version without the package, and fail every job that imports it.
     (lab.mirror / pythons.name_of(MAC)).unlink()
-    refused = finish(lab.type("--with", "numpy"))
+    refused = finish(lab.start_command("--with", "numpy"))
     assert (refused.code, pythons.name_of(MAC) in refused.stderr) == (2, True), refused
     assert built(lab) == everything

@@ -34,7 +34,7 @@ def project(monkeypatch: pytest.MonkeyPatch) -> Project:
 @pytest.fixture
 def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """A job directory with a slave program."""
-    path = scripted.place(tmp_path / "job")
+    path = scripted.make_directory(tmp_path / "job")
     monkeypatch.chdir(path)
     return path
 

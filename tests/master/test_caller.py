@@ -7,8 +7,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from cli_apps import typed
-from masters import MASTER, Place, finish
+from cli_apps import run_process
+from masters import MASTER, Workdir, finish
 from variants import swept_except
 
 pytestmark = pytest.mark.slow
@@ -50,8 +50,8 @@ WAYS = {
 )
 def test_job_directory_is_program_directory(tmp_path: Path, way: str) -> None:
     """Nothing is written where the shell happens to be, or where a profiler lies."""
-    place = Place(tmp_path / "study", {"app_master.py": WITH_GUARD, "test_study.py": TEST})
-    elsewhere = Place(tmp_path)
+    workdir = Workdir(tmp_path / "study", {"app_master.py": WITH_GUARD, "test_study.py": TEST})
+    elsewhere = Workdir(tmp_path)
     elsewhere.measured = False  # two measures are one too many
     for name in ("app_types.py", "app_slave.py", "app_master.py"):
         (elsewhere / name).unlink()
@@ -59,31 +59,31 @@ def test_job_directory_is_program_directory(tmp_path: Path, way: str) -> None:
     ran = elsewhere.run(command=(sys.executable, *WAYS[way]))
 
     assert ran.code == 0, ran.stderr
-    assert (place / "pyboinc_checkpoint").exists()
+    assert (workdir / "pyboinc_checkpoint").exists()
     assert not (tmp_path / ".pyboinc").exists()
-    recorded = json.loads((place / ".pyboinc/run.json").read_text())["directory"]
-    assert recorded == str(place.path)
+    recorded = json.loads((workdir / ".pyboinc/run.json").read_text())["directory"]
+    assert recorded == str(workdir.path)
 
 
 def test_dash_c_program_is_unchanged_across_hash_seeds(tmp_path: Path) -> None:
     """`python -c` has no file to compare, and its sets have another order in each process."""
     chosen = 'if number in {0, "one", "two", "three", "four"}:\n            '
     program = MASTER.format(calls=3).replace("pyboinc_call(", chosen + "pyboinc_call(")
-    place = Place(tmp_path)
+    workdir = Workdir(tmp_path)
 
     for seed in ("1", "2"):
         environ = {"PYTHONHASHSEED": seed}
-        ran = place.run(command=(sys.executable, "-c", program), environ=environ)
+        ran = workdir.run(command=(sys.executable, "-c", program), environ=environ)
         assert ran.stdout == "The answer is 0\n", ran.stderr
         assert "changed" not in ran.stderr
 
 
 def test_changed_stdin_program_gets_new_result(tmp_path: Path) -> None:
     """`python -` leaves no file that could be compared in the next run."""
-    place = Place(tmp_path)
+    workdir = Workdir(tmp_path)
     for calls, answer in ((3, 5), (4, 14)):
-        (place / "app_master.py").write_text(MASTER.format(calls=calls))
-        ran = finish(place.start(command=("sh", "-c", f"{sys.executable} - < app_master.py")))
+        (workdir / "app_master.py").write_text(MASTER.format(calls=calls))
+        ran = finish(workdir.start(command=("sh", "-c", f"{sys.executable} - < app_master.py")))
         assert ran.stdout == f"The answer is {answer}\n", ran.stderr
     assert "3 of 4 calls were made before" in ran.stderr
 
@@ -111,32 +111,34 @@ WITHOUT_FILE = {
 @pytest.mark.parametrize("way", swept_except(WITHOUT_FILE, "in a command line"))
 def test_program_without_file_supports_phases(tmp_path: Path, way: str) -> None:
     """All calls of `python -` and `python -c` are one batch, in the current directory."""
-    place = Place(tmp_path, {"app_master.py": PHASES})
+    workdir = Workdir(tmp_path, {"app_master.py": PHASES})
 
     for _ in range(2):
-        ran = finish(place.start(command=WITHOUT_FILE[way]))
+        ran = finish(workdir.start(command=WITHOUT_FILE[way]))
         assert (ran.stdout, ran.code) == ("The answer is 14\n", 0), ran.stderr
 
-    assert (place / "pyboinc_checkpoint").read_text().count("jobs: 3") == 1
-    assert json.loads(typed("status", "--json", cwd=place.path).stdout)["jobs"]["handled"] == 3
+    assert (workdir / "pyboinc_checkpoint").read_text().count("jobs: 3") == 1
+    assert (
+        json.loads(run_process("status", "--json", cwd=workdir.path).stdout)["jobs"]["handled"] == 3
+    )
 
 
 def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
     """Results cost volunteers' time, wherever Python has the program from."""
     command = WITHOUT_FILE["in a command line"]
-    place = Place(tmp_path, {"app_master.py": PHASES})
-    assert finish(place.start(command=command)).code == 0
-    slave = place / "app_slave.py"
+    workdir = Workdir(tmp_path, {"app_master.py": PHASES})
+    assert finish(workdir.start(command=command)).code == 0
+    slave = workdir / "app_slave.py"
     slave.write_text(slave.read_text().replace("** 2", "** 3"))
 
-    asked = finish(place.start(command=command))
+    asked = finish(workdir.start(command=command))
     assert asked.code == 4
     assert "  the master's command, with --accept-changes\n" in asked.stderr
-    rerun = typed("rerun", "--job", "0", cwd=place.path).stdout
+    rerun = run_process("rerun", "--job", "0", cwd=workdir.path).stdout
     advice = "Now run: the master's command, with --accept-changes\n  (app_slave.py changed)\n"
     assert rerun.endswith(advice)
 
-    kept = finish(place.start(command=command, environ={"PYBOINC_ACCEPT_CHANGES": "1"}))
+    kept = finish(workdir.start(command=command, environ={"PYBOINC_ACCEPT_CHANGES": "1"}))
     assert (kept.stdout, kept.code) == ("The answer is 14\n", 0), kept.stderr
 
 
@@ -151,11 +153,11 @@ exec(compile(open(sys.argv[0]).read(), sys.argv[0], "exec"), names)
 
 def test_custom_profiler_is_not_taken_for_program(tmp_path: Path) -> None:
     """The program keeps its directory and its own flags, and an edit of it is noticed."""
-    place, tool = Place(tmp_path / "study"), Place(tmp_path, {"profiler.py": PROFILER})
+    workdir, tool = Workdir(tmp_path / "study"), Workdir(tmp_path, {"profiler.py": PROFILER})
     own_flag = 'import sys; print(sys.argv.index("--seed"))'
     for calls, answer in ((3, 5), (4, 14)):
-        (place / "app_master.py").write_text(MASTER.format(calls=calls) + own_flag)
+        (workdir / "app_master.py").write_text(MASTER.format(calls=calls) + own_flag)
         ran = tool.run(command=(sys.executable, "profiler.py", PROGRAM, "--seed", "1"))
         assert ran.stdout == f"The answer is {answer}\n1\n", ran.stderr
-    assert (place / "pyboinc_checkpoint").exists()
+    assert (workdir / "pyboinc_checkpoint").exists()
     assert not (tool / ".pyboinc").exists()

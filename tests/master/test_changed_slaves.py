@@ -10,12 +10,12 @@ from pathlib import Path
 
 import pytest
 from changing_programs import HALF, PHASES, WITH_CENTRE
-from masters import Place, finish
+from masters import Workdir, finish
 from served_masters import pause, serve, stop
 
 pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
 
-ALONE = (sys.executable, "app_master.py")
+MASTER_COMMAND = (sys.executable, "app_master.py")
 
 
 SLAVE = HALF + 'pyboinc_return_output("{version} " + before)\n'
@@ -38,7 +38,7 @@ print(*outputs.values(), sep=", ")
 """
 
 
-class Half(Place):
+class Half(Workdir):
     """A program whose old slave does half of the jobs; *signs* are given outside of its folder."""
 
     def __init__(self, path: Path, signs: Path) -> None:
@@ -97,7 +97,7 @@ def test_reverted_slave_runs_remaining_jobs(half: Half) -> None:
 def test_running_server_switches_slave_before_make_calls(half: Half) -> None:
     """``pyboinc serve DIR`` goes on with the old slave until then, and not while they are made."""
     server, _ = serve(half, "--workers=1")
-    master = half.start(command=ALONE)
+    master = half.start(command=MASTER_COMMAND)
     while not (half.signs / "began").exists():
         assert pause(master)
     os.killpg(master.pid, signal.SIGKILL)
@@ -107,7 +107,7 @@ def test_running_server_switches_slave_before_make_calls(half: Half) -> None:
     text = MASTER.replace("make_calls():\n", f"make_calls():\n{slow}")
     (half / "app_master.py").write_text(f"from pathlib import Path\n{text}")
     os.mkfifo(half.signs / "is made")
-    master = half.start("--accept-changes", command=ALONE)
+    master = half.start("--accept-changes", command=MASTER_COMMAND)
     with open(half.signs / "is made", "w"):
         while not half.select("select * from replaced"):
             assert pause(master)
@@ -148,17 +148,17 @@ pyboinc_return_output(pyboinc_get_input() ** 2)
 def test_accept_changes_uses_new_data_and_reports_kept_results(tmp_path: Path) -> None:
     """What is advised gives no answer for the data of before, and says what stays."""
     files = {"app_master.py": READS_NUMBERS, "app_slave.py": SQUARE, "numbers.csv": "1\n2\n3\n"}
-    place = Place(tmp_path / "job", files)
-    assert place.run().stdout == "14\n"
-    (place / "numbers.csv").write_text("3\n20\n30\n")
-    (place / "app_slave.py").write_text(f"{SQUARE}print('squared')\n")
-    asked = place.run()
+    workdir = Workdir(tmp_path / "job", files)
+    assert workdir.run().stdout == "14\n"
+    (workdir / "numbers.csv").write_text("3\n20\n30\n")
+    (workdir / "app_slave.py").write_text(f"{SQUARE}print('squared')\n")
+    asked = workdir.run()
     assert (asked.code, "Inputs may differ too: numbers.csv changed" in asked.stderr) == (4, 1)
     (advised,) = (line for line in asked.stderr.splitlines() if "--accept-changes" in line)
-    ran = place.run(*advised.split()[2:])
+    ran = workdir.run(*advised.split()[2:])
     assert ran.stdout == "1309\n", ran
     assert "keeping 3 results from before the slave changed" in ran.stderr
-    assert place.run().stdout == "1309\n"
+    assert workdir.run().stdout == "1309\n"
 
 
 TWO_PHASES = """
@@ -178,15 +178,15 @@ pyboinc_return_output(pyboinc_get_input() * FACTOR)
 
 def test_later_phase_job_reruns_with_current_slave(tmp_path: Path) -> None:
     """By the slave of now, also where the one before was never that of the first phase's call."""
-    place = Place(tmp_path / "job", {"app_master.py": TWO_PHASES, "app_slave.py": TIMES})
-    assert place.run().code  # there is no FACTOR
-    (place / "app_slave.py").write_text(TIMES.replace("FACTOR", "10"))
-    assert place.run().stdout == "[10, 110]\n"
-    (place / "app_slave.py").write_text(TIMES.replace("FACTOR", "1000"))
-    rerun = place.run(command=(sys.executable, "-m", "pyboinc", "rerun", "1"))
+    workdir = Workdir(tmp_path / "job", {"app_master.py": TWO_PHASES, "app_slave.py": TIMES})
+    assert workdir.run().code  # there is no FACTOR
+    (workdir / "app_slave.py").write_text(TIMES.replace("FACTOR", "10"))
+    assert workdir.run().stdout == "[10, 110]\n"
+    (workdir / "app_slave.py").write_text(TIMES.replace("FACTOR", "1000"))
+    rerun = workdir.run(command=(sys.executable, "-m", "pyboinc", "rerun", "1"))
     assert "--accept-changes" in rerun.stdout, rerun
-    assert place.run("--accept-changes").stdout == "[10, 11000]\n"
-    assert place.run().stdout == "[10, 11000]\n"
+    assert workdir.run("--accept-changes").stdout == "[10, 11000]\n"
+    assert workdir.run().stdout == "[10, 11000]\n"
 
 
 SEARCHES = """
@@ -214,9 +214,9 @@ def test_new_input_field_with_default_keeps_results(tmp_path: Path) -> None:
         "pyboinc_return_output(pyboinc_get_input().x * 2)\n"
     )
     programs = {"app_master.py": SEARCHES, "app_slave.py": slave, "app_types.py": point}
-    place = Place(tmp_path / "job", programs)
-    assert place.run().stdout == "reached 8\n"
-    (place / "app_types.py").write_text(f"{point}    rate: float = 0.5\n")
-    again = place.run("--accept-changes")
+    workdir = Workdir(tmp_path / "job", programs)
+    assert workdir.run().stdout == "reached 8\n"
+    (workdir / "app_types.py").write_text(f"{point}    rate: float = 0.5\n")
+    again = workdir.run("--accept-changes")
     assert again.stdout == "reached 8\n", again.stderr
-    assert len(place.workunits("1")) == 3
+    assert len(workdir.workunits("1")) == 3

@@ -8,15 +8,15 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import MASTER, SLAVE, Place, Run
+from masters import MASTER, SLAVE, Run, Workdir
 
 
-def place(path: Path, slave: str, master: str = "", calls: int = 10) -> Place:
+def workdir(path: Path, slave: str, master: str = "", calls: int = 10) -> Workdir:
     """A program whose slave does *slave* with its ``number`` before it returns an output."""
     first, last = SLAVE.rsplit("\n\n", 1)
     text = f"{first}\n\nnumber = pyboinc_get_input().number\n{slave}\n{last}"
     files = {"app_slave.py": text, "app_master.py": master or MASTER.format(calls=calls)}
-    return Place(path / "job", files)
+    return Workdir(path / "job", files)
 
 
 def stopped(run: Run) -> bool:
@@ -33,7 +33,7 @@ def test_running_same_command_again_tries_every_job(tmp_path: Path) -> None:
     """
     og = str(tmp_path / "go")[::-1]
     wait = f"import os, time\nwhile number >= 12 and not os.path.exists({og!r}[::-1]): "
-    there = place(
+    there = workdir(
         tmp_path,
         f"{wait}time.sleep(0.05)\n"
         "if number < 12: raise ValueError(f'no data for station {number}')",
@@ -90,7 +90,7 @@ def test_fixed_slave_runs_all_jobs_after_kill_during_stop(tmp_path: Path) -> Non
     """First jobs: with journal and record half-way written, a mended slave does all jobs."""
     # Those that fail are tried again before the others, so that some are given up by then.
     fails = "import signal; number < 12 or signal.pause(); raise ValueError(number)"
-    there = place(tmp_path, fails, KILLED_BETWEEN_TWO_FILES)
+    there = workdir(tmp_path, fails, KILLED_BETWEEN_TWO_FILES)
     assert there.run("--max-errors=1").killed
     (there / "app_slave.py").write_text(SLAVE)
     run = there.run("--max-errors=1")
@@ -99,14 +99,14 @@ def test_fixed_slave_runs_all_jobs_after_kill_during_stop(tmp_path: Path) -> Non
 
 def test_batch_with_no_jobs_left_fails_instead_of_stopping(tmp_path: Path) -> None:
     """First jobs: a batch whose jobs were all tried to the end has failed, and was not stopped."""
-    run = place(tmp_path, "raise ValueError(number)", calls=4).run("--max-errors=3")
+    run = workdir(tmp_path, "raise ValueError(number)", calls=4).run("--max-errors=3")
     assert run.code == 1 and not stopped(run)
     assert "4 of 4 jobs can not be done" in run.stderr
 
 
 def test_changed_slave_that_still_fails_is_stopped_again(tmp_path: Path) -> None:
     """First jobs: a slave that was changed, and still fails in all, is stopped again."""
-    there = place(tmp_path, "raise ValueError(f'no data for station {number}')")
+    there = workdir(tmp_path, "raise ValueError(f'no data for station {number}')")
     assert stopped(there.run())
     text = (there / "app_slave.py").read_text()
     (there / "app_slave.py").write_text(text.replace("ValueError", "KeyError"))
@@ -116,7 +116,7 @@ def test_changed_slave_that_still_fails_is_stopped_again(tmp_path: Path) -> None
 
 def test_slave_without_output_stops_batch(tmp_path: Path) -> None:
     """First jobs: a slave that returns no output does so on every host, and is stopped."""
-    there = place(tmp_path, "print(number ** 2); raise SystemExit")
+    there = workdir(tmp_path, "print(number ** 2); raise SystemExit")
     run = there.run()
     assert stopped(run) and "it must call pyboinc_return_output(output) once" in run.stderr
 
@@ -127,7 +127,7 @@ def test_broken_validate_stops_batch_until_fixed(tmp_path: Path) -> None:
 
     A ``validate`` that says no may be right, and other hosts do the job.
     """
-    there = place(tmp_path, "", calls=6)
+    there = workdir(tmp_path, "", calls=6)
     types = (there / "app_types.py").read_text()
     for body, said in {
         "output.value >= 0": "returned None; it must return True",
@@ -154,7 +154,7 @@ def test_broken_validate_stops_batch_until_fixed(tmp_path: Path) -> None:
 )
 def test_input_or_host_failures_do_not_stop_batch(tmp_path: Path, slave: str) -> None:
     """First jobs: as long as it may be the inputs' or the hosts' fault, every job is tried."""
-    run = place(tmp_path, slave).run("--max-errors=1")
+    run = workdir(tmp_path, slave).run("--max-errors=1")
     assert run.code == 1 and not stopped(run)
     assert "of 10 jobs can not be done" in run.stderr
 
@@ -164,7 +164,7 @@ def test_handle_error_disables_early_stop(tmp_path: Path) -> None:
     master = MASTER.format(calls=10).replace(
         "handle_result)", "handle_result, lambda failure: print(failure.index))"
     )
-    run = place(tmp_path, "raise ValueError(number)", master).run("--max-errors=1")
+    run = workdir(tmp_path, "raise ValueError(number)", master).run("--max-errors=1")
     assert run.code == 0, run
     assert sorted(run.stdout.split()[:10], key=int) == [str(index) for index in range(10)]
 
@@ -173,7 +173,7 @@ def test_handle_error_disables_early_stop(tmp_path: Path) -> None:
 def test_outputs_that_never_agree_stop_batch(tmp_path: Path) -> None:
     """First jobs: random numbers without a seed stop a batch with a quorum; with one, all pass."""
     output = "Output(random.getrandbits(60))"
-    there = place(
+    there = workdir(
         tmp_path, f"import random; pyboinc_return_output({output}); raise SystemExit", calls=6
     )
     run = there.run("--quorum=2")
@@ -190,7 +190,7 @@ def test_outputs_that_never_agree_stop_batch(tmp_path: Path) -> None:
 def test_limit_hit_by_all_jobs_stops_batch_until_raised(tmp_path: Path) -> None:
     """First jobs: a limit is named with its number and its flag; given a larger one, it goes on."""
     slave = "memory = bytearray(120_000_000); import time; time.sleep(0.3)"
-    there = place(tmp_path, slave, calls=6)
+    there = workdir(tmp_path, slave, calls=6)
     run = there.run("--memory=100MB")
     assert stopped(run)
     assert "memory limit 100 MB reached" in run.stderr and "give --memory " in run.stderr
@@ -200,6 +200,6 @@ def test_limit_hit_by_all_jobs_stops_batch_until_raised(tmp_path: Path) -> None:
 
 
 def test_jobs_that_all_crash_stop_the_batch(tmp_path: Path) -> None:
-    run = place(tmp_path, "import os; os.abort()", calls=40).run()
+    run = workdir(tmp_path, "import os; os.abort()", calls=40).run()
     assert run.code == 1 and stopped(run), run
     assert "ended by signal 6" in run.stderr

@@ -48,7 +48,7 @@ def project(monkeypatch: pytest.MonkeyPatch) -> Project:
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     """A job directory with two slave programs."""
-    return scripted.place(tmp_path / "job", ["app_slave.py", "other_slave.py"])
+    return scripted.make_directory(tmp_path / "job", ["app_slave.py", "other_slave.py"])
 
 
 def calls(number: int) -> Callable[[], None]:
@@ -358,7 +358,7 @@ def test_masters_of_two_directories_are_independent(
     project: Project, directory: Path, tmp_path: Path
 ) -> None:
     """Phases: masters of two job directories in one program know nothing of each other."""
-    other = scripted.place(tmp_path / "other")
+    other = scripted.make_directory(tmp_path / "other")
     log: list[int] = []
     pyboinc_master(calls(2), log.append, backend="scripted", directory=directory)
     pyboinc_master(calls(3), log.append, backend="scripted", directory=other)
@@ -977,9 +977,9 @@ def test_interrupt_before_locking_changes_nothing(
         raise KeyboardInterrupt
 
     monkeypatch.setattr(JobDirectory, "lock", stop)
-    for place in (directory, directory.parent / "new"):
+    for workdir in (directory, directory.parent / "new"):
         with pytest.raises(Interrupted) as caught:
-            run(place, calls(1), print)
+            run(workdir, calls(1), print)
         assert str(caught.value) == (
             "stopped before any job was made; run the same command to start"
         )

@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import Place, Run
+from masters import Run, Workdir
 from variants import swept
 
 from pyboinc.backends import Attempt, Failure
@@ -50,11 +50,11 @@ pyboinc_return_output(number)
 """
 
 
-def typed(place: Place, command: str) -> tuple[int, str]:
+def typed(workdir: Workdir, command: str) -> tuple[int, str]:
     """Type *command*, as it was printed; return its exit code and all that it says."""
     name, *words = shlex.split(command)  # as a shell does: tests/test_formatting.py asks some
     program = {"python": [sys.executable], "pyboinc": [sys.executable, "-m", "pyboinc"]}[name]
-    run = place.run(command=[*program, *words])
+    run = workdir.run(command=[*program, *words])
     return run.code, run.stdout + run.stderr
 
 
@@ -62,15 +62,15 @@ def typed(place: Place, command: str) -> tuple[int, str]:
 def test_advice_fixes_file_missing_in_some_jobs(tmp_path: Path) -> None:
     """Some jobs fail for want of a file: two commands, in their order, have them done."""
     slave = READS.format(which="> 4")
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
-    (place / "my table").touch()
-    said = typed(place, "python app_master.py")[1]
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    (workdir / "my table").touch()
+    said = typed(workdir, "python app_master.py")[1]
     advice = re.search(r"first: (.*)\nand then: (.*)", said)
     assert advice, said
     assert advice[2] == "python app_master.py --include 'my table' --accept-changes"
-    assert advice[0] in typed(place, "pyboinc errors")[1]
-    assert f"Now run: {advice[2]}\n" in typed(place, advice[1])[1]
-    code, said = typed(place, advice[2])
+    assert advice[0] in typed(workdir, "pyboinc errors")[1]
+    assert f"Now run: {advice[2]}\n" in typed(workdir, advice[1])[1]
+    code, said = typed(workdir, advice[2])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
@@ -79,9 +79,9 @@ def test_advice_includes_path_of_program_in_other_directory(tmp_path: Path) -> N
     """What is printed has the name of that folder, as it has to be typed where the user is."""
     slave = READS.format(which="> 4")
     program = f"import os\nos.chdir(os.path.dirname(__file__))\n{MASTER}"
-    folder = Place(tmp_path / "my job", {"app_slave.py": slave, "app_master.py": program})
+    folder = Workdir(tmp_path / "my job", {"app_slave.py": slave, "app_master.py": program})
     (folder / "my table").touch()
-    above = Place(tmp_path)
+    above = Workdir(tmp_path)
     said = typed(above, "python 'my job/app_master.py'")[1]
     advice = re.search(r"replay: +(.*)\n\n.*first: (.*)\nand then: (.*)", said)
     assert advice, said
@@ -102,16 +102,16 @@ def test_advice_fixes_file_missing_in_all_jobs(tmp_path: Path) -> None:
     those of that file, and not of a later one.
     """
     slave = READS.format(which=">= 0")
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
-    (place / "my table").touch()
-    said = typed(place, "python app_master.py")[1]
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    (workdir / "my table").touch()
+    said = typed(workdir, "python app_master.py")[1]
     commands = re.findall(r"(?:first|then): (.*)", said)
     assert commands and commands[-1].startswith("python app_master.py --include 'my table'"), said
     for command in commands:
-        code, said = typed(place, command)
+        code, said = typed(workdir, command)
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
-    (place / "my table").write_text("other data")  # though the first slave had none
-    code, said = typed(place, "python app_master.py")
+    (workdir / "my table").write_text("other data")  # though the first slave had none
+    code, said = typed(workdir, "python app_master.py")
     assert (code, "my table changed" in said) == (4, True), said
 
 
@@ -178,15 +178,15 @@ def test_untrusted_host_cannot_get_private_file_suggested(tmp_path: Path, name: 
 def test_advice_after_slave_fix_reruns_failed_jobs(tmp_path: Path) -> None:
     """The same command after a repair says how the failed jobs are done, and that works."""
     slave = READS.format(which="> 4")
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
-    assert typed(place, "python app_master.py")[0] == 1
-    (place / "app_slave.py").write_text(slave.replace("> 4", "> 9"))
-    code, said = typed(place, "python app_master.py")
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    assert typed(workdir, "python app_master.py")[0] == 1
+    (workdir / "app_slave.py").write_text(slave.replace("> 4", "> 9"))
+    code, said = typed(workdir, "python app_master.py")
     assert (code, "redo 2 failed jobs with the changed slave" in said) == (4, True)
     command = re.search(r"pyboinc rerun.*", said)
-    then = re.search(r"Now run: (.*?)(  |\n)", typed(place, command[0])[1]) if command else None
+    then = re.search(r"Now run: (.*?)(  |\n)", typed(workdir, command[0])[1]) if command else None
     assert then, said
-    code, said = typed(place, then[1])
+    code, said = typed(workdir, then[1])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
@@ -194,15 +194,15 @@ def test_advice_after_slave_fix_reruns_failed_jobs(tmp_path: Path) -> None:
 def test_advice_for_new_batch_keeps_files_and_limits(tmp_path: Path) -> None:
     """The command for a new batch brings the files and limits that were given before."""
     slave = READS.format(which=">= 0")
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
-    (place / "my table").touch()
-    assert typed(place, "python app_master.py --memory 2GB --include 'my table'")[0] == 0
-    (place / "app_slave.py").write_text(slave + "print()\n")
-    code, said = typed(place, "python app_master.py")
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    (workdir / "my table").touch()
+    assert typed(workdir, "python app_master.py --memory 2GB --include 'my table'")[0] == 0
+    (workdir / "app_slave.py").write_text(slave + "print()\n")
+    code, said = typed(workdir, "python app_master.py")
     command = re.search(r"python .* --fresh", said)
     assert code == 4 and command, said
     assert command[0] == ("python app_master.py --memory 2000000000 --include 'my table' --fresh")
-    code, said = typed(place, command[0])
+    code, said = typed(workdir, command[0])
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
 
 
@@ -221,8 +221,8 @@ def test_advice_runs_program_that_cannot_be_run_as_script(
     """The next command runs it, too: one without imports of pyboinc, or with relative ones."""
     master = MASTER if imports else MASTER.partition("\n\n")[2]
     slave = READS.format(which="> 4")
-    Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": f"{imports}\n{master}"})
-    above = Place(tmp_path)
+    Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": f"{imports}\n{master}"})
+    above = Workdir(tmp_path)
     assert typed(above, command)[0] == 1
     (tmp_path / "job" / "app_slave.py").write_text(slave.replace("> 4", "> 9"))
     code, said = typed(above, command)
@@ -241,16 +241,16 @@ GIVEN = "--memory 2000000000 --max-output 100000000 --include 'my table'"
 def test_every_fresh_start_advice_keeps_earlier_settings(tmp_path: Path, case: str) -> None:
     """Whoever is asked, and begins anew, types the limits and files of before with it."""
     slave = READS.format(which=">= 0")
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
-    (place / "my table").touch()
-    assert typed(place, f"python app_master.py {GIVEN}")[0] == 0
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    (workdir / "my table").touch()
+    assert typed(workdir, f"python app_master.py {GIVEN}")[0] == 0
     if case == "a copy":
-        shutil.copytree(place.path, tmp_path / "copy")
-        place.path.rename(tmp_path / "moved")
-        place = Place(tmp_path / "copy", {})
+        shutil.copytree(workdir.path, tmp_path / "copy")
+        workdir.path.rename(tmp_path / "moved")
+        workdir = Workdir(tmp_path / "copy", {})
     else:
-        (place / "app_master.py").write_text(MASTER.replace("range(7)", "range(10, 17)"))
-    code, said = typed(place, "python app_master.py")
+        (workdir / "app_master.py").write_text(MASTER.replace("range(7)", "range(10, 17)"))
+    code, said = typed(workdir, "python app_master.py")
     assert code == 4 and f"  python app_master.py {GIVEN} --fresh\n" in said, said
 
 
@@ -282,16 +282,16 @@ with Executor(directory="run") as pool:
 @pytest.mark.parametrize("kind", STUDIES)
 def test_advice_locates_program_outside_job_directory(tmp_path: Path, kind: str) -> None:
     """It is named as it has to be typed, also when both were moved, and with an older record."""
-    above = Place(tmp_path / "first", {"study.py": STUDIES[kind]})
+    above = Workdir(tmp_path / "first", {"study.py": STUDIES[kind]})
     slave = READS.format(which="> 4")
-    run = Place(above / "run", {"app_slave.py": slave})
+    run = Workdir(above / "run", {"app_slave.py": slave})
     assert typed(above, "python study.py")[0] == 0
     if kind == "master":
         (run / "app_slave.py").write_text(slave + "print()\n")
         assert "  python study.py --accept-changes\n" in typed(above, "python study.py")[1]
         (run / "app_slave.py").write_text(slave)
-    above = Place(above.path.rename(tmp_path / "second"), {})
-    run = Place(above / "run", {})
+    above = Workdir(above.path.rename(tmp_path / "second"), {})
+    run = Workdir(above / "run", {})
     assert "Now run: python study.py\n" in typed(above, "pyboinc rerun 0 run")[1]
     assert "to resume:    (cd .. && python study.py)\n" in typed(run, "pyboinc status")[1]
     if kind == "master":
@@ -305,8 +305,8 @@ def test_advice_names_keyword_for_limit_set_in_program(tmp_path: Path) -> None:
     """A keyword beats the flag, so that people are told to change the keyword."""
     master = MASTER.replace("seen.append)", 'seen.append, memory="100MB")').replace("(7)", "(1)")
     slave = READS.format(which="< 0") + "data = bytearray(400_000_000)\n"
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": master})
-    said = typed(place, "python app_master.py")[1] + typed(place, "pyboinc errors")[1]
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": master})
+    said = typed(workdir, "python app_master.py")[1] + typed(workdir, "pyboinc errors")[1]
     assert re.search(r'memory limit 100 MB reached.*; give memory="\w+" in the program\n', said)
     assert "--memory" not in said
 
@@ -334,18 +334,18 @@ if __name__ == "__main__":
 ARGUMENTS = ["number", "--password=it's swordfish", "", "$HOME *\n\udcff", "--", "--fresh"]
 
 
-def pasted(place: Place, command: str) -> Run:
+def pasted(workdir: Workdir, command: str) -> Run:
     """Run *command* in a real shell, in which ``python`` is this Python."""
     script = f'python() {{ {shlex.quote(sys.executable)} "$@"; }}\n{command}'
-    return place.run(command=["bash", "-c", script])
+    return workdir.run(command=["bash", "-c", script])
 
 
-def started_from_above(tmp_path: Path, kind: str) -> tuple[Place, Place]:
+def started_from_above(tmp_path: Path, kind: str) -> tuple[Workdir, Workdir]:
     """Run a program with :data:`ARGUMENTS`; return the working directory and the job directory."""
     files = {"app_master.py": WITH_ARGUMENTS[kind], "app_slave.py": READS.format(which="< 0")}
     above, job = (
-        Place(tmp_path / "my work", {"number": "3"}),
-        Place(tmp_path / "my work/job", files),
+        Workdir(tmp_path / "my work", {"number": "3"}),
+        Workdir(tmp_path / "my work/job", files),
     )
     run = above.run(command=[sys.executable, "job/app_master.py", *ARGUMENTS])
     assert run.code == 0, run.stderr
@@ -359,7 +359,7 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     above, job = started_from_above(tmp_path, kind)
     if kind == "master":  # the command then needs a flag, which must precede "--"
         (job / "app_slave.py").write_text(READS.format(which="< -1"))
-    elsewhere = Place(tmp_path)
+    elsewhere = Workdir(tmp_path)
     command = re.search("Now run: (.*)", typed(elsewhere, "pyboinc rerun 0 'my work/job'")[1])
     assert command
     assert command[1] in typed(elsewhere, "pyboinc status 'my work/job'")[1]
@@ -378,7 +378,7 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     assert {name: stat.S_IMODE(mode) for name, mode in modes.items()} == {"invocation": 0o600}
 
 
-def stored_command(job: Place) -> str:
+def stored_command(job: Workdir) -> str:
     directory = JobDirectory(job.path, read_only=True)
     directory.load()
     try:
@@ -408,7 +408,7 @@ def test_no_command_is_printed_without_its_arguments(tmp_path: Path, kind: str) 
 
 def test_arguments_of_an_earlier_release_are_moved_out_of_the_record(tmp_path: Path) -> None:
     """An executor's were in run.json, which other users may read."""
-    job = Place(tmp_path)
+    job = Workdir(tmp_path)
     directory = JobDirectory(job.path)
     directory.lock()
     origins = {"executor": {"program": "app_master.py", "arguments": ["swordfish"]}}
@@ -435,13 +435,13 @@ def test_names_are_not_mistaken_for_flags_or_lists(
 def test_advice_includes_a_file_with_a_comma(tmp_path: Path) -> None:
     """The printed commands send that file, and so does ``pyboinc simulate``."""
     slave = READS.format(which="> 5").replace('"my"', '"Oslo,"')
-    place = Place(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
-    (place / "Oslo, table").touch()
-    said = typed(place, "python app_master.py")[1]
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
+    (workdir / "Oslo, table").touch()
+    said = typed(workdir, "python app_master.py")[1]
     assert "or --include 'Oslo\\, table')" in said
     for command in re.findall(r"(?:first|then): (.*)", said):
-        code, said = typed(place, command)
+        code, said = typed(workdir, command)
     assert (code, "0 1 2 3 4 5 6\n" in said) == (0, True), said
-    (place / "pyboinc.toml").write_text('include = ["Oslo, table"]')
-    code, said = typed(place, "pyboinc simulate app_master.py --hosts 5 --select baseline")
+    (workdir / "pyboinc.toml").write_text('include = ["Oslo, table"]')
+    code, said = typed(workdir, "pyboinc simulate app_master.py --hosts 5 --select baseline")
     assert (code, "without faults: exit code 0" in said) == (0, True), said

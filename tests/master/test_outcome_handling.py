@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 import scripted
-from masters import Place
+from masters import Workdir
 from scripted import Project
 from variants import swept
 
@@ -41,15 +41,15 @@ pyboinc_return_output(Output(solve(pyboinc_get_input().number)))
 """
 
 
-def place(path: Path, rest: str) -> Place:
+def workdir(path: Path, rest: str) -> Workdir:
     """A program of five calls, two of which fail, that goes on with *rest*."""
-    return Place(path / "job", {"app_master.py": PROGRAM + rest, "app_slave.py": SLAVE})
+    return Workdir(path / "job", {"app_master.py": PROGRAM + rest, "app_slave.py": SLAVE})
 
 
 @pytest.mark.slow
 def test_handler_receives_job_details(tmp_path: Path) -> None:
     """Handlers: handle_result(output, job) has index, input, attempts, host and times."""
-    there = place(
+    there = workdir(
         tmp_path,
         """
 def handle_result(output, job):
@@ -75,7 +75,7 @@ pyboinc_master(make_calls, handle_result, lambda failure: None)
 @pytest.mark.slow
 def test_handle_error_receives_failure_and_program_succeeds(tmp_path: Path) -> None:
     """Handlers: with handle_error(failure) the program ends well, and knows what went wrong."""
-    there = place(
+    there = workdir(
         tmp_path,
         """
 def handle_error(failure):
@@ -102,7 +102,7 @@ print(sorted(output.value for output in results))
 @pytest.mark.slow
 def test_jobs_failed_lists_causes_hosts_and_next_command(tmp_path: Path) -> None:
     """Failures: each distinct cause once, the slave's own frames first, hosts, and what to type."""
-    there = place(tmp_path, "pyboinc_master(make_calls, lambda output: None)\n")
+    there = workdir(tmp_path, "pyboinc_master(make_calls, lambda output: None)\n")
     run = there.run()
     assert (run.code, run.stdout) == (1, ""), run
     text = run.stderr[run.stderr.index("pyboinc: 2 of 5 jobs") :]
@@ -150,7 +150,7 @@ def test_duplicate_results_in_appended_file_are_reported(
     tmp_path: Path, program: str, lines: int
 ) -> None:
     """Handlers: if a file has the earlier results twice, a line says so, and what to do."""
-    there = place(tmp_path, program)
+    there = workdir(tmp_path, program)
     assert "twice" not in there.run().stderr
     again = there.run()
     assert (again.code, again.stdout) == (0, f"{lines}\n"), again
@@ -164,7 +164,7 @@ def test_duplicate_results_warning_lists_only_some_files(tmp_path: Path) -> None
     handler = (
         "def handle_result(_):\n    [print(n, file=open(f'{n}.csv', 'a')) for n in range(9)]\n"
     )
-    there = place(tmp_path, f"{handler}pyboinc_master(make_calls, handle_result, print)\n")
+    there = workdir(tmp_path, f"{handler}pyboinc_master(make_calls, handle_result, print)\n")
     assert "twice" not in there.run().stderr
     said = [line for line in there.run().stderr.splitlines() if "hold results twice" in line]
     assert [".csv may now" in line for line in said] == [True, True, True, False], said
@@ -216,7 +216,7 @@ print(json.loads(Path("sum.json").read_text())["sum"])
 @pytest.mark.slow
 def test_double_counted_sum_in_file_is_reported(tmp_path: Path) -> None:
     """Handlers: if a sum has the earlier results twice, a line names its file, and no others."""
-    there = place(tmp_path, KEEPS)
+    there = workdir(tmp_path, KEEPS)
     (there / "settings.json").write_text("{}")
     first = there.run()
     assert (first.stdout, "twice" in first.stderr) == ("20\n", False), first
@@ -258,7 +258,7 @@ def test_double_counted_sum_in_database_is_reported(
     tmp_path: Path, change: str, first: str, total: int
 ) -> None:
     """Handlers: if a sum in a table has the earlier results twice, a line says so."""
-    there = place(tmp_path, ADDS_UP.format(change=change, first=first))
+    there = workdir(tmp_path, ADDS_UP.format(change=change, first=first))
     assert "twice" not in there.run().stderr
     again = there.run()
     assert (again.code, again.stdout) == (0, f"{total}\n"), again
@@ -297,7 +297,7 @@ def test_duplicate_database_results_are_detected_from_rows(
 ) -> None:
     """Handlers: it is said once, whatever the SQL looks like, and never because of new results."""
     program = STORES.format(pragma=pragma, key=key, verb=verb, commit=commit)
-    there = place(tmp_path, program)
+    there = workdir(tmp_path, program)
     assert "twice" not in there.run().stderr
     again = there.run()
     assert (again.code, again.stdout) == (0, f"{rows}\n"), again
@@ -312,7 +312,7 @@ def test_duplicate_database_results_are_detected_from_rows(
 def test_sent_files_are_reported_once_across_phases(tmp_path: Path) -> None:
     """Notes: which files a slave is sent with is said once, not in each phase."""
     phases = "for _ in range(3):\n    pyboinc_master(make_calls, print, lambda failure: None)\n"
-    there = place(tmp_path, phases)
+    there = workdir(tmp_path, phases)
     (there / "app_slave.py").write_text(f'{SLAVE}\nopen("words.txt").close()\n')
     (there / "words.txt").write_text("one")
     run = there.run()
@@ -323,7 +323,7 @@ def test_sent_files_are_reported_once_across_phases(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_slave_called_only_by_handler_can_use_own_classes(tmp_path: Path) -> None:
     """Calls in handlers: a second slave with classes of a module of its own is known in time."""
-    there = place(
+    there = workdir(
         tmp_path,
         """
 from more_types import Question
@@ -420,7 +420,7 @@ def test_master_faults_are_installed_from_settings(
     """Mishaps: a master installs those that its settings ask for, once its batch is open."""
     project = scripted.install(Project(), monkeypatch)
     project.answer = lambda sequence, value: Failure(sequence, "1_0", "too many errors")
-    directory = scripted.place(tmp_path / "job")
+    directory = scripted.make_directory(tmp_path / "job")
     with pytest.raises(JobDirectoryError, match="the disk is full"):
         scripted.run(directory, lambda: None, print, fault={"disk_full": 1.0})
     assert ("lock", str(directory / ".pyboinc/lock")) in seam

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from displays import Clock, Terminal, counts, display, run
-from masters import Place
+from masters import Workdir
 
 from pyboinc import pyboinc_call
 from pyboinc.backends import Counts
@@ -139,14 +139,16 @@ print("copies of the program:", len(children(os.getpid())) - before + 1)
 @pytest.mark.slow
 def test_pool_uses_definitions_from_earlier_cells(tmp_path: Path) -> None:
     """Notebook: its variables and functions as they are now; run again, all is there already."""
-    place = Place(tmp_path, {"kernel.py": KERNEL, "cells.py": CELLS})
+    workdir = Workdir(tmp_path, {"kernel.py": KERNEL, "cells.py": CELLS})
     for known in False, True:
-        ran = place.run(command=[sys.executable, "kernel.py"], environ={"PYBOINC_BACKEND": "local"})
+        ran = workdir.run(
+            command=[sys.executable, "kernel.py"], environ={"PYBOINC_BACKEND": "local"}
+        )
         said = ["grows 0", "grows 1", "0 2", "grows 0", "grows 1", "0 3", "1 4", "3 4"]
         assert ran.stdout.splitlines() == [*said, "copies of the program: 2"], ran
         assert ("are those of an earlier run" in ran.stderr) == known
-        assert place.calls() == 8
-    replayed = place.run("0", command=[sys.executable, "-m", "pyboinc", "replay"])
+        assert workdir.calls() == 8
+    replayed = workdir.run("0", command=[sys.executable, "-m", "pyboinc", "replay"])
     assert "call grow(0) there, in a cell of its own" in replayed.stderr
 
 

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 from fake_client import FakeClient
-from masters import Place
+from masters import Workdir
 from served_bench import output
-from served_masters import Crowd, place_of
+from served_masters import Crowd, make_workdir
 
 from pyboinc.backends import Counts
 from pyboinc.master.stall_watch import StallWatch
@@ -85,8 +85,8 @@ def test_hanging_job_is_reported(tmp_path: Path) -> None:
     Another job may wait for its worker.
     """
     slave = WAITS.format(log=str(tmp_path / "job/.pyboinc/log"))
-    place = Place(tmp_path / "job", {"app_master.py": IMPATIENT, "app_slave.py": slave})
-    run = place.run()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": IMPATIENT, "app_slave.py": slave})
+    run = workdir.run()
     assert run.stdout == "0 1 2 3\n", run
     assert run.stderr.count("job 2 may never end") == 1
     assert re.search(r"no result for .* s, while all earlier ones took .* s: job 2", run.stderr)
@@ -96,16 +96,16 @@ def test_hanging_job_is_reported(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_job_stuck_on_client_is_reported(tmp_path: Path) -> None:
     """Late: a client keeps the limit that it was told; said is how another one gets the job."""
-    place = place_of(tmp_path / "job", 4)
-    (place / "app_master.py").write_text(IMPATIENT)
-    log = place / ".pyboinc/log"
+    workdir = make_workdir(tmp_path / "job", 4)
+    (workdir / "app_master.py").write_text(IMPATIENT)
+    log = workdir / ".pyboinc/log"
 
     def work(client: FakeClient, name: str, number: int) -> None:
         if number != 2 or "may never end" in log.read_text():
             client.finish(name, output(number))
 
-    process = place.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
-    run = Crowd(place, process, work=work).run()
+    process = workdir.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
+    run = Crowd(workdir, process, work=work).run()
     assert run.stdout == "0 1 2 3\n", run
     assert "job 2 may never end, or the computer that has it is gone" in run.stderr
     assert "run: pyboinc cancel && pyboinc rerun --failed\n" in run.stderr

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 import starter
-from masters import Place, Run, finish
+from masters import Run, Workdir, finish
 
 SEEN = """
 import atexit, os, signal, sys, threading
@@ -47,11 +47,11 @@ ENDS = {
 }
 
 
-def both(place: Place, *flags: str, **how: str) -> Iterator[Run]:
+def both(workdir: Workdir, *flags: str, **how: str) -> Iterator[Run]:
     """Run the program by a fork, and by an interpreter of its own."""
-    yield finish(started := place.start(*flags, environ=how))
+    yield finish(started := workdir.start(*flags, environ=how))
     assert isinstance(started, starter.Started)
-    whole = place.start(*flags, environ={**how, **starter.WHOLE})
+    whole = workdir.start(*flags, environ={**how, **starter.WHOLE})
     assert isinstance(whole, subprocess.Popen)
     yield finish(whole)
 
@@ -59,15 +59,15 @@ def both(place: Place, *flags: str, **how: str) -> Iterator[Run]:
 @pytest.mark.parametrize("name", ENDS)
 def test_output_and_exit_code_match_real_interpreter(tmp_path: Path, name: str) -> None:
     """The tests: stdout, stderr with its traceback, and exit code are those of an interpreter."""
-    forked, whole = both(Place(tmp_path / "job", {"app_master.py": ENDS[name]}))
+    forked, whole = both(Workdir(tmp_path / "job", {"app_master.py": ENDS[name]}))
     assert forked == whole
 
 
 def test_process_state_matches_real_interpreter(tmp_path: Path) -> None:
     """The tests: arguments, environment, streams, signals, descriptors and where imports look."""
-    place = Place(tmp_path / "job")
-    (place / "app_master.py").write_text(SEEN.replace("PLACE", repr(str(place.path))))
-    forked, whole = both(place, "--flag", PYBOINC_SEED="7")
+    workdir = Workdir(tmp_path / "job")
+    (workdir / "app_master.py").write_text(SEEN.replace("PLACE", repr(str(workdir.path))))
+    forked, whole = both(workdir, "--flag", PYBOINC_SEED="7")
     assert forked.stdout == whole.stdout.replace("('PYTHON_WHOLE', '1'), ", "")
     assert (forked.stderr, forked.code) == ("", 0)
 
@@ -96,9 +96,9 @@ pyboinc_master(lambda: pyboinc_call("app_slave.py", 0), print)
 @pytest.mark.parametrize("isolation", ["fork", pytest.param("spawn", marks=pytest.mark.sweep)])
 def test_forked_keeper_gives_slave_same_environment(tmp_path: Path, isolation: str) -> None:
     """The tests: keepers that are forks give a slave the same modules, environment and files."""
-    place = Place(tmp_path / "job", {"app_slave.py": OF_A_SLAVE, "app_master.py": SHOWS})
+    workdir = Workdir(tmp_path / "job", {"app_slave.py": OF_A_SLAVE, "app_master.py": SHOWS})
     flags = f"--isolation={isolation}", "--fresh", "--quiet", "--seed=7"
-    forked, whole = both(place, *flags)
+    forked, whole = both(workdir, *flags)
     assert forked.stdout.split(", ") == whole.stdout.split(", ")
     assert len(forked.stdout) > 1000, forked
 
@@ -114,10 +114,12 @@ def test_command_gets_arguments_stdin_and_environment(tmp_path: Path) -> None:
 
 def test_process_supports_poll_wait_and_kill(tmp_path: Path) -> None:
     """The tests: poll, wait with a limit, kill, and a number that is nobody else's meanwhile."""
-    place = Place(tmp_path / "job", {"app_master.py": "import time\nprint('on', flush=True)\n" * 1})
-    (place / "app_master.py").write_text("print('on', flush=True)\nopen('pipe').read()\n")
-    place.mkfifo("pipe")
-    with place.start() as process:
+    workdir = Workdir(
+        tmp_path / "job", {"app_master.py": "import time\nprint('on', flush=True)\n" * 1}
+    )
+    (workdir / "app_master.py").write_text("print('on', flush=True)\nopen('pipe').read()\n")
+    workdir.mkfifo("pipe")
+    with workdir.start() as process:
         assert process.stdout is not None
         assert process.stdout.readline() == "on\n"
         assert process.poll() is None
@@ -133,8 +135,8 @@ def test_process_supports_poll_wait_and_kill(tmp_path: Path) -> None:
 
 def test_exited_process_keeps_pid_until_reaped(tmp_path: Path) -> None:
     """The tests: an ended process keeps its number until somebody has its exit code."""
-    place = Place(tmp_path / "job", {"app_master.py": "print('x')"})
-    process = place.start()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": "print('x')"})
+    process = workdir.start()
     assert process.stdout is not None
     assert process.stdout.read() == "x\n"
     with open(f"/proc/{process.pid}/stat") as file:

@@ -14,7 +14,7 @@ from itertools import product
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Workdir
 from released_data import FIRST
 from released_directory import Released
 from source import ROOT
@@ -53,34 +53,36 @@ pyboinc_master(make_calls, handle_result)
 
 KILLED = "Path('kept/answer').touch(); os.kill(os.getpid(), 9)"
 
-Change = Callable[[Place], object]
+Change = Callable[[Workdir], object]
 
 
 def program(numbers: str, top: str = "", end: str = "") -> Change:
     """Return what writes the program and runs it."""
 
-    def run(place: Place) -> object:
-        (place / "app_master.py").write_text(PROGRAM.format(numbers=numbers, top=top, end=end))
-        return place.run()
+    def run(workdir: Workdir) -> object:
+        (workdir / "app_master.py").write_text(PROGRAM.format(numbers=numbers, top=top, end=end))
+        return workdir.run()
 
     return run
 
 
 def again(*flags: str) -> Change:
     """Return what runs the program as it is."""
-    return lambda place: place.run(*flags)
+    return lambda workdir: workdir.run(*flags)
 
 
 def slave(text: str) -> Change:
     """Return what writes another slave."""
-    return lambda place: (place / "app_slave.py").write_text(text)
+    return lambda workdir: (workdir / "app_slave.py").write_text(text)
 
 
-def at_the_prompt(place: Place) -> None:
+def at_the_prompt(workdir: Workdir) -> None:
     """Run the program as in a notebook: it has no file."""
     typed = PROGRAM.format(numbers=FOUR, top="", end="")
     command = [sys.executable, "-i"]
-    subprocess.run(command, input=typed, text=True, cwd=place / "", capture_output=True, check=True)
+    subprocess.run(
+        command, input=typed, text=True, cwd=workdir / "", capture_output=True, check=True
+    )
 
 
 FOUR = "range(4)"
@@ -151,8 +153,8 @@ def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> N
         released.had({"range(12)": BY_FIRST_RELEASE[name]})
         last_run, path = released.run(), released.path
     else:
-        place, path = Place(tmp_path / "job", {"app_slave.py": SQUARE}), tmp_path / "job"
-        *_, last_run = [step(place) for step in STEPS[name]]
+        workdir, path = Workdir(tmp_path / "job", {"app_slave.py": SQUARE}), tmp_path / "job"
+        *_, last_run = [step(workdir) for step in STEPS[name]]
     log = (path / ".pyboinc/log").read_text().rpartition("begins phase 1")[2]
     assert "AssertionError" not in log, log
     for case in (CASES[name], CASES[ON_THE_WAY.get(name, name)]):
@@ -163,10 +165,10 @@ def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> N
 
 def test_keep_results_takes_new_calls_when_inputs_are_random(tmp_path: Path) -> None:
     """Also if the program draws them, and else goes on with those of before."""
-    place = Place(tmp_path, {"app_slave.py": SQUARE})
+    workdir = Workdir(tmp_path, {"app_slave.py": SQUARE})
     draw, _ = STEPS["other inputs were drawn"]
-    draw(place)
-    place.run("--keep-results")
+    draw(workdir)
+    workdir.run("--keep-results")
     assert (
         "some results fit, or none has to, so TAKE_NEW" in (tmp_path / ".pyboinc/log").read_text()
     )

@@ -15,7 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc.analysis import content_key, file_digests
 from pyboinc.executor.call_reads import first_change
@@ -201,13 +201,13 @@ print([name for name in read if name.startswith(str(Path.cwd()))])
 def test_large_file_is_read_once_across_runs(tmp_path: Path) -> None:
     """A data set of 100 GB would take minutes at each start; what has changed is noticed."""
     slave = "import pyboinc\npyboinc.pyboinc_return_output(pyboinc.pyboinc_get_input())"
-    place = Place(tmp_path / "job", {"app_master.py": LARGE, "app_slave.py": slave})
-    name = str(place / "data")
-    (place / "data").write_text("1\n")
-    assert [place.run().stdout for _ in range(2)] == [f"1\n{[name]}\n", "1\n[]\n"]
-    (place / "data").write_text("1\nand more\n")
-    assert place.run().stdout == f"1\n{[name]}\n"
-    place.check()
+    workdir = Workdir(tmp_path / "job", {"app_master.py": LARGE, "app_slave.py": slave})
+    name = str(workdir / "data")
+    (workdir / "data").write_text("1\n")
+    assert [workdir.run().stdout for _ in range(2)] == [f"1\n{[name]}\n", "1\n[]\n"]
+    (workdir / "data").write_text("1\nand more\n")
+    assert workdir.run().stdout == f"1\n{[name]}\n"
+    workdir.check()
 
 
 def test_rmtree_is_recorded_with_correct_paths(tmp_path: Path) -> None:

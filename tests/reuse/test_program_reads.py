@@ -12,7 +12,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Workdir
 from variants import swept, swept_except
 
 SQUARE = """
@@ -45,9 +45,9 @@ print(*sorted(squares))
 def write(name: str, text: str) -> Callable[[Path], None]:
     """Return what writes *text* to a file, and makes its folder."""
 
-    def change(place: Path) -> None:
-        (place / name).parent.mkdir(parents=True, exist_ok=True)
-        (place / name).write_text(text)
+    def change(workdir: Path) -> None:
+        (workdir / name).parent.mkdir(parents=True, exist_ok=True)
+        (workdir / name).write_text(text)
 
     return change
 
@@ -55,9 +55,9 @@ def write(name: str, text: str) -> Callable[[Path], None]:
 def link(name: str, target: str) -> Callable[[Path], None]:
     """Return what lets the link *name* lead to *target*."""
 
-    def change(place: Path) -> None:
-        (place / name).unlink(missing_ok=True)
-        (place / name).symlink_to(target)
+    def change(workdir: Path) -> None:
+        (workdir / name).unlink(missing_ok=True)
+        (workdir / name).symlink_to(target)
 
     return change
 
@@ -117,13 +117,13 @@ def test_changed_file_is_detected(tmp_path: Path, what: str) -> None:
     """Wherever it lies, whatever it is called, and by which link it is found."""
     numbers, before, change = FILES[what]
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
-    place = Place(tmp_path / "job", files)
+    workdir = Workdir(tmp_path / "job", files)
     for prepare in before:
-        prepare(place)
-    first = place.run()
-    assert first.stdout == place.run().stdout != "", first
-    change(place)
-    run = place.run()
+        prepare(workdir)
+    first = workdir.run()
+    assert first.stdout == workdir.run().stdout != "", first
+    change(workdir)
+    run = workdir.run()
     assert run.code == 4 or (run.code == 0 and "9" in run.stdout), run
 
 
@@ -144,20 +144,20 @@ VARIABLES = {
 def test_changed_environment_variable_is_detected(tmp_path: Path, way: str) -> None:
     """However the program asks for it; another terminal's own make no difference."""
     files = {"app_master.py": PROGRAM.format(numbers=VARIABLES[way]), "app_slave.py": SQUARE}
-    place = Place(tmp_path / "job", files)
-    assert place.run(environ={"UP_TO": "3"}).stdout == "0 1 4\n"
-    again = place.run(environ={"UP_TO": "3", "WINDOWID": "5", "TERM_PROGRAM": "tmux"})
+    workdir = Workdir(tmp_path / "job", files)
+    assert workdir.run(environ={"UP_TO": "3"}).stdout == "0 1 4\n"
+    again = workdir.run(environ={"UP_TO": "3", "WINDOWID": "5", "TERM_PROGRAM": "tmux"})
     assert (again.stdout, "made before" in again.stderr) == ("0 1 4\n", False), again
-    assert place.run(environ={"UP_TO": "4"}).stdout == "0 1 4 9\n"
+    assert workdir.run(environ={"UP_TO": "4"}).stdout == "0 1 4 9\n"
 
 
 def test_new_environment_variable_is_detected(tmp_path: Path) -> None:
     """For a program that looks which there are."""
     numbers = "[int(os.environ[name]) for name in os.environ if name.startswith('SIZE_')]"
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
-    place = Place(tmp_path / "job", files)
-    assert place.run(environ={"SIZE_A": "3"}).stdout == "9\n"
-    assert place.run(environ={"SIZE_A": "3", "SIZE_B": "4"}).stdout == "9 16\n"
+    workdir = Workdir(tmp_path / "job", files)
+    assert workdir.run(environ={"SIZE_A": "3"}).stdout == "9\n"
+    assert workdir.run(environ={"SIZE_A": "3", "SIZE_B": "4"}).stdout == "9 16\n"
 
 
 SECRET = """
@@ -181,17 +181,17 @@ print(word)
 def test_password_is_not_stored_in_readable_records(tmp_path: Path) -> None:
     """What the program was given is in no record that others can read, also of earlier batches."""
     slave = SQUARE.replace("pyboinc_get_input() ** 2", "pyboinc_get_input()[0]")
-    place = Place(tmp_path / "job", {"app_master.py": SECRET, "app_slave.py": slave})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": SECRET, "app_slave.py": slave})
     given = {"DB_PASSWORD": "swordfish-1"}
-    assert place.run("--token", "swordfish-2", environ=given).stdout == "swordfish-1\n"
-    place.run("--fresh", "--token", "swordfish-2", environ=given)
+    assert workdir.run("--token", "swordfish-2", environ=given).stdout == "swordfish-1\n"
+    workdir.run("--fresh", "--token", "swordfish-2", environ=given)
     for folder, _, names in os.walk(tmp_path / "job"):
         for name in names:
             path = Path(folder, name)
             if path.stat().st_mode & 0o044 and path.suffix != ".py":
                 assert b"swordfish" not in path.read_bytes(), path
-    assert b"swordfish" not in (place / ".pyboinc/run.json").read_bytes()
-    assert place.run("--token", "swordfish-2", environ=given).stdout == "swordfish-1\n"
+    assert b"swordfish" not in (workdir / ".pyboinc/run.json").read_bytes()
+    assert workdir.run("--token", "swordfish-2", environ=given).stdout == "swordfish-1\n"
 
 
 RANDOM = {
@@ -208,12 +208,12 @@ def test_nondeterministic_inputs_are_kept_on_resume(tmp_path: Path, how: str) ->
     """They stay what they were: the same command goes on, also after an edit of a label."""
     top, number = RANDOM[how]
     program = PROGRAM.format(numbers=f"[{number}]").replace("squares = []", f"squares = []\n{top}")
-    place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
-    first = place.run()
-    again = place.run(environ={"WINDOWID": "7"})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
+    first = workdir.run()
+    again = workdir.run(environ={"WINDOWID": "7"})
     assert (again.code, again.stdout) == (0, first.stdout), again
-    (place / "app_master.py").write_text(program.replace("print(", "print('squares', "))
-    last = place.run()
+    (workdir / "app_master.py").write_text(program.replace("print(", "print('squares', "))
+    last = workdir.run()
     assert (last.code, last.stdout) == (0, f"squares {first.stdout}"), last
 
 
@@ -221,11 +221,11 @@ def test_variable_read_by_python_itself_is_ignored(tmp_path: Path) -> None:
     """Each job of a cluster has another folder for temporary files: a program goes on there."""
     numbers = "[random.random() + len(__import__('tempfile').gettempdir())]"
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
-    place = Place(tmp_path / "job", files)
+    workdir = Workdir(tmp_path / "job", files)
     answers = set()
     for name in ("job_1", "job_2"):
         (tmp_path / name).mkdir()
-        answers.add(place.run(environ={"TMPDIR": str(tmp_path / name)}).stdout)
+        answers.add(workdir.run(environ={"TMPDIR": str(tmp_path / name)}).stdout)
     assert len(answers) == 1 and answers != {""}, answers
 
 
@@ -236,11 +236,11 @@ def test_file_read_by_package_on_import_is_ignored(tmp_path: Path) -> None:
     package.write_text("import os\nopen('.settled').read(), os.environ.get('SETTLED')\n")
     imports = f"sys.path.append({str(package.parent)!r})\nimport settled\nsquares = []"
     program = PROGRAM.format(numbers="[random.random()]").replace("squares = []", imports)
-    place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
     answers = set()
     for text in ("1", "2"):
-        (place / ".settled").write_text(text)
-        answers.add(place.run(environ={"SETTLED": text}).stdout)
+        (workdir / ".settled").write_text(text)
+        answers.add(workdir.run(environ={"SETTLED": text}).stdout)
     assert len(answers) == 1 and answers != {""}, answers
 
 
@@ -258,11 +258,11 @@ def test_upgraded_master_package_is_detected(tmp_path: Path) -> None:
     site = tmp_path / "site-packages"
     program = PROGRAM.format(numbers="range(__import__('pendulum').FACTOR)")
     program = f"import sys\nsys.path.append({str(site)!r}){program}"
-    place = Place(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
+    workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
     runs = []
     for version, factor in (("1.0", 2), ("1.0", 2), ("2.0", 3)):
         install(site, version, factor)
-        runs.append(place.run())
+        runs.append(workdir.run())
     assert [run.stdout for run in runs] == ["0 1\n", "0 1\n", "0 1 4\n"]
     assert "made before" not in runs[1].stderr
     assert "the package pendulum changed from 1.0 to 2.0: 2 of 3 calls" in runs[2].stderr
@@ -274,16 +274,16 @@ def test_upgraded_slave_package_counts_as_slave_change(tmp_path: Path) -> None:
     site = tmp_path / "site-packages"
     slave = "from pendulum import FACTOR" + SQUARE.replace("** 2", "* FACTOR")
     files = {"app_master.py": PROGRAM.format(numbers="range(3)"), "app_slave.py": slave}
-    place, environ = Place(tmp_path / "job", files), {"PYTHONPATH": str(site)}
+    workdir, environ = Workdir(tmp_path / "job", files), {"PYTHONPATH": str(site)}
     install(site, "1.0", 2)
-    assert place.run(environ=environ).stdout == "0 2 4\n"
+    assert workdir.run(environ=environ).stdout == "0 2 4\n"
     install(site, "2.0", 3)
-    asked = place.run(environ=environ)
+    asked = workdir.run(environ=environ)
     assert (
         asked.code == 4 and "computed: the package pendulum changed from 1.0 to 2.0" in asked.stderr
     )
-    assert place.run("--accept-changes", environ=environ).stdout == "0 2 4\n"
-    assert place.run(environ=environ).stdout == "0 2 4\n"
+    assert workdir.run("--accept-changes", environ=environ).stdout == "0 2 4\n"
+    assert workdir.run(environ=environ).stdout == "0 2 4\n"
 
 
 INBOX = """
@@ -321,15 +321,15 @@ def test_new_data_at_path_moved_by_handler_is_detected(
 ) -> None:
     """The file that is there now is the user's, and not a change by the handler."""
     slave = SQUARE.replace("pyboinc_get_input() **", f"{number} **")
-    place = Place(tmp_path, {"app_master.py": INBOX.format(given=given), "app_slave.py": slave})
-    write("inbox/a", "2")(place)
-    assert [place.run().stdout, place.run().stdout] == ["4\n", "4\n"]
-    write("inbox/a", "2")(place)  # as if it had been killed just before it moved the file
-    assert place.run().stdout == "4\n"
-    write("inbox/a", "3")(place)
-    asked = place.run()
+    workdir = Workdir(tmp_path, {"app_master.py": INBOX.format(given=given), "app_slave.py": slave})
+    write("inbox/a", "2")(workdir)
+    assert [workdir.run().stdout, workdir.run().stdout] == ["4\n", "4\n"]
+    write("inbox/a", "2")(workdir)  # as if it had been killed just before it moved the file
+    assert workdir.run().stdout == "4\n"
+    write("inbox/a", "3")(workdir)
+    asked = workdir.run()
     assert asked.code == 4 and "inbox/a changed" in asked.stderr, asked
-    assert place.run("--fresh").stdout == "9\n"
+    assert workdir.run("--fresh").stdout == "9\n"
 
 
 SKIPS_ROWS = """
@@ -355,8 +355,8 @@ print(*table.execute("select sum(square) from squares").fetchone())
 @pytest.mark.slow
 def test_removed_results_database_resubmits_calls(tmp_path: Path) -> None:
     """What it had is called for again, although the program has made an empty one meanwhile."""
-    place = Place(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})
-    assert place.run("3").stdout == "5\n"
-    assert place.run("4", "--keep-results").stdout == "14\n"
-    (place / "results.db").unlink()
-    assert [place.run("4").stdout, place.run("4").stdout] == ["14\n", "14\n"]
+    workdir = Workdir(tmp_path, {"app_master.py": SKIPS_ROWS, "app_slave.py": SQUARE})
+    assert workdir.run("3").stdout == "5\n"
+    assert workdir.run("4", "--keep-results").stdout == "14\n"
+    (workdir / "results.db").unlink()
+    assert [workdir.run("4").stdout, workdir.run("4").stdout] == ["14\n", "14\n"]

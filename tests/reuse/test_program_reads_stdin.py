@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from masters import PROGRAM as COMMAND
-from masters import Place
+from masters import Workdir
 from variants import swept
 
 pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
@@ -33,14 +33,14 @@ print(max(seen))
 FROM_FILE, FROM_PIPE = "echo {} > given; {} < given", "echo {} | {}"
 
 
-def place_that_reads(path: Path, read: str, early: str = "") -> Place:
+def workdir_that_reads(path: Path, read: str, early: str = "") -> Workdir:
     """A program that prints the square of the number which the expression *read* gives."""
-    return Place(path, {"app_master.py": PROGRAM.format(read=read, early=early)})
+    return Workdir(path, {"app_master.py": PROGRAM.format(read=read, early=early)})
 
 
-def printed(place: Place, line: str, number: int) -> str:
+def printed(workdir: Workdir, line: str, number: int) -> str:
     """Run the program by a *line* of the shell that gives it a *number*."""
-    ran = place.run(command=("sh", "-c", line.format(number, shlex.join(COMMAND))))
+    ran = workdir.run(command=("sh", "-c", line.format(number, shlex.join(COMMAND))))
     assert ran.code == 0, ran.stderr
     return " ".join(ran.stdout.split())
 
@@ -50,8 +50,8 @@ def printed(place: Place, line: str, number: int) -> str:
 )
 def test_redirected_file_is_compared_by_content(tmp_path: Path, read: str) -> None:
     """It is compared before the next run has read it."""
-    place = place_that_reads(tmp_path, read)
-    runs = [printed(place, FROM_FILE, number) for number in (5, 5, 6)]
+    workdir = workdir_that_reads(tmp_path, read)
+    runs = [printed(workdir, FROM_FILE, number) for number in (5, 5, 6)]
     assert runs == ["called 25", "25", "called 36"]
 
 
@@ -60,38 +60,38 @@ def test_redirected_file_is_compared_by_content(tmp_path: Path, read: str) -> No
 )
 def test_piped_input_reruns_calls(tmp_path: Path, read: str) -> None:
     """So the calls are made in each run."""
-    place = place_that_reads(tmp_path, read)
-    assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
+    workdir = workdir_that_reads(tmp_path, read)
+    assert [printed(workdir, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
 @pytest.mark.sweep
 def test_pipe_named_by_argument_reruns_calls(tmp_path: Path) -> None:
     """As the shell gives it for ``<(echo 5)``."""
-    place = place_that_reads(tmp_path, "open(sys.argv[-1]).read()")
+    workdir = workdir_that_reads(tmp_path, "open(sys.argv[-1]).read()")
     line = "echo {} | {} /dev/fd/7 7<&0 < /dev/null"
-    assert [printed(place, line, number) for number in (5, 6)] == ["called 25", "called 36"]
+    assert [printed(workdir, line, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
 def test_pipe_read_before_import_is_compared_by_variable(tmp_path: Path) -> None:
     """Nobody hears that, but the variable is compared."""
-    place = place_that_reads(tmp_path, "given", early="given = sys.stdin.read()")
-    assert [printed(place, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
+    workdir = workdir_that_reads(tmp_path, "given", early="given = sys.stdin.read()")
+    assert [printed(workdir, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
 
 
 def test_unread_stdin_is_ignored(tmp_path: Path) -> None:
     """Though the program has the word in its text."""
-    place = place_that_reads(tmp_path, "3 + sys.stdin.isatty()")
-    runs = [printed(place, *run) for run in ((FROM_FILE, 5), (FROM_FILE, 6), (FROM_PIPE, 7))]
+    workdir = workdir_that_reads(tmp_path, "3 + sys.stdin.isatty()")
+    runs = [printed(workdir, *run) for run in ((FROM_FILE, 5), (FROM_FILE, 6), (FROM_PIPE, 7))]
     assert runs == ["called 9", "9", "9"]
 
 
 def test_digest_from_earlier_version_is_honoured(tmp_path: Path) -> None:
     """It is the last of what was typed."""
-    place = place_that_reads(tmp_path, "sys.stdin.read()")
-    printed(place, FROM_FILE, 5)
-    path = place / ".pyboinc/run.json"
+    workdir = workdir_that_reads(tmp_path, "sys.stdin.read()")
+    printed(workdir, FROM_FILE, 5)
+    path = workdir / ".pyboinc/run.json"
     record = json.loads(path.read_text())
     for origin in record["origins"].values():
         origin.update(files={}, typed=[sha256(b"5\n").hexdigest()])
     path.write_text(json.dumps(record))
-    assert [printed(place, FROM_FILE, number) for number in (5, 6)] == ["25", "called 36"]
+    assert [printed(workdir, FROM_FILE, number) for number in (5, 6)] == ["25", "called 36"]

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from masters import Place, crash
+from masters import Workdir, crash
 from variants import swept
 
 from pyboinc.reuse import random_states
@@ -379,12 +379,12 @@ print(random.random(), np.random.random())
 """
 
 
-def place(path: Path, program: str) -> Place:
+def workdir(path: Path, program: str) -> Workdir:
     """A job directory with this program."""
     numpy = "import numpy as np\n" if "np." in program else ""  # it takes longer than all else
     master = numpy + START + program
     files = {"app_slave.py": SLAVE, "app_master.py": master, "notes.py": NOTES}
-    return Place(path / "job", files)
+    return Workdir(path / "job", files)
 
 
 @pytest.mark.slow
@@ -411,7 +411,7 @@ def place(path: Path, program: str) -> Place:
 )
 def test_variables_changed_by_make_calls_are_restored(tmp_path: Path, program: str) -> None:
     """The same command prints the same again, and computes nothing."""
-    study = place(tmp_path, program)
+    study = workdir(tmp_path, program)
     first = study.run()
     assert first.code == 0, first
     jobs = study.workunits("1")
@@ -456,7 +456,7 @@ open("place", "w").write(place)
 @pytest.mark.slow
 def test_random_values_drawn_before_make_calls_are_restored(tmp_path: Path) -> None:
     """They are those of the recorded calls, and a line names them; a text is that of this run."""
-    study = place(tmp_path, DRAWN_BEFORE)
+    study = workdir(tmp_path, DRAWN_BEFORE)
     first = study.run()
     assert (first.code, first.stdout.count("True")) == (0, 6), first
     for _ in range(2):
@@ -491,7 +491,7 @@ print(sorted(results), seen)
 @pytest.mark.slow
 def test_file_list_is_restored_after_handlers_move_files(tmp_path: Path) -> None:
     """A list of files is that of the recorded calls, whose results are handled again."""
-    study = place(tmp_path, MOVES_FILES)
+    study = workdir(tmp_path, MOVES_FILES)
     (study / "inbox").mkdir()
     for number in range(5):
         (study / "inbox" / str(number)).touch()
@@ -531,7 +531,7 @@ print(held["names"] is names, held["drawn"] is drawn)
 @pytest.mark.slow
 def test_accepted_change_keeps_variables_of_recorded_calls(tmp_path: Path) -> None:
     """If a changed program goes on with its earlier calls, it has the variables of these."""
-    study = place(tmp_path, DRAWS_FOR_A_STUDY)
+    study = workdir(tmp_path, DRAWS_FOR_A_STUDY)
     first = study.run()
     assert first.code == 0, first
     text = (study / "app_master.py").read_text()
@@ -557,7 +557,7 @@ stream = None
 @pytest.mark.slow
 def test_missing_working_directory_is_reported(tmp_path: Path) -> None:
     """A folder that make_calls went to may be moved with its program; if gone, a line says so."""
-    study = place(tmp_path, FOR_THE_WHOLE_PROCESS)
+    study = workdir(tmp_path, FOR_THE_WHOLE_PROCESS)
     assert study.run().code == 0
     (tmp_path / "job").rename(tmp_path / "moved")
     study.path = tmp_path / "moved"
@@ -601,7 +601,7 @@ def test_unserializable_variable_reruns_make_calls(
 ) -> None:
     """An open file, a counter, a generator: make_calls is called again, and recorded calls hold."""
     program = COUNTER.replace("DRAWN", drawn).replace("COUNTED", counted)
-    study = place(tmp_path, before + UNKEPT + program)
+    study = workdir(tmp_path, before + UNKEPT + program)
     first = study.run()
     assert (first.code, first.stdout) == (0, "3 log.txt {'calls': 1}\n"), first
     for _ in range(2):
@@ -631,7 +631,7 @@ print(results, grid[0])
 @pytest.mark.sweep
 def test_large_variables_are_stored_and_restored(tmp_path: Path) -> None:
     """Megabytes in variables of each phase are kept, and a directory that has them is opened."""
-    study = place(tmp_path, MUCH_DATA)
+    study = workdir(tmp_path, MUCH_DATA)
     first = study.run()
     again = study.run()
     assert (again.code, again.stdout) == (0, first.stdout), again

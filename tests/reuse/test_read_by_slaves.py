@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Workdir
 from variants import swept
 
 from pyboinc.analysis.file_digests import file_fingerprint
@@ -53,24 +53,24 @@ def data(tmp_path: Path) -> Path:
 
 def finished(
     data: Path, slave: str, given: str = "data", before: str = "", at_last_result: str = "pass"
-) -> Place:
+) -> Workdir:
     """Run a program whose *slave* is *given* something, and return its job directory."""
     master = MASTER.format(
         folder=str(data.parent), given=given, before=before, at_last_result=at_last_result
     )
     files = {"app_master.py": master, "app_slave.py": SLAVE.format(slave)}
-    place = Place(data.parent.parent / "job", files)
-    assert_goes_on(place)
-    return place
+    workdir = Workdir(data.parent.parent / "job", files)
+    assert_goes_on(workdir)
+    return workdir
 
 
-def assert_goes_on(place: Place, *flags: str) -> None:
-    run = place.run(*flags)
+def assert_goes_on(workdir: Workdir, *flags: str) -> None:
+    run = workdir.run(*flags)
     assert (run.code, run.stdout) == (0, "0 3 6\n"), run.stderr
 
 
-def assert_asks(place: Place, change: str) -> None:
-    run = place.run()
+def assert_asks(workdir: Workdir, change: str) -> None:
+    run = workdir.run()
     assert (run.code, run.stdout) == (4, "")
     assert f"were computed: {change}. " in run.stderr
 
@@ -87,41 +87,41 @@ def assert_asks(place: Place, change: str) -> None:
     ids=["heard", "named"],
 )
 def test_changed_file_counts_as_slave_change(data: Path, slave: str, given: str) -> None:
-    place = finished(data, slave, given)
+    workdir = finished(data, slave, given)
     data.write_text("5")
-    assert_asks(place, f"{data} changed")
-    assert place.run("--fresh").stdout == "0 5 10\n"
-    assert place.run().stdout == "0 5 10\n"
+    assert_asks(workdir, f"{data} changed")
+    assert workdir.run("--fresh").stdout == "0 5 10\n"
+    assert workdir.run().stdout == "0 5 10\n"
 
 
 def test_accepted_change_is_remembered_but_next_one_prompts(data: Path) -> None:
-    place = finished(data, READS)
+    workdir = finished(data, READS)
     data.write_text("5")
-    assert_goes_on(place, "--accept-changes")
-    assert_goes_on(place)
+    assert_goes_on(workdir, "--accept-changes")
+    assert_goes_on(workdir)
     data.unlink()
-    assert_asks(place, f"{data} is gone")
+    assert_asks(workdir, f"{data} is gone")
     data.write_text("3")
-    assert_goes_on(place)
+    assert_goes_on(workdir)
 
 
 def test_retargeted_symlink_is_a_change(data: Path) -> None:
     data.symlink_to(data.rename(data.with_name("first")))
-    place = finished(data, READS_IN_FOLDER, "folder")
+    workdir = finished(data, READS_IN_FOLDER, "folder")
     data.with_name("second").write_text("5")
     data.unlink()
     data.symlink_to("second")
-    assert_asks(place, f"{data} changed")
+    assert_asks(workdir, f"{data} changed")
 
 
 def test_files_are_compared_in_moved_job_directory(data: Path) -> None:
     (data.parent.parent / "job").mkdir()
     data.rename(data.parent.parent / "job" / "data")
-    place = finished(data, READS, "os.path.abspath('da' + 'ta')")
-    place.path = place.path.rename(place.path.with_name("moved"))
-    assert_goes_on(place)
-    (place / "data").write_text("5")
-    assert_asks(place, "data changed")
+    workdir = finished(data, READS, "os.path.abspath('da' + 'ta')")
+    workdir.path = workdir.path.rename(workdir.path.with_name("moved"))
+    assert_goes_on(workdir)
+    (workdir / "data").write_text("5")
+    assert_asks(workdir, "data changed")
 
 
 @pytest.mark.parametrize(
@@ -139,19 +139,19 @@ def test_files_written_by_slaves_are_not_changes(data: Path, slave: str) -> None
 
 def test_database_is_tracked_until_possible_writer_is_killed(data: Path) -> None:
     data.write_text("")
-    place = finished(data, "sqlite3.connect(given + '/da' + 'ta').execute('select 1')", "folder")
+    workdir = finished(data, "sqlite3.connect(given + '/da' + 'ta').execute('select 1')", "folder")
     data.write_text("5")
-    assert_asks(place, f"{data} changed")
+    assert_asks(workdir, f"{data} changed")
     data.write_text("")
-    (place / "app_slave.py").write_text(
+    (workdir / "app_slave.py").write_text(
         SLAVE.format(
             "base = sqlite3.connect(given + '/da' + 'ta')\n"
             "if number == 2 and not base.execute('select * from sqlite_master').fetchall():\n"
             "    base.execute('create table runs (number)'); os.kill(os.getpid(), 9)"
         )
     )
-    assert_goes_on(place, "--fresh", "--workers", "1")
-    assert_goes_on(place)
+    assert_goes_on(workdir, "--fresh", "--workers", "1")
+    assert_goes_on(workdir)
 
 
 @pytest.mark.parametrize(
@@ -167,15 +167,15 @@ def test_database_is_tracked_until_possible_writer_is_killed(data: Path) -> None
 def test_files_written_or_moved_by_program_are_not_changes(
     data: Path, program: dict[str, str]
 ) -> None:
-    place = finished(data, READS, **program)
-    assert_goes_on(place, "--keep-results")
-    assert_goes_on(place)
+    workdir = finished(data, READS, **program)
+    assert_goes_on(workdir, "--keep-results")
+    assert_goes_on(workdir)
 
 
 def test_only_digests_are_stored_and_privately(data: Path) -> None:
     data.write_text("my password")
-    place = finished(data, "open(given).read(); open(os.__file__).read()")
-    folder = place / ".pyboinc" / "read_by_slaves"
+    workdir = finished(data, "open(given).read(); open(os.__file__).read()")
+    folder = workdir / ".pyboinc" / "read_by_slaves"
     assert [entry.read_text() for entry in folder.iterdir()] == [
         f"{data}\0{file_fingerprint(str(data))}\0"
     ]

@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from cli_apps import run_cli
 from click.testing import Result
-from masters import MASTER, SLAVE, Place
+from masters import MASTER, SLAVE, Workdir
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.slaves import Slaves
@@ -42,68 +42,70 @@ def _quick() -> Iterator[None]:
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def workdir(tmp_path: Path) -> Workdir:
     """A program of six calls, in a directory of its own."""
-    return Place(tmp_path / "app", calls=6)
+    return Workdir(tmp_path / "app", calls=6)
 
 
-def simulate(place: Place, *flags: str, hosts: int | str = 20, processes: int = 1) -> Result:
+def simulate(workdir: Workdir, *flags: str, hosts: int | str = 20, processes: int = 1) -> Result:
     """Run only the check *faults*; ``test_checks.py`` has the others."""
     own = ("--select=faults", f"--hosts={hosts}", f"--processes={processes}")
-    return run_cli("simulate", str(place / "app_master.py"), *own, *flags)
+    return run_cli("simulate", str(workdir / "app_master.py"), *own, *flags)
 
 
-def report(place: Place, *flags: str, hosts: int | str = 20) -> dict[str, Any]:
+def report(workdir: Workdir, *flags: str, hosts: int | str = 20) -> dict[str, Any]:
     """What ``--json`` prints."""
-    result = simulate(place, "--json", *flags, hosts=hosts)
+    result = simulate(workdir, "--json", *flags, hosts=hosts)
     found: dict[str, Any] = json.loads(result.stdout)
     assert result.exit_code == (0 if found["passed"] else 1)
     return found
 
 
-def program(place: Place, before: str = "", handler: str = "", call: str = "number") -> None:
+def program(workdir: Workdir, before: str = "", handler: str = "", call: str = "number") -> None:
     """Write a master with something else in it."""
     text = MASTER.format(calls=6).replace("Input(number)", f"Input({call})")
     text = text.replace("    total += output.value\n", f"    total += output.value\n{handler}")
-    (place / "app_master.py").write_text(before + text)
+    (workdir / "app_master.py").write_text(before + text)
 
 
 # ---------------------------------------------------------------- the same answer
 
 
-def test_robust_program_keeps_answer_under_faults(place: Place) -> None:
+def test_robust_program_keeps_answer_under_faults(workdir: Workdir) -> None:
     """Simulate: with faults the same answer as without; the user's own directory is left alone."""
-    (place / "new").mkdir()
-    (place / "new" / "1_0.out").write_text("of a real run")
-    before = {path: path.stat().st_mtime_ns for path in place.path.rglob("*")}
-    result = simulate(place, "--failure-rate=0.4", "--seed=7")
+    (workdir / "new").mkdir()
+    (workdir / "new" / "1_0.out").write_text("of a real run")
+    before = {path: path.stat().st_mtime_ns for path in workdir.path.rglob("*")}
+    result = simulate(workdir, "--failure-rate=0.4", "--seed=7")
     assert result.exit_code == 0, result.output
     assert result.stdout.startswith("without faults: exit code 0, 6 jobs")
     assert "The answer is 55" in result.stdout
-    assert {path: path.stat().st_mtime_ns for path in place.path.rglob("*")} == before
+    assert {path: path.stat().st_mtime_ns for path in workdir.path.rglob("*")} == before
 
 
-def test_last_line_compares_with_local_time(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_last_line_compares_with_local_time(
+    workdir: Workdir, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Simulate: if one says how large the jobs are, the last line compares the times."""
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.measure_gflops", lambda: 5.0)
     monkeypatch.setattr("pyboinc_simulator.plan.this_computer.count_cores", lambda: 2)
-    last = simulate(place, "--fpops=1.44e14", "--seed=7").stdout.splitlines()[-1]
+    last = simulate(workdir, "--fpops=1.44e14", "--seed=7").stdout.splitlines()[-1]
     assert re.fullmatch(r"[\d.]+ days on 20 volunteers; 1 day on this computer's 2 cores", last)
 
 
 @pytest.mark.slow
 def test_program_reads_data_from_parent_directory(tmp_path: Path) -> None:
     """Simulate: a program in scripts/ reads ../data, and what it writes there stays a copy."""
-    place = Place(tmp_path / "project" / "scripts", calls=6)
+    workdir = Workdir(tmp_path / "project" / "scripts", calls=6)
     (tmp_path / "project" / "data").mkdir()
     (tmp_path / "project" / "data" / "counts.txt").write_text("3")
-    text = (place / "app_master.py").read_text()
+    text = (workdir / "app_master.py").read_text()
     root = "ROOT = Path(__file__).resolve().parents[1]"
     begin = f'from pathlib import Path\n{root}\ncount = int(open(ROOT / "data/counts.txt").read())'
     end = '(ROOT / "data" / "total.txt").write_text("9")\n'
     text = f"{begin}\n{text}{end}".replace("range(6)", "range(count)")
-    (place / "app_master.py").write_text(text)
-    (run,) = report(place, "--seed=7")["runs"]
+    (workdir / "app_master.py").write_text(text)
+    (run,) = report(workdir, "--seed=7")["runs"]
     assert (run["jobs"], run["compared"]) == (3, ["what it printed", "../data/total.txt"])
     assert os.listdir(tmp_path / "project" / "data") == ["counts.txt"]
 
@@ -129,11 +131,11 @@ def test_program_reads_data_from_working_directory(
 
     The pool stands a kill, too.
     """
-    place = Place(tmp_path / "project" / "scripts", {"app_master.py": FROM_ABOVE})
+    workdir = Workdir(tmp_path / "project" / "scripts", {"app_master.py": FROM_ABOVE})
     (tmp_path / "project" / "data").mkdir()
     (tmp_path / "project" / "data" / "counts.txt").write_text("345")
     monkeypatch.chdir(tmp_path / "project")
-    result = simulate(place, "--seed=7", "--master-crashes=1")
+    result = simulate(workdir, "--seed=7", "--master-crashes=1")
     assert result.exit_code == 0, result.output
     assert result.stdout.startswith("without faults: exit code 0, 3 jobs"), result.output
 
@@ -143,17 +145,17 @@ def test_program_reads_data_named_by_argument(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Simulate: ``python scripts/fit.py data/counts.txt`` reads a file of the current directory."""
-    place = Place(tmp_path / "project" / "scripts", calls=6)
-    text = (place / "app_master.py").read_text().replace("range(6)", "range(count)")
+    workdir = Workdir(tmp_path / "project" / "scripts", calls=6)
+    text = (workdir / "app_master.py").read_text().replace("range(6)", "range(count)")
     reads = "import sys\ncount = sum(int(open(a.split('=')[-1]).read()) for a in sys.argv[1:])\n"
-    (place / "app_master.py").write_text(reads + text)
+    (workdir / "app_master.py").write_text(reads + text)
     (tmp_path / "project" / "data").mkdir()
     (tmp_path / "project" / "data" / "counts.txt").write_text("3")
     (tmp_path / "project" / "more.txt").write_text("1")
     monkeypatch.chdir(tmp_path / "project")
-    (place / "own.txt").write_text("1")
+    (workdir / "own.txt").write_text("1")
     files = ("./data/counts.txt", "--more=more.txt", "scripts/own.txt")
-    result = simulate(place, "--seed=7", "--", *files)
+    result = simulate(workdir, "--seed=7", "--", *files)
     assert result.stdout.startswith("without faults: exit code 0, 5 jobs"), result.output
 
 
@@ -231,7 +233,7 @@ def test_program_imports_modules_from_parent_directory(
 
 def test_run_without_faults_is_not_a_test(tmp_path: Path) -> None:
     """The directory's name has a dot, which must not be taken for a package's."""
-    found = report(Place(tmp_path / "study-1.2", calls=2), "--seed=7")
+    found = report(Workdir(tmp_path / "study-1.2", calls=2), "--seed=7")
     (check,) = found["checks"]
     assert (found["passed"], check["status"], check["exercised"]) == (True, "skipped", [])
     assert "--failure-rate" in check["not_checked"][0]
@@ -239,14 +241,14 @@ def test_run_without_faults_is_not_a_test(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_seed_is_added_if_no_fault_strikes(tmp_path: Path) -> None:
-    found = report(Place(tmp_path / "app", calls=2), "--fault=error=0.01", "--seed=1")
+    found = report(Workdir(tmp_path / "app", calls=2), "--fault=error=0.01", "--seed=1")
     assert [(run["seed"], run["faults"]) for run in found["runs"]] == [(1, {})]
     assert found["checks"][0]["status"] == "ok"
 
 
 @pytest.mark.slow
 def test_each_seed_gets_requested_number_of_kills(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    workdir: Workdir, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Kills: as many as asked for, at points of the seed's, in each of many runs, side by side.
 
@@ -260,7 +262,7 @@ def test_each_seed_gets_requested_number_of_kills(
 
     monkeypatch.setattr(simulate_program, "progress_bar", progress_bar)
     flags = ("--failure-rate=0.3", "--seed=3", "--seeds=2", "--master-crashes=2", "--json")
-    result = simulate(place, *flags, processes=2)
+    result = simulate(workdir, *flags, processes=2)
     assert result.exit_code == 0, result.output
     runs = json.loads(result.stdout)["runs"]
     assert [run["seed"] for run in runs] == [3, 4]
@@ -279,7 +281,7 @@ def test_every_crash_point_gives_same_answer(
     Here at the first one, at the last one and at one between; ``make sweep PARTS=simulated`` has
     all of them.
     """
-    place = Place(tmp_path / "app", calls=2)
+    workdir = Workdir(tmp_path / "app", calls=2)
     all_cases = faults._cases
 
     def some_cases(experiments: Experiments) -> list[faults.Case]:
@@ -288,7 +290,7 @@ def test_every_crash_point_gives_same_answer(
         return [first, random.Random(seed).choice(between), last]
 
     monkeypatch.setattr(faults, "_cases", some_cases)
-    found = report(place, "--every-crash-point", "--seed=5")
+    found = report(workdir, "--every-crash-point", "--seed=5")
     assert found["same"], found
     points = [point for run in found["runs"] for point in run["killed_before"]]
     assert len(points) == 3
@@ -304,9 +306,9 @@ def test_every_crash_point_gives_same_answer(
         pytest.param("suspend", marks=pytest.mark.sweep),
     ],
 )
-def test_delay_faults_slow_batch_without_failures(place: Place, fault: str) -> None:
+def test_delay_faults_slow_batch_without_failures(workdir: Workdir, fault: str) -> None:
     """Faults: a reboot, a suspension, an outage; nothing fails, and all takes longer."""
-    simulate_with = partial(report, place, "--seed=1", "--fpops=80e12", hosts="reference:1")
+    simulate_with = partial(report, workdir, "--seed=1", "--fpops=80e12", hosts="reference:1")
     # Four and a half hours each; so the second request comes soon after a report.
     (usual,) = simulate_with()["runs"]
     (struck,) = simulate_with(f"--fault={fault}=1")["runs"]
@@ -315,33 +317,33 @@ def test_delay_faults_slow_batch_without_failures(place: Place, fault: str) -> N
 
 
 @pytest.mark.slow
-def test_vanished_hosts_job_is_reassigned_after_deadline(place: Place) -> None:
+def test_vanished_hosts_job_is_reassigned_after_deadline(workdir: Workdir) -> None:
     """Faults: a host that vanishes is waited for, and after the deadline another has its job."""
-    found = report(place, "--fault=vanish=0.5", "--delay-bound=150d", "--seed=1")
+    found = report(workdir, "--fault=vanish=0.5", "--delay-bound=150d", "--seed=1")
     assert found["same"]
     assert found["runs"][0]["days"] > 150
 
 
-def test_crash_point_beyond_last_step_kills_at_end(place: Place) -> None:
+def test_crash_point_beyond_last_step_kills_at_end(workdir: Workdir) -> None:
     """Kills: a master with fewer steps is killed at its end, and that is what is said."""
-    result = simulate(place, "--seed=1", "--crash-at=9", "--crash-at=99999")
+    result = simulate(workdir, "--seed=1", "--crash-at=9", "--crash-at=99999")
     assert "seed 1, killed at step 9, at its end: 6 jobs" in result.stdout
 
 
-def test_master_killed_by_own_faults_is_restarted(place: Place) -> None:
+def test_master_killed_by_own_faults_is_restarted(workdir: Workdir) -> None:
     """Faults: one that is killed by its own faults is started again, as often as it takes."""
-    found = report(place, "--fault=master_killed=0.05", "--seed=1")
+    found = report(workdir, "--fault=master_killed=0.05", "--seed=1")
     assert found["same"]
     assert found["runs"][0]["killed_before"]
 
 
 @pytest.mark.slow
-def test_the_same_seed_gives_the_same_trace(place: Place, tmp_path: Path) -> None:
+def test_the_same_seed_gives_the_same_trace(workdir: Workdir, tmp_path: Path) -> None:
     """Traces: byte for byte, also with kills; another seed gives another one."""
     traces = []
     for name in ("one", "two"):
         flags = ("--failure-rate=0.5", "--master-crashes=1", "--seed=1", "--seeds=2")
-        result = simulate(place, *flags, f"--trace={tmp_path / name}")
+        result = simulate(workdir, *flags, f"--trace={tmp_path / name}")
         assert result.exit_code == 0, result.output
         traces.append((tmp_path / name).read_bytes())
     assert traces[0] == traces[1]
@@ -357,7 +359,7 @@ def test_design_document_program_can_be_simulated(tmp_path: Path) -> None:
     files = {path.name: path.read_text() for path in example.glob("*.py")}
     assert "range(100)" in files["app_master.py"]
     files["app_master.py"] = files["app_master.py"].replace("range(100)", "range(4)")
-    result = simulate(Place(tmp_path, files), "--failure-rate=0.2", "--seed=1")
+    result = simulate(Workdir(tmp_path, files), "--failure-rate=0.2", "--seed=1")
     assert result.exit_code == 0, result.output
 
 
@@ -365,9 +367,9 @@ def test_design_document_program_can_be_simulated(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_repeat_command_keeps_the_programs_arguments(place: Place) -> None:
-    program(place, before="import sys\n", handler="    total = 2 * total + len(sys.argv[2])\n")
-    first = report(place, "--failure-rate=0.5", "--seed=11", "--", "--deep", "a b")
+def test_repeat_command_keeps_the_programs_arguments(workdir: Workdir) -> None:
+    program(workdir, before="import sys\n", handler="    total = 2 * total + len(sys.argv[2])\n")
+    first = report(workdir, "--failure-rate=0.5", "--seed=11", "--", "--deep", "a b")
     (run,), (finding,) = first["runs"], first["findings"]
     assert (first["same"], finding["check"]) == (False, "order")
     for command in (run["repeat"], finding["repeat"]):
@@ -377,20 +379,20 @@ def test_repeat_command_keeps_the_programs_arguments(place: Place) -> None:
 
 
 @pytest.mark.sweep
-def test_duration_beside_the_answer_is_not_blamed(place: Place) -> None:
-    program(place, before="import time\nseen = []\n", handler="    seen.append(output.value)\n")
-    with (place / "app_master.py").open("a") as file:
+def test_duration_beside_the_answer_is_not_blamed(workdir: Workdir) -> None:
+    program(workdir, before="import time\nseen = []\n", handler="    seen.append(output.value)\n")
+    with (workdir / "app_master.py").open("a") as file:
         file.write("print('first', seen[0], time.time_ns())\n")
-    (finding,) = report(place, "--failure-rate=0.5", "--seed=11")["findings"]
+    (finding,) = report(workdir, "--failure-rate=0.5", "--seed=11")["findings"]
     assert finding["check"] == "order"
     assert re.search(r"\+ first \d+ \.\.\.$", finding["evidence"][-1]), finding
 
 
 @pytest.mark.slow
-def test_failed_job_is_not_blamed_on_order(place: Place) -> None:
+def test_failed_job_is_not_blamed_on_order(workdir: Workdir) -> None:
     text = MASTER.format(calls=6).replace("handle_result)", "handle_result, lambda failure: None)")
-    (place / "app_master.py").write_text(text)
-    found = report(place, "--fault=error=0.6", "--max-errors=1", "--seed=1")
+    (workdir / "app_master.py").write_text(text)
+    found = report(workdir, "--fault=error=0.6", "--max-errors=1", "--seed=1")
     assert found["runs"][0]["failed"] > 1
     (finding,) = found["findings"]
     assert (finding["check"], finding["severity"]) == ("faults", "error")
@@ -398,23 +400,23 @@ def test_failed_job_is_not_blamed_on_order(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_answer_that_differs_in_every_run_is_a_finding(place: Place) -> None:
-    program(place, before="import time\n", call="time.time_ns()")
-    found = report(place, "--seed=1", "--strict")
+def test_answer_that_differs_in_every_run_is_a_finding(workdir: Workdir) -> None:
+    program(workdir, before="import time\n", call="time.time_ns()")
+    found = report(workdir, "--seed=1", "--strict")
     (finding,) = found["findings"]
     assert (found["passed"], finding["check"]) == (False, "baseline")
     assert found["unsteady"]
 
 
 @pytest.mark.slow
-def test_clock_dependent_handler_is_reported(place: Place) -> None:
+def test_clock_dependent_handler_is_reported(workdir: Workdir) -> None:
     """Replay: a handler whose call has another input after a kill; the call and field are named."""
     more = "    if output.value == 4: pyboinc_call('app_slave.py', Input(time.time_ns()))\n"
-    program(place, before="import time\n", handler=more)
-    (place / "app_master.py").write_text(
-        (place / "app_master.py").read_text().replace('print("The answer is", total)', "")
+    program(workdir, before="import time\n", handler=more)
+    (workdir / "app_master.py").write_text(
+        (workdir / "app_master.py").read_text().replace('print("The answer is", total)', "")
     )
-    result = simulate(place, "--seed=1", "--crash-at=1000000")
+    result = simulate(workdir, "--seed=1", "--crash-at=1000000")
     assert result.exit_code == 1
     assert "exit code 4" in result.stdout
     assert "call 6 differs from the recorded one" in result.stdout
@@ -423,7 +425,7 @@ def test_clock_dependent_handler_is_reported(place: Place) -> None:
 
 
 @pytest.mark.slow
-def test_set_order_in_handler_does_not_change_answer(place: Place) -> None:
+def test_set_order_in_handler_does_not_change_answer(workdir: Workdir) -> None:
     """Replay: each start of a master has another hash seed, and calls may come in its order."""
     words = "'a bb ccc dddd eeeee ffffff ggggggg'.split()"
     more = (
@@ -431,27 +433,27 @@ def test_set_order_in_handler_does_not_change_answer(place: Place) -> None:
         f"        for name in set({words}): pyboinc_call('app_slave.py', Input(9 + len(name)))\n"
         "    names.append(output.value)\n"
     )
-    program(place, before="names = []\n", handler=more)
-    found = report(place, "--seed=1", "--crash-at=1000000")
+    program(workdir, before="names = []\n", handler=more)
+    found = report(workdir, "--seed=1", "--crash-at=1000000")
     assert found["same"], found
 
 
 @pytest.mark.slow
-def test_wrong_results_change_answer_only_without_quorum(place: Place) -> None:
+def test_wrong_results_change_answer_only_without_quorum(workdir: Workdir) -> None:
     """Wrong values: at quorum 1 they change the answer, at quorum 3 they are outvoted."""
-    found = report(place, "--fault=wrong=0.5", "--seed=2")
+    found = report(workdir, "--fault=wrong=0.5", "--seed=2")
     (finding,) = found["findings"]
     assert (found["same"], finding["check"]) == (False, "faults")
     assert re.fullmatch(r"job \d returns a wrong output", finding["scenario"])
-    found = report(place, "--fault=wrong=0.3", "--seed=2", "--quorum=3")
+    found = report(workdir, "--fault=wrong=0.3", "--seed=2", "--quorum=3")
     assert found["same"], found
 
 
-def test_accepted_wrong_results_are_noted_if_answer_is_same(place: Place) -> None:
+def test_accepted_wrong_results_are_noted_if_answer_is_same(workdir: Workdir) -> None:
     """Wrong values: the same answer says little if some were accepted, and that is said."""
-    text = (place / "app_master.py").read_text()
-    (place / "app_master.py").write_text(text.replace("total += output.value", "total += 1"))
-    found = report(place, "--fault=wrong=0.6", "--seed=2")
+    text = (workdir / "app_master.py").read_text()
+    (workdir / "app_master.py").write_text(text.replace("total += output.value", "total += 1"))
+    found = report(workdir, "--fault=wrong=0.6", "--seed=2")
     accepted = found["runs"][0]["wrong_accepted"]
     assert found["passed"] and 1 < accepted < 6
     assert found["checks"][0]["not_checked"][0].startswith(f"{accepted} wrong outputs")
@@ -476,26 +478,26 @@ pyboinc_master(make_calls, handle_result, handle_error)
 
 
 @pytest.mark.slow
-def test_a_slave_that_raises_fails_as_on_the_emulator(place: Place) -> None:
+def test_a_slave_that_raises_fails_as_on_the_emulator(workdir: Workdir) -> None:
     """Failures: handle_error is told the same as by the local emulator."""
-    (place / "app_slave.py").write_text(FEARFUL)
+    (workdir / "app_slave.py").write_text(FEARFUL)
     text = MASTER.format(calls=6).replace("pyboinc_master(make_calls, handle_result)\n", TOLD)
-    (place / "app_master.py").write_text(text)
-    result = simulate(place, "--seed=1", "--master-crashes=1")
+    (workdir / "app_master.py").write_text(text)
+    result = simulate(workdir, "--seed=1", "--master-crashes=1")
     assert result.exit_code == 0, result.output
-    emulated = place.run("--seed=1").stdout
+    emulated = workdir.run("--seed=1").stdout
     assert "too many errors 2 json.decoder.JSONDecodeError" in emulated
-    campaign = Campaign(MasterProgram(place / "app_master.py"), 1, "fork", 64_000_000)
+    campaign = Campaign(MasterProgram(workdir / "app_master.py"), 1, "fork", 64_000_000)
     try:
         assert campaign.baseline().last_exit.stdout == emulated
     finally:
         campaign.close()
 
 
-def test_permanent_job_failure_is_reported(place: Place) -> None:
+def test_permanent_job_failure_is_reported(workdir: Workdir) -> None:
     """Failures: a program that fails without faults fails here; what it said is shown."""
-    (place / "app_slave.py").write_text(FEARFUL)
-    result = simulate(place, "--seed=1")
+    (workdir / "app_slave.py").write_text(FEARFUL)
+    result = simulate(workdir, "--seed=1")
     assert result.exit_code == 1
     assert "app_slave.py:6: error [baseline]" in result.output
     assert "json.decoder.JSONDecodeError" in result.output
@@ -503,12 +505,12 @@ def test_permanent_job_failure_is_reported(place: Place) -> None:
         assert command not in result.output
 
 
-def test_broken_program_fails_simulation(place: Place) -> None:
+def test_broken_program_fails_simulation(workdir: Workdir) -> None:
     """Failures: a mistake that stops the program without faults is no answer that is the same."""
-    program(place)
-    text = (place / "app_master.py").read_text().replace("app_slave.py", "app_slab.py")
-    (place / "app_master.py").write_text(text)
-    result = simulate(place, "--seed=1")
+    program(workdir)
+    text = (workdir / "app_master.py").read_text().replace("app_slave.py", "app_slab.py")
+    (workdir / "app_master.py").write_text(text)
+    result = simulate(workdir, "--seed=1")
     assert result.exit_code == 1
     assert "error [baseline]" in result.output and "exit code 2" in result.output
     assert "app_slab.py" in result.output
@@ -519,16 +521,16 @@ def test_broken_program_fails_simulation(place: Place) -> None:
     "number", [signal.SIGTERM, pytest.param(signal.SIGHUP, marks=pytest.mark.sweep)]
 )
 def test_terminated_simulation_leaves_nothing_behind(
-    place: Place, tmp_path: Path, number: int
+    workdir: Workdir, tmp_path: Path, number: int
 ) -> None:
     """Nothing is left: by a job of CI that is cancelled, say, in the memory of its computer."""
     scratch = tmp_path / "scratch"
     scratch.mkdir()
     os.mkfifo(tmp_path / "at work")
-    program(place, handler=f"    open({str(tmp_path / 'at work')!r}, 'w').close()\n")
+    program(workdir, handler=f"    open({str(tmp_path / 'at work')!r}, 'w').close()\n")
     command = [sys.executable, "-m", "pyboinc", "simulate", "app_master.py"]
     environment = {**os.environ, "TMPDIR": str(scratch)}
-    with subprocess.Popen(command, cwd=place.path, env=environment) as simulation:
+    with subprocess.Popen(command, cwd=workdir.path, env=environment) as simulation:
         open(tmp_path / "at work").close()
         assert len(os.listdir(scratch)) == 1
         simulation.send_signal(number)
@@ -547,26 +549,26 @@ def stops(result: Result, code: int, *told: str) -> None:
 
 
 @pytest.mark.slow
-def test_missing_program_is_rejected(place: Place) -> None:
+def test_missing_program_is_rejected(workdir: Workdir) -> None:
     """Bad input: no program of this name, a directory, none at all."""
-    stops(run_cli("simulate", str(place / "app_mister.py")), 2, "did you mean app_master.py?")
-    (place / "app_master.py").unlink()
-    stops(run_cli("simulate", str(place.path)), 2, "is a directory")
+    stops(run_cli("simulate", str(workdir / "app_mister.py")), 2, "did you mean app_master.py?")
+    (workdir / "app_master.py").unlink()
+    stops(run_cli("simulate", str(workdir.path)), 2, "is a directory")
 
 
-def test_program_without_pyboinc_master_is_rejected(place: Place) -> None:
+def test_program_without_pyboinc_master_is_rejected(workdir: Workdir) -> None:
     """Bad input: there is nothing to simulate, and what the program said is shown."""
-    (place / "app_master.py").write_text("import nonsense_that_is_not_there\n")
+    (workdir / "app_master.py").write_text("import nonsense_that_is_not_there\n")
     said = ["before it called pyboinc_master", "No module named 'nonsense_that"]
-    stops(simulate(place), 2, *said)
-    (place / "app_master.py").write_text(MASTER.format(calls=1).partition("pyboinc_master(m")[0])
-    stops(simulate(place), 2, "ended with exit code 0 and never called pyboinc_master")
+    stops(simulate(workdir), 2, *said)
+    (workdir / "app_master.py").write_text(MASTER.format(calls=1).partition("pyboinc_master(m")[0])
+    stops(simulate(workdir), 2, "ended with exit code 0 and never called pyboinc_master")
 
 
-def test_program_without_jobs_is_rejected(place: Place) -> None:
+def test_program_without_jobs_is_rejected(workdir: Workdir) -> None:
     """Bad input: results that are there already let nothing be tested, which is no success."""
-    program(place, "import os\n")
-    text = (place / "app_master.py").read_text()
+    program(workdir, "import os\n")
+    text = (workdir / "app_master.py").read_text()
     skips = text.replace(
         "def make_calls():\n",
         """def make_calls():
@@ -574,26 +576,26 @@ def test_program_without_jobs_is_rejected(place: Place) -> None:
         return
 """,
     )
-    (place / "app_master.py").write_text(skips)
-    (place / "result.txt").touch()
-    result = simulate(place, "--json")
+    (workdir / "app_master.py").write_text(skips)
+    (workdir / "result.txt").touch()
+    result = simulate(workdir, "--json")
     assert (result.exit_code, result.stdout) == (2, "")
     assert "app_master.py made no job, so there is nothing to simulate. If it" in result.stderr
 
 
-def test_missing_data_outside_copy_is_explained(place: Place) -> None:
+def test_missing_data_outside_copy_is_explained(workdir: Workdir) -> None:
     """Bad input: the program works where it lies, and not in a copy without what is beside it."""
-    (place.path.parent / "3.txt").write_text("1 2 3")
+    (workdir.path.parent / "3.txt").write_text("1 2 3")
     reads = "open(f'../{len([1, 2, 3])}.txt')"
     for before, handler in ((f"{reads}\n", ""), ("", f"    {reads}\n")):
-        program(place, before, handler)
-        result = simulate(place)
+        program(workdir, before, handler)
+        result = simulate(workdir)
         assert "No such file or directory: '../3.txt'" in result.output
         assert "runs the program in a copy of its directory" in result.output
-        assert f'File "{place.path}/app_master.py", line ' in result.output
+        assert f'File "{workdir.path}/app_master.py", line ' in result.output
 
 
-def test_external_job_directory_is_rejected(place: Place, tmp_path: Path) -> None:
+def test_external_job_directory_is_rejected(workdir: Workdir, tmp_path: Path) -> None:
     """Bad input: another job directory is not touched by a simulation."""
     elsewhere = tmp_path / "elsewhere"
     elsewhere.mkdir()
@@ -601,8 +603,8 @@ def test_external_job_directory_is_rejected(place: Place, tmp_path: Path) -> Non
         "pyboinc_master(make_calls, handle_result)",
         f"pyboinc_master(make_calls, handle_result, directory={str(elsewhere)!r})",
     )
-    (place / "app_master.py").write_text(text)
-    stops(simulate(place), 2, "uses a job directory outside its own")
+    (workdir / "app_master.py").write_text(text)
+    stops(simulate(workdir), 2, "uses a job directory outside its own")
     assert os.listdir(elsewhere) == []
 
 
@@ -625,9 +627,9 @@ def test_external_job_directory_is_rejected(place: Place, tmp_path: Path) -> Non
         (["--trace=/nowhere/at/all"], "--trace /nowhere/at/all cannot be written"),
     ],
 )
-def test_invalid_flags_are_rejected(place: Place, flags: list[str], told: str) -> None:
+def test_invalid_flags_are_rejected(workdir: Workdir, flags: list[str], told: str) -> None:
     """Bad input: a fault that virtual time does not know, numbers that make no sense."""
-    stops(simulate(place, *flags), 2, told)
+    stops(simulate(workdir, *flags), 2, told)
 
 
 @pytest.mark.slow
@@ -656,7 +658,7 @@ def test_forgotten_worker_does_not_close_descriptors_twice(
 
 
 def test_unreadable_master_output_does_not_hang(
-    place: Place, monkeypatch: pytest.MonkeyPatch
+    workdir: Workdir, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Never a hang: what fails after a master's end is told; nobody waits for its end again."""
 
@@ -664,6 +666,6 @@ def test_unreadable_master_output_does_not_hang(
         raise OSError(5, "Input/output error", "stdout")
 
     monkeypatch.setattr("pyboinc_simulator.campaign.master_process._read_all", unreadable)
-    result = simulate(place)
+    result = simulate(workdir)
     assert result.exit_code == 2
     assert "Input/output error" in result.stderr

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 from clients import Client, cpu_seconds, state_of, until
-from computers import TIMEOUT, Signpost
+from computers import TIMEOUT, Fifo
 
 from pyboinc import codec
 from pyboinc.slave import boinc_api, posix
@@ -48,12 +48,12 @@ def client(tmp_path: Path) -> Iterator[Client]:
     client.close()
 
 
-class Place:
+class Workdir:
     """A client with a slave of which the test hears through a signpost."""
 
     def __init__(self, client: Client, program: str) -> None:
         self.client = client
-        self.signpost = Signpost(client.slot / "signpost")
+        self.signpost = Fifo(client.slot / "signpost")
         (client.slot / "app_slave.py").write_text(SLAVE + program)
 
     def start(self) -> tuple[subprocess.Popen[str], str]:
@@ -68,8 +68,8 @@ class Place:
 @pytest.mark.parametrize("work", ["in threads", "in a process of its own"])
 def test_quit_exits_0_without_finishing(client: Client, work: str) -> None:
     """Quit: a task at work ends with status 0, not as one that has finished."""
-    place = Place(client, COMPUTE[work])
-    process, _ = place.start()
+    workdir = Workdir(client, COMPUTE[work])
+    process, _ = workdir.start()
     client.send("<quit/>")
     assert client.ended(process) == (0, "")
     assert not (client.slot / "boinc_finish_called").exists()
@@ -82,7 +82,7 @@ def test_task_resumes_from_state_at_quit(client: Client) -> None:
     The client learns the CPU time up to which nothing is lost, and the next process counts on.
     """
     client.tell(checkpoint_period=3600, wu_cpu_time=50)
-    place = Place(
+    workdir = Workdir(
         client,
         "if state is None:\n"
         "    for step in range(10):\n"
@@ -92,15 +92,15 @@ def test_task_resumes_from_state_at_quit(client: Client) -> None:
         "    while True: pass\n"
         "pyboinc_return_output(state)\n",
     )
-    process, state = place.start()
+    process, state = workdir.start()
     assert state == "None"
-    assert place.signpost.line() == "saved"
+    assert workdir.signpost.line() == "saved"
     client.send("<quit/>")
     assert client.ended(process) == (0, "")
     told = client.status()
     assert told is not None and told["checkpoint_cpu_time"] > 50
     client.tell(checkpoint_period=3600, wu_cpu_time=told["checkpoint_cpu_time"])
-    process, state = place.start()
+    process, state = workdir.start()
     assert state == "9"
     assert client.ended(process) == (0, "")
     assert (client.slot / "boinc_finish_called").read_text() == "0\n"
@@ -120,7 +120,7 @@ thread.join()
 def test_task_exceeding_memory_limit_is_stopped(client: Client) -> None:
     """Memory: BOINC's clients let a task take whatever it likes; here its own limit holds."""
     client.tell(rsc_memory_bound=2e8)
-    process, _ = Place(client, HUNGRY_CHILD_OF_A_THREAD).start()
+    process, _ = Workdir(client, HUNGRY_CHILD_OF_A_THREAD).start()
     status, said = client.ended(process)
     assert status == 198
     assert said.startswith("memory limit 200 MB reached (it used ")
@@ -129,7 +129,7 @@ def test_task_exceeding_memory_limit_is_stopped(client: Client) -> None:
 @pytest.mark.slow
 def test_a_suspended_task_does_not_compute(client: Client) -> None:
     """Suspend: the process stands still but for a short look now and then, until it may go on."""
-    process, _ = Place(client, COMPUTE["in threads"]).start()
+    process, _ = Workdir(client, COMPUTE["in threads"]).start()
     client.send("<suspend/>")
     until(lambda: state_of(process.pid) == "T")
     began, used = time.monotonic(), cpu_seconds(process.pid)
@@ -146,13 +146,13 @@ def test_a_suspended_task_does_not_compute(client: Client) -> None:
 @pytest.mark.slow
 def test_the_processes_of_a_suspended_task_stop_too(client: Client) -> None:
     """Suspend: what the slave has started stands still with it, and goes on with it."""
-    place = Place(
+    workdir = Workdir(
         client,
         "child = subprocess.Popen([sys.executable, '-c', 'while True: pass'])\n"
         "say(str(child.pid))\nchild.wait()\n",
     )
-    process, _ = place.start()
-    child = int(place.signpost.line())
+    process, _ = workdir.start()
+    child = int(workdir.signpost.line())
     client.send("<suspend/>")
     until(lambda: state_of(process.pid) == state_of(child) == "T")
     client.send("<resume/>")
@@ -166,7 +166,7 @@ def test_the_processes_of_a_suspended_task_stop_too(client: Client) -> None:
 @pytest.mark.slow
 def test_suspended_task_obeys_exit_request(client: Client) -> None:
     """Suspend: an order to end is obeyed without a resume before."""
-    process, _ = Place(client, COMPUTE["in Python"]).start()
+    process, _ = Workdir(client, COMPUTE["in Python"]).start()
     client.send("<suspend/>")
     until(lambda: state_of(process.pid) == "T")
     client.send("<heartbeat/>", "heartbeat")
@@ -181,7 +181,7 @@ def test_task_exits_when_client_is_gone(client: Client, suspended: bool) -> None
     """Orphans: a task ends when its client is gone, also one that is suspended."""
     other = subprocess.Popen([sys.executable, "-c", "input()"], stdin=subprocess.PIPE)
     client.tell(client_pid=other.pid)
-    process, _ = Place(client, COMPUTE["in Python"]).start()
+    process, _ = Workdir(client, COMPUTE["in Python"]).start()
     if suspended:
         client.send("<suspend/>")
         until(lambda: state_of(process.pid) == "T")
@@ -194,10 +194,10 @@ def test_task_exits_when_client_is_gone(client: Client, suspended: bool) -> None
 @pytest.mark.slow
 def test_task_exits_when_parent_is_gone(client: Client) -> None:
     """Orphans: a self-contained runtime's outer process may be killed alone; the inner one ends."""
-    place = Place(client, COMPUTE["in Python"])
+    workdir = Workdir(client, COMPUTE["in Python"])
     script = f"{sys.executable} app_slave.py & read forever"
     between = subprocess.Popen(["sh", "-c", script], cwd=client.slot, stdin=subprocess.PIPE)
-    pid = int(place.signpost.line().split()[0])
+    pid = int(workdir.signpost.line().split()[0])
     between.kill()
     between.communicate()
     until(lambda: state_of(pid) in ("", "Z"))
@@ -239,7 +239,7 @@ def test_client_of_another_user_counts_as_alive(
 def test_cpu_time_is_reported_automatically(client: Client) -> None:
     """Status: a slave that reports nothing has its CPU time told all the same, and no fraction."""
     client.tell(wu_cpu_time=50)
-    process, _ = Place(client, COMPUTE["in C, with Python's lock"]).start()
+    process, _ = Workdir(client, COMPUTE["in C, with Python's lock"]).start()
     first = until(client.status)
     second = until(client.status)
     assert 50 < first["current_cpu_time"] < second["current_cpu_time"]
@@ -252,11 +252,11 @@ def test_cpu_time_is_reported_automatically(client: Client) -> None:
 @pytest.mark.slow
 def test_restarted_task_waits_for_slot(client: Client) -> None:
     """Orphans: a task that is started again waits until its earlier process has left the slot."""
-    place = Place(client, COMPUTE["in Python"])
-    first, _ = place.start()
+    workdir = Workdir(client, COMPUTE["in Python"])
+    first, _ = workdir.start()
     second = client.start([sys.executable, "app_slave.py"])
     first.kill()
-    assert int(place.signpost.line().split()[0]) == second.pid
+    assert int(workdir.signpost.line().split()[0]) == second.pid
     second.kill()
 
 
@@ -265,7 +265,7 @@ def test_a_slot_that_stays_occupied_is_tried_again_later(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Orphans: if the earlier process does not leave, the client is asked to start it later."""
-    process, _ = Place(client, COMPUTE["in Python"]).start()
+    process, _ = Workdir(client, COMPUTE["in Python"]).start()
     monkeypatch.setattr(os, "_exit", lambda status: (_ for _ in ()).throw(SystemExit(status)))
     monkeypatch.setattr(boinc_api, "SLOT_TIMEOUT_SECONDS", 0)
     with pytest.raises(SystemExit, match="^0$"):

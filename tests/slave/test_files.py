@@ -13,10 +13,10 @@ from pyboinc.slave.files import unpack
 from pyboinc.slave.program import SlaveProgram, place_data
 
 
-def program_of(place: Path, files: dict[str, str], slave: str = "app_slave.py") -> SlaveProgram:
-    """Unpack *files* in *place*, as the program *slave*."""
-    unpack(str(pack(place / "a.zip", {slave: "", **files})), str(place / "a"))
-    return SlaveProgram(str(place / "a"), slave)
+def program_of(workdir: Path, files: dict[str, str], slave: str = "app_slave.py") -> SlaveProgram:
+    """Unpack *files* in *workdir*, as the program *slave*."""
+    unpack(str(pack(workdir / "a.zip", {slave: "", **files})), str(workdir / "a"))
+    return SlaveProgram(str(workdir / "a"), slave)
 
 
 def placed(program: SlaveProgram, directory: Path) -> dict[str, str]:

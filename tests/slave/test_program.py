@@ -6,7 +6,7 @@ from pathlib import Path
 from types import ModuleType
 
 import pytest
-from masters import MASTER, Place, Run
+from masters import MASTER, Run, Workdir
 from variants import swept
 
 from pyboinc.slave.program import SlaveProgram
@@ -41,8 +41,8 @@ if not os.path.exists('../in'):
 
 def run(directory: Path, **files: str) -> Run:
     """Run a program that computes 0 + 1 + 4, with these *files* of its own."""
-    place = Place(directory, {f"{name}.py": text for name, text in files.items()}, calls=3)
-    return place.run("--quiet", "--max-errors", "1")
+    workdir = Workdir(directory, {f"{name}.py": text for name, text in files.items()}, calls=3)
+    return workdir.run("--quiet", "--max-errors", "1")
 
 
 @pytest.mark.slow
@@ -127,9 +127,9 @@ def test_a_slave_may_import_from_the_masters_file(
     tmp_path: Path, master: str, isolation: str
 ) -> None:
     """It gets what is defined there, wherever that stands, and pyboinc_master begins nothing."""
-    place = Place(tmp_path, {"app_master.py": MASTERS[master], "app_slave.py": FROM_MASTER})
+    workdir = Workdir(tmp_path, {"app_master.py": MASTERS[master], "app_slave.py": FROM_MASTER})
 
-    ran = place.run("--quiet", "--max-errors", "1", "--isolation", isolation)
+    ran = workdir.run("--quiet", "--max-errors", "1", "--isolation", isolation)
 
     assert ran.stderr == ""
     assert ran.stdout.splitlines()[0] == "The answer is 5"

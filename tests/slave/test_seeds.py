@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc.slave.seeds import seeds_record
 
@@ -35,8 +35,8 @@ OTHERS = [
 @pytest.mark.parametrize("draw", [*SAME, "np.random.seed(1) or np.random.rand", *OTHERS])
 def test_jobs_drawing_same_numbers_trigger_warning(tmp_path: Path, draw: str) -> None:
     """It is the seed that tells, wherever the generator is."""
-    place = Place(tmp_path, {"app_slave.py": SLAVE.replace("DRAW", draw)})
-    ran = place.run()
+    workdir = Workdir(tmp_path, {"app_slave.py": SLAVE.replace("DRAW", draw)})
+    ran = workdir.run()
     assert ran.code == 0, ran
     assert ("jobs draw the same random numbers" in ran.stderr) == (draw not in OTHERS), ran.stderr
 

@@ -59,21 +59,21 @@ pyboinc_master(lambda: pyboinc_call("app_slave.py", Input(1)), lambda output: pr
 @pytest.fixture(scope="module")
 def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """An environment with PyBOINC in its site-packages, and a module in each place of HOW."""
-    place = tmp_path_factory.mktemp("installed")
+    workdir = tmp_path_factory.mktemp("installed")
     command = [sys.executable, "-m", "venv", "--without-pip", "--system-site-packages"]
-    subprocess.run([*command, place / "environment"], check=True)
-    python = place / "environment" / "bin" / "python"
+    subprocess.run([*command, workdir / "environment"], check=True)
+    python = workdir / "environment" / "bin" / "python"
     ask = "import site, sysconfig; print(sysconfig.get_path('purelib'), site.getusersitepackages())"
     answer = subprocess.run(
-        [python, "-c", ask], env=environment(place), capture_output=True, text=True, check=True
+        [python, "-c", ask], env=environment(workdir), capture_output=True, text=True, check=True
     )
     packages, users = map(Path, answer.stdout.split())
     (packages / "pyboinc").symlink_to(ROOT / "pyboinc")
     (packages / "dependencies.pth").write_text(f"{Path(click.__file__).parents[1]}\n")
-    (packages / "elsewhere.pth").write_text(f"{place / 'elsewhere'}\n")
+    (packages / "elsewhere.pth").write_text(f"{workdir / 'elsewhere'}\n")
     (packages / "finder.pth").write_text("import finder_of_a_package\n")
     (packages / "finder_of_a_package.py").write_text(
-        FINDER.format(path=str(place / "found" / "by_a_finder.py"))
+        FINDER.format(path=str(workdir / "found" / "by_a_finder.py"))
     )
     # Old stand-ins for modules that the standard library has now, and a namesake of the user's.
     for name in ("enum", "signal", "struct"):
@@ -81,15 +81,15 @@ def python(tmp_path_factory: pytest.TempPathFactory) -> Path:
     (packages / "helper.py").write_text("name = 'not that of the job directory'\n")
     (packages / "in_site_packages.py").write_text("import helper\n")
     for path in ("elsewhere/by_a_path_file", "found/by_a_finder", "path/on_python_path"):
-        write(place / f"{path}.py", "")
+        write(workdir / f"{path}.py", "")
     write(users / "of_the_user.py", "")
     return python
 
 
-def environment(place: Path) -> dict[str, str]:
-    """Return the variables of a user whose own packages and PYTHONPATH are in *place*."""
+def environment(workdir: Path) -> dict[str, str]:
+    """Return the variables of a user whose own packages and PYTHONPATH are in *workdir*."""
     clean = {name: text for name, text in os.environ.items() if not name.startswith("PYTHON")}
-    return {**clean, "PYTHONUSERBASE": str(place / "user"), "PYTHONPATH": str(place / "path")}
+    return {**clean, "PYTHONUSERBASE": str(workdir / "user"), "PYTHONPATH": str(workdir / "path")}
 
 
 def write(path: Path, text: str) -> None:

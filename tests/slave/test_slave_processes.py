@@ -68,14 +68,16 @@ def test_each_start_method_works(
     The slot's path is longer than the name of a socket may be.
     """
     slave = SLAVE.format(package=package, methods=METHODS)
-    place = tmp_path / ("deep" * 25)
-    place.mkdir()
+    workdir = tmp_path / ("deep" * 25)
+    workdir.mkdir()
     with closing(Computer(tmp_path, isolation)) as computer:
         files = {**files, "slaves/app_slave.py": slave}
-        ended = computer.run("", 2, files=files, slave="slaves/app_slave.py", slot=place / "slot")
+        ended = computer.run("", 2, files=files, slave="slaves/app_slave.py", slot=workdir / "slot")
 
-        assert (ended.exit_status, (place / "slot/stderr.txt").exists()) == (0, False)
-        assert codec.decode((place / "slot/out").read_bytes(), codec.Registry({})) == [4, 9, 0] * 3
+        assert (ended.exit_status, (workdir / "slot/stderr.txt").exists()) == (0, False)
+        assert (
+            codec.decode((workdir / "slot/out").read_bytes(), codec.Registry({})) == [4, 9, 0] * 3
+        )
 
 
 def test_design_document_program_works_in_subprocesses(tmp_path: Path) -> None:

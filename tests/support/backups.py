@@ -16,7 +16,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 
 PIECES = {
     "record": (".pyboinc/run.json",),
@@ -128,26 +128,26 @@ class Moments:
         """Return the directory as it was at both moments."""
         earlier, later = self._path / f"{moment}.earlier", self._path / f"{moment}.later"
         if moment not in self._made:
-            place = Place(self._path / f"{moment}", FILES)
-            killed = place.run(environ={"TIMELINE": "1", **EARLIER[moment]})
+            workdir = Workdir(self._path / f"{moment}", FILES)
+            killed = workdir.run(environ={"TIMELINE": "1", **EARLIER[moment]})
             assert killed.killed, killed
-            place.crashed()
-            place.wait_for_processes()
-            shutil.copytree(place.path, earlier)
-            run = place.run(environ={"TIMELINE": "1"})
+            workdir.crashed()
+            workdir.wait_for_processes()
+            shutil.copytree(workdir.path, earlier)
+            run = workdir.run(environ={"TIMELINE": "1"})
             assert run.stdout == f"The answer is {answer(1)}\n", run
-            shutil.copytree(place.path, later)
+            shutil.copytree(workdir.path, later)
             self._made.add(moment)
         return earlier, later
 
-    def mix(self, mixture: Mixture, path: Path) -> Place:
+    def mix(self, mixture: Mixture, path: Path) -> Workdir:
         """Put a directory together."""
         earlier, later = self.make(mixture.moment)
         shutil.copytree(later, path)
         for piece in mixture.earlier:
             for name in PIECES[piece]:
                 _replace(earlier / name, path / name)
-        return Place(path, FILES)
+        return Workdir(path, FILES)
 
 
 def _replace(source: Path, target: Path) -> None:
@@ -161,7 +161,7 @@ def _replace(source: Path, target: Path) -> None:
         shutil.copy(source, target)
 
 
-def verdict(place: Place, mixture: Mixture, run: Run) -> str:
+def verdict(workdir: Workdir, mixture: Mixture, run: Run) -> str:
     """Say in a word how a run in a mixture ended; "wrong: ..." if it may not end so."""
     if "foreign outcome" in run.stderr or "Traceback" in run.stderr:
         return f"wrong: {run}"
@@ -177,14 +177,14 @@ def verdict(place: Place, mixture: Mixture, run: Run) -> str:
 
 def try_one(moments: Moments, mixture: Mixture, path: Path) -> str:
     """Mix, run, and judge; then begin anew if it was refused, which must work."""
-    place = moments.mix(mixture, path)
+    workdir = moments.mix(mixture, path)
     environ = {"TIMELINE": str(mixture.timeline)}
-    found = verdict(place, mixture, place.run(environ=environ))
+    found = verdict(workdir, mixture, workdir.run(environ=environ))
     if found == "refused":
-        anew = place.run("--fresh", environ=environ)
+        anew = workdir.run("--fresh", environ=environ)
         if anew.stdout != f"The answer is {answer(mixture.timeline)}\n":
             found = f"wrong: after a refusal, --fresh ends with {anew}"
-    place.wait_for_processes()
+    workdir.wait_for_processes()
     shutil.rmtree(path)
     return found
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from masters import Place, Run, finish
+from masters import Run, Workdir, finish
 from starter import Process
 
 BOINC = [
@@ -25,13 +25,13 @@ BOINC = [
 class Lab:
     """A master at work with real clients, and the hands of a volunteer."""
 
-    def __init__(self, place: Place, process: Process) -> None:
-        self.place = place
+    def __init__(self, workdir: Workdir, process: Process) -> None:
+        self.workdir = workdir
         self.process = process
 
     def until(self, what: str, condition: Callable[[], object]) -> None:
         """Wait until *condition* holds; fail if the master ends first, or it takes for ever."""
-        end = time.monotonic() + self.place.patience
+        end = time.monotonic() + self.workdir.timeout
         while not condition():
             assert time.monotonic() < end, f"waits in vain until {what}\n{self.logs()}"
             try:
@@ -43,13 +43,13 @@ class Lab:
     def starts(self, number: int) -> list[int]:
         """With how many steps done each process of a job began."""
         try:
-            return [int(line) for line in (self.place / f"starts-{number}").read_text().split()]
+            return [int(line) for line in (self.workdir / f"starts-{number}").read_text().split()]
         except FileNotFoundError:
             return []
 
     def clients(self) -> list[Path]:
         """Their directories; none if emulated hosts do the work."""
-        directory = self.place / ".pyboinc/local/clients"
+        directory = self.workdir / ".pyboinc/local/clients"
         return sorted(directory.iterdir()) if directory.exists() else []
 
     def command(self, directory: Path, *arguments: str) -> str:
@@ -87,7 +87,7 @@ class Lab:
         """The process of this place whose command has *word* in it."""
         (found,) = [
             one
-            for one in self.place.processes()
+            for one in self.workdir.processes()
             if word.encode() in Path(f"/proc/{one}/cmdline").read_bytes()
         ]
         return found
@@ -109,5 +109,5 @@ def ended(lab: Lab) -> Run:
     """How the master ended; no process is left behind."""
     run = finish(lab.process, 240)
     assert run.code == 0, f"{run}\n{lab.logs()}"
-    lab.place.wait_for_processes()
+    lab.workdir.wait_for_processes()
     return run

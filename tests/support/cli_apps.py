@@ -81,7 +81,7 @@ def run_cli(*words: object) -> Result:
     return CliRunner().invoke(main, [str(word) for word in words], prog_name="pyboinc")
 
 
-def typed(
+def run_process(
     *words: object, cwd: Path, stdin: str = "", **environ: str
 ) -> subprocess.CompletedProcess[str]:
     """Type ``pyboinc WORDS`` in *cwd*, as a process."""
@@ -103,7 +103,7 @@ def copy_of(directory: Path, target: Path) -> Path:
 
 
 @contextmanager
-def master_at_work(directory: Path, *flags: str) -> Iterator[starter.Process]:
+def running_master(directory: Path, *flags: str) -> Iterator[starter.Process]:
     """A real master whose results are a minute on their way; stopped by ^C at the end."""
     command = [sys.executable, "-m", "pyboinc", "run", "--latency", "60", *flags, "app_master.py"]
     with starter.start(command, directory, os.environ) as master:

@@ -87,7 +87,7 @@ class Client:
         self._memory[start + 1 : start + 1 + len(data)] = data
         self._memory[start] = 1
 
-    def hears(self, channel: str = "app_status") -> str | None:
+    def receive(self, channel: str = "app_status") -> str | None:
         """Take what the task has said, if anything."""
         start = CHANNELS.index(channel) * CHANNEL_SIZE
         if not self._memory[start]:
@@ -102,7 +102,7 @@ class Client:
 
     def status(self) -> dict[str, float] | None:
         """Return the times and the fraction that the task has reported, if it has."""
-        text = self.hears()
+        text = self.receive()
         return None if text is None else {k: float(v) for k, v in re.findall("<(.*?)>(.*?)<", text)}
 
     def close(self) -> None:

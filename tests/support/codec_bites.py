@@ -17,11 +17,11 @@ def bites(names: Sequence[str]) -> dict[str, list[str]]:
     """Run these techniques under plain `pickle`; return what was seen of each."""
     # Some would write coverage's files.
     environment = {**unmeasured(), "PYTHONPATH": str(SUPPORT)}
-    with tempfile.TemporaryDirectory() as place:
+    with tempfile.TemporaryDirectory() as workdir:
         command = [sys.executable, str(SUPPORT / "codec_sacrifice.py"), *names]
         done = subprocess.run(
             command,
-            cwd=place,
+            cwd=workdir,
             env=environment,
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,

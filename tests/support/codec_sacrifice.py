@@ -153,7 +153,7 @@ def holds_code(value: object) -> bool:
 
 def watched(data: bytes) -> list[str]:
     """What is seen of *data* in a process of its own."""
-    place = os.getcwd()
+    workdir = os.getcwd()
     directory = f"run{os.getpid()}-{time.monotonic_ns()}"
     os.mkdir(directory)
     reader, writer = os.pipe()
@@ -192,7 +192,7 @@ def watched(data: bytes) -> list[str]:
         seen.add("time" if os.WTERMSIG(status) in (signal.SIGVTALRM, signal.SIGALRM) else "killed")
     elif os.WEXITSTATUS(status):
         seen.add("exit")
-    assert os.getcwd() == place
+    assert os.getcwd() == workdir
     return sorted(seen)
 
 

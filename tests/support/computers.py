@@ -144,7 +144,7 @@ def await_end(*pids: int) -> None:
             os.close(descriptor)
 
 
-class Signpost:
+class Fifo:
     """A named pipe through which a slave tells the test something, so that neither polls."""
 
     def __init__(self, path: Path) -> None:

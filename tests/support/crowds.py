@@ -14,7 +14,7 @@ import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from masters import TIMEOUT, Place
+from masters import TIMEOUT, Workdir
 
 FORKING = """
 import json, os, sys, traceback
@@ -78,17 +78,17 @@ class Member:
     stderr: str
 
 
-def crowd(place: Place, commands: Sequence[Sequence[str]], held: bool = False) -> list[Member]:
+def crowd(workdir: Workdir, commands: Sequence[Sequence[str]], held: bool = False) -> list[Member]:
     """Type ``pyboinc WORDS`` for each of *commands*, at the same moment; return how each ended.
 
     With *held* the program reads a pipe called "gate" when it handles its first result; that is
     opened when all others have ended.
     """
-    results = place.path.with_name(f"{place.path.name}.results")
+    results = workdir.path.with_name(f"{workdir.path.name}.results")
     results.mkdir(exist_ok=True)
     done = subprocess.run(
         [sys.executable, "-c", FORKING, json.dumps(commands), str(results), str(int(held))],
-        cwd=place.path,
+        cwd=workdir.path,
         env={**os.environ, "PYTHONDONTWRITEBYTECODE": "1"},
         stdin=subprocess.DEVNULL,
         capture_output=True,

@@ -47,9 +47,9 @@ def masked(output: str) -> list[str]:
     return lines
 
 
-def environment_with_tools(place: Path, python: str = sys.executable) -> dict[str, str]:
+def environment_with_tools(workdir: Path, python: str = sys.executable) -> dict[str, str]:
     """An environment in which ``python`` is *python*, and ``pyboinc`` the one that this has."""
-    tools = place / "tools"
+    tools = workdir / "tools"
     tools.mkdir()
     for name, command in {"python": "", "pyboinc": " -m pyboinc"}.items():
         (tools / name).write_text(f'#!/bin/sh\nexec "{python}"{command} "$@"\n')
@@ -58,7 +58,7 @@ def environment_with_tools(place: Path, python: str = sys.executable) -> dict[st
     return {**unmeasured(), "PATH": path}
 
 
-def type_in(session: str, directory: Path, environment: dict[str, str]) -> str:
+def run_session(session: str, directory: Path, environment: dict[str, str]) -> str:
     """Type the lines of *session* with a ``$`` into a shell; return them with what it prints."""
     typed = [line for line in session.splitlines() if line.startswith("$ ")]
     script = "\n".join(f"echo {shlex.quote(line)}\n{line[2:]}" for line in typed)

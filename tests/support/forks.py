@@ -76,14 +76,14 @@ def make_ready() -> None:
 
 
 def become(
-    command: Sequence[str], place: str, environ: Mapping[str, str], streams: Sequence[int]
+    command: Sequence[str], workdir: str, environ: Mapping[str, str], streams: Sequence[int]
 ) -> None:
-    """Make this fork a process as a shell would start it: *command* in the directory *place*.
+    """Make this fork a process as a shell would start it: *command* in the directory *workdir*.
 
     *streams* become its standard input, output and error.
     """
     os.setpgid(0, 0)
-    os.chdir(place)
+    os.chdir(workdir)
     _take(streams)
     os.environ.clear()
     os.environ.update(environ)
@@ -134,7 +134,7 @@ def _start(command: Sequence[str], beside: str) -> None:
     sys.excepthook = sys.__excepthook__
     measured = sys.modules.get("measured")
     if measured is not None:
-        measured.measured.begin_anew()
+        measured.measured.reset()
     disk.before_step = disk._ignore_step
     PROGRAM_READS.forget()  # or each master would look at all that the warm process has read
     sys.modules.pop("sitecustomize", None)
@@ -172,12 +172,12 @@ def program(command: Sequence[str]) -> Callable[[], object]:
 
 
 def be(
-    command: Sequence[str], place: str, environ: Mapping[str, str], streams: Sequence[int]
+    command: Sequence[str], workdir: str, environ: Mapping[str, str], streams: Sequence[int]
 ) -> NoReturn:
     """Do :func:`become`, with nothing open but *streams*, then what *command* says, and end."""
     play: Callable[[], object]
     try:
-        become(command, place, environ, streams)
+        become(command, workdir, environ, streams)
         os.closerange(3, 1 << 16)
         play = program(command)
     except BaseException:  # noqa: BLE001 # nothing may come back into the code that forked
@@ -291,18 +291,18 @@ def _serve(command: Sequence[str], environ: Mapping[str, str], streams: Sequence
     end(lambda: sys.exit(server.main(list(command[-1:]))))
 
 
-def _forget_modules_in(place: str) -> None:
+def _forget_modules_in(workdir: str) -> None:
     """Let no module of that folder be imported already."""
-    for name in _modules_in(place):
+    for name in _modules_in(workdir):
         del sys.modules[name]
 
 
-def _modules_in(place: str) -> list[str]:
+def _modules_in(workdir: str) -> list[str]:
     # A fork pays with a page fault for each module of the warm process that it looks at.
     return [
         name
         for name in sys.modules.keys() - _warm_modules
-        if (getattr(sys.modules[name], "__file__", None) or "").startswith(place + os.sep)
+        if (getattr(sys.modules[name], "__file__", None) or "").startswith(workdir + os.sep)
     ]
 
 

@@ -32,7 +32,7 @@ from pyboinc.jobdir.locks import lock_holder
 from pyboinc.jobdir.ownership import known_batches, names_of_outcomes
 
 if TYPE_CHECKING:
-    from masters import Place, Run
+    from masters import Run, Workdir
 
 OWN = (
     r"\.gitignore|lock|idle|made|log(\.1)?|run\.json|spool|journal|changed_by_handlers",
@@ -55,9 +55,9 @@ CHECKPOINT = ("format", "backend", "jobs", "seed", "program")
 class View:
     """A job directory as the checks see it, read once."""
 
-    def __init__(self, place: Place, directory: JobDirectory) -> None:
+    def __init__(self, workdir: Workdir, directory: JobDirectory) -> None:
         assert directory.record is not None, "I1: there is no batch"
-        self.place = place
+        self.workdir = workdir
         self.record = directory.record
         self.calls = len(directory.spool)
         self.order = [one.sequence for one in directory.journal.handled]
@@ -70,16 +70,16 @@ class View:
 
     def outcomes_in(self, directory: str) -> set[str]:
         """The outcomes of known batches in *directory*; what else lies there is the user's."""
-        batches = known_batches(self.place.path)
-        return set(names_of_outcomes(self.place / directory, batches))
+        batches = known_batches(self.workdir.path)
+        return set(names_of_outcomes(self.workdir / directory, batches))
 
 
-def check(place: Place, run: Run | None = None, expected: str | None = None) -> None:
+def check(workdir: Workdir, run: Run | None = None, expected: str | None = None) -> None:
     """Check all that must hold after a run that ended well; *expected* is what it prints."""
-    place.wait_for_processes()  # I10: no process is left
-    directory = place.directory()
+    workdir.wait_for_processes()  # I10: no process is left
+    directory = workdir.directory()
     try:
-        view = View(place, directory)
+        view = View(workdir, directory)
     finally:
         directory.close()
     if run is not None:
@@ -94,39 +94,39 @@ def check(place: Place, run: Run | None = None, expected: str | None = None) -> 
     _refused_with_a_reason(view)
 
 
-def check_again(place: Place, expected: str) -> None:
+def check_again(workdir: Workdir, expected: str) -> None:
     """Check I12: two more runs, which can only replay, leave every byte as it was."""
-    before = contents(place)
+    before = contents(workdir)
     for _ in range(2):
-        check(place, place.run(), expected)
-        assert contents(place) == before, "I12: a replay has changed something"
+        check(workdir, workdir.run(), expected)
+        assert contents(workdir) == before, "I12: a replay has changed something"
 
 
-def check_at_rest(place: Place) -> None:
+def check_at_rest(workdir: Workdir) -> None:
     """Check what holds at any instant: no process of the batch is at work, one may have died.
 
     The outcomes that lie there are remembered, for :func:`check` to see that they are kept.
     """
-    place.wait_for_processes()
-    assert lock_holder(place / ".pyboinc/lock") is None, "I8: a dead master holds the lock"
-    path = place / "pyboinc_checkpoint"
+    workdir.wait_for_processes()
+    assert lock_holder(workdir / ".pyboinc/lock") is None, "I8: a dead master holds the lock"
+    path = workdir / "pyboinc_checkpoint"
     if path.exists():
         _check_text(path.read_text())
-    outcomes = [name for name in ("new", "old") if (place / name).is_dir()]
-    there = Counter(name for directory in outcomes for name in place.names(directory))
+    outcomes = [name for name in ("new", "old") if (workdir / name).is_dir()]
+    there = Counter(name for directory in outcomes for name in workdir.names(directory))
     assert not [name for name, times in there.items() if times > 1], "I4: an outcome lies twice"
     for directory in outcomes:
-        for path in (place / directory).iterdir():
+        for path in (workdir / directory).iterdir():
             if path.is_file():
-                place.sighted[path.name] = sha256(path.read_bytes()).hexdigest()
-    for jobs in place.logged():
+                workdir.sighted[path.name] = sha256(path.read_bytes()).hexdigest()
+    for jobs in workdir.logged():
         assert max(Counter(jobs).values()) == 1, f"I3: handled twice in one run: {jobs}"
 
 
 def _one_workunit_for_each_call(view: View) -> None:
     batch = view.record.batch
     assert batch is not None, "I1: the batch has no ID"
-    names = view.place.workunits(batch)
+    names = view.workdir.workunits(batch)
     assert not [name for name, number in Counter(names).items() if number > 1], f"I2: {names}"
     expected = [f"{batch}_{number}" for number in range(view.calls)]
     assert names == expected, f"I1: {view.calls} calls, and the workunits {names}"
@@ -134,24 +134,24 @@ def _one_workunit_for_each_call(view: View) -> None:
 
 def _handled_once_and_in_order(view: View) -> None:
     assert sorted(view.order) == list(range(view.calls)), f"I3: handled {view.order}"
-    runs = view.place.logged()
+    runs = view.workdir.logged()
     for jobs in runs:
         assert max(Counter(jobs).values()) == 1, f"I3: handled twice in one run: {jobs}"
     if runs:
         assert runs[-1] == view.order, f"I3: handled {runs[-1]}, recorded {view.order}"
-    starts = [process for process, _ in groupby(view.place.log(), key=lambda line: line[0])]
+    starts = [process for process, _ in groupby(view.workdir.log(), key=lambda line: line[0])]
     assert len(starts) == len(set(starts)), f"I8: two masters handled at the same time: {starts}"
 
 
 def _delivered_bytes_are_kept(view: View) -> None:
-    outcomes, quarantined = view.outcomes, view.place.quarantined()
+    outcomes, quarantined = view.outcomes, view.workdir.quarantined()
     left = view.outcomes_in("new")
     assert left == set(), f"I4: outcomes are left in new/: {left}"
     assert view.outcomes_in("old") == outcomes, f"I4: of {sorted(outcomes)}"
-    for name, before in view.place.sighted.items():
+    for name, before in view.workdir.sighted.items():
         # The batch may have been set aside since; refused files were changed by who planted them.
         if name in outcomes and name not in quarantined:
-            now = sha256((view.place / f"old/{name}").read_bytes()).hexdigest()
+            now = sha256((view.workdir / f"old/{name}").read_bytes()).hexdigest()
             assert now == before, f"I4: old/{name} is not what was delivered"
 
 
@@ -165,14 +165,14 @@ def _check_text(checkpoint: str) -> list[str]:
 
 def _checkpoint_is_complete(view: View) -> None:
     record = view.record
-    found = _check_text((view.place / "pyboinc_checkpoint").read_text())
+    found = _check_text((view.workdir / "pyboinc_checkpoint").read_text())
     values = record.batch, record.format, record.backend, view.calls, record.seed, record.program
     # The seed may have been changed by a run that had no more jobs to make.
     assert found[:4] == [str(value) for value in values[:4]], f"I5: {found}, the batch is {values}"
 
 
 def _nothing_foreign(view: View) -> None:
-    state = view.place / ".pyboinc"
+    state = view.workdir / ".pyboinc"
     known = re.compile("|".join(OWN), re.DOTALL)
     names = [path.relative_to(state).as_posix() for path in state.rglob("*")]
     foreign = [name for name in names if not known.fullmatch(name)]
@@ -180,27 +180,27 @@ def _nothing_foreign(view: View) -> None:
 
 
 def _nothing_left_over(view: View) -> None:
-    temporaries = view.place.temporaries()
+    temporaries = view.workdir.temporaries()
     assert temporaries == [], f"I10: temporary files are left: {temporaries}"
-    uploads = view.place.uploads()
+    uploads = view.workdir.uploads()
     assert uploads == set(), f"I10: uploads are left: {uploads}"
     for name in (".pyboinc/lock", ".pyboinc/local/lock", ".pyboinc/local/standing"):
-        assert lock_holder(view.place / name) is None, f"I10: somebody still holds {name}"
+        assert lock_holder(view.workdir / name) is None, f"I10: somebody still holds {name}"
 
 
 def _refused_with_a_reason(view: View) -> None:
-    quarantine = view.place / ".pyboinc/quarantine"
-    names = view.place.names(".pyboinc/quarantine") if quarantine.is_dir() else set()
+    quarantine = view.workdir / ".pyboinc/quarantine"
+    names = view.workdir.names(".pyboinc/quarantine") if quarantine.is_dir() else set()
     reasons = {name.removesuffix(".reason") for name in names if name.endswith(".reason")}
     files = {name for name in names if not name.endswith(".reason")}
     assert reasons == files, "I11: a refused file without its reason, or a reason without its file"
 
 
-def contents(place: Place) -> dict[str, bytes]:
+def contents(workdir: Workdir) -> dict[str, bytes]:
     """The files that hold what was handled: two replays must leave the same (I12)."""
-    paths = [place / "pyboinc_checkpoint", *(place / "old").iterdir()]
-    paths += [place / f".pyboinc/{name}" for name in ("spool", "journal")]
-    return {_name(place.path, path): path.read_bytes() for path in paths}
+    paths = [workdir / "pyboinc_checkpoint", *(workdir / "old").iterdir()]
+    paths += [workdir / f".pyboinc/{name}" for name in ("spool", "journal")]
+    return {_name(workdir.path, path): path.read_bytes() for path in paths}
 
 
 def _name(root: Path, path: Path) -> str:

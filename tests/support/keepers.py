@@ -46,9 +46,9 @@ del sys.path[0]
 
 def become(message, descriptors):
     """Be the keeper that was asked for; its connection and stderr are the *descriptors*."""
-    arguments, place, environ = marshal.loads(message)
+    arguments, workdir, environ = marshal.loads(message)
     os.setsid()
-    os.chdir(place)
+    os.chdir(workdir)
     nothing = os.open(os.devnull, os.O_RDWR)
     for number, descriptor in enumerate([nothing, nothing, descriptors[1], descriptors[0]]):
         os.dup2(descriptor, 100 + number)

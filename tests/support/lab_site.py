@@ -19,14 +19,14 @@ from pathlib import Path
 from urllib.error import URLError
 
 from fake_client import FakeClient, one
-from masters import Place, Run, finish
-from served_masters import Address, files, pause, put_keys, square
+from masters import Run, Workdir, finish
+from served_masters import Address, files, install_keys, pause, square
 from starter import Process
 
 from pyboinc.lab.access_keys import AccessKeys
 
 LAB = (sys.executable, "-m", "pyboinc", "lab")
-ALONE = (sys.executable, "app_master.py")
+MASTER_COMMAND = (sys.executable, "app_master.py")
 
 REQUEST = """<?xml version="1.0" encoding="UTF-8" ?>
 <acct_mgr_request>
@@ -57,7 +57,7 @@ class OfficeComputer:
     """A BOINC client that was attached to the lab once, and then does what the lab says."""
 
     lab: Address
-    word: str
+    password: str
     number: int
     projects: dict[str, FakeClient] = field(default_factory=dict)
     works_for: str = ""
@@ -69,7 +69,7 @@ class OfficeComputer:
         """Ask for which projects to work, and take the answer to heart."""
         request = REQUEST.format(
             name="office",
-            password=md5(f"{self.word}office".encode()).hexdigest(),
+            password=md5(f"{self.password}office".encode()).hexdigest(),
             cpid=f"{self.number:032x}",
             domain=f"office-{self.number}",
             projects="".join(PROJECT.format(url=url, running=1.0) for url in self.projects),
@@ -112,9 +112,9 @@ class LabSite:
 
     def __init__(self, path: Path, *flags: str, makes_keys: bool = False, **environ: str) -> None:
         self.environ = environ
-        self.place = Place(path / "lab")
+        self.workdir = Workdir(path / "lab")
         if not makes_keys:
-            put_keys(self.place.path)
+            install_keys(self.workdir.path)
         self.flags = flags
         self.homes = path / "homes"
         self.mirror = path / "mirror"
@@ -122,19 +122,21 @@ class LabSite:
 
     def start(self) -> None:
         """Start the lab, at the same address each time."""
-        url = self.place / "url"
+        url = self.workdir / "url"
         url.unlink(missing_ok=True)
-        self.process = self.type("--serve", "127.0.0.1:0", *self.flags)
+        self.process = self.start_command("--serve", "127.0.0.1:0", *self.flags)
         while not url.exists():
             assert pause(self.process), self.process.communicate()
         self.address = Address(url.read_text().strip(), ())
-        text = (self.place / "lab.json").read_text()
-        self.word, self.key = (re.search(f'"{name}": "(.*?)"', text)[1] for name in ("word", "key"))
+        text = (self.workdir / "lab.json").read_text()
+        self.password, self.key = (
+            re.search(f'"{name}": "(.*?)"', text)[1] for name in ("word", "key")
+        )
 
-    def type(self, *words: str) -> Process:
+    def start_command(self, *words: str) -> Process:
         """Type a command of the administrator's."""
         environ = {"UV_PYTHON_INSTALL_MIRROR": str(self.mirror), **self.environ}
-        return self.place.start(".", *words, environ=environ, command=LAB)
+        return self.workdir.start(".", *words, environ=environ, command=LAB)
 
     def kill(self, number: int = signal.SIGKILL) -> Run:
         """End the lab."""
@@ -145,7 +147,7 @@ class LabSite:
         """Invite a person, who joins; return the person's environment."""
         home = self.homes / name
         (home / "pyboinc").mkdir(parents=True)
-        joined = {"url": self.address.url, "key": AccessKeys(self.place.path).invite(name)}
+        joined = {"url": self.address.url, "key": AccessKeys(self.workdir.path).invite(name)}
         (home / "pyboinc/lab.json").write_text(json.dumps(joined))
         return {"XDG_CONFIG_HOME": str(home)}
 
@@ -153,7 +155,7 @@ class LabSite:
     def office(self, number: int) -> Iterator[list[OfficeComputer]]:
         """Let so many computers work in this context, each in a thread."""
         over = threading.Event()
-        computers = [OfficeComputer(self.address, self.word, each) for each in range(number)]
+        computers = [OfficeComputer(self.address, self.password, each) for each in range(number)]
         problems: list[BaseException] = []
         threads = [
             threading.Thread(target=partial(_live, computer, over, problems))
@@ -182,14 +184,14 @@ def _live(computer: OfficeComputer, over: threading.Event, problems: list[BaseEx
             return
 
 
-def program(path: Path, calls: int) -> Place:
+def program(path: Path, calls: int) -> Workdir:
     """A job directory whose program prints the sum of so many squares."""
-    return Place(path, files(calls))
+    return Workdir(path, files(calls))
 
 
-def begin(place: Place, person: dict[str, str], *flags: str) -> Process:
+def begin(workdir: Workdir, person: dict[str, str], *flags: str) -> Process:
     """Start a program whose jobs the lab has done."""
-    return place.start("--lab", *flags, environ=person, command=ALONE)
+    return workdir.start("--lab", *flags, environ=person, command=MASTER_COMMAND)
 
 
 def key_of(person: Mapping[str, str]) -> str:

@@ -1,8 +1,8 @@
 """Real masters in job directories of their own: started, crashed, and looked at afterwards.
 
-A :class:`Place` is a job directory with a program in it; :meth:`Place.run` runs the program
+A :class:`Workdir` is a job directory with a program in it; :meth:`Workdir.run` runs the program
 as a user would.  :func:`crash` makes it fail at one step of the protocol (see
-``crash_hook/sitecustomize.py``).  :meth:`Place.check` is what must hold after any run that
+``crash_hook/sitecustomize.py``).  :meth:`Workdir.check` is what must hold after any run that
 ended well, whatever happened before it (the invariants, see ``invariants.py``).
 """
 
@@ -107,7 +107,7 @@ class Run:
         return self.code == -signal.SIGKILL
 
 
-class Place:
+class Workdir:
     """A job directory with a program: *files* by name, as :data:`MASTER` and the like."""
 
     def __init__(self, path: Path, files: Mapping[str, str] | None = None, calls: int = 4) -> None:
@@ -116,7 +116,7 @@ class Place:
         """The SHA-256 of each outcome that :meth:`check_at_rest` has seen, by its name."""
         self.measured = True
         """Whether coverage is measured in what is started here, if it is measured at all."""
-        self.patience = TIMEOUT
+        self.timeout = TIMEOUT
         """Seconds after which :meth:`run` takes a run for one that hangs."""
         path.mkdir(parents=True, exist_ok=True)
         standard = {
@@ -167,7 +167,7 @@ class Place:
         command: Sequence[str] = PROGRAM,
     ) -> Run:
         """Run the program, or another command, to its end, however that comes about."""
-        return finish(self.start(*flags, environ=environ, command=command), self.patience)
+        return finish(self.start(*flags, environ=environ, command=command), self.timeout)
 
     def crashed(self) -> bool:
         """Whether the chosen step was reached and failed, since this was asked last."""
@@ -278,10 +278,10 @@ class Place:
         invariants.check_at_rest(self)
 
 
-def finish(process: starter.Process, patience: float = TIMEOUT) -> Run:
+def finish(process: starter.Process, timeout: float = TIMEOUT) -> Run:
     """Wait for the end of a program; kill its process group and fail if it hangs."""
     try:
-        stdout, stderr = process.communicate(timeout=patience)
+        stdout, stderr = process.communicate(timeout=timeout)
     except subprocess.TimeoutExpired:
         os.killpg(process.pid, signal.SIGKILL)
         stdout, stderr = process.communicate()

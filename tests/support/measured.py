@@ -51,7 +51,7 @@ class Measured:
         self._files: dict[str, Any] = {}
         self._tracers: list[Any] = []
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Leave out what has run so far: a forked process is to be one that was started."""
         self._branches.clear()
         atexit.register(self.stop)

@@ -26,23 +26,23 @@ MADE_WITH = "/tmp/pyboinc-released/env/bin/python"
 """The Python that had the release, as its scripts in a project name it."""
 
 
-def unpack(commit: str, name: str, place: Path) -> Path:
-    """Unpack the archive *name* of a release into *place*; return the directory that was in it.
+def unpack(commit: str, name: str, workdir: Path) -> Path:
+    """Unpack the archive *name* of a release into *workdir*; return the directory that was in it.
 
     Paths in its files are changed to where it lies now: it is no copy, but the original.
     """
     with tarfile.open(DATA / commit / f"{name}.tar.gz") as archive:
         # Ours, so as it is; said in a way that Python 3.11.2 does not mind.
         archive.extraction_filter = lambda member, _: member
-        archive.extractall(place)
-    for path in (place / name).rglob("*"):
+        archive.extractall(workdir)
+    for path in (workdir / name).rglob("*"):
         if path.is_symlink():
-            target = bytes(path.readlink()).replace(MADE_IN, bytes(place))
+            target = bytes(path.readlink()).replace(MADE_IN, bytes(workdir))
             path.unlink()
             path.symlink_to(target.decode())
         elif path.is_file() and MADE_IN in (data := path.read_bytes()):
-            path.write_bytes(data.replace(MADE_IN, bytes(place)))
-    return place / name
+            path.write_bytes(data.replace(MADE_IN, bytes(workdir)))
+    return workdir / name
 
 
 def recorded(commit: str, name: str) -> Any:

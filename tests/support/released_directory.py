@@ -10,7 +10,7 @@ from hashlib import sha256
 from pathlib import Path
 from subprocess import CompletedProcess
 
-from cli_apps import python, typed
+from cli_apps import python, run_process
 from measuring import unmeasured
 from released_data import unpack
 
@@ -18,8 +18,8 @@ from released_data import unpack
 class Released:
     """A job directory that a release left behind."""
 
-    def __init__(self, commit: str, name: str, place: Path) -> None:
-        self.path = unpack(commit, name, place)
+    def __init__(self, commit: str, name: str, workdir: Path) -> None:
+        self.path = unpack(commit, name, workdir)
         self._earlier = len(self._runs())
 
     def _runs(self) -> list[str]:
@@ -52,9 +52,9 @@ class Released:
         """What the program printed when the release ran it."""
         return (self.path / "printed.txt").read_text()
 
-    def verb(self, *words: str) -> CompletedProcess[str]:
+    def cli(self, *words: str) -> CompletedProcess[str]:
         """Type a verb there."""
-        return typed(*words, cwd=self.path)
+        return run_process(*words, cwd=self.path)
 
     def had(self, changes: dict[str, str]) -> None:
         """Let the program have had this text already when the release ran it."""
@@ -71,8 +71,8 @@ class Released:
 
     def replay(self, job: str) -> CompletedProcess[str]:
         """Type ``pyboinc replay``, whose slave writes beside its scratch directory."""
-        return typed("replay", job, cwd=self.path, TMPDIR=str(self.path.parent))
+        return run_process("replay", job, cwd=self.path, TMPDIR=str(self.path.parent))
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Take away what stops a slave."""
         Path(f"{self.path}.mended").touch()

@@ -15,9 +15,9 @@ from pathlib import Path
 NOT_PASSED_ON = {"host", "connection", "transfer-encoding", "accept-encoding"}
 
 
-def self_made_certificate(place: Path) -> Path:
+def self_made_certificate(workdir: Path) -> Path:
     """A file with a certificate for this computer and its key, which nobody has signed."""
-    path = place / "certificate.pem"
+    path = workdir / "certificate.pem"
     command = f"""openssl req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost
         -addext subjectAltName=IP:127.0.0.1,DNS:localhost -keyout {path}"""
     made = subprocess.run(command.split(), check=True, capture_output=True)

@@ -182,7 +182,7 @@ def forget() -> None:
     PROGRAM_READS.forget()
 
 
-def place(path: Path, slaves: Sequence[str] = ("app_slave.py",)) -> Path:
+def make_directory(path: Path, slaves: Sequence[str] = ("app_slave.py",)) -> Path:
     """Make a job directory with slave programs, which nobody will run."""
     path.mkdir(exist_ok=True)
     for slave in slaves:

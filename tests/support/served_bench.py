@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 from fake_client import FakeClient
-from served_masters import put_keys
+from served_masters import install_keys
 
 from pyboinc import codec
 from pyboinc.archive.zip_writer import uncompressed_zip
@@ -64,7 +64,7 @@ class ServedBench:
         (path / f".pyboinc/bundles/{self.bundle}.zip").write_bytes(archive)
         (path / ".pyboinc/spool").write_bytes(INPUT)
         local = path / ".pyboinc/local"
-        put_keys(local)
+        install_keys(local)
         self.open()
 
     def open(self) -> None:

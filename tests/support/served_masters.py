@@ -21,7 +21,7 @@ from http.client import HTTPException
 from pathlib import Path
 
 from fake_client import FakeClient
-from masters import MASTER, SLAVE, Place, Run, finish
+from masters import MASTER, SLAVE, Run, Workdir, finish
 from starter import Process
 
 from pyboinc import codec, disk
@@ -40,16 +40,16 @@ def files(calls: int) -> dict[str, str]:
     return {**PLAIN, "app_master.py": MASTER.format(calls=calls).replace(".value", "")}
 
 
-def place_of(path: Path, calls: int) -> Place:
+def make_workdir(path: Path, calls: int) -> Workdir:
     """A job directory with this program, and with the keys that a server would make."""
-    place = Place(path, files(calls))
-    put_keys(path / ".pyboinc/local")
-    return place
+    workdir = Workdir(path, files(calls))
+    install_keys(path / ".pyboinc/local")
+    return workdir
 
 
-def hold_emulated_hosts(place: Place) -> Path:
+def hold_emulated_hosts(workdir: Workdir) -> Path:
     """Let slaves wait until the file that is returned is there; a worker holds a few jobs only."""
-    gate, slave = place.path.parent / "gate", place / "app_slave.py"
+    gate, slave = workdir.path.parent / "gate", workdir / "app_slave.py"
     waits = f"import os, time\nwhile not os.path.exists({str(gate)!r}):\n    time.sleep(0.02)\n"
     slave.write_text(waits + slave.read_text())
     return gate
@@ -64,7 +64,7 @@ def _keys() -> dict[str, bytes]:
         return {path.name: path.read_bytes() for path in keys.iterdir()}
 
 
-def put_keys(local: Path) -> None:
+def install_keys(local: Path) -> None:
     """Give a project that has no keys those of others in this test run: making them is slow."""
     if (local / "keys").exists():
         return
@@ -105,13 +105,15 @@ class Address:
             return data
 
 
-def address_of(place: Place, process: Process) -> Address:
-    """Wait until the master of *place* serves, and return where."""
+def address_of(workdir: Workdir, process: Process) -> Address:
+    """Wait until the master of *workdir* serves, and return where."""
     while True:
         try:
-            at = json.loads((place / ".pyboinc/local/address").read_text())
-            (word,) = place.select("select value from served where name = 'word'")[0]
-            keys = [str(key) for (key,) in place.select("select key from account order by client")]
+            at = json.loads((workdir / ".pyboinc/local/address").read_text())
+            (word,) = workdir.select("select value from served where name = 'word'")[0]
+            keys = [
+                str(key) for (key,) in workdir.select("select key from account order by client")
+            ]
             if keys:
                 return Address(f"http://{at['host']}:{at['port']}/{word}/", tuple(keys))
         except (OSError, ValueError, IndexError, sqlite3.Error):
@@ -120,21 +122,21 @@ def address_of(place: Place, process: Process) -> Address:
 
 
 def serve(
-    place: Place, *flags: str, environ: Mapping[str, str] | None = None
+    workdir: Workdir, *flags: str, environ: Mapping[str, str] | None = None
 ) -> tuple[Process, Address]:
-    """Let a server stand in *place*; return it and where it serves, when it does."""
+    """Let a server stand in *workdir*; return it and where it serves, when it does."""
     command = (sys.executable, "-m", "pyboinc", "serve")
-    put_keys(place / ".pyboinc/local")
-    process = place.start(*flags, ".", environ=environ, command=command)
-    while not listens(place):
+    install_keys(workdir / ".pyboinc/local")
+    process = workdir.start(*flags, ".", environ=environ, command=command)
+    while not listens(workdir):
         assert pause(process), f"it does not stand: {process.communicate()}"
-    return process, address_of(place, process)
+    return process, address_of(workdir, process)
 
 
-def listens(place: Place) -> bool:
+def listens(workdir: Workdir) -> bool:
     """Whether masters can come: an address may be that of a server that was killed."""
     try:
-        directory = os.open(place / ".pyboinc/local", os.O_RDONLY)
+        directory = os.open(workdir / ".pyboinc/local", os.O_RDONLY)
     except FileNotFoundError:
         return False
     with socket.socket(socket.AF_UNIX) as caller:
@@ -175,7 +177,7 @@ def pause(process: Process) -> bool:
 class Crowd:
     """Fake clients in threads: they work until the master ends, whatever becomes of its server."""
 
-    place: Place
+    workdir: Workdir
     process: Process
     number: int = 2
     cpus: int = 2
@@ -189,7 +191,7 @@ class Crowd:
 
     def run(self) -> Run:
         """Do the jobs; return how the master ended."""
-        address = address_of(self.place, self.process)
+        address = address_of(self.workdir, self.process)
         self.clients = [
             FakeClient(
                 address.keys[0],
@@ -234,8 +236,8 @@ class Crowd:
                 self.work(client, name, int(name.split("_")[1]))
 
 
-ALONE = (sys.executable, "app_master.py")
-VERB = (sys.executable, "-m", "pyboinc")
+MASTER_COMMAND = (sys.executable, "app_master.py")
+PYBOINC = (sys.executable, "-m", "pyboinc")
 
 
 def until(condition: Callable[[], object], *processes: Process) -> None:

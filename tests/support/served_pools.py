@@ -5,16 +5,16 @@ from __future__ import annotations
 import re
 import sys
 
-from masters import Place, Run
-from served_masters import put_keys
+from masters import Run, Workdir
+from served_masters import install_keys
 
 SERVED = {"PYBOINC_BACKEND": "local", "PYBOINC_SERVE": "127.0.0.1:0", "PYBOINC_WORKERS": "1"}
 
 
-def run(place: Place, *command: str, code: int = 0, **environ: str) -> Run:
-    """Run a script of *place* while volunteers do its calls."""
-    put_keys(place / ".pyboinc/local")
-    ran = place.run(command=[sys.executable, *command], environ={**SERVED, **environ})
+def run(workdir: Workdir, *command: str, code: int = 0, **environ: str) -> Run:
+    """Run a script of *workdir* while volunteers do its calls."""
+    install_keys(workdir / ".pyboinc/local")
+    ran = workdir.run(command=[sys.executable, *command], environ={**SERVED, **environ})
     assert ran.code == code, ran
     return ran
 

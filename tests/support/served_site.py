@@ -64,11 +64,11 @@ class Site:
         sock = self.connect(head.encode("latin-1") + body)
         while sock not in (ready := select.select([sock, self.calls], [], [], TIMEOUT)[0]):
             assert ready, "there is no answer"
-            self.do_what_is_asked()
+            self.run_queued()
         answer = rest(sock)
         return int(answer.split()[1]), answer.partition(b"\r\n\r\n")[2]
 
-    def do_what_is_asked(self) -> None:
+    def run_queued(self) -> None:
         """One turn of the project's loop."""
         self.calls.run_queued()
         self.bench.emulator.commit()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from unittest.mock import patch
 
-from masters import Place
+from masters import Workdir
 from pyboinc_simulator.campaign.campaign import Campaign
 from pyboinc_simulator.campaign.copied_program import MasterProgram
 from pyboinc_simulator.campaign.simulated_project import Project
@@ -20,10 +20,12 @@ States = dict[str, tuple[int, int | None, list[tuple[int, ...]]]]
 
 
 def simulated(
-    place: Place, flags: tuple[str, ...], faults: FaultPlan, *, to_the_end: bool = False
+    workdir: Workdir, flags: tuple[str, ...], faults: FaultPlan, *, to_the_end: bool = False
 ) -> States:
     """The same in virtual time, on hosts that are always on; *to_the_end*: until all are heard."""
-    campaign = Campaign(MasterProgram(place / "app_master.py", flags=flags), 1, "fork", 64_000_000)
+    campaign = Campaign(
+        MasterProgram(workdir / "app_master.py", flags=flags), 1, "fork", 64_000_000
+    )
     projects: list[Project] = []
 
     def watched(*arguments: Any) -> Project:

@@ -153,12 +153,12 @@ class Starter:
         self._server = forking.Server([sys.executable, __file__], kept)
         self.address = self._server.address
 
-    def can_start(self, command: Sequence[str], place: str, environ: Mapping[str, str]) -> bool:
+    def can_start(self, command: Sequence[str], workdir: str, environ: Mapping[str, str]) -> bool:
         """Whether a fork would be as this command, started in this environment."""
         if command[0] != sys.executable or len(command) < 2:
             return False
         if command[1] != "-m" or command[2] not in MODULES:
-            path = os.path.join(place, command[1])
+            path = os.path.join(workdir, command[1])
             if command[1].startswith("-") or not os.path.isfile(path):
                 return False
         names = environ.keys() | self.environ.keys()
@@ -167,10 +167,10 @@ class Starter:
         return all(OWN.match(name) for name in names - alike)
 
     def start(
-        self, command: Sequence[str], place: str, environ: Mapping[str, str], stdin: int
+        self, command: Sequence[str], workdir: str, environ: Mapping[str, str], stdin: int
     ) -> Started:
         """Have a process forked that runs *command*, with *stdin* and pipes for the rest."""
-        message = marshal.dumps((list(command), place, dict(environ)))
+        message = marshal.dumps((list(command), workdir, dict(environ)))
         (out, out_in), (error, error_in) = os.pipe(), os.pipe()
         fork = forking.Fork(self.address, message, [stdin, out_in, error_in])
         os.close(out_in)
@@ -197,10 +197,10 @@ def _starter(environ: Mapping[str, str]) -> Starter:
 
 
 def start(
-    command: Sequence[str], place: Path, environ: Mapping[str, str], stdin: str = ""
+    command: Sequence[str], workdir: Path, environ: Mapping[str, str], stdin: str = ""
 ) -> Process:
-    """Start *command* in the directory *place*, in a process group of its own, to read *stdin*."""
-    starter, path, reader = _starter(environ), os.fspath(place), _to_be_read(stdin)
+    """Start *command* in *workdir*, in a process group of its own, to read *stdin*."""
+    starter, path, reader = _starter(environ), os.fspath(workdir), _to_be_read(stdin)
     try:
         if starter.can_start(command, path, environ):
             return starter.start(command, path, environ, reader)
@@ -248,10 +248,10 @@ def _to_be_read(text: str) -> int:
 
 
 def run(
-    command: Sequence[str], place: Path, environ: Mapping[str, str], stdin: str = ""
+    command: Sequence[str], workdir: Path, environ: Mapping[str, str], stdin: str = ""
 ) -> subprocess.CompletedProcess[str]:
     """Do :func:`start`, and wait for its end, two minutes at most."""
-    with start(command, place, environ, stdin) as process:
+    with start(command, workdir, environ, stdin) as process:
         try:
             stdout, stderr = process.communicate(timeout=120)
         except subprocess.TimeoutExpired:

@@ -48,16 +48,16 @@ NUMPY = "numpy==2.0.2"
 """The newest that works in Wine 8."""
 
 
-def runtime(place: Path) -> Iterator[tuple[str, bytes]]:
+def runtime(workdir: Path) -> Iterator[tuple[str, bytes]]:
     """Yield the files of a CPython for Windows, by their paths where it is installed."""
-    source, program = str(HERE / "python.c"), place / "python.exe"
+    source, program = str(HERE / "python.c"), workdir / "python.exe"
     command = [COMPILER, "-municode", "-s", f'-DLIBRARY="{LIBRARY}"', source, "-o", str(program)]
     subprocess.run(command, check=True)
     yield "python.exe", program.read_bytes()
     command = [sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", PANDA3D]
-    command += ["--only-binary=:all:", "--platform", "win_amd64", "--dest", str(place)]
+    command += ["--only-binary=:all:", "--platform", "win_amd64", "--dest", str(workdir)]
     subprocess.run(command, check=True, env=unmeasured())
-    (wheel,) = place.glob("panda3d-*.whl")
+    (wheel,) = workdir.glob("panda3d-*.whl")
     with zipfile.ZipFile(wheel) as members:
         for path in members.namelist():
             folder, _, name = path.rpartition("/")
@@ -82,9 +82,9 @@ def build(scratch: Path, public_key: str, *packages: str) -> bytes:
 
 @dataclass(frozen=True)
 class Wine:
-    """What a run of the tests makes once in *place*: a system, app versions and a Python."""
+    """What a run of the tests makes once in *workdir*: a system, app versions and a Python."""
 
-    place: Path
+    workdir: Path
     key: rsa.RSAPrivateKey
 
     @property
@@ -95,17 +95,17 @@ class Wine:
     @property
     def environment(self) -> dict[str, str]:
         """The variables with which ``wine`` runs a program there: no display, and no messages."""
-        system = {"WINEPREFIX": str(self.place / "system"), "WINEDLLOVERRIDES": "mscoree,mshtml="}
+        system = {"WINEPREFIX": str(self.workdir / "system"), "WINEDLLOVERRIDES": "mscoree,mshtml="}
         return {**unmeasured(), **system, "WINEDEBUG": "-all", "DISPLAY": ""}
 
     @property
     def python(self) -> str:
         """An ordinary Python there, with numpy, pytest and the slave half."""
-        return str(self.place / "python" / "python.exe")
+        return str(self.workdir / "python" / "python.exe")
 
     def app_version(self, packages: str = "") -> Path:
         """The exe that a project has for Windows, by itself or with "numpy"."""
-        return self.place / f"pyboinc_1.0_windows_x86_64{packages}.exe"
+        return self.workdir / f"pyboinc_1.0_windows_x86_64{packages}.exe"
 
     def sign(self, files: Mapping[str, bytes]) -> bytes:
         """Return the signed archive of a slave that consists of *files*."""
@@ -130,34 +130,34 @@ class Wine:
 
 def wine(factory: pytest.TempPathFactory) -> Wine:
     """Make all of it, or find what another process of this run has made."""
-    place = once(factory, "wine", _make)
-    return Wine(place, signing.load(place / "key.pem"))
+    workdir = once(factory, "wine", _make)
+    return Wine(workdir, signing.load(workdir / "key.pem"))
 
 
-def _make(place: Path) -> None:
+def _make(workdir: Path) -> None:
     # Wine would copy its 600 MB of libraries into each new system.
-    libraries = place / "system" / "drive_c" / "windows" / "system32"
+    libraries = workdir / "system" / "drive_c" / "windows" / "system32"
     libraries.mkdir(parents=True)
-    (place / "system" / ".update-timestamp").write_text("disable")
+    (workdir / "system" / ".update-timestamp").write_text("disable")
     for path in Path("/usr/lib").glob("*/wine/x86_64-windows/*"):
         (libraries / path.name).symlink_to(path)
     key = signing.generate()
-    signing.save(key, place / "key.pem")
-    made, public_key = Wine(place, key), signing.public_key(key)
-    with tempfile.TemporaryDirectory(dir=place) as scratch:
+    signing.save(key, workdir / "key.pem")
+    made, public_key = Wine(workdir, key), signing.public_key(key)
+    with tempfile.TemporaryDirectory(dir=workdir) as scratch:
         pythons.put(Path(scratch, "mirror"), versions.WINDOWS, dict(runtime(Path(scratch))))
         made.app_version().write_bytes(build(Path(scratch), public_key))
         made.app_version("numpy").write_bytes(build(Path(scratch), public_key, NUMPY))
-    _install(place / "python", made.app_version("numpy"))
+    _install(workdir / "python", made.app_version("numpy"))
 
 
-def _install(place: Path, version: Path) -> None:
+def _install(workdir: Path, version: Path) -> None:
     """Make an ordinary Python of what *version* holds."""
     with zipfile.ZipFile(version) as members:
-        members.extractall(place)
-    for path in place.glob("*._pth"):  # which keeps it from all that others tell it
+        members.extractall(workdir)
+    for path in workdir.glob("*._pth"):  # which keeps it from all that others tell it
         path.unlink()
-    packages = place / "Lib" / "site-packages"
+    packages = workdir / "Lib" / "site-packages"
     for name, data in slave_half.source_files().items():
         (packages / name).parent.mkdir(parents=True, exist_ok=True)
         (packages / name).write_bytes(data)

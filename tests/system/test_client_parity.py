@@ -18,8 +18,8 @@ from itertools import count
 from pathlib import Path
 
 from boinc_lab import BOINC, Lab, command, ended
-from masters import Place
-from served_masters import put_keys
+from masters import Workdir
+from served_masters import install_keys
 from simulated_states import simulated
 
 from pyboinc.faults import FaultKind, FaultPlan
@@ -129,17 +129,17 @@ EXPECTED: States = {
 """What a real server has in the end."""
 
 
-def place_of(path: Path, delay_bound: float, story: tuple[str, ...] = STORY) -> Place:
+def make_workdir(path: Path, delay_bound: float, story: tuple[str, ...] = STORY) -> Workdir:
     """A job directory with the program that tells *story*."""
     master = MASTER.format(story=story, delay_bound=delay_bound)
     files = {"app_types.py": TYPES, "app_slave.py": SLAVE, "app_master.py": master}
-    return Place(path, files)
+    return Workdir(path, files)
 
 
-def states(place: Place, story: tuple[str, ...] = REAL) -> States:
-    """The rows in the database of *place*, where *story* is told."""
+def states(workdir: Workdir, story: tuple[str, ...] = REAL) -> States:
+    """The rows in the database of *workdir*, where *story* is told."""
     found: dict[str, tuple[int, bool, list[tuple[int, ...]]]] = {}
-    rows = place.select(
+    rows = workdir.select(
         "select w.sequence, w.error_mask, w.canonical_instance is not null, r.server_state, "
         "r.outcome, r.client_state, r.validate_state, r.exit_status from workunit w join result r "
         "on r.workunit = w.id order by 1, 4, 5, 6, 7, 8"
@@ -152,12 +152,12 @@ def states(place: Place, story: tuple[str, ...] = REAL) -> States:
 
 def test_clients_emulator_and_simulator_produce_same_rows(tmp_path: Path, seed: int) -> None:
     """Fidelity: success, error, crash, outvoted, late, cancelled: the same rows from all three."""
-    place = place_of(tmp_path / "real", delay_bound=25, story=REAL)
-    put_keys(place / ".pyboinc/local")
-    place.mkfifo("wait")
-    (place / "liars").touch()
+    workdir = make_workdir(tmp_path / "real", delay_bound=25, story=REAL)
+    install_keys(workdir / ".pyboinc/local")
+    workdir.mkfifo("wait")
+    (workdir / "liars").touch()
     # One more than must look at a job: what has failed need not wait for those that are held up.
-    lab = Lab(place, place.start(command=command(4, "--max-backups=0")))
+    lab = Lab(workdir, workdir.start(command=command(4, "--max-backups=0")))
     offline = _goes_offline(lab)
     emulated = _emulated(tmp_path, seed)
     assert emulated == EXPECTED
@@ -166,14 +166,14 @@ def test_clients_emulator_and_simulator_produce_same_rows(tmp_path: Path, seed: 
     _misses_deadlines(lab, offline)
     _is_cancelled(lab)  # while the late answers are on their way
     for what in ("late", "offline"):
-        lab.until(f"{what} is answered late", lambda w=what: not _has(place, w, NO_REPLY))
-    found = states(place)
+        lab.until(f"{what} is answered late", lambda w=what: not _has(workdir, w, NO_REPLY))
+    found = states(workdir)
     # Unlike stock BOINC, a served project aborts this instance, unless it is reported first.
     aborted = (0, True, [(5, 1, 5, 1, 0), (5, 3, 6, 2, 202)])
     assert found.pop("late") in (aborted, EXPECTED["late"])
     assert found.pop("offline") == EXPECTED["late"]
     assert found == {name: rows for name, rows in EXPECTED.items() if name != "late"}
-    (place / "wait").write_text("all is seen")
+    (workdir / "wait").write_text("all is seen")
     assert ended(lab).stdout == told(REAL)
 
 
@@ -188,10 +188,10 @@ OFFLINE = f"1_{REAL.index('offline')}_0"
 
 def _goes_offline(lab: Lab) -> Path:
     """Take a client off the network, and let it do its job there; return which one."""
-    lab.until("the task runs whose client will be offline", (lab.place / "offline").exists)
+    lab.until("the task runs whose client will be offline", (lab.workdir / "offline").exists)
     client = Path(lab.task(OFFLINE)["client"])
     lab.command(client, "--set_network_mode", "never")
-    (lab.place / "cut off").touch()
+    (lab.workdir / "cut off").touch()
     lab.until("its output waits there", lambda: lab.task(OFFLINE).get("state") == "uploading")
     return client
 
@@ -199,13 +199,13 @@ def _goes_offline(lab: Lab) -> Path:
 def _misses_deadlines(lab: Lab, offline: Path) -> None:
     """Suspend a task, too, until both deadlines have passed and another host has done the jobs."""
     name = f"1_{REAL.index('late')}_0"
-    lab.until("the task that will be late runs", lambda: (lab.place / "late").exists())
+    lab.until("the task that will be late runs", lambda: (lab.workdir / "late").exists())
     lab.do(name, "suspend")
     lab.until("their deadlines have passed", lambda: _both_have(lab, NO_REPLY))
     lab.update()
     lab.until("another one has done them", lambda: _both_have(lab, SUCCESS))
     assert lab.task(OFFLINE).get("state") == "uploading"
-    (lab.place / "go").touch()
+    (lab.workdir / "go").touch()
     lab.do(name, "resume")
     lab.command(offline, "--set_network_mode", "auto")
     lab.update()
@@ -213,21 +213,21 @@ def _misses_deadlines(lab: Lab, offline: Path) -> None:
 
 def _both_have(lab: Lab, outcome: int) -> bool:
     """Whether the two jobs that will be answered late have such a result."""
-    return all(_has(lab.place, what, outcome) for what in ("late", "offline"))
+    return all(_has(lab.workdir, what, outcome) for what in ("late", "offline"))
 
 
 def _is_cancelled(lab: Lab) -> None:
     """Cancel what is not done: a task that runs; wait until its client has heard of it."""
     _wait_for_all_but_one(lab, len(REAL))
     cancel(lab)
-    lab.until("all instances are over", lambda: _is_over(lab.place))
+    lab.until("all instances are over", lambda: _is_over(lab.workdir))
 
 
 def _wait_for_all_but_one(lab: Lab, jobs: int) -> None:
-    begun = lab.place / "cancelled"
+    begun = lab.workdir / "cancelled"
     done = "select count(*) from workunit where assimilate_state = 2"
     lab.until("the job to be cancelled runs", begun.exists)
-    lab.until("all others are done", lambda: lab.place.select(done) == [(jobs - 1,)])
+    lab.until("all others are done", lambda: lab.workdir.select(done) == [(jobs - 1,)])
 
 
 def cancel(lab: Lab) -> None:
@@ -235,13 +235,13 @@ def cancel(lab: Lab) -> None:
     os.kill(lab.process.pid, signal.SIGUSR1)
 
 
-def _has(place: Place, what: str, outcome: int, story: tuple[str, ...] = REAL) -> bool:
+def _has(workdir: Workdir, what: str, outcome: int, story: tuple[str, ...] = REAL) -> bool:
     """Whether a result of a job has ended so."""
-    return any(result[:2] == (OVER, outcome) for result in states(place, story)[what][2])
+    return any(result[:2] == (OVER, outcome) for result in states(workdir, story)[what][2])
 
 
-def _is_over(place: Place) -> bool:
-    return all(one[0] == OVER for _, _, rows in states(place).values() for one in rows)
+def _is_over(workdir: Workdir) -> bool:
+    return all(one[0] == OVER for _, _, rows in states(workdir).values() for one in rows)
 
 
 # The others.
@@ -262,26 +262,26 @@ FAULTS = {FaultKind.WRONG: 0.15, FaultKind.LATE: 0.15}
 
 def _emulated(path: Path, seed: int) -> States:
     """By processes."""
-    place = place_of(path / "emulated", 3600.0)
-    (place / "go").touch()
+    workdir = make_workdir(path / "emulated", 3600.0)
+    (workdir / "go").touch()
     # Two are enough: nothing waits behind the one that does not end.
     flags = ("--workers=2", f"--seed={next(seeds(seed))}", "--fault=wrong=0.15,late=0.15")
     command = (sys.executable, "app_master.py", *flags)
     # Python is started, and not forked: so the server is known by its command.
-    lab = Lab(place, place.start(command=command, environ={"PYTHONNODEBUGRANGES": "1"}))
+    lab = Lab(workdir, workdir.start(command=command, environ={"PYTHONNODEBUGRANGES": "1"}))
     _wait_for_all_but_one(lab, len(STORY))
-    lab.until("the late answer is there", lambda: not _has(place, "late", NO_REPLY, STORY))
+    lab.until("the late answer is there", lambda: not _has(workdir, "late", NO_REPLY, STORY))
     cancel(lab)
     assert ended(lab).stdout == told(STORY)
-    return states(place, STORY)
+    return states(workdir, STORY)
 
 
 def _simulated(path: Path, seed: int) -> States:
     """In virtual time; there a master can not cancel."""
     story = STORY[:-1]
-    place = place_of(path / "simulated", 3600.0, story)
-    (place / "go").touch()
-    there = simulated(place, (), FaultPlan(0.0, FAULTS, next(seeds(seed))), to_the_end=True)
+    workdir = make_workdir(path / "simulated", 3600.0, story)
+    (workdir / "go").touch()
+    there = simulated(workdir, (), FaultPlan(0.0, FAULTS, next(seeds(seed))), to_the_end=True)
     return {
         story[int(name.rpartition("_")[2])]: (
             mask,

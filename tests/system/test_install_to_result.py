@@ -88,11 +88,11 @@ def scientist(on_disk: Path, tmp_path_factory: pytest.TempPathFactory) -> Scient
     return Scientist(on_disk, distributions.installed(tmp_path_factory))
 
 
-def write(place: Path) -> None:
+def write(workdir: Path) -> None:
     """Write the program with numpy into a new directory."""
-    place.mkdir()
+    workdir.mkdir()
     for name, text in WAVES.items():
-        (place / name).write_text(text)
+        (workdir / name).write_text(text)
 
 
 def test_plain_install_can_init_run_simulate_and_build(scientist: Scientist) -> None:

@@ -22,10 +22,10 @@ SAYS_ITS_WORDS = '#!/bin/sh\nprintf "%s|" "$@"\ncat\nexit 42\n'
 @pytest.fixture
 def pyboinc(tmp_path: Path) -> Path:
     """A directory with a command `pyboinc` that says what it was called with."""
-    place = tmp_path / "some where"
-    place.mkdir()
-    put_program(place / "pyboinc", SAYS_ITS_WORDS)
-    return place
+    workdir = tmp_path / "some where"
+    workdir.mkdir()
+    put_program(workdir / "pyboinc", SAYS_ITS_WORDS)
+    return workdir
 
 
 @pytest.fixture

@@ -21,10 +21,10 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from cli_apps import run_cli
 from contract import BoincSide
-from masters import Place
+from masters import Workdir
 from project_directory import contents, make_project, start_project
 from released_data import COMMITS, FIRST, LATER, MADE_WITH, unpack
-from served_masters import put_keys
+from served_masters import install_keys
 
 from pyboinc import codec
 from pyboinc.archive.zip_writer import uncompressed_zip
@@ -233,21 +233,21 @@ def test_signed_archives_are_compatible_both_ways(
     commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Released: an app version of then runs what is signed today, and one of today what was."""
-    place = unpack(commit, "volunteers", tmp_path)
-    types = module_from_spec(spec_from_file_location("app_types", place / "app_types.py"))
+    workdir = unpack(commit, "volunteers", tmp_path)
+    types = module_from_spec(spec_from_file_location("app_types", workdir / "app_types.py"))
     monkeypatch.setitem(sys.modules, "app_types", types)
     types.__spec__.loader.exec_module(types)
-    public_key = place / "pyboinc_public_key"
-    files = {name: (place / name).read_bytes() for name in ("app_slave.py", "app_types.py")}
-    (place / "today.zip").write_bytes(uncompressed_zip(files))
-    key = place / "pyboinc_private_key.pem"
-    assert run_cli("sign", "--yes", "--key", key, place / "today.zip").exit_code == 0
-    (app_version,) = place.rglob("pyboinc_*_python3")
+    public_key = workdir / "pyboinc_public_key"
+    files = {name: (workdir / name).read_bytes() for name in ("app_slave.py", "app_types.py")}
+    (workdir / "today.zip").write_bytes(uncompressed_zip(files))
+    key = workdir / "pyboinc_private_key.pem"
+    assert run_cli("sign", "--yes", "--key", key, workdir / "today.zip").exit_code == 0
+    (app_version,) = workdir.rglob("pyboinc_*_python3")
     volunteer = ("-m", "pyboinc.slave.volunteer", "--public-key", public_key)
     for archive, program in (("today.signed", (app_version,)), ("slave.zip", volunteer)):
-        slot = place / f"slot for {archive}"
+        slot = workdir / f"slot for {archive}"
         slot.mkdir()
-        shutil.copy(place / archive, slot / "slave.zip")
+        shutil.copy(workdir / archive, slot / "slave.zip")
         (slot / "in").write_bytes(codec.encode(types.Input(7)))
         run = subprocess.run(
             [sys.executable, *program], cwd=slot, capture_output=True, text=True, check=False
@@ -278,17 +278,17 @@ if __name__ == "__main__":
 
 
 @pytest.fixture(scope="module")
-def pool(tmp_path_factory: pytest.TempPathFactory) -> Place:
+def pool(tmp_path_factory: pytest.TempPathFactory) -> Workdir:
     """A job directory in which a pool of today has had one call done."""
-    place = Place(tmp_path_factory.mktemp("pool") / "job", {"fit.py": POOL, "step.txt": "3"})
-    put_keys(place / ".pyboinc/local")
-    ran = place.run(command=[sys.executable, "fit.py"])
+    workdir = Workdir(tmp_path_factory.mktemp("pool") / "job", {"fit.py": POOL, "step.txt": "3"})
+    install_keys(workdir / ".pyboinc/local")
+    ran = workdir.run(command=[sys.executable, "fit.py"])
     assert ran.stdout == "7\n", ran.stderr
-    return place
+    return workdir
 
 
 def test_released_app_version_runs_current_pool_calls(
-    commit: str, pool: Place, tmp_path: Path
+    commit: str, pool: Workdir, tmp_path: Path
 ) -> None:
     """Released: an app version of then does calls of today, as their PyBOINC travels with them."""
     released = unpack(commit, "volunteers", tmp_path)

@@ -20,7 +20,7 @@ import pythons
 from boinc_project import mariadb
 from boinc_project.place import StandIn
 from boinc_project.world import World
-from doc_sessions import blocks, environment_with_tools, masked, shortened, type_in
+from doc_sessions import blocks, environment_with_tools, masked, run_session, shortened
 from source import ROOT
 
 pytestmark = pytest.mark.unmeasured
@@ -62,7 +62,7 @@ def sessions(text: str, home: Path) -> Iterator[tuple[str, str]]:
     with project(root):
         for language, content in blocks(text):
             if language == "console":
-                printed = type_in(content.replace(THERE, str(root)), home, environment)
+                printed = run_session(content.replace(THERE, str(root)), home, environment)
                 printed = printed.replace(str(root), THERE).replace(str(home), HOME)
                 yield content, shortened(printed, content)
 

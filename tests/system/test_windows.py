@@ -18,7 +18,7 @@ from clients import Client, cpu_seconds, until
 from fake_client import FakeClient
 from master_programs import PROGRAMS
 from masters import processes_of
-from served_masters import Crowd, hold_emulated_hosts, place_of
+from served_masters import Crowd, hold_emulated_hosts, make_workdir
 from source import ROOT, TESTS
 from wine import WindowsClient, Wine
 
@@ -59,14 +59,14 @@ def decoded(path: Path) -> Any:
 
 def on_linux(system: Wine, client: WindowsClient) -> Path:
     """Run the job of *client* on this computer, too; return its output."""
-    place = client.slot.parent / "linux"
-    place.mkdir()
+    workdir = client.slot.parent / "linux"
+    workdir.mkdir()
     for name in ("slave.zip", "in"):
-        (place / name).symlink_to(client.project / f"pyb_1_0_{name}")
-    (place / "key").write_text(system.public_key)
+        (workdir / name).symlink_to(client.project / f"pyb_1_0_{name}")
+    (workdir / "key").write_text(system.public_key)
     command = [sys.executable, "-m", "pyboinc.slave.volunteer", "--public-key", "key"]
-    subprocess.run(command, cwd=place, check=True)
-    return place / "out"
+    subprocess.run(command, cwd=workdir, check=True)
+    return workdir / "out"
 
 
 def said(client: Client) -> list[str]:
@@ -257,13 +257,13 @@ def test_emulated_and_windows_hosts_agree(system: Wine, tmp_path: Path) -> None:
 
     The client with Windows is given what was built for it, and none of the script for others.
     """
-    place = place_of(tmp_path / "job", 4)
-    gate = hold_emulated_hosts(place)
+    workdir = make_workdir(tmp_path / "job", 4)
+    gate = hold_emulated_hosts(workdir)
     version = versions.AppVersion("pyboinc", "1.0", versions.WINDOWS, system.public_key)
     program = system.app_version()
     xml = version_xml(version, program.name)
     versions.write_version(
-        version, place.path, {program.name: program.read_bytes(), "version.xml": xml}
+        version, workdir.path, {program.name: program.read_bytes(), "version.xml": xml}
     )
 
     def work(client: FakeClient, name: str, _: int) -> None:
@@ -286,12 +286,12 @@ def test_emulated_and_windows_hosts_agree(system: Wine, tmp_path: Path) -> None:
             client.finish(name, out.read_bytes())
             return
 
-    key = system.place / "key.pem"
+    key = system.workdir / "key.pem"
     flags = ("--serve", "127.0.0.1:0", "--quorum=2", f"--signing-key={key}")
-    crowd = Crowd(place, place.start(*flags), 1, 1, (versions.WINDOWS,), work)
-    place.check(crowd.run(), "The answer is 14\n")
+    crowd = Crowd(workdir, workdir.start(*flags), 1, 1, (versions.WINDOWS,), work)
+    workdir.check(crowd.run(), "The answer is 14\n")
     agreed: dict[object, set[str]] = {}
-    for number, host in place.select("select workunit, host from result where outcome = 1"):
+    for number, host in workdir.select("select workunit, host from result where outcome = 1"):
         agreed.setdefault(number, set()).add(str(host).partition("-")[0])
     assert {"boinc", "host"} in agreed.values()
 

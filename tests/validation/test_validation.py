@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from masters import SLAVE, TIMEOUT, TYPES, Place
+from masters import SLAVE, TIMEOUT, TYPES, Workdir
 from variants import swept
 
 from pyboinc.backends.local.records import Tally
@@ -208,14 +208,14 @@ def test_app_types_without_rules_is_not_imported(app: Say, tmp_path: Path) -> No
 @pytest.mark.slow
 def test_invalid_rule_is_reported_before_jobs_are_created(tmp_path: Path) -> None:
     """Mistakes: exit code 2, file and line, and no job; mended, the same command runs."""
-    place = Place(tmp_path / "job", {"app_types.py": TYPES + "compare = 1e-9\n"})
-    run = place.run()
+    workdir = Workdir(tmp_path / "job", {"app_types.py": TYPES + "compare = 1e-9\n"})
+    run = workdir.run()
     assert (run.code, run.stdout) == (2, ""), run
     assert f"app_types.py, line {TYPES.count(chr(10)) + 1}: compare is 1e-09; define" in run.stderr
     assert "Traceback" not in run.stderr
-    assert not (place / "pyboinc_checkpoint").exists()
-    (place / "app_types.py").write_text(TYPES)
-    run = place.run()
+    assert not (workdir / "pyboinc_checkpoint").exists()
+    (workdir / "app_types.py").write_text(TYPES)
+    run = workdir.run()
     assert (run.code, run.stdout) == (0, "The answer is 14\n"), run
 
 
@@ -363,9 +363,9 @@ JOBS = 8
 IN_RANGE = "\ndef validate(output):\n    return 0 <= output.value <= 49\n"
 
 
-def rows(place: Place) -> dict[tuple[int, int], tuple[int, int]]:
+def rows(workdir: Workdir) -> dict[tuple[int, int], tuple[int, int]]:
     """Outcome and verdict of the instances that were sent, by job and instance."""
-    found = place.select(
+    found = workdir.select(
         "select w.sequence, r.instance, r.outcome, r.validate_state from result r "
         "join workunit w on w.id = r.workunit where r.host is not null"
     )
@@ -375,9 +375,9 @@ def rows(place: Place) -> dict[tuple[int, int], tuple[int, int]]:
 @pytest.mark.slow
 def test_out_of_range_output_is_validate_error(tmp_path: Path) -> None:
     """Faults: with validate, a wrong value is found out without a quorum, and done again."""
-    place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE}, calls=JOBS)
+    workdir = Workdir(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE}, calls=JOBS)
     plan = FaultPlan(0.0, {FaultKind.WRONG: 0.4}, 5)
-    run = place.run("--fault=wrong=0.4", "--seed=5")
+    run = workdir.run("--fault=wrong=0.4", "--seed=5")
     expected: dict[tuple[int, int], tuple[int, int]] = {}
     total = 0
     for job in range(JOBS):
@@ -392,10 +392,10 @@ def test_out_of_range_output_is_validate_error(tmp_path: Path) -> None:
             if valid:
                 total += value.value
                 break
-    assert rows(place) == {key: (int(a), int(b)) for key, (a, b) in expected.items()}
+    assert rows(workdir) == {key: (int(a), int(b)) for key, (a, b) in expected.items()}
     assert len(expected) > JOBS, "something was wrong, and out of range"
     assert (run.stdout, run.code) == (f"The answer is {total}\n", 0), run
-    place.check()
+    workdir.check()
 
 
 NOISE = SLAVE.replace("** 2", "** 2 * (1 + 1e-12 * (int.from_bytes(os.urandom(3), 'big') + 1))")
@@ -408,29 +408,29 @@ NOISY = {
 @pytest.mark.slow
 def test_tolerance_accepts_noise_but_not_wrong_values(tmp_path: Path) -> None:
     """Quorum: computers that differ in the last digits agree; a wrong value is outvoted."""
-    place = Place(tmp_path / "job", NOISY, calls=JOBS)
+    workdir = Workdir(tmp_path / "job", NOISY, calls=JOBS)
     for seed in range(100):  # one that has something to outvote
         plan = FaultPlan(0.0, {FaultKind.WRONG: 0.1}, seed)
         struck = [n for n in range(JOBS) for i in range(2) if plan.draw(n, i)]
         if len(struck) == len(set(struck)) == 2 and not any(plan.draw(n, 2) for n in struck):
             break
-    run = place.run("--fault=wrong=0.1", f"--seed={seed}", "--quorum=2")
+    run = workdir.run("--fault=wrong=0.1", f"--seed={seed}", "--quorum=2")
     assert run.code == 0, run
     answer = float(run.stdout.split()[-1])
     assert math.isclose(answer, sum(n**2 for n in range(JOBS)), rel_tol=1e-4)
-    seen = rows(place)
+    seen = rows(workdir)
     assert len(seen) == 2 * JOBS + len(struck), "no retry but for what was wrong"
     for key, (outcome, verdict) in seen.items():
         right = (Outcome.SUCCESS, ValidateState.INVALID if plan.draw(*key) else ValidateState.VALID)
         assert (outcome, verdict) == right, key
-    place.check()
+    workdir.check()
 
 
 @pytest.mark.slow
 def test_without_a_tolerance_noise_never_agrees(tmp_path: Path) -> None:
     """Quorum: the default is the same value; computers with noise of their own never agree."""
-    place = Place(tmp_path / "job", {**NOISY, "app_types.py": TYPES}, calls=2)
-    run = place.run("--quorum=2", "--max-errors=1")
+    workdir = Workdir(tmp_path / "job", {**NOISY, "app_types.py": TYPES}, calls=2)
+    run = workdir.run("--quorum=2", "--max-errors=1")
     assert run.code == 1
     assert "1 x its outputs differ from computer to computer: random numbers" in run.stderr, run
     assert "first error: its outputs differ" in run.stderr, run
@@ -447,20 +447,22 @@ def test_without_a_tolerance_noise_never_agrees(tmp_path: Path) -> None:
 def test_failure_shows_reason_from_validate(tmp_path: Path, line: str, why: str) -> None:
     """Failures: an output that is never valid is a failure which says what validate said."""
     types = TYPES + f"\ndef validate(output):\n    {line}\n"
-    place = Place(tmp_path / "job", {"app_types.py": types}, calls=2)
-    run = place.run("--max-errors=1")
+    workdir = Workdir(tmp_path / "job", {"app_types.py": types}, calls=2)
+    run = workdir.run("--max-errors=1")
     assert run.code == 1, run
     assert f"its output is not valid: validate in app_types.py {why}" in run.stderr
     assert "2 of 2 jobs can not be done" in run.stderr
-    assert set(rows(place).values()) == {(Outcome.VALIDATE_ERROR, ValidateState.INVALID)}
-    place.check()
+    assert set(rows(workdir).values()) == {(Outcome.VALIDATE_ERROR, ValidateState.INVALID)}
+    workdir.check()
 
 
 @pytest.mark.slow
 def test_simulation_applies_same_rules(tmp_path: Path, pyboinc_simulate: Any, seed: int) -> None:
     """Simulation: the same rule; what is out of range is refused, what is close agrees."""
-    place = Place(tmp_path / "job", {"app_types.py": TYPES + IN_RANGE.replace("49", "16")}, calls=5)
-    program = place / "app_master.py"
+    workdir = Workdir(
+        tmp_path / "job", {"app_types.py": TYPES + IN_RANGE.replace("49", "16")}, calls=5
+    )
+    program = workdir / "app_master.py"
     simulated = pyboinc_simulate(
         program, seed=seed, fault={"wrong": 0.3}, quorum=2, hosts=20, select="faults"
     )
@@ -471,27 +473,27 @@ def test_simulation_applies_same_rules(tmp_path: Path, pyboinc_simulate: Any, se
 def test_the_judge_ends_with_its_server(tmp_path: Path) -> None:
     """Processes: a judge whose author's code hangs does not outlive a master that is killed."""
     types = TYPES + "\ndef validate(output):\n    open('%s', 'w').close()\n    while True: pass\n"
-    place = Place(tmp_path / "job", {"app_types.py": types % (tmp_path / "job/pipe")}, calls=1)
-    place.mkfifo("pipe")
-    master = place.start()
-    (place / "pipe").read_text()  # it is asked, and will not answer
+    workdir = Workdir(tmp_path / "job", {"app_types.py": types % (tmp_path / "job/pipe")}, calls=1)
+    workdir.mkfifo("pipe")
+    master = workdir.start()
+    (workdir / "pipe").read_text()  # it is asked, and will not answer
     master.kill()
     master.communicate()
-    place.wait_for_processes()
+    workdir.wait_for_processes()
 
 
 @pytest.mark.slow
 def test_interrupted_master_does_not_wait_for_verdict(tmp_path: Path) -> None:
     """Processes: ^C while validate is at work ends the master, and the output is not to blame."""
     types = TYPES + "\ndef validate(output):\n    open('%s', 'w').close()\n    while True: pass\n"
-    place = Place(tmp_path / "job", {"app_types.py": types % (tmp_path / "job/pipe")}, calls=1)
-    place.mkfifo("pipe")
-    master = place.start()
-    (place / "pipe").read_text()
+    workdir = Workdir(tmp_path / "job", {"app_types.py": types % (tmp_path / "job/pipe")}, calls=1)
+    workdir.mkfifo("pipe")
+    master = workdir.start()
+    (workdir / "pipe").read_text()
     master.send_signal(signal.SIGINT)
     master.communicate()
-    place.wait_for_processes()
-    with closing(Store(place / ".pyboinc/local/project.sqlite", read_only=True)) as store:
+    workdir.wait_for_processes()
+    with closing(Store(workdir / ".pyboinc/local/project.sqlite", read_only=True)) as store:
         assert store.tally(1) == Tally(1), "a job, and no retry"
 
 

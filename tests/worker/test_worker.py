@@ -11,7 +11,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from computers import HEAD, TIMEOUT, Computer, Signpost, pack
+from computers import HEAD, TIMEOUT, Computer, Fifo, pack
 
 from pyboinc.worker import slave_faults, slots
 
@@ -25,9 +25,9 @@ def computer(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Computer]:
 
 
 @pytest.fixture
-def signpost(tmp_path: Path) -> Iterator[Signpost]:
+def signpost(tmp_path: Path) -> Iterator[Fifo]:
     """A pipe through which slaves tell the test where they are."""
-    signpost = Signpost(tmp_path / "signpost")
+    signpost = Fifo(tmp_path / "signpost")
     yield signpost
     signpost.close()
 
@@ -54,7 +54,7 @@ WAIT = TELL + "tell(os.getpid())\nsignal.pause()\n"
 # -- the queue
 
 
-def test_instances_run_one_after_the_other(computer: Computer, signpost: Signpost) -> None:
+def test_instances_run_one_after_the_other(computer: Computer, signpost: Fifo) -> None:
     """Queue: runs that were started together run in order, one at a time."""
     program = TELL + "tell('begin'); tell('end'); pyboinc_return_output(os.getpid())\n"
     names = [
@@ -74,7 +74,7 @@ def test_each_instance_runs_in_own_process(computer: Computer) -> None:
     assert first[1:] == second[1:] == [True]
 
 
-def test_large_inputs_may_wait_in_the_queue(computer: Computer, signpost: Signpost) -> None:
+def test_large_inputs_may_wait_in_the_queue(computer: Computer, signpost: Fifo) -> None:
     """Queue: inputs of megabytes are taken while a run is under way, and do not hold it up."""
     first = computer.start(TELL + STOP, signpost.path)
     (pid,) = signpost.numbers()
@@ -86,7 +86,7 @@ def test_large_inputs_may_wait_in_the_queue(computer: Computer, signpost: Signpo
     assert computer.output() == 5_000_000
 
 
-def test_queued_instances_can_be_withdrawn(computer: Computer, signpost: Signpost) -> None:
+def test_queued_instances_can_be_withdrawn(computer: Computer, signpost: Fifo) -> None:
     """Queue: what has not begun comes back when that is asked for, and what runs goes on."""
     first = computer.start(TELL + STOP, signpost.path)
     (pid,) = signpost.numbers()
@@ -136,7 +136,7 @@ def test_alternating_programs_do_not_share_modules(computer: Computer) -> None:
 # -- killing
 
 
-def test_a_running_instance_can_be_killed(computer: Computer, signpost: Signpost) -> None:
+def test_a_running_instance_can_be_killed(computer: Computer, signpost: Fifo) -> None:
     """Kill: a running slave is killed, and says so; the next one runs."""
     name = computer.start(WAIT, signpost.path)
     signpost.line()
@@ -146,7 +146,7 @@ def test_a_running_instance_can_be_killed(computer: Computer, signpost: Signpost
     assert computer.answer("pyboinc_return_output(1)") == 1
 
 
-def test_a_queued_instance_can_be_killed(computer: Computer, signpost: Signpost) -> None:
+def test_a_queued_instance_can_be_killed(computer: Computer, signpost: Fifo) -> None:
     """Kill: a slave that waits for its turn is taken out of the queue and never runs."""
     running = computer.start(WAIT, signpost.path)
     queued = computer.start(TELL + "tell('never')\n", signpost.path)
@@ -371,7 +371,7 @@ def test_shorter_input_truncates_previous_one(computer: Computer) -> None:
         assert computer.answer(program, b"x" * size) == size
 
 
-def test_restarted_job_resumes_with_its_files(computer: Computer, signpost: Signpost) -> None:
+def test_restarted_job_resumes_with_its_files(computer: Computer, signpost: Fifo) -> None:
     """Slots: a job that resumes has its checkpoint and files, and stderr goes on; no output."""
     program = (
         TELL

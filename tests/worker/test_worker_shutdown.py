@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from computers import HEAD, TIMEOUT, Computer, Signpost, await_end, pack
+from computers import HEAD, TIMEOUT, Computer, Fifo, await_end, pack
 
 from pyboinc import codec
 from pyboinc.errors import BackendError
@@ -71,8 +71,8 @@ class Family:
 
 
 @pytest.fixture
-def signpost(tmp_path: Path) -> Iterator[Signpost]:
-    signpost = Signpost(tmp_path / "signpost")
+def signpost(tmp_path: Path) -> Iterator[Fifo]:
+    signpost = Fifo(tmp_path / "signpost")
     yield signpost
     signpost.close()
 
@@ -84,13 +84,13 @@ def computer(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Compute
     computer.close()
 
 
-def family(computer: Computer, signpost: Signpost) -> Family:
+def family(computer: Computer, signpost: Fifo) -> Family:
     """Start a slave with relatives and return them all."""
     computer.start(STAYING, signpost.path)
     return relatives(computer.worker._keeper.pid, signpost)
 
 
-def relatives(keeper: int, signpost: Signpost) -> Family:
+def relatives(keeper: int, signpost: Fifo) -> Family:
     told = {role: int(pid) for pid, role in (signpost.line().split() for _ in range(3))}
     (server,) = children(keeper)
     return Family(keeper, server, **told)
@@ -99,7 +99,7 @@ def relatives(keeper: int, signpost: Signpost) -> Family:
 # -- each death
 
 
-def test_closed_worker_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
+def test_closed_worker_leaves_no_processes(computer: Computer, signpost: Fifo) -> None:
     """No leak: closing a worker ends all, and waits for it; to close twice is no error."""
     members = family(computer, signpost)
     computer.close()
@@ -108,7 +108,7 @@ def test_closed_worker_leaves_no_processes(computer: Computer, signpost: Signpos
     assert not computer.worker.alive()
 
 
-def test_killed_slave_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
+def test_killed_slave_leaves_no_processes(computer: Computer, signpost: Fifo) -> None:
     """No leak: with a slave go its children and those that left its session."""
     members = family(computer, signpost)
     os.kill(members.slave, signal.SIGKILL)
@@ -118,7 +118,7 @@ def test_killed_slave_leaves_no_processes(computer: Computer, signpost: Signpost
     assert computer.answer("pyboinc_return_output(1)") == 1
 
 
-def test_finished_slave_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
+def test_finished_slave_leaves_no_processes(computer: Computer, signpost: Fifo) -> None:
     """No leak: when the end of a slave is reported, its relatives are gone."""
     program = FAMILY.format(end="pyboinc_return_output(1)")
     computer.start(program, signpost.path)
@@ -129,7 +129,7 @@ def test_finished_slave_leaves_no_processes(computer: Computer, signpost: Signpo
             os.kill(other, 0)
 
 
-def test_killed_fork_server_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
+def test_killed_fork_server_leaves_no_processes(computer: Computer, signpost: Fifo) -> None:
     """No leak: with the fork server go its slave and all relatives; what waited is given back."""
     members = family(computer, signpost)
     queued = computer.start(HEAD)
@@ -144,7 +144,7 @@ def test_killed_fork_server_leaves_no_processes(computer: Computer, signpost: Si
     assert computer.wait(late).reason == "worker died"
 
 
-def test_killed_keeper_leaves_no_processes(computer: Computer, signpost: Signpost) -> None:
+def test_killed_keeper_leaves_no_processes(computer: Computer, signpost: Fifo) -> None:
     """No leak: the fork server learns of its keeper's death and clears up in its place."""
     members = family(computer, signpost)
     os.kill(members.keeper, signal.SIGKILL)
@@ -161,9 +161,7 @@ def test_idle_fork_server_exits_with_killed_keeper(computer: Computer) -> None:
     await_end(server)
 
 
-def test_slave_dies_when_keeper_and_fork_server_are_killed(
-    tmp_path: Path, signpost: Signpost
-) -> None:
+def test_slave_dies_when_keeper_and_fork_server_are_killed(tmp_path: Path, signpost: Fifo) -> None:
     """No leak: then the kernel kills the slave and its group, by the lifeline."""
     computer = Computer(tmp_path)
     members = family(computer, signpost)
@@ -199,7 +197,7 @@ os.read(0, 1)
 @pytest.mark.parametrize("isolation", ["fork", "spawn"])
 @pytest.mark.parametrize("how", ["alone", "group", "held"])
 def test_killed_master_leaves_no_processes(
-    tmp_path: Path, signpost: Signpost, isolation: str, how: str
+    tmp_path: Path, signpost: Fifo, isolation: str, how: str
 ) -> None:
     """No leak: with the master, killed alone or with its group, go its computers.
 
@@ -272,7 +270,7 @@ def test_exited_process_has_no_memory_or_children() -> None:
 
 
 @pytest.mark.slow
-def test_slave_exits_with_parent_without_death_signal(tmp_path: Path, signpost: Signpost) -> None:
+def test_slave_exits_with_parent_without_death_signal(tmp_path: Path, signpost: Fifo) -> None:
     """Processes: without a parent-death signal a slave looks for its parent, and ends with it."""
     child = f"""
 import os, sys, signal

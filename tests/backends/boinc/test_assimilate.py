@@ -29,12 +29,12 @@ def stand_in(tmp_path: Path) -> Callable[..., str]:
     """Put programs before the real ones; returns the PATH that finds them."""
 
     def make(**programs: str) -> str:
-        place = tmp_path / "stand-ins"
-        place.mkdir(exist_ok=True)
+        workdir = tmp_path / "stand-ins"
+        workdir.mkdir(exist_ok=True)
         for name, text in programs.items():
-            (place / name).write_text(f"#!/bin/sh\n{text}\n")
-            (place / name).chmod(0o755)
-        return f"{place}:/usr/bin:/bin"
+            (workdir / name).write_text(f"#!/bin/sh\n{text}\n")
+            (workdir / name).chmod(0o755)
+        return f"{workdir}:/usr/bin:/bin"
 
     return make
 
@@ -436,8 +436,8 @@ def test_unknown_call_form_is_reported_and_ignored(
 # Hostile words
 
 
-def everything(place: Path) -> list[str]:
-    return sorted(str(path.relative_to(place)) for path in place.rglob("*"))
+def everything(workdir: Path) -> list[str]:
+    return sorted(str(path.relative_to(workdir)) for path in workdir.rglob("*"))
 
 
 HOSTILE = st.one_of(
@@ -474,11 +474,11 @@ def test_malicious_arguments_create_no_files(
     number: str,
 ) -> None:
     """Hostile names: no file comes to be that should not, and the daemon goes on."""
-    place = tmp_path_factory.mktemp("hostile")
-    assimilator = Assimilator(place / "project", place / "job")
-    before = everything(place)
+    workdir = tmp_path_factory.mktemp("hostile")
+    assimilator = Assimilator(workdir / "project", workdir / "job")
+    before = everything(workdir)
     arguments = ["--error", "2", *words] if error else [*filter(None, [number]), *words]
     done = assimilator.call(*arguments)
     assert done.returncode == 0
-    assert {path for path in everything(place) if "pyboinc/failed/" not in path} == set(before)
+    assert {path for path in everything(workdir) if "pyboinc/failed/" not in path} == set(before)
     assert {*assimilator.failed()} <= {"7"}

@@ -14,7 +14,7 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from cli_apps import run_cli, typed
+from cli_apps import run_cli, run_process
 from click.testing import Result
 from project_directory import (
     CONFIG,
@@ -580,12 +580,12 @@ def test_external_download_directory_is_supported(tmp_path: Path, no_jobs: None)
     project = make_project(tmp_path / "project", CONFIG.replace("{root}/download", str(download)))
     assert f"chmod  2775 {download}\n" in setup(project).output
     archive = f"pyb_slave_{'0' * 32}.zip"
-    place = OwnedProject(project, "pyboinc").download_path(archive)
-    place.parent.mkdir()
-    place.touch()
+    path = OwnedProject(project, "pyboinc").download_path(archive)
+    path.parent.mkdir()
+    path.touch()
     (project / "pyboinc/archives/7").write_text(f"{archive}\n")
-    assert f"remove {place}\n" in setup(project, "--remove", "--force").output
-    assert not place.exists()
+    assert f"remove {path}\n" in setup(project, "--remove", "--force").output
+    assert not path.exists()
     assert download.stat().st_mode & 0o7777 == 0o755
 
 
@@ -853,9 +853,9 @@ def test_remove_is_refused_while_work_is_pending(
     assert "no master has taken" in setup(project, "--remove").stderr
     archive = f"pyb_slave_{'0' * 32}.zip"
     (project / "pyboinc/archives/7").write_text(f"{archive}\n")
-    place = OwnedProject(project, "pyboinc").download_path(archive)
-    place.parent.mkdir()
-    ours = [place, place.with_name(f"{archive}.md5"), project / f"templates/pyboinc_{'0' * 16}_in"]
+    path = OwnedProject(project, "pyboinc").download_path(archive)
+    path.parent.mkdir()
+    ours = [path, path.with_name(f"{archive}.md5"), project / f"templates/pyboinc_{'0' * 16}_in"]
     for path in ours:
         path.touch()
     (project / "templates/pyboinc_mine_in").touch()
@@ -969,7 +969,7 @@ def test_documented_commands_replace_key(project: Path, tmp_path: Path) -> None:
     for command in commands:
         words = command.replace("PROJECT_DIR", str(project)).split()
         more = {"keygen": ["--no-passphrase"], "setup": ["--yes"], "build": []}[words[0]]
-        run = typed(*words, *more, cwd=tmp_path)
+        run = run_process(*words, *more, cwd=tmp_path)
         assert run.returncode == 0, run.stderr
 
     new = (tmp_path / "new_keys/pyboinc_public_key").read_text()

@@ -26,9 +26,9 @@ def install(project: Path, python: str) -> Path:
     return project / "tmp_host"
 
 
-def interpreter(place: Path, end: str) -> str:
+def interpreter(workdir: Path, end: str) -> str:
     """An interpreter that tells how it was called and ends in a certain way."""
-    program = place / "my python"
+    program = workdir / "my python"
     program.write_text(f'#!/bin/sh\nprintf "%s|" "$BOINC_PROJECT_DIR" "$@"\n{end}\n')
     program.chmod(0o755)
     return str(program)
@@ -119,8 +119,8 @@ def test_waiting_script_ends_daemon_on_stop(tmp_path: Path, shell: str, between:
     assert "the daemons are to stop" in ended.stderr
 
 
-def sleep(place: Path, instead: str) -> None:
+def sleep(workdir: Path, instead: str) -> None:
     """Let something else happen, where the scripts sleep."""
-    (place / "tools").mkdir()
-    (place / "tools/sleep").write_text(f"#!/bin/sh\n{instead}\n:\n")
-    (place / "tools/sleep").chmod(0o755)
+    (workdir / "tools").mkdir()
+    (workdir / "tools/sleep").write_text(f"#!/bin/sh\n{instead}\n:\n")
+    (workdir / "tools/sleep").chmod(0o755)

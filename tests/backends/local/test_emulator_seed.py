@@ -12,7 +12,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from masters import Place
+from masters import Workdir
 
 from pyboinc import codec, config
 from pyboinc.backends.local import LocalBackend, instances, records
@@ -77,20 +77,22 @@ pyboinc_return_output(Output(hash("text")))
 """
 
 
-def place_with(path: Path, body: str, calls: int = 1, **constants: object) -> Place:
-    place = Place(path, calls=calls)
+def workdir_with(path: Path, body: str, calls: int = 1, **constants: object) -> Workdir:
+    workdir = Workdir(path, calls=calls)
     assignments = "".join(f"{name} = {value!r}\n" for name, value in constants.items())
-    (place / "app_slave.py").write_text(SLAVE + assignments + body)
-    return place
+    (workdir / "app_slave.py").write_text(SLAVE + assignments + body)
+    return workdir
 
 
-def stderr_of_instances(place: Place) -> list[str]:
-    rows = place.select("select stderr from result where host not null order by workunit, instance")
+def stderr_of_instances(workdir: Workdir) -> list[str]:
+    rows = workdir.select(
+        "select stderr from result where host not null order by workunit, instance"
+    )
     return [str(text) for (text,) in rows]
 
 
-def replay(place: Place, *flags: str) -> subprocess.CompletedProcess[str]:
-    command = [sys.executable, "-m", "pyboinc", "replay", "0", str(place.path), *flags]
+def replay(workdir: Workdir, *flags: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-m", "pyboinc", "replay", "0", str(workdir.path), *flags]
     return subprocess.run(command, input="", capture_output=True, text=True, check=False)
 
 
@@ -98,9 +100,9 @@ def test_restart_point_does_not_depend_on_speed(tmp_path: Path) -> None:
     """Faults: a quick and a slow slave resume from the same checkpoints."""
     runs = []
     for pause, flags in ((0, ["--workers=2"]), (0.005, ["--workers=1", "--isolation=spawn"])):
-        place = place_with(tmp_path / str(pause), COUNTING, JOBS, STEPS=10, PAUSE=pause)
-        assert place.run("--fault=restart=1", "--seed=7", *flags).code == 0
-        runs.append(stderr_of_instances(place))
+        workdir = workdir_with(tmp_path / str(pause), COUNTING, JOBS, STEPS=10, PAUSE=pause)
+        assert workdir.run("--fault=restart=1", "--seed=7", *flags).code == 0
+        runs.append(stderr_of_instances(workdir))
     assert runs[0] == runs[1]
     assert "resumed at 0\n" not in runs[0]
     assert len(set(runs[0])) > 1
@@ -108,16 +110,16 @@ def test_restart_point_does_not_depend_on_speed(tmp_path: Path) -> None:
 
 def test_slave_with_one_checkpoint_resumes_from_it(tmp_path: Path) -> None:
     """Faults: a slave that has fewer checkpoints than were drawn is stopped before its output."""
-    place = place_with(tmp_path / "job", COUNTING, JOBS, STEPS=1, PAUSE=0)
-    assert place.run("--fault=restart=1", "--seed=7").stdout == f"The answer is {JOBS}\n"
+    workdir = workdir_with(tmp_path / "job", COUNTING, JOBS, STEPS=1, PAUSE=0)
+    assert workdir.run("--fault=restart=1", "--seed=7").stdout == f"The answer is {JOBS}\n"
 
 
 @pytest.mark.parametrize(("name", "is_torn"), [("state", True), ("state.tmp", False)])
 def test_restart_tears_only_file_written_in_place(tmp_path: Path, name: str, is_torn: bool) -> None:
     """Faults: a slave with its own state file is stopped while it replaces that file."""
-    place = place_with(tmp_path / "job", OWN_FILE, JOBS, NAME=name)
-    run = place.run("--fault=restart=1", "--seed=7")
-    assert any("JSONDecodeError" in text for text in stderr_of_instances(place)) == is_torn
+    workdir = workdir_with(tmp_path / "job", OWN_FILE, JOBS, NAME=name)
+    run = workdir.run("--fault=restart=1", "--seed=7")
+    assert any("JSONDecodeError" in text for text in stderr_of_instances(workdir)) == is_torn
     assert 0 < int(run.stdout.removeprefix("The answer is ")) < 10 * JOBS, run
 
 
@@ -135,7 +137,7 @@ if __name__ == "__main__":
 
 def test_restart_of_local_pool_keeps_answer(tmp_path: Path) -> None:
     """Faults: forks of the program are restarted too, and still give their results."""
-    run = Place(tmp_path / "job", {"app_master.py": POOL}).run(
+    run = Workdir(tmp_path / "job", {"app_master.py": POOL}).run(
         environ={"PYBOINC_FAULT": "restart=1"}
     )
     assert (run.stdout, run.code) == ("14\n", 0), run
@@ -143,36 +145,36 @@ def test_restart_of_local_pool_keeps_answer(tmp_path: Path) -> None:
 
 def test_replay_shows_crash_on_resume(tmp_path: Path) -> None:
     """replay: a job that failed after a restart is restarted, also to try a fix or to debug."""
-    place = place_with(tmp_path / "job", CRASHING)
-    assert place.run("--fault=restart=1", "--seed=7", "--max-errors=1").code == 1
+    workdir = workdir_with(tmp_path / "job", CRASHING)
+    assert workdir.run("--fault=restart=1", "--seed=7", "--max-errors=1").code == 1
 
-    crashed = replay(place)
+    crashed = replay(workdir)
     assert (crashed.returncode, "KeyError: 'sum'" in crashed.stderr) == (1, True), crashed
-    assert "(Pdb)" in replay(place, "--pdb").stdout
+    assert "(Pdb)" in replay(workdir, "--pdb").stdout
 
-    (place / "app_slave.py").write_text(SLAVE + CRASHING.replace('"sum"', '"total"'))
-    fixed = replay(place, "--current")
+    (workdir / "app_slave.py").write_text(SLAVE + CRASHING.replace('"sum"', '"total"'))
+    fixed = replay(workdir, "--current")
     assert (fixed.returncode, "resuming" in fixed.stderr) == (0, True), fixed
 
 
 def test_replay_repeats_restart_point_and_hash_seed(tmp_path: Path) -> None:
     """replay: the slave resumes from the same checkpoint, and has the same hash seed."""
     body = COUNTING.replace('"resumed at",', 'hash("text"), "resumed at",')
-    place = place_with(tmp_path / "job", body, STEPS=10, PAUSE=0)
-    assert place.run("--fault=restart=1", "--seed=7", environ=UNFORKED).code == 0
-    (stderr,) = stderr_of_instances(place)
-    assert stderr in replay(place).stderr
+    workdir = workdir_with(tmp_path / "job", body, STEPS=10, PAUSE=0)
+    assert workdir.run("--fault=restart=1", "--seed=7", environ=UNFORKED).code == 0
+    (stderr,) = stderr_of_instances(workdir)
+    assert stderr in replay(workdir).stderr
 
 
 def test_quorum_finds_dependence_on_hash_seed(tmp_path: Path) -> None:
     """Validation: no two instances of a job share a hash seed, and the seed fixes them all."""
     runs = []
     for flags in (["--workers=1"], ["--workers=2"]):
-        place = place_with(tmp_path / flags[0], HASHING)
-        run = place.run("--quorum=2", "--seed=7", *flags, environ=UNFORKED)
+        workdir = workdir_with(tmp_path / flags[0], HASHING)
+        run = workdir.run("--quorum=2", "--seed=7", *flags, environ=UNFORKED)
         assert (run.code, "outputs differ" in run.stderr) == (1, True), run
-        runs.append(stderr_of_instances(place))
-        place.check()
+        runs.append(stderr_of_instances(workdir))
+        workdir.check()
     assert runs[0] == runs[1]
     assert len(set(runs[0])) == len(runs[0]) > MAX_SERVERS + 1
 

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from cli_apps import wait_for
 from displays import Clock, Terminal, counts, display
-from masters import Place
+from masters import Workdir
 
 from pyboinc.backends import Counts
 from pyboinc.backends.local.records import Tally
@@ -80,9 +80,9 @@ def test_invalid_progress_report_is_ignored(tmp_path: Path, text: str) -> None:
 
 def test_fifo_as_progress_file_does_not_block(tmp_path: Path) -> None:
     """Bad input: nobody waits for a slave to say something."""
-    place = slot(tmp_path / "0", 0.0, None)
-    os.mkfifo(f"{place}/fraction_done")
-    assert read_progress(place) is None
+    workdir = slot(tmp_path / "0", 0.0, None)
+    os.mkfifo(f"{workdir}/fraction_done")
+    assert read_progress(workdir) is None
 
 
 def test_long_jobs_move_the_bar_from_the_start() -> None:
@@ -127,24 +127,24 @@ def test_status_shows_progress_of_running_job(tmp_path: Path, ahead: int) -> Non
 
     Also if the computer's clock was *ahead* when the project was started, and was set back.
     """
-    place = Place(tmp_path / "app", calls=2)
-    (place / "app_slave.py").write_text(SLAVE.replace("HERE", repr(str(place.path))))
+    workdir = Workdir(tmp_path / "app", calls=2)
+    (workdir / "app_slave.py").write_text(SLAVE.replace("HERE", repr(str(workdir.path))))
     for number in range(2):
-        place.mkfifo(f"go on {number}")
+        workdir.mkfifo(f"go on {number}")
     ask = (sys.executable, "-m", "pyboinc", "status")
-    (place / "clock").write_text(str(ahead))
-    with place.start(environ={"PYBOINC_TEST_CLOCK": str(place / "clock")}) as master:
-        wait_for(place / "begun", master)
-        (place / "clock").write_text("0")
+    (workdir / "clock").write_text(str(ahead))
+    with workdir.start(environ={"PYBOINC_TEST_CLOCK": str(workdir / "clock")}) as master:
+        wait_for(workdir / "begun", master)
+        (workdir / "clock").write_text("0")
         # The project writes down soon, and not at once, that a job has begun.
-        end, told = time.monotonic() + place.patience, {"jobs": {"running": 0}}
+        end, told = time.monotonic() + workdir.timeout, {"jobs": {"running": 0}}
         while not told["jobs"]["running"] and time.monotonic() < end:
             assert master.poll() is None
-            told = json.loads(place.run("--json", command=ask).stdout)
-        text = place.run(command=ask).stdout
+            told = json.loads(workdir.run("--json", command=ask).stdout)
+        text = workdir.run(command=ask).stdout
         for number in range(2):
-            (place / f"go on {number}").write_text("")
-        assert master.wait(place.patience) == 0, master.communicate()[1]
+            (workdir / f"go on {number}").write_text("")
+        assert master.wait(workdir.timeout) == 0, master.communicate()[1]
     assert told["fraction_done"] == 0.25
     assert (told["jobs"]["running"], told["jobs"]["queued"]) == (1, 1)
     assert told["time_left"] > 0 and told["elapsed"] > 0

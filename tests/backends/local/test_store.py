@@ -79,8 +79,8 @@ def change(path: Path, script: str) -> None:
         database.executescript(script)
 
 
-def released_store(commit: str, name: str, place: Path) -> Path:
-    (path,) = unpack(commit, name, place).rglob("project.sqlite")
+def released_store(commit: str, name: str, workdir: Path) -> Path:
+    (path,) = unpack(commit, name, workdir).rglob("project.sqlite")
     return path
 
 

@@ -10,7 +10,7 @@ from unittest.mock import MagicMock
 
 import pytest
 from clients import Client
-from masters import Place
+from masters import Workdir
 from served_bench import ServedBench
 
 from pyboinc import slave
@@ -98,13 +98,13 @@ def test_only_latest_trickles_are_kept(bench: ServedBench) -> None:
 
 def test_emulated_host_delivers_last_trickle(tmp_path: Path) -> None:
     """Trickles: on the laptop what a slave said last is there when it has ended, also in status."""
-    place = Place(tmp_path / "app", {"app_slave.py": SLAVE}, calls=3)
-    run = place.run()
+    workdir = Workdir(tmp_path / "app", {"app_slave.py": SLAVE}, calls=3)
+    run = workdir.run()
     assert run.code == 0, run.stderr
-    texts = place.select("select text from trickle order by workunit")
+    texts = workdir.select("select text from trickle order by workunit")
     assert texts == [(f"<{number}> & \x1b[31m more\nthan that",) for number in range(3)]
 
-    status = place.run(command=(sys.executable, "-m", "pyboinc", "status", "--json"))
+    status = workdir.run(command=(sys.executable, "-m", "pyboinc", "status", "--json"))
     told = json.loads(status.stdout)["trickle"]
     assert told["name"] in {"1_0_0", "1_1_0", "1_2_0"} and "than that" in told["text"]
 
@@ -130,7 +130,7 @@ def test_trickle_is_xml_escaped_for_client(tmp_path: Path) -> None:
         instance.send_trickle_up("</msg_from_host> & \udcff")
         written = (client.slot / "trickle_up.xml").read_text()
         assert written == "<variety>pyboinc</variety>\n&lt;/msg_from_host&gt; &amp; ?"
-        assert client.hears("trickle_up") == "<have_new_trickle_up/>\n"
+        assert client.receive("trickle_up") == "<have_new_trickle_up/>\n"
         with pytest.raises(SlaveError, match="8193 bytes; the limit is 8192"):
             instance.send_trickle_up("x" * 8193)
     finally:

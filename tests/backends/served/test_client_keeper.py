@@ -26,9 +26,9 @@ while :; do sleep 0.05; done
 KEYS = ["0" * 32, "1" * 32]
 
 
-def stand_in(place: Path) -> Path:
+def stand_in(workdir: Path) -> Path:
     """A program that begins and ends like the client."""
-    program = place / "boinc"
+    program = workdir / "boinc"
     program.write_text(CLIENT)
     program.chmod(0o755)
     return program

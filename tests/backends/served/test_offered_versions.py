@@ -61,12 +61,12 @@ def built(path: Path, platform: str, version: str = "1.0", trusts: str = "") -> 
 
 def of_windows(path: Path, version: str, trusts: str) -> Path:
     """A version of somebody's own for a platform that is not built for: two files."""
-    place = path / "apps/pyboinc" / version / WINDOWS
-    place.mkdir(parents=True)
-    main = place / f"pyboinc_{version}_{WINDOWS}.exe"
+    workdir = path / "apps/pyboinc" / version / WINDOWS
+    workdir.mkdir(parents=True)
+    main = workdir / f"pyboinc_{version}_{WINDOWS}.exe"
     main.write_bytes(f"MZ\n# It runs what the key {key_id(trusts)} has signed\n".encode())
-    (place / f"python_{version}.dll").write_bytes(b"\0\1\2")
-    (place / "version.xml").write_text(
+    (workdir / f"python_{version}.dll").write_bytes(b"\0\1\2")
+    (workdir / "version.xml").write_text(
         f"<version><file><physical_name>python_{version}.dll</physical_name><logical_name>python.dll"
         f"</logical_name></file><file><physical_name>{main.name}</physical_name><main_program/>"
         "</file><api_version>7.16.0</api_version></version>"
@@ -289,11 +289,11 @@ def test_published_files_are_immutable(bench: ServedBench) -> None:
 )
 def test_invalid_app_version_is_rejected(tmp_path: Path, xml: str | None, why: str) -> None:
     """Versions: a damaged one, or one from elsewhere, is said before anything is served."""
-    place = tmp_path / "apps/pyboinc/1.0" / LINUX
-    place.mkdir(parents=True)
-    (place / "main").write_text("#!/bin/sh\n")
+    workdir = tmp_path / "apps/pyboinc/1.0" / LINUX
+    workdir.mkdir(parents=True)
+    (workdir / "main").write_text("#!/bin/sh\n")
     if xml is not None:
-        (place / "version.xml").write_text(xml)
+        (workdir / "version.xml").write_text(xml)
     with pytest.raises(ConfigurationError, match=why):
         offered_versions.built_versions(tmp_path, "pyboinc")
 

@@ -745,24 +745,24 @@ def test_host_id_of_another_account_gives_no_access(bench: ServedBench) -> None:
 
 def test_replayed_requests_lose_and_duplicate_no_job(bench: ServedBench, seed: int) -> None:
     """Strangers: old requests, again and in disorder, lose no job and finish none twice."""
-    place = random.Random(seed)
+    rng = random.Random(seed)
     bench.create(12)
     clients = [bench.client(n, cpus=4) for n in (1, 2)]
     said: list[bytes] = []
     for turn in range(60):
-        client = place.choice(clients)
+        client = rng.choice(clients)
         said.append(client.request())
         client.ask()
-        for _ in range(place.randrange(3)):
-            bench.post("cgi", place.choice(said))
-        for name in list(client.tasks)[: place.randrange(3)]:
+        for _ in range(rng.randrange(3)):
+            bench.post("cgi", rng.choice(said))
+        for name in list(client.tasks)[: rng.randrange(3)]:
             if any(one.name == name for one in client.reports):
                 continue
-            if place.random() < 0.2:
+            if rng.random() < 0.2:
                 client.fail(name)
             else:
                 client.finish(name, output(turn))
-        if place.random() < 0.1:
+        if rng.random() < 0.1:
             bench.reopen()
         bench.check()
     for _ in range(20):
@@ -776,7 +776,7 @@ def test_replayed_requests_lose_and_duplicate_no_job(bench: ServedBench, seed: i
 
 def test_fuzzed_requests_and_uploads_keep_rows_consistent(bench: ServedBench, seed: int) -> None:
     """Strangers: a seeded fuzz of requests and uploads; each is answered, and the rows hold."""
-    place = random.Random(seed)
+    rng = random.Random(seed)
     bench.create(5)
     client = bench.client(1, cpus=5)
     client.ask()
@@ -790,10 +790,10 @@ def test_fuzzed_requests_and_uploads_keep_rows_consistent(bench: ServedBench, se
     ).encode()
     valid = {"cgi": client.request(), "file_upload_handler": upload}
     for _ in range(int(os.environ.get("PYBOINC_TEST_FUZZ", "200"))):
-        address = place.choice(list(valid))
+        address = rng.choice(list(valid))
         body = bytearray(valid[address])
-        for _ in range(place.randrange(1, 6)):
-            _spoil(place, body)
+        for _ in range(rng.randrange(1, 6)):
+            _spoil(rng, body)
         try:
             answer = bench.post(address, bytes(body))
         except RejectedRequest:
@@ -802,22 +802,22 @@ def test_fuzzed_requests_and_uploads_keep_rows_consistent(bench: ServedBench, se
     bench.check()
 
 
-def _spoil(place: random.Random, body: bytearray) -> None:
-    start = place.randrange(len(body) or 1)
-    stop = min(len(body), start + place.randrange(40))
-    match place.randrange(5):
+def _spoil(rng: random.Random, body: bytearray) -> None:
+    start = rng.randrange(len(body) or 1)
+    stop = min(len(body), start + rng.randrange(40))
+    match rng.randrange(5):
         case 0:
-            body[start:stop] = place.randbytes(place.randrange(20))
+            body[start:stop] = rng.randbytes(rng.randrange(20))
         case 1:
             body[start:stop] = b""
         case 2:
-            body[start:start] = body[start:stop] * place.randrange(1, 5)
+            body[start:start] = body[start:stop] * rng.randrange(1, 5)
         case 3:
-            body[start:start] = place.choice(
+            body[start:start] = rng.choice(
                 [b"<name>1_0_0</name>", b"]]>", b"<![CDATA[", b"</result>", b"-1", b"99999999999"]
             )
         case _:
-            other = place.randrange(len(body) or 1)
+            other = rng.randrange(len(body) or 1)
             body[start:stop], body[other : other + 9] = body[other : other + 9], body[start:stop]
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 from fake_client import FakeClient
 from served_bench import ServedBench, output
-from served_masters import Crowd, address_of, place_of
+from served_masters import Crowd, address_of, make_workdir
 from served_site import TIMEOUT, Site, connect_to, rest
 
 from pyboinc.backends.served import (
@@ -80,7 +80,7 @@ def test_busy_project_returns_503_with_retry_time(site: Site) -> None:
 
     assert all(answer.startswith(b"HTTP/1.1 503 ") for answer in answers)
     assert all(b"\r\nRetry-After: " in answer for answer in answers)
-    site.do_what_is_asked()
+    site.run_queued()
     assert all(b"</scheduler_reply>" in rest(sock) for sock in asking if sock not in told)
 
 
@@ -112,18 +112,18 @@ def test_connections_are_limited_to_third_of_descriptors() -> None:
 
 def test_idle_connections_do_not_break_batch(tmp_path: Path) -> None:
     """Strangers: more of them than descriptors, and the batch ends with a few lines in the log."""
-    place = place_of(tmp_path / "job", 12)
+    workdir = make_workdir(tmp_path / "job", 12)
     few = ("sh", "-c", 'ulimit -n 128; exec "$@"', "sh")
-    master = place.start("--serve=127.0.0.1:0", command=(*few, sys.executable, "app_master.py"))
-    address = address_of(place, master)
+    master = workdir.start("--serve=127.0.0.1:0", command=(*few, sys.executable, "app_master.py"))
+    address = address_of(workdir, master)
     port = int(address.url.split("/")[2].partition(":")[2])
     silent = [connect_to(port) for _ in range(300)]
-    run = Crowd(place, master).run()
+    run = Crowd(workdir, master).run()
     for sock in silent:
         sock.close()
 
-    place.check(run, "The answer is 506\n")
-    assert len(run.stderr) + (place / ".pyboinc/log").stat().st_size < 10_000
+    workdir.check(run, "The answer is 506\n")
+    assert len(run.stderr) + (workdir / ".pyboinc/log").stat().st_size < 10_000
 
 
 # ---------------------------------------------------------------- accounts and hosts

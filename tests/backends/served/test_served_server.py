@@ -15,7 +15,7 @@ from pathlib import Path
 
 import pytest
 from fake_client import FakeClient
-from masters import Place, crash, finish
+from masters import Workdir, crash, finish
 from served_masters import (
     Address,
     Crowd,
@@ -23,8 +23,8 @@ from served_masters import (
     command_lines,
     files,
     hold_emulated_hosts,
+    make_workdir,
     pause,
-    place_of,
     square,
 )
 from starter import Process
@@ -35,7 +35,7 @@ from pyboinc.backends.served.keys import TransferSecret
 pytestmark = pytest.mark.unmeasured
 
 SERVE = ("--serve", "127.0.0.1:0")
-ALONE = (sys.executable, "app_master.py")
+MASTER_COMMAND = (sys.executable, "app_master.py")
 """Without --workers, which the tests' own command has: clients do all of the work."""
 
 ANSWER = "The answer is 140\n"  # of eight calls
@@ -44,26 +44,26 @@ ANSWER = "The answer is 140\n"  # of eight calls
 @pytest.mark.sweep
 def test_emulated_hosts_and_clients_work_on_one_batch(tmp_path: Path) -> None:
     """Together: with --workers both kinds of host take from one queue, and all jobs are done."""
-    place = place_of(tmp_path / "job", 20)
-    gate = hold_emulated_hosts(place)
+    workdir = make_workdir(tmp_path / "job", 20)
+    gate = hold_emulated_hosts(workdir)
 
     def work(client: FakeClient, name: str, number: int) -> None:
         gate.touch()
         client.finish(name, square(number))
 
-    place.check(Crowd(place, place.start(*SERVE), 1, 1, work=work).run())
-    hosts = {str(host).partition("-")[0] for (host,) in place.select("select host from result")}
+    workdir.check(Crowd(workdir, workdir.start(*SERVE), 1, 1, work=work).run())
+    hosts = {str(host).partition("-")[0] for (host,) in workdir.select("select host from result")}
     assert hosts == {"host", "boinc"}
 
 
 @pytest.mark.slow
 def test_a_quorum_may_wait_for_clients(tmp_path: Path) -> None:
     """Together: one that is larger than the emulated hosts are many is reached with a client."""
-    place = place_of(tmp_path / "job", 2)
-    run = Crowd(place, place.start(*SERVE, "--hosts=1", "--quorum=2"), cpus=1).run()
-    place.check(run)
+    workdir = make_workdir(tmp_path / "job", 2)
+    run = Crowd(workdir, workdir.start(*SERVE, "--hosts=1", "--quorum=2"), cpus=1).run()
+    workdir.check(run)
     assert run.stderr.count("there are 1; its jobs wait for 1 more to attach") == 1
-    kinds = place.select("select substr(host, 1, 4) from result order by workunit, host")
+    kinds = workdir.select("select substr(host, 1, 4) from result order by workunit, host")
     assert kinds == [("boin",), ("host",)] * 2, "the one emulated host counts once for each job"
 
 
@@ -86,22 +86,22 @@ def test_a_server_that_is_killed_loses_nothing_and_repeats_nothing(
     tmp_path: Path, steps: list[tuple[str, str]], seed: int
 ) -> None:
     """Durability: killed before a step in mid-batch, another server goes on with all of it."""
-    place = Place(tmp_path / "job", files(8))  # which has no keys yet
+    workdir = Workdir(tmp_path / "job", files(8))  # which has no keys yet
     environ: Mapping[str, str] | None = None
     for step in reversed(steps):
         number = random.Random(seed).choice([1, 2, 3]) if step[0] == "write rows" else 1
         environ = crash(*step, number, who="server", then=environ)
-    process = place.start(*SERVE, environ=environ, command=ALONE)
-    run = Crowd(place, process).run()
+    process = workdir.start(*SERVE, environ=environ, command=MASTER_COMMAND)
+    run = Crowd(workdir, process).run()
 
     for number in range(len(steps)):
-        mark = place / f"crashed{number * ' then'}"
+        mark = workdir / f"crashed{number * ' then'}"
         assert mark.exists(), f"{steps[number]} was not reached"
         mark.unlink()
-    place.check(run, ANSWER)
+    workdir.check(run, ANSWER)
     repeated = "select count(*) from result where outcome = 1 group by workunit having count(*) > 1"
-    assert place.select(repeated) == []
-    assert place.select("select count(*) from result where host is not null")[0] == (8,)
+    assert workdir.select(repeated) == []
+    assert workdir.select("select count(*) from result where host is not null")[0] == (8,)
 
 
 @pytest.mark.slow
@@ -110,17 +110,17 @@ def test_restarted_master_keeps_its_clients(tmp_path: Path) -> None:
 
     It is said how to attach others, and that this computer might help.
     """
-    place = place_of(tmp_path / "job", 8)
-    first = place.start(*SERVE, command=ALONE)
-    before = address_of(place, first)
+    workdir = make_workdir(tmp_path / "job", 8)
+    first = workdir.start(*SERVE, command=MASTER_COMMAND)
+    before = address_of(workdir, first)
     os.killpg(first.pid, signal.SIGKILL)
     first.communicate()
-    place.wait_for_processes()
-    again = place.start(*SERVE, command=ALONE)
-    run = Crowd(place, again).run()
+    workdir.wait_for_processes()
+    again = workdir.start(*SERVE, command=MASTER_COMMAND)
+    run = Crowd(workdir, again).run()
 
-    place.check(run, ANSWER)
-    at = (place / ".pyboinc/local/address").read_text()
+    workdir.check(run, ANSWER)
+    at = (workdir / ".pyboinc/local/address").read_text()
     assert f'"port": {before.url.split(":")[2].split("/")[0]}' in at
     assert f"to attach one: boinccmd --project_attach {before.url}" in run.stderr
     assert "jobs wait for such clients; add --workers 2 to run some" in run.stderr
@@ -132,33 +132,33 @@ def test_run_without_serve_reclaims_client_jobs(tmp_path: Path) -> None:
 
     Before that status tells how to go on with the clients, and what a job prints is not known.
     """
-    place = place_of(tmp_path / "job", 8)
-    process = place.start(*SERVE, command=ALONE)
-    address = address_of(place, process)
+    workdir = make_workdir(tmp_path / "job", 8)
+    process = workdir.start(*SERVE, command=MASTER_COMMAND)
+    address = address_of(workdir, process)
     client = FakeClient(address.keys[0], address.post)
     while not client.tasks:
         client.ask()
     os.killpg(process.pid, signal.SIGKILL)
     process.communicate()
-    place.wait_for_processes()
+    workdir.wait_for_processes()
     status, output = (
-        place.run(*words, command=[sys.executable, "-m", "pyboinc"]).stdout
+        workdir.run(*words, command=[sys.executable, "-m", "pyboinc"]).stdout
         for words in (["status"], ["output", next(iter(client.tasks)).rpartition("_")[0]])
     )
     assert status.endswith("to resume:    python app_master.py --serve 127.0.0.1:0\n")
     assert "(nothing so far; BOINC's clients send it when the job has ended)" in output
 
-    run = place.run()
-    place.check(run, ANSWER)
+    run = workdir.run()
+    workdir.check(run, ANSWER)
     assert f"jobs that BOINC clients hold ({len(client.tasks)}) will run again" in run.stderr
-    detached = place.select("select count(*) from result where outcome = 7")[0][0]
+    detached = workdir.select("select count(*) from result where outcome = 7")[0][0]
     assert detached == len(client.tasks)
 
 
-def has_begun(place: Place) -> bool:
+def has_begun(workdir: Workdir) -> bool:
     """Whether an instance is in progress."""
     try:
-        return place.select("select count(*) from result where server_state = 4") != [(0,)]
+        return workdir.select("select count(*) from result where server_state = 4") != [(0,)]
     except sqlite3.OperationalError:
         return False  # the database is still being made
 
@@ -169,57 +169,57 @@ def test_clients_take_over_jobs_of_emulated_hosts(tmp_path: Path) -> None:
 
     Status names those, too, for who wants them again.
     """
-    place = place_of(tmp_path / "job", 8)
-    slave = place / "app_slave.py"
+    workdir = make_workdir(tmp_path / "job", 8)
+    slave = workdir / "app_slave.py"
     slave.write_text(f"import signal\nsignal.pause()\n{slave.read_text()}")
-    first = place.start(*SERVE)
-    while not has_begun(place):
+    first = workdir.start(*SERVE)
+    while not has_begun(workdir):
         assert pause(first), "the master ended before a job ran"
     os.killpg(first.pid, signal.SIGKILL)
     first.communicate()
-    place.wait_for_processes()
-    status = place.run("status", command=[sys.executable, "-m", "pyboinc"]).stdout
+    workdir.wait_for_processes()
+    status = workdir.run("status", command=[sys.executable, "-m", "pyboinc"]).stdout
     assert "to resume:    python app_master.py --serve 127.0.0.1:0 --workers 1\n" in status
 
-    place.check(Crowd(place, place.start(*SERVE, command=ALONE)).run(), ANSWER)
+    workdir.check(Crowd(workdir, workdir.start(*SERVE, command=MASTER_COMMAND)).run(), ANSWER)
 
 
 # ---------------------------------------------------------------- one server, many questions
 
 
 @pytest.fixture(scope="module")
-def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Place, Address]]:
+def served(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[Workdir, Address]]:
     """A project that is served and whose jobs nobody does."""
-    place = Place(tmp_path_factory.mktemp("served") / "job", calls=8)
-    process = place.start(*SERVE, command=ALONE)
-    address = address_of(place, process)
-    while place.select("select count(*) from workunit") != [(8,)]:
+    workdir = Workdir(tmp_path_factory.mktemp("served") / "job", calls=8)
+    process = workdir.start(*SERVE, command=MASTER_COMMAND)
+    address = address_of(workdir, process)
+    while workdir.select("select count(*) from workunit") != [(8,)]:
         assert pause(process), "the master ended before its jobs were made"
-    yield place, address
+    yield workdir, address
     os.kill(process.pid, signal.SIGINT)
     process.communicate()
-    place.wait_for_processes()
+    workdir.wait_for_processes()
 
 
-def test_keys_are_hidden_from_other_users(served: tuple[Place, Address]) -> None:
+def test_keys_are_hidden_from_other_users(served: tuple[Workdir, Address]) -> None:
     """Strangers: other users of the computer find no key in files, in the log or in ``ps``."""
-    place, address = served
+    workdir, address = served
     readable = [
         path
-        for path in (place / ".pyboinc").rglob("*")
-        if path.is_file() and place / ".pyboinc/local" not in path.parents
+        for path in (workdir / ".pyboinc").rglob("*")
+        if path.is_file() and workdir / ".pyboinc/local" not in path.parents
     ]
     commands = command_lines()
 
-    assert (place / ".pyboinc/local").stat().st_mode & 0o777 == 0o700
-    assert place / ".pyboinc/log" in readable and str(place.path) in commands
+    assert (workdir / ".pyboinc/local").stat().st_mode & 0o777 == 0o700
+    assert workdir / ".pyboinc/log" in readable and str(workdir.path) in commands
     for key in address.keys:
         assert key not in commands
         assert [path for path in readable if key.encode() in path.read_bytes()] == []
 
 
 @pytest.mark.slow
-def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
+def test_accounts_are_made_and_looked_up(served: tuple[Workdir, Address]) -> None:
     """Protocol: what the Manager and boinccmd ask before they attach, and what can be wrong."""
     _, address = served
     who = f"email_addr=a%40b.c&passwd_hash={'5' * 32}"
@@ -235,10 +235,10 @@ def test_accounts_are_made_and_looked_up(served: tuple[Place, Address]) -> None:
     assert b"<error_num>-205<" in address.get("create_account.php?email_addr=x")[1]
 
 
-def test_downloads_support_ranges(served: tuple[Place, Address]) -> None:
+def test_downloads_support_ranges(served: tuple[Workdir, Address]) -> None:
     """Protocol: a download that broke goes on where it was; one that is complete is told so."""
-    place, address = served
-    secret = TransferSecret(place / ".pyboinc/local/keys/upload")
+    workdir, address = served
+    secret = TransferSecret(workdir / ".pyboinc/local/keys/upload")
     name = f"download/{secret.input_token('1_0.in')}/1_0.in"
     status, data = address.get(name)
     assert status == 200
@@ -265,7 +265,7 @@ def test_downloads_support_ranges(served: tuple[Place, Address]) -> None:
         "%ff",
     ],
 )
-def test_nothing_else_can_be_downloaded(served: tuple[Place, Address], name: str) -> None:
+def test_nothing_else_can_be_downloaded(served: tuple[Workdir, Address], name: str) -> None:
     """Strangers: no name leads out of what is offered."""
     _, address = served
     status, body = address.get(f"download/{name}")
@@ -273,7 +273,7 @@ def test_nothing_else_can_be_downloaded(served: tuple[Place, Address], name: str
     assert status == 404 and b"1024" not in body
 
 
-def test_malformed_request_gets_error_reply(served: tuple[Place, Address]) -> None:
+def test_malformed_request_gets_error_reply(served: tuple[Workdir, Address]) -> None:
     """Strangers: noise gets a reply that says so, and the next client is served."""
     _, address = served
     for noise in (b"", b"\0" * 1000, b"GET / HTTP", b"<scheduler_request>" * 100):
@@ -283,7 +283,7 @@ def test_malformed_request_gets_error_reply(served: tuple[Place, Address]) -> No
     assert address.get("")[0] == 200
 
 
-def test_oversized_request_is_cut_off(served: tuple[Place, Address]) -> None:
+def test_oversized_request_is_cut_off(served: tuple[Workdir, Address]) -> None:
     """Strangers: a request that does not end is not read to its end."""
     _, address = served
     host, port = address.url.split("/")[2].split(":")
@@ -303,7 +303,7 @@ def test_oversized_request_is_cut_off(served: tuple[Place, Address]) -> None:
     assert address.get("")[0] == 200
 
 
-def test_unknown_path_or_method_is_rejected(served: tuple[Place, Address]) -> None:
+def test_unknown_path_or_method_is_rejected(served: tuple[Workdir, Address]) -> None:
     """Strangers: another path, another method: a plain refusal."""
     _, address = served
     assert address.get("../etc/passwd")[0] == 404
@@ -333,8 +333,8 @@ def test_address_in_use_is_reported(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
-        place = place_of(tmp_path / "job", 4)
-        run = place.run("--serve", f"127.0.0.1:{taken.getsockname()[1]}")
+        workdir = make_workdir(tmp_path / "job", 4)
+        run = workdir.run("--serve", f"127.0.0.1:{taken.getsockname()[1]}")
     assert run.code == 3
     assert "cannot be served at 127.0.0.1" in run.stderr and "or port 0" in run.stderr
 
@@ -342,23 +342,25 @@ def test_address_in_use_is_reported(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_unreachable_quorum_is_rejected(tmp_path: Path) -> None:
     """Errors: a quorum that the clients can never reach is refused, not waited for."""
-    place = place_of(tmp_path / "job", 4)
-    bin_directory = place / "bin"
+    workdir = make_workdir(tmp_path / "job", 4)
+    bin_directory = workdir / "bin"
     bin_directory.mkdir()
     (bin_directory / "boinc").write_text("#!/bin/sh\nexec sleep 1000\n")
     (bin_directory / "boinc").chmod(0o755)
     path = f"{bin_directory}:{os.environ['PATH']}"
-    run = place.run("--boinc-clients=2", "--quorum=3", command=ALONE, environ={"PATH": path})
+    run = workdir.run(
+        "--boinc-clients=2", "--quorum=3", command=MASTER_COMMAND, environ={"PATH": path}
+    )
     assert run.code == 2
     assert "give --boinc-clients 3 or more" in run.stderr
-    place.wait_for_processes()
+    workdir.wait_for_processes()
 
 
 @pytest.mark.slow
 def test_missing_client_error_says_how_to_install(tmp_path: Path) -> None:
     """Errors: no boinc on PATH."""
-    place = Place(tmp_path / "job")
-    run = place.run("--boinc-clients=1", environ={"PATH": "/nowhere"})
+    workdir = Workdir(tmp_path / "job")
+    run = workdir.run("--boinc-clients=1", environ={"PATH": "/nowhere"})
 
     assert run.code == 2
     assert "apt-get install boinc-client" in run.stderr
@@ -367,31 +369,31 @@ def test_missing_client_error_says_how_to_install(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_suspended_master_does_not_block_server(tmp_path: Path) -> None:
     """Together: ^Z stops a master alone; clients go on, however much news there is for it."""
-    place = place_of(tmp_path / "job", 100)
-    master = place.start(*SERVE, command=ALONE)
-    address = address_of(place, master)
+    workdir = make_workdir(tmp_path / "job", 100)
+    master = workdir.start(*SERVE, command=MASTER_COMMAND)
+    address = address_of(workdir, master)
     client = FakeClient(address.keys[0], address.post)
     made = "select count(*) from workunit"
-    while place.select(made) != [(100,)] or not client.tasks:
+    while workdir.select(made) != [(100,)] or not client.tasks:
         assert pause(master)
         client.ask()
     os.kill(master.pid, signal.SIGSTOP)
-    shrink_news(place, master)
+    shrink_news(workdir, master)
     while client.tasks:
         name = next(iter(client.tasks))
         client.finish(name, square(int(name.split("_")[1])))
         client.ask(0.0)
         client.ask()
-    done = place.select("select count(*) from workunit where canonical_instance is not null")
+    done = workdir.select("select count(*) from workunit where canonical_instance is not null")
     assert done == [(100,)]
     os.kill(master.pid, signal.SIGCONT)
-    place.check(finish(master), "The answer is 328350\n")
+    workdir.check(finish(master), "The answer is 328350\n")
 
 
-def shrink_news(place: Place, master: Process) -> None:
+def shrink_news(workdir: Workdir, master: Process) -> None:
     """Let little news fit into the pipe from the server to its master."""
     word = b"pyboinc.backends.served.server"
-    (server,) = [p for p in place.processes() if word in Path(f"/proc/{p}/cmdline").read_bytes()]
+    (server,) = [p for p in workdir.processes() if word in Path(f"/proc/{p}/cmdline").read_bytes()]
     theirs = {os.readlink(path) for path in Path(f"/proc/{server}/fd").iterdir()}
     shared = [
         path

@@ -16,8 +16,18 @@ from typing import Any
 import pytest
 from cli_apps import run_cli
 from fake_client import FakeClient
-from masters import Place, finish
-from served_masters import ALONE, VERB, Address, Crowd, place_of, serve, square, stop, until
+from masters import Workdir, finish
+from served_masters import (
+    MASTER_COMMAND,
+    PYBOINC,
+    Address,
+    Crowd,
+    make_workdir,
+    serve,
+    square,
+    stop,
+    until,
+)
 from starter import Process
 
 from pyboinc import config
@@ -31,12 +41,12 @@ from pyboinc.worker.channel import Channel
 ANSWER = "The answer is 140\n"  # of eight calls
 
 
-def made(place: Place, jobs: int) -> Callable[[], bool]:
+def made(workdir: Workdir, jobs: int) -> Callable[[], bool]:
     """Whether so many jobs have been made."""
 
     def are_made() -> bool:
         try:
-            return place.select("select count(*) from workunit") == [(jobs,)]
+            return workdir.select("select count(*) from workunit") == [(jobs,)]
         except sqlite3.Error:
             return False  # there is no database yet
 
@@ -68,11 +78,11 @@ def client_of(address: Address) -> FakeClient:
     return FakeClient(address.keys[0], address.post, cpus=2)
 
 
-def project_process(place: Place) -> int:
+def project_process(workdir: Workdir) -> int:
     """The process of the project, which does the work of a server that stands."""
     word = b"pyboinc.backends.served.server"
     (found,) = [
-        one for one in place.processes() if word in Path(f"/proc/{one}/cmdline").read_bytes()
+        one for one in workdir.processes() if word in Path(f"/proc/{one}/cmdline").read_bytes()
     ]
     return found
 
@@ -80,12 +90,12 @@ def project_process(place: Place) -> int:
 @pytest.mark.slow
 def test_server_outlives_successive_masters(tmp_path: Path) -> None:
     """Standing: a master is killed, clients do its jobs, the next one ends, a batch follows."""
-    place = place_of(tmp_path / "job", 8)
-    server, address = serve(place)
+    workdir = make_workdir(tmp_path / "job", 8)
+    server, address = serve(workdir)
     client = client_of(address)
     assert "no work" in client.ask().lower() or not client.tasks
-    first = place.start(command=ALONE)
-    until(made(place, 8), first, server)
+    first = workdir.start(command=MASTER_COMMAND)
+    until(made(workdir, 8), first, server)
     client.ask()
     assert client.tasks
     kill(first)
@@ -93,70 +103,72 @@ def test_server_outlives_successive_masters(tmp_path: Path) -> None:
     assert do_all(client) == 8, "clients go on without a master"
     status, page = address.get("")
     assert status == 200 and f"{address.url}cgi".encode() in page
-    second = place.run(command=ALONE)
+    second = workdir.run(command=MASTER_COMMAND)
     assert second.stdout == ANSWER, second
     assert f"pyboinc serve, process {server.pid}" in second.stderr
-    assert place.select("select count(*) from result where outcome = 1") == [(8,)]
+    assert workdir.select("select count(*) from result where outcome = 1") == [(8,)]
 
-    refused = place.run("--fresh", "--workers=3", command=ALONE)
+    refused = workdir.run("--fresh", "--workers=3", command=MASTER_COMMAND)
     assert "--workers is 3 for this master" in refused.stderr, refused
-    assert not (place / ".pyboinc/previous").exists(), "the results were not set aside for that"
-    third = Crowd(place, place.start("serve", "--fresh", "app_master.py", command=VERB)).run()
+    assert not (workdir / ".pyboinc/previous").exists(), "the results were not set aside for that"
+    third = Crowd(
+        workdir, workdir.start("serve", "--fresh", "app_master.py", command=PYBOINC)
+    ).run()
     assert (third.stdout, third.stderr.count("using the running server")) == (ANSWER, 1), third
     assert f"to attach one: boinccmd --project_attach {address.url}" in third.stderr
     assert address.get("")[0] == 200
     ended = stop(server)
     assert (ended.code, ended.stdout) == (0, ""), ended
     assert ended.stderr.count(f"boinccmd --project_attach {address.url} {address.keys[0]}") == 1
-    page = place / ".pyboinc/local/page.html"
+    page = workdir / ".pyboinc/local/page.html"
     assert f"page is in {page}\n" in ended.stderr and '"done": 8' in page.read_text()
-    place.check(third, ANSWER)
+    workdir.check(third, ANSWER)
 
 
 @pytest.mark.slow
 def test_master_continues_after_server_restart(tmp_path: Path) -> None:
     """Standing: the project's process is killed, then the server; what clients had is theirs."""
-    place = place_of(tmp_path / "job", 8)
-    server, address = serve(place)
-    master = place.start(command=ALONE)
-    until(made(place, 8), master, server)
-    os.kill(project_process(place), signal.SIGKILL)
+    workdir = make_workdir(tmp_path / "job", 8)
+    server, address = serve(workdir)
+    master = workdir.start(command=MASTER_COMMAND)
+    until(made(workdir, 8), master, server)
+    os.kill(project_process(workdir), signal.SIGKILL)
     client = client_of(address)
     assert do_all(client, most=3) == 3, "another process is there, and nobody was refused"
     client.ask()
     assert client.tasks
     os.kill(server.pid, signal.SIGKILL)
     server.communicate()
-    again, there = serve(place)
+    again, there = serve(workdir)
     assert there == address, "clients find it where it was"
     assert do_all(client) == 5
     run = finish(master)
 
     assert stop(again, signal.SIGINT).code == 0
-    place.check(run, ANSWER)
+    workdir.check(run, ANSWER)
     assert run.stderr.count("the server has ended; waiting") == 1, run.stderr
     assert run.stderr.count(f"running server: pyboinc serve, process {again.pid}\n") == 1, (
         run.stderr
     )
-    assert place.select("select count(*) from result where host is not null") == [(8,)]
+    assert workdir.select("select count(*) from result where host is not null") == [(8,)]
 
 
 @pytest.mark.slow
 def test_status_says_to_start_server_first_after_power_cut(tmp_path: Path) -> None:
     """Standing: status says so while clients have jobs, which a master alone would do again."""
-    place = place_of(tmp_path / "job", 8)
-    server, address = serve(place)
-    master = place.start(command=ALONE)
-    until(made(place, 8), master, server)
+    workdir = make_workdir(tmp_path / "job", 8)
+    server, address = serve(workdir)
+    master = workdir.start(command=MASTER_COMMAND)
+    until(made(workdir, 8), master, server)
     client = client_of(address)
     client.ask()
     kill(master)
-    assert "pyboinc serve" not in place.run("status", command=VERB).stdout
+    assert "pyboinc serve" not in workdir.run("status", command=PYBOINC).stdout
     os.kill(server.pid, signal.SIGKILL)
     server.communicate()
-    place.wait_for_processes()
+    workdir.wait_for_processes()
 
-    *_, first, why, then = place.run("status", command=VERB).stdout.splitlines()
+    *_, first, why, then = workdir.run("status", command=PYBOINC).stdout.splitlines()
     assert first == "  first:        pyboinc serve"
     assert why == f"  (BOINC clients have {len(client.tasks)} jobs, which would be redone)"
     assert then == "  to resume:    python app_master.py"
@@ -164,15 +176,15 @@ def test_status_says_to_start_server_first_after_power_cut(tmp_path: Path) -> No
 
 def test_status_names_no_server_for_emulated_hosts(tmp_path: Path) -> None:
     """Standing: status names no server if it is emulated hosts whose reports are on their way."""
-    place = place_of(tmp_path / "job", 2)
-    master = place.start("--latency=1000", command=ALONE)
-    until(made(place, 2), master)
+    workdir = make_workdir(tmp_path / "job", 2)
+    master = workdir.start("--latency=1000", command=MASTER_COMMAND)
+    until(made(workdir, 2), master)
     reporting = "select 1 from result where host is not null and slot is null"
-    until(lambda: place.select(reporting), master)
+    until(lambda: workdir.select(reporting), master)
     kill(master)
-    place.wait_for_processes()
+    workdir.wait_for_processes()
 
-    said = place.run("status", command=VERB).stdout
+    said = workdir.run("status", command=PYBOINC).stdout
     assert "to resume:    python app_master.py" in said
     assert "pyboinc serve" not in said
 
@@ -197,10 +209,10 @@ def test_crash_looping_project_is_not_restarted_forever(
 
 def test_server_is_refused_while_master_runs_its_own(tmp_path: Path) -> None:
     """Standing: beside a master with a server of its own, none can stand; the message says who."""
-    place = place_of(tmp_path / "job", 8)
-    master = place.start("--serve=127.0.0.1:0", command=ALONE)
-    until(made(place, 8), master)
-    beside = place.run("serve", command=VERB)
+    workdir = make_workdir(tmp_path / "job", 8)
+    master = workdir.start("--serve=127.0.0.1:0", command=MASTER_COMMAND)
+    until(made(workdir, 8), master)
+    beside = workdir.run("serve", command=PYBOINC)
     assert beside.code == 3
     assert f"a master (process {master.pid}) is running" in beside.stderr
     kill(master)
@@ -209,16 +221,16 @@ def test_server_is_refused_while_master_runs_its_own(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_stale_or_copied_socket_is_ignored(tmp_path: Path) -> None:
     """Standing: the socket of a killed server, and that of a copied directory, mean nothing."""
-    place = place_of(tmp_path / "job", 4)
-    server, _ = serve(place)
-    master = place.start(command=ALONE)
-    until(made(place, 4), master, server)
+    workdir = make_workdir(tmp_path / "job", 4)
+    server, _ = serve(workdir)
+    master = workdir.start(command=MASTER_COMMAND)
+    until(made(workdir, 4), master, server)
     kill(master)
-    copy = Place(tmp_path / "copy", {})
+    copy = Workdir(tmp_path / "copy", {})
     shutil.rmtree(copy.path)
-    _copy_all(place.path, copy.path)
+    _copy_all(workdir.path, copy.path)
     assert (copy / ".pyboinc/socket").exists() or (copy / ".pyboinc/local/channel").is_socket()
-    refused = copy.run("serve", command=VERB, environ={"PYBOINC_ACCEPT_COPY": ""})
+    refused = copy.run("serve", command=PYBOINC, environ={"PYBOINC_ACCEPT_COPY": ""})
     assert refused.code == 4 and "is a copy of" in refused.stderr, refused
     assert f"  pyboinc serve --accept-copy {copy.path}\n" in refused.stderr, "it is typed anywhere"
     here = copy.run()
@@ -226,15 +238,15 @@ def test_stale_or_copied_socket_is_ignored(tmp_path: Path) -> None:
     assert "running server" not in here.stderr
     (copy / ".pyboinc/local/channel").unlink()
     copy.check(here)
-    assert place.select("select count(*) from result where outcome = 1") == [(0,)]
+    assert workdir.select("select count(*) from result where outcome = 1") == [(0,)]
 
     os.kill(server.pid, signal.SIGKILL)
     server.communicate()
-    place.wait_for_processes()
-    left = place.run()
+    workdir.wait_for_processes()
+    left = workdir.run()
     assert "running server" not in left.stderr
-    (place / ".pyboinc/local/channel").unlink()
-    place.check(left, "The answer is 14\n")
+    (workdir / ".pyboinc/local/channel").unlink()
+    workdir.check(left, "The answer is 14\n")
 
 
 def _copy_all(source: Path, target: Path) -> None:
@@ -286,28 +298,28 @@ def test_server_survives_early_exit_of_rejected_master(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_second_server_and_misplaced_settings_are_rejected(tmp_path: Path) -> None:
     """Errors: a second server, and a setting on the wrong side, are refused."""
-    place = place_of(tmp_path / "job", 8)
+    workdir = make_workdir(tmp_path / "job", 8)
     for flags, words in (
         (["--quorum=2"], "--quorum is for masters"),
         (["--backend=boinc"], "the backend is 'boinc'"),
         ([".", "more"], "takes flags only, not more"),
         ([".", "--fresh"], "--fresh is for masters"),
     ):
-        with chdir(place.path):
+        with chdir(workdir.path):
             result = run_cli("serve", *flags)
         assert result.exit_code == 2 and words in result.output, result.output
-    run = place.run("serve", "nowhere", command=VERB)
+    run = workdir.run("serve", "nowhere", command=PYBOINC)
     assert run.code == 2 and "there is no program" in run.stderr, run
-    assert place.names(".pyboinc/local") == {"keys"}
+    assert workdir.names(".pyboinc/local") == {"keys"}
 
-    server, _ = serve(place)
-    second = place.run("serve", command=VERB)
+    server, _ = serve(workdir)
+    second = workdir.run("serve", command=PYBOINC)
     assert second.code == 3
     assert f"(pyboinc serve, process {server.pid}) is running" in second.stderr
-    workers = place.run("--workers=3", command=ALONE)
+    workers = workdir.run("--workers=3", command=MASTER_COMMAND)
     assert workers.code == 2
     assert "--workers is 3 for this master and 0 for the running server" in workers.stderr
-    clients = place.run("clean", "--yes", command=VERB)
+    clients = workdir.run("clean", "--yes", command=PYBOINC)
     assert clients.code == 3 and "stop it with ^C or kill, then run pyboinc clean" in clients.stderr
     assert stop(server, signal.SIGHUP).code == 0
 
@@ -316,13 +328,13 @@ def test_second_server_and_misplaced_settings_are_rejected(tmp_path: Path) -> No
 @pytest.mark.parametrize("stands", [False, pytest.param(True, marks=pytest.mark.sweep)])
 def test_unsent_module_variable_triggers_warning(tmp_path: Path, stands: bool) -> None:
     """Standing: no slave runs here that could tell what it has in a module of its own."""
-    place = place_of(tmp_path / "job", 8)
-    (place / "rates.py").write_text("rate = 1.0\n")
+    workdir = make_workdir(tmp_path / "job", 8)
+    (workdir / "rates.py").write_text("rate = 1.0\n")
     for name, line in (("app_master.py", "rates.rate = 0.5"), ("app_slave.py", "rates.rate")):
-        (place / name).write_text(f"import rates\n{line}\n{(place / name).read_text()}")
-    server = serve(place)[0] if stands else None
-    command = ALONE if stands else (*VERB, "serve", "app_master.py")
-    run = Crowd(place, place.start(command=command)).run()
+        (workdir / name).write_text(f"import rates\n{line}\n{(workdir / name).read_text()}")
+    server = serve(workdir)[0] if stands else None
+    command = MASTER_COMMAND if stands else (*PYBOINC, "serve", "app_master.py")
+    run = Crowd(workdir, workdir.start(command=command)).run()
     assert (run.stdout, run.stderr.count("has set rates.rate, and its slaves")) == (ANSWER, 1), run
     if server is not None:
         assert stop(server).code == 0
@@ -353,29 +365,29 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_pool_jobs_outlive_pool_on_standalone_server(tmp_path: Path) -> None:
     """Standing: they need no copy of the program, which clients and its workers can't reach."""
-    place = place_of(tmp_path / "job", 8)
-    (place / "app_master.py").write_text(POOL)
-    server, _ = serve(place)  # without workers
-    first = place.start(command=ALONE)
-    until(made(place, 2), first, server)  # of four calls each
+    workdir = make_workdir(tmp_path / "job", 8)
+    (workdir / "app_master.py").write_text(POOL)
+    server, _ = serve(workdir)  # without workers
+    first = workdir.start(command=MASTER_COMMAND)
+    until(made(workdir, 2), first, server)  # of four calls each
     kill(first)
     assert stop(server).code == 0
-    server, _ = serve(place, "--workers=2")
-    run = place.run(command=ALONE)
+    server, _ = serve(workdir, "--workers=2")
+    run = workdir.run(command=MASTER_COMMAND)
     assert stop(server).code == 0
     assert run.stdout == ANSWER, run
-    assert place.select("select count(*) from result where outcome = 1") == [(2,)]
-    assert made(place, 2)(), "no job was made twice"
+    assert workdir.select("select count(*) from result where outcome = 1") == [(2,)]
+    assert made(workdir, 2)(), "no job was made twice"
 
 
 @pytest.mark.slow
 def test_open_pool_uses_server_started_later(tmp_path: Path) -> None:
     """Standing: a program may live for long, as a notebook does."""
-    place, gate = place_of(tmp_path / "job", 8), tmp_path / "gate"
-    (place / "app_master.py").write_text(POOL)
-    program = place.start(command=ALONE, environ={"GATE": str(gate)})
+    workdir, gate = make_workdir(tmp_path / "job", 8), tmp_path / "gate"
+    (workdir / "app_master.py").write_text(POOL)
+    program = workdir.start(command=MASTER_COMMAND, environ={"GATE": str(gate)})
     until(gate.exists, program)
-    server, _ = serve(place, "--workers=2")
+    server, _ = serve(workdir, "--workers=2")
     gate.rmdir()
     run = finish(program)
     assert stop(server).code == 0

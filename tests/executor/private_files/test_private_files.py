@@ -7,7 +7,7 @@ import sys
 from pathlib import Path
 
 import pytest
-from masters import Place, Run
+from masters import Run, Workdir
 
 from pyboinc.cli import doctor
 from pyboinc.cli.doctor_findings import Status
@@ -43,13 +43,13 @@ if __name__ == "__main__":
 """
 
 
-def place_with(tmp_path: Path, call: str, before: str = "", count: int = 4) -> Place:
+def workdir_with(tmp_path: Path, call: str, before: str = "", count: int = 4) -> Workdir:
     script = SCRIPT.format(call=call.replace("\n", "\n    "), before=before, count=count)
-    return Place(tmp_path / "job", {"fit.py": script})
+    return Workdir(tmp_path / "job", {"fit.py": script})
 
 
-def run(place: Place) -> Run:
-    return place.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
+def run(workdir: Workdir) -> Run:
+    return workdir.run(command=[sys.executable, "fit.py"], environ={"PYBOINC_BACKEND": "local"})
 
 
 UPDATES = {
@@ -79,9 +79,9 @@ UPDATES = {
 @pytest.mark.parametrize("how", UPDATES)
 def test_overlapping_updates_are_all_kept(tmp_path: Path, how: str) -> None:
     before, update, expected = UPDATES[how]
-    place = place_with(tmp_path, f"{update}\nmeet(number)", before)
-    result = run(place)
-    assert (place / "table").read_text() == expected, result
+    workdir = workdir_with(tmp_path, f"{update}\nmeet(number)", before)
+    result = run(workdir)
+    assert (workdir / "table").read_text() == expected, result
     warnings = [line for line in result.stderr.splitlines() if "ProcessPoolExecutor" in line]
     assert ["update table at the same time" in line for line in warnings] == [True], result
 
@@ -90,10 +90,10 @@ def test_rerun_does_not_apply_a_rejected_update(tmp_path: Path) -> None:
     before, update, expected = UPDATES["by Python"]
     # Events are in shared memory, which would keep results from being reused.
     wait = 'while len(Path("../calls").read_text().split()) < 2: time.sleep(0.01)'
-    place = place_with(tmp_path, f"{update}\n{wait}", before)
+    workdir = workdir_with(tmp_path, f"{update}\n{wait}", before)
     for _ in range(2):
-        result = run(place)
-        assert (place / "table").read_text() == expected, result
+        result = run(workdir)
+        assert (workdir / "table").read_text() == expected, result
 
 
 @pytest.mark.parametrize(
@@ -105,7 +105,9 @@ def test_rerun_does_not_apply_a_rejected_update(tmp_path: Path) -> None:
     ids=["by Python", "by a program"],
 )
 def test_calls_that_share_a_scratch_file_run_once(tmp_path: Path, write: str) -> None:
-    result = run(place_with(tmp_path, f'{write}\nmeet(number)\nreturn int(shell("cat work/out"))'))
+    result = run(
+        workdir_with(tmp_path, f'{write}\nmeet(number)\nreturn int(shell("cat work/out"))')
+    )
     assert result.stdout == "0 1 2 3\n", result
     assert "ProcessPoolExecutor" not in result.stderr
     assert sorted((tmp_path / "calls").read_text().split()) == list("0123")
@@ -119,7 +121,7 @@ if number == 0:
 while not os.path.exists("STOP"):
     time.sleep(0.01)
 return number"""
-    assert run(place_with(tmp_path, call, count=2)).stdout == "0 1\n"
+    assert run(workdir_with(tmp_path, call, count=2)).stdout == "0 1\n"
 
 
 def test_files_of_a_crashed_call_are_kept_once(tmp_path: Path) -> None:
@@ -127,9 +129,9 @@ def test_files_of_a_crashed_call_are_kept_once(tmp_path: Path) -> None:
 with open("rows", "a") as file:
     file.write("row")
 os.kill(os.getpid(), signal.SIGSEGV)"""
-    place = place_with(tmp_path, call, count=1)
-    assert run(place).stdout == "JobsFailed\n"
-    assert [(place / name).read_text() for name in ("state", "rows")] == ["step 3", "row"]
+    workdir = workdir_with(tmp_path, call, count=1)
+    assert run(workdir).stdout == "JobsFailed\n"
+    assert [(workdir / name).read_text() for name in ("state", "rows")] == ["step 3", "row"]
 
 
 @pytest.mark.parametrize("has_state", [True, False])
@@ -145,17 +147,17 @@ if not os.path.exists("../killed"):
     Path("../killed").touch()
     os.kill(int(os.environ["PROGRAM"]), signal.SIGKILL)
     signal.pause()"""
-    place = place_with(tmp_path, call, 'os.environ["PROGRAM"] = str(os.getpid())', count=1)
-    assert run(place).killed
-    place.wait_for_processes()
-    assert run(place).stdout == ("resumed\n" if has_state else "None\n")
-    assert (place / "rows").read_text() == "row"
+    workdir = workdir_with(tmp_path, call, 'os.environ["PROGRAM"] = str(os.getpid())', count=1)
+    assert run(workdir).killed
+    workdir.wait_for_processes()
+    assert run(workdir).stdout == ("resumed\n" if has_state else "None\n")
+    assert (workdir / "rows").read_text() == "row"
 
 
 @pytest.mark.slow
 def test_collision_is_reported_without_overlays(tmp_path: Path) -> None:
     before = "from pyboinc.executor.private_files import overlays; del overlays.enter_namespace"
-    result = run(place_with(tmp_path, 'Path("out").write_text("x")\nmeet(number)', before))
+    result = run(workdir_with(tmp_path, 'Path("out").write_text("x")\nmeet(number)', before))
     assert result.stderr.count("out at the same time, and this system has no private") == 1, result
 
 
@@ -185,10 +187,10 @@ if __name__ == "__main__":
     with Executor(1) as pool:
         print(pool.submit(call).result())
 """
-    place = Place(tmp_path / "job", {"fit.py": script})
+    workdir = Workdir(tmp_path / "job", {"fit.py": script})
     for rate in "12":
-        (place / "rate").write_text(rate)
-        assert run(place).stdout == f"{rate}\n"
+        (workdir / "rate").write_text(rate)
+        assert run(workdir).stdout == f"{rate}\n"
 
 
 def test_doctor_reports_whether_there_are_private_files(

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from cli_apps import run_cli
-from masters import MASTER, SLAVE, Place
+from masters import MASTER, SLAVE, Workdir
 from pyboinc_simulator.answers.files_written import files_written, read_stamps
 from pyboinc_simulator.probes.write_guard import LARGE_FILE_BYTES, WriteGuard
 from quick_simulations import quick_simulations
@@ -30,7 +30,7 @@ def _quick() -> Iterator[None]:
 @pytest.fixture
 def simulated(tmp_path: Path) -> Callable[..., Any]:
     """Simulates a master of six calls with this handler and this end, killed twice."""
-    place = Place(tmp_path / "app", calls=6)
+    workdir = Workdir(tmp_path / "app", calls=6)
 
     def simulate(
         handler: str, end: str = "", files: dict[str, str] | None = None, kills: bool = True
@@ -40,13 +40,13 @@ def simulated(tmp_path: Path) -> Callable[..., Any]:
         lines = [text[0], "import os, time", "rows = []", rest, "def handle_result(output, job):"]
         lines += [f"    {line}" for line in handler.splitlines()]
         program = "\n".join([*lines, "pyboinc_master(make_calls, handle_result)", end])
-        (place / "app_master.py").write_text(program)
+        (workdir / "app_master.py").write_text(program)
         for name, content in (files or {}).items():
-            (place / name).parent.mkdir(exist_ok=True)
-            (place / name).write_text(content)
+            (workdir / name).parent.mkdir(exist_ok=True)
+            (workdir / name).write_text(content)
         flags = ["--select=faults", "--hosts=20", "--failure-rate=0.3", "--seed=7", "--json"]
         flags += ["--master-crashes=2"] * kills
-        result = run_cli("simulate", str(place / "app_master.py"), *flags)
+        result = run_cli("simulate", str(workdir / "app_master.py"), *flags)
         assert result.stdout, result.output
         report = json.loads(result.stdout)
         (run,) = report["runs"]
@@ -134,15 +134,15 @@ def test_write_outside_directory_is_reported(simulated: Callable[..., Any], tmp_
 
 def test_absolute_path_does_not_modify_original_directory(tmp_path: Path) -> None:
     """Files: a simulation does not write to the directory that it runs a copy of."""
-    place = Place(tmp_path / "app")
-    (place / "table.csv").write_text("mine")
-    text = (place / "app_master.py").read_text()
-    end = f'open({str(place / "table.csv")!r}, "w")\n'
-    (place / "app_master.py").write_text(text + end)
-    result = run_cli("simulate", str(place / "app_master.py"), "--hosts=20")
+    workdir = Workdir(tmp_path / "app")
+    (workdir / "table.csv").write_text("mine")
+    text = (workdir / "app_master.py").read_text()
+    end = f'open({str(workdir / "table.csv")!r}, "w")\n'
+    (workdir / "app_master.py").write_text(text + end)
+    result = run_cli("simulate", str(workdir / "app_master.py"), "--hosts=20")
     assert result.exit_code == 1
     assert 'must leave yours alone; let the program open it as "table.csv"' in result.output
-    assert (place / "table.csv").read_text() == "mine"
+    assert (workdir / "table.csv").read_text() == "mine"
 
 
 @pytest.mark.parametrize("event", ["os.remove", "os.truncate", "os.rename", "shutil.rmtree"])
@@ -168,25 +168,25 @@ def test_symlinks_keep_their_targets_in_copy(simulated: Callable[..., Any], tmp_
 
 
 def test_program_without_an_answer_gets_a_warning(tmp_path: Path) -> None:
-    place = Place(tmp_path / "app")
-    text = (place / "app_master.py").read_text()
-    (place / "app_master.py").write_text(text.replace("print(", "str(0) or ("))
-    result = run_cli("simulate", place / "app_master.py", "--select=baseline", "--json")
+    workdir = Workdir(tmp_path / "app")
+    text = (workdir / "app_master.py").read_text()
+    (workdir / "app_master.py").write_text(text.replace("print(", "str(0) or ("))
+    result = run_cli("simulate", workdir / "app_master.py", "--select=baseline", "--json")
     (finding,) = json.loads(result.stdout)["findings"]
     assert (result.exit_code, finding["check"], finding["severity"]) == (0, "baseline", "warning")
 
 
 @pytest.mark.slow
 def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:
-    place = Place(tmp_path / "app", calls=1)
-    (place / "table.csv").write_text("mine")
-    (place / "app_slave.py").write_text(f"open({str(place / 'table.csv')!r}, 'w')\n{SLAVE}")
-    before = read_stamps(place.path)
+    workdir = Workdir(tmp_path / "app", calls=1)
+    (workdir / "table.csv").write_text("mine")
+    (workdir / "app_slave.py").write_text(f"open({str(workdir / 'table.csv')!r}, 'w')\n{SLAVE}")
+    before = read_stamps(workdir.path)
     for flags in ((), ("--select=baseline", "--scenario=job 0 runs alone")):
-        result = run_cli("simulate", place / "app_master.py", "--json", *flags)
+        result = run_cli("simulate", workdir / "app_master.py", "--json", *flags)
         finding = json.loads(result.stdout)["findings"][0]
         assert (result.exit_code, finding["location"]) == (1, "app_slave.py:1")
-        assert read_stamps(place.path) == before
+        assert read_stamps(workdir.path) == before
 
 
 # ---------------------------------------------------------------- which files count
@@ -194,46 +194,46 @@ def test_slave_cannot_write_to_the_users_directory(tmp_path: Path) -> None:
 
 def test_written_files_exclude_pyboinc_state_and_bytecode(tmp_path: Path) -> None:
     """Written: all that is another than before, but for PyBOINC's and what Python compiled."""
-    place = Place(tmp_path / "run" / "app")
-    (place / "removed").write_text("")
-    before = read_stamps(place.path)
-    assert place.run().code == 0
-    (place / "removed").unlink()
-    (place / "old" / "mine").write_text("")
-    (place / "__pycache__").mkdir(exist_ok=True)
-    (place / "__pycache__" / "x.pyc").write_text("")
-    (place / "data.db").write_text("")
-    (place / "data.db-journal").write_text("")
-    (place / "link").symlink_to("nowhere")
-    os.mkfifo(place / "pipe")
+    workdir = Workdir(tmp_path / "run" / "app")
+    (workdir / "removed").write_text("")
+    before = read_stamps(workdir.path)
+    assert workdir.run().code == 0
+    (workdir / "removed").unlink()
+    (workdir / "old" / "mine").write_text("")
+    (workdir / "__pycache__").mkdir(exist_ok=True)
+    (workdir / "__pycache__" / "x.pyc").write_text("")
+    (workdir / "data.db").write_text("")
+    (workdir / "data.db-journal").write_text("")
+    (workdir / "link").symlink_to("nowhere")
+    os.mkfifo(workdir / "pipe")
     (tmp_path / "run" / "stdout").write_text("")
     (tmp_path / "run" / "beside").write_text("")
     names = ["../beside", "data.db", "link", "old/mine", "pipe", "removed"]
-    assert sorted(files_written(place.path, before)) == names
+    assert sorted(files_written(workdir.path, before)) == names
 
 
 @pytest.mark.slow
 def test_written_files_exclude_pool_state(tmp_path: Path) -> None:
     """Written: what PyBOINC keeps in a pool's directory is its own, a file "journal" is not."""
-    place = Place(tmp_path / "run" / "app")
-    pool = Place(place.path / "pool")
-    before = read_stamps(place.path)
+    workdir = Workdir(tmp_path / "run" / "app")
+    pool = Workdir(workdir.path / "pool")
+    before = read_stamps(workdir.path)
     assert pool.run().code == 0
     assert list((pool / "old").iterdir())
     for name in ("journal", "-wal", "pool/journal", "pool/old/mine"):
-        (place / name).write_text("")
+        (workdir / name).write_text("")
     names = ["-wal", "journal", "pool/journal", "pool/old/mine"]
-    assert sorted(files_written(place.path, before)) == names
+    assert sorted(files_written(workdir.path, before)) == names
 
 
 @pytest.mark.slow
 def test_non_utf8_names_are_supported(tmp_path: Path) -> None:
     """Files: a program, its hosts and a trace may have names from a computer with other letters."""
-    place = Place(tmp_path / "app", calls=3)
+    workdir = Workdir(tmp_path / "app", calls=3)
     program, hosts, trace = (
         tmp_path / "app" / os.fsdecode(name) for name in (b"app\xe9.py", b"h\xe9.toml", b"t\xe9")
     )
-    (place / "app_master.py").rename(program)
+    (workdir / "app_master.py").rename(program)
     hosts.write_text("[[hosts]]\ncount = 5\n")
     result = run_cli("simulate", program, "--select=faults", "--hosts", hosts, "--trace", trace)
     assert result.exit_code == 0, result.output

@@ -19,7 +19,7 @@ from unittest.mock import Mock
 
 import pytest
 from cli_apps import run_cli
-from masters import MASTER, Place
+from masters import MASTER, Workdir
 from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import (
     MAX_DOWNTIME_SECONDS,
@@ -82,9 +82,9 @@ def simulated(tmp_path: Path, pyboinc_simulate: Simulate) -> Simulate:
     def simulate(handler: str, arguments: str = "", **flags: Any) -> Any:
         text = MASTER.format(calls=6).replace("def handle_result(output)", handler)
         text = text.replace("handle_result)", f"handle_result{arguments})")
-        place = Place(tmp_path / "app", {"app_master.py": text})
+        workdir = Workdir(tmp_path / "app", {"app_master.py": text})
         return pyboinc_simulate(
-            place / "app_master.py", **{"hosts": 20, "select": "faults", **flags}
+            workdir / "app_master.py", **{"hosts": 20, "select": "faults", **flags}
         )
 
     return simulate
@@ -138,15 +138,15 @@ def test_simulation_works_with_spawn(simulated: Simulate) -> None:
 @pytest.mark.slow
 def test_processes_are_reused_for_same_program_and_settings(tmp_path: Path) -> None:
     """pytest: a simulation like the last one is quick; other --workers are processes anew."""
-    place = Place(tmp_path / "app", calls=2)
+    workdir = Workdir(tmp_path / "app", calls=2)
     simulations = Simulations()
     try:
-        simulations(place / "app_master.py", 1, select="faults")
+        simulations(workdir / "app_master.py", 1, select="faults")
         first = simulations._campaign
-        (place / ".git").mkdir()  # which is no part of the program
-        simulations(place / "app_master.py", 2, select="faults")
+        (workdir / ".git").mkdir()  # which is no part of the program
+        simulations(workdir / "app_master.py", 2, select="faults")
         assert simulations._campaign is first
-        simulations(place / "app_master.py", 2, workers=3, select="faults")
+        simulations(workdir / "app_master.py", 2, workers=3, select="faults")
         assert simulations._campaign is not first
     finally:
         simulations.close()
@@ -191,10 +191,10 @@ availability = "always"
 @pytest.mark.slow
 def test_unfinishable_batch_is_reported(tmp_path: Path) -> None:
     """Bad input: hosts that leave before all is done: said, and not waited for for ever."""
-    place = Place(tmp_path / "app", calls=9)
+    workdir = Workdir(tmp_path / "app", calls=9)
     (tmp_path / "hosts.toml").write_text(LEAVING)
     words = ("--select=faults", "--hosts", str(tmp_path / "hosts.toml"), "--fpops=36e12")
-    result = run_cli("simulate", str(place / "app_master.py"), "--seed=1", *words)
+    result = run_cli("simulate", str(workdir / "app_master.py"), "--seed=1", *words)
     assert result.exit_code == 3, result.output
     assert "nothing happens any more" in result.output
     assert "or a longer --delay-bound" in result.output
@@ -203,10 +203,10 @@ def test_unfinishable_batch_is_reported(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_hosts_that_join_late_are_waited_for(tmp_path: Path) -> None:
     """Hosts: a batch waits for volunteers of whom the first comes in half a year."""
-    place = Place(tmp_path / "app", calls=2)
+    workdir = Workdir(tmp_path / "app", calls=2)
     (tmp_path / "hosts.toml").write_text("[[hosts]]\ncount = 3\njoining_days = 180\n")
     words = ("--select=faults", "--hosts", tmp_path / "hosts.toml")
-    result = run_cli("simulate", place / "app_master.py", *words)
+    result = run_cli("simulate", workdir / "app_master.py", *words)
     assert result.exit_code == 0, result.output
 
 
@@ -248,8 +248,8 @@ def test_module_that_starts_threads_is_not_preloaded(
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     starter = ForkServer(1, ["with_threads"])
     program = "import sys; print('with_threads' in sys.modules, flush=True)"
-    place = Place(tmp_path / "app", {"app_master.py": program})
-    master = Master(MasterProgram(place / "app_master.py"), starter, place.path, Start())
+    workdir = Workdir(tmp_path / "app", {"app_master.py": program})
+    master = Master(MasterProgram(workdir / "app_master.py"), starter, workdir.path, Start())
     assert master.wait(MasterReport()) == MasterExit(0, "False\n", "")
     starter.close()
 
@@ -257,19 +257,19 @@ def test_module_that_starts_threads_is_not_preloaded(
 @pytest.mark.slow
 def test_slave_that_kills_its_worker_fails_alone(tmp_path: Path) -> None:
     """Slaves: one under which workers die has failed, and those that wait behind it run."""
-    place = Place(tmp_path / "app")
+    workdir = Workdir(tmp_path / "app")
     slave = (
         "import os, signal\nfor one in (os.getppid(), os.getpid()): os.kill(one, signal.SIGKILL)"
     )
-    (place / "app_killer.py").write_text(slave)
-    (place / "app_other.py").write_text(
+    (workdir / "app_killer.py").write_text(slave)
+    (workdir / "app_other.py").write_text(
         "from pyboinc import pyboinc_get_input, pyboinc_return_output\n"
         "pyboinc_return_output(pyboinc_get_input())"
     )
     slaves = Slaves(tmp_path / "slaves", 1, "fork", 1_000)
     archives = {}
     for name in ("app_slave.py", "app_killer.py", "app_other.py"):
-        packed = bundle.pack(place.path, name)
+        packed = bundle.pack(workdir.path, name)
         path = tmp_path / f"{packed.digest}.zip"
         path.write_bytes(packed.data)
         archives[name] = slaves.keep_archive(path)
@@ -295,17 +295,17 @@ def test_slave_that_kills_its_worker_fails_alone(tmp_path: Path) -> None:
 
 def test_the_copy_of_a_read_only_program_can_be_written(tmp_path: Path) -> None:
     """Copy: CI may give a program read-only; links stay what they are."""
-    place = Place(tmp_path / "app", calls=1)
-    (place / "data").mkdir()
-    (place / "data" / "table.csv").write_text("1")
-    (place / "data" / "link.csv").symlink_to("table.csv")
-    (place / "data" / "table.csv").chmod(0o444)
-    (place / "data").chmod(0o555)
-    place.path.chmod(0o555)
+    workdir = Workdir(tmp_path / "app", calls=1)
+    (workdir / "data").mkdir()
+    (workdir / "data" / "table.csv").write_text("1")
+    (workdir / "data" / "link.csv").symlink_to("table.csv")
+    (workdir / "data" / "table.csv").chmod(0o444)
+    (workdir / "data").chmod(0o555)
+    workdir.path.chmod(0o555)
     copied = tmp_path / "copy"
-    MasterProgram(place / "app_master.py").copy_directory(copied)
-    place.path.chmod(0o755)
-    (place / "data").chmod(0o755)
+    MasterProgram(workdir / "app_master.py").copy_directory(copied)
+    workdir.path.chmod(0o755)
+    (workdir / "data").chmod(0o755)
     names = (".", "data", "data/table.csv")
     assert [(copied / name).stat().st_mode & 0o777 for name in names] == [0o755, 0o755, 0o644]
     assert (copied / "data" / "link.csv").is_symlink()
@@ -313,7 +313,7 @@ def test_the_copy_of_a_read_only_program_can_be_written(tmp_path: Path) -> None:
 
 def test_failed_copy_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Copy: of a disk that is full, say, nothing stays taken until the next simulation."""
-    place = Place(tmp_path / "app", calls=1)
+    workdir = Workdir(tmp_path / "app", calls=1)
     monkeypatch.setenv("TMPDIR", str(tmp_path / "scratch"))
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "scratch"))
     (tmp_path / "scratch").mkdir()
@@ -323,7 +323,7 @@ def test_failed_copy_is_removed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
         raise ConfigurationError("No space left on device")
 
     monkeypatch.setattr(MasterProgram, "copy_directory", copy_half)
-    result = run_cli("simulate", str(place / "app_master.py"))
+    result = run_cli("simulate", str(workdir / "app_master.py"))
     assert (result.exit_code, result.stderr) == (2, "pyboinc: No space left on device\n")
     assert os.listdir(tmp_path / "scratch") == []
 

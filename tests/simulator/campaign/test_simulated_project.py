@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from masters import MASTER, Place
+from masters import MASTER, Workdir
 from simulated_states import COLUMNS, States, simulated
 
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
@@ -24,19 +24,19 @@ pyboinc_master(make_calls, handle_result, handle_error)
 
 
 @pytest.fixture
-def place(tmp_path: Path) -> Place:
+def workdir(tmp_path: Path) -> Workdir:
     """A program whose jobs may fail for good."""
     master = MASTER.format(calls=JOBS).replace("pyboinc_master(make_calls, handle_result)\n", TOLD)
-    return Place(tmp_path / "app", {"app_master.py": master})
+    return Workdir(tmp_path / "app", {"app_master.py": master})
 
 
-def emulated(place: Place, flags: tuple[str, ...]) -> States:
+def emulated(workdir: Workdir, flags: tuple[str, ...]) -> States:
     """What the emulator's database holds when the program has ended."""
-    run = place.run(*flags)
+    run = workdir.run(*flags)
     assert run.code == 0, run.stderr
     found: States = {}
     query = f"select w.name, w.error_mask, w.canonical_instance, {', '.join(COLUMNS)}"
-    rows = place.select(f"{query} from workunit w join result on workunit = w.id order by 1, 4")
+    rows = workdir.select(f"{query} from workunit w join result on workunit = w.id order by 1, 4")
     for name, mask, canonical, *columns in rows:
         found.setdefault(str(name), (mask, canonical, []))[2].append(tuple(columns))  # type: ignore[arg-type]  # numbers
     return found
@@ -72,13 +72,13 @@ def has_enough_errors(states: States) -> set[str]:
     ],
 )
 def test_simulator_and_emulator_reach_same_workunit_states(
-    place: Place, rate: float, kinds: str, limits: tuple[str, ...], seed: int
+    workdir: Workdir, rate: float, kinds: str, limits: tuple[str, ...], seed: int
 ) -> None:
     """Fidelity: the same program, seed and faults give the same instances, outcomes and masks."""
     faults = FaultPlan(rate, parse_faults(kinds), seed)
     flags = (f"--seed={seed}", f"--failure-rate={rate}", f"--fault={kinds}", *limits)
-    there = simulated(place, limits, faults)
-    here = emulated(place, flags)
+    there = simulated(workdir, limits, faults)
+    here = emulated(workdir, flags)
     assert len(here) == JOBS
     compared = never_late(there, faults) & never_late(here, faults)
     if any("quorum" in one for one in limits):  # with one instance at a time nothing races

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from cli_apps import run_cli, typed
-from masters import Place
+from cli_apps import run_cli, run_process
+from masters import Workdir
 from quick_simulations import quick_simulations
 from variants import swept, swept_except
 
@@ -67,7 +67,7 @@ def write(tmp_path: Path, files: Mapping[str, str]) -> Path:
     """Write a program's *files*, and return the path of its master."""
     for name in files:
         (tmp_path / "app" / name).parent.mkdir(parents=True, exist_ok=True)
-    return Place(tmp_path / "app", files) / "app_master.py"
+    return Workdir(tmp_path / "app", files) / "app_master.py"
 
 
 def simulate(*words: object) -> dict[str, Any]:
@@ -441,7 +441,7 @@ def test_repeat_stops_at_a_breakpoint(
     master = write(tmp_path, STOPS)
     flags = ("--select", check, "--scenario", scenario)
     commands = f"p {expression} + 4710\ncontinue\n"
-    done = typed("simulate", master, *flags, cwd=tmp_path, stdin=commands)
+    done = run_process("simulate", master, *flags, cwd=tmp_path, stdin=commands)
     assert done.returncode == 0, done
     assert "(Pdb) 4711" in done.stdout
 
@@ -449,7 +449,7 @@ def test_repeat_stops_at_a_breakpoint(
 @pytest.mark.slow
 def test_breakpoint_is_ignored_outside_a_repeat(tmp_path: Path) -> None:
     flags = ("--select=master-restart,portability", "--strict")
-    done = typed("simulate", write(tmp_path, STOPS), *flags, cwd=tmp_path, stdin="quit\n")
+    done = run_process("simulate", write(tmp_path, STOPS), *flags, cwd=tmp_path, stdin="quit\n")
     assert done.returncode == 0, done
     assert "Pdb" not in done.stdout + done.stderr
 

@@ -12,7 +12,7 @@ import pytest
 from cli_apps import run_cli
 from hypothesis import example, given
 from hypothesis import strategies as st
-from masters import Place
+from masters import Workdir
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.simulated_run import MasterExit, Run
@@ -59,11 +59,11 @@ def report(tmp_path_factory: pytest.TempPathFactory) -> Report:
 
 
 @pytest.fixture
-def place(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Place:
+def workdir(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Workdir:
     """A program of three calls, in the current directory."""
-    place = Place(tmp_path / "app", calls=3)
-    monkeypatch.chdir(place.path)
-    return place
+    workdir = Workdir(tmp_path / "app", calls=3)
+    monkeypatch.chdir(workdir.path)
+    return workdir
 
 
 def outcomes(xml: str) -> dict[str, list[str]]:
@@ -174,35 +174,35 @@ def test_page_escapes_what_a_program_prints(report: Report) -> None:
 FILES = ("--junit-xml=checks.xml", "--report=checks.html")
 
 
-def test_files_are_written_for_the_default_program(place: Place) -> None:
+def test_files_are_written_for_the_default_program(workdir: Workdir) -> None:
     result = run_cli("simulate", *FILES, "--select=baseline,determinism")
     assert result.exit_code == 0, result.output
-    xml = (place / "checks.xml").read_text()
+    xml = (workdir / "checks.xml").read_text()
     assert outcomes(xml) == {"baseline": [], "determinism": ["skipped"]}
-    assert "passed: 0 errors" in (place / "checks.html").read_text()
+    assert "passed: 0 errors" in (workdir / "checks.html").read_text()
 
 
-def test_files_are_written_when_the_program_fails(place: Place) -> None:
-    with (place / "app_master.py").open("a") as file:
+def test_files_are_written_when_the_program_fails(workdir: Workdir) -> None:
+    with (workdir / "app_master.py").open("a") as file:
         file.write("import os\nos.write(2, b'\\x00\\xff<b>\\n')\nraise SystemExit(1)\n")
     result = run_cli("simulate", *FILES)
     assert result.exit_code == 1, result.output
-    ends = outcomes((place / "checks.xml").read_text())
+    ends = outcomes((workdir / "checks.xml").read_text())
     assert (ends["baseline"], ends["order"]) == (["failure"], ["skipped"])
-    assert "&lt;b&gt;" in (place / "checks.html").read_text()
+    assert "&lt;b&gt;" in (workdir / "checks.html").read_text()
 
 
 @pytest.mark.parametrize(
     ("word", "message"),
     [("idle.py", "never called pyboinc_master"), ("--select=ordre", "there is no check")],
 )
-def test_files_say_why_nothing_was_simulated(place: Place, word: str, message: str) -> None:
-    (place / "idle.py").write_text("print('hello')\n")
+def test_files_say_why_nothing_was_simulated(workdir: Workdir, word: str, message: str) -> None:
+    (workdir / "idle.py").write_text("print('hello')\n")
     result = run_cli("simulate", word, *FILES)
     assert result.exit_code == 2
     assert message in result.stderr
-    assert message in (element((place / "checks.xml").read_text(), ".//error").text or "")
-    assert message in (place / "checks.html").read_text()
+    assert message in (element((workdir / "checks.xml").read_text(), ".//error").text or "")
+    assert message in (workdir / "checks.html").read_text()
 
 
 @pytest.fixture
@@ -216,11 +216,11 @@ def interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("interrupted")
-def test_interrupted_command_leaves_no_earlier_report(place: Place, report: Report) -> None:
-    (place / "checks.xml").write_text(report_junit.render(report))
+def test_interrupted_command_leaves_no_earlier_report(workdir: Workdir, report: Report) -> None:
+    (workdir / "checks.xml").write_text(report_junit.render(report))
     assert run_cli("simulate", *FILES).exit_code == 130
-    assert outcomes((place / "checks.xml").read_text()) == {"simulate": ["error"]}
-    assert "was stopped" in (place / "checks.html").read_text()
+    assert outcomes((workdir / "checks.xml").read_text()) == {"simulate": ["error"]}
+    assert "was stopped" in (workdir / "checks.html").read_text()
 
 
 @pytest.mark.usefixtures("interrupted")
@@ -229,17 +229,19 @@ def test_interrupted_command_leaves_no_earlier_report(place: Place, report: Repo
     ("name", "message"),
     [("missing/x", "cannot be written"), (".", "cannot be written"), ("app_slave.py", "overwrite")],
 )
-def test_bad_path_fails_before_the_checks(place: Place, flag: str, name: str, message: str) -> None:
-    slave = (place / "app_slave.py").read_text()
+def test_bad_path_fails_before_the_checks(
+    workdir: Workdir, flag: str, name: str, message: str
+) -> None:
+    slave = (workdir / "app_slave.py").read_text()
     result = run_cli("simulate", "app_master.py", flag, name)
     assert result.exit_code == 2
     assert f"{flag} {name} " in result.stderr
     assert message in result.stderr
-    assert (place / "app_slave.py").read_text() == slave
+    assert (workdir / "app_slave.py").read_text() == slave
 
 
 @pytest.mark.usefixtures("interrupted")
-def test_report_alone_plans_a_batch(place: Place, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_report_alone_plans_a_batch(workdir: Workdir, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("pyboinc.cli.simulate_batch.plan_batch", lambda flags: True)
     assert run_cli("simulate", "--report=plan.html").exit_code == 0
     assert run_cli("simulate", "--report=plan.html", "--no-strict").exit_code == 130

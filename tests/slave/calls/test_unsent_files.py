@@ -7,7 +7,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from masters import Place
+from masters import Workdir
 from served_pools import run
 
 from pyboinc.slave.calls.script import _StandInFinder
@@ -44,16 +44,16 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_call_that_misses_a_local_file_fails(tmp_path: Path) -> None:
     files = [f"corrections/{number}.txt" for number in (1, 2, 3)]
-    place = Place(tmp_path / "job", {"fit.py": OPTIONAL, "output.txt": ""})
-    (place / "corrections").mkdir()
+    workdir = Workdir(tmp_path / "job", {"fit.py": OPTIONAL, "output.txt": ""})
+    (workdir / "corrections").mkdir()
     for name in files:
-        (place / name).write_text("5")
+        (workdir / name).write_text("5")
     missed = [
         f"the call looked for {name}, which exists on your computer but was not sent: "
         "give the pool include=['corrections']"
         for name in files
     ]
-    assert run(place, "fit.py").stdout.splitlines() == ["False", *missed, "False", "False"]
+    assert run(workdir, "fit.py").stdout.splitlines() == ["False", *missed, "False", "False"]
 
 
 LATE_IMPORTS = """
@@ -77,10 +77,10 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_open_database_and_imports_under_main_are_available(tmp_path: Path) -> None:
-    place = Place(tmp_path / "job", {"fit.py": LATE_IMPORTS})
-    with closing(sqlite3.connect(place / "rates.db")) as connection:
+    workdir = Workdir(tmp_path / "job", {"fit.py": LATE_IMPORTS})
+    with closing(sqlite3.connect(workdir / "rates.db")) as connection:
         connection.executescript("create table rates(rate); insert into rates values (5)")
-    assert run(place, "fit.py").stdout == "[0, 0, 5, 5]\n"
+    assert run(workdir, "fit.py").stdout == "[0, 0, 5, 5]\n"
 
 
 @pytest.mark.parametrize(("module", "gets_stand_in"), [("absent", True), ("pytest.absent", False)])

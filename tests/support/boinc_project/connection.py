@@ -17,9 +17,9 @@ class Connection:
         self._target = target
         self._open: list[socket.socket] = []
         self._server: socket.socket | None = None
-        self.mend()
+        self.repair()
 
-    def mend(self) -> None:
+    def repair(self) -> None:
         """Let connections be made."""
         self._server = socket.socket(socket.AF_UNIX)
         self._server.bind(self.path)

@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 import starter
-from masters import PROGRAM, Place
+from masters import PROGRAM, Workdir
 
 from boinc_project.place import StandIn
 
 
-class BoincPlace(Place):
+class BoincWorkdir(Workdir):
     """A job directory whose batch is at the stand-in *project*."""
 
     def __init__(

@@ -205,8 +205,8 @@ class _Example(NamedTuple):
 
 @cache
 def _example() -> _Example:
-    with tempfile.TemporaryDirectory(dir=memory()) as place:
-        made = StandIn(Path(place) / "project", prepared=False)
+    with tempfile.TemporaryDirectory(dir=memory()) as workdir:
+        made = StandIn(Path(workdir) / "project", prepared=False)
         with closing(made):
             key = made.root / "key.pub"
             key.write_text(signing.public_key(private_key()))

@@ -7,7 +7,7 @@ from types import ModuleType
 
 from masters import TYPES
 
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.world import World
 from pyboinc import codec
 from pyboinc.backends.boinc.batch_rows import BatchState
@@ -88,18 +88,18 @@ EXPECTED = "failed: ValueError: unlucky\nhandled [0, 1, 2, 3] answer 101\n"
 FILES = {"app_master.py": PROGRAM, "app_slave.py": SLAVE}
 
 
-def check_recovery(place: BoincPlace, world: World, killed: bool) -> None:
+def check_recovery(workdir: BoincWorkdir, world: World, killed: bool) -> None:
     """Check that a master that was killed is gone on with as if it had not been."""
-    if not place.crashed():
+    if not workdir.crashed():
         return  # how many outcomes are handled together is a matter of timing
     assert killed
-    place.check_at_rest()
-    recorded = place.recorded()
+    workdir.check_at_rest()
+    recorded = workdir.recorded()
     with world.at_work():
-        run = place.run()
+        run = workdir.run()
     if recorded:
-        assert place.logged()[-1][: len(recorded)] == recorded
-    place.check(run, EXPECTED)
+        assert workdir.logged()[-1][: len(recorded)] == recorded
+    workdir.check(run, EXPECTED)
     assert world.project.batch()["state"] == BatchState.RETIRED
     ours = world.project.ours
     left = [path.name for folder in PYBOINC_SUBFOLDERS for path in (ours / folder).iterdir()]

@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 
 import starter
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, check_recovery, compute
 from boinc_project.world import World
@@ -37,7 +37,7 @@ def sweep(seed: int, only: str) -> Part:
         steps = _steps(path, project, world)
         for number in [int(only)] if only else range(1, len(steps) + 1):
             # The later steps depend on timing: who comes first, and how many come together.
-            place = BoincPlace(path / f"job{number}", project, FILES)
+            place = BoincWorkdir(path / f"job{number}", project, FILES)
             draw = random.Random(seed * 1000 + number)
             try:
                 _try(part, place, world, number, draw)
@@ -54,14 +54,14 @@ def sweep(seed: int, only: str) -> Part:
 
 def _steps(path: Path, project: StandIn, world: World) -> list[str]:
     """The steps of a run that nobody kills."""
-    place = BoincPlace(path / "reference", project, FILES)
+    place = BoincWorkdir(path / "reference", project, FILES)
     with world.at_work():
         run = place.run(environ={"PYBOINC_TEST_STEPS": str(path / "steps")})
     place.check(run, EXPECTED)
     return (path / "steps").read_text().splitlines()
 
 
-def _try(part: Part, place: BoincPlace, world: World, number: int, draw: random.Random) -> None:
+def _try(part: Part, place: BoincWorkdir, world: World, number: int, draw: random.Random) -> None:
     for template in (place.project.root / "templates").glob("*_in"):
         template.unlink()
     with world.at_work():

@@ -10,7 +10,7 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from masters import SLAVE, Place, crash
+from masters import SLAVE, Workdir, crash
 
 from sweep import Part
 from sweep.shared import is_meant, memory
@@ -88,7 +88,7 @@ def _sweep(
     part: Part, only: str, what: str, change: Change, path: Path, seed: int, stopped: bool
 ) -> None:
     """Try one change, after a first run that was *stopped* half-way or came to its end."""
-    place = Place(path / "job", {"app_master.py": change.before})
+    place = Workdir(path / "job", {"app_master.py": change.before})
     place.run(f"--seed={seed}", environ=crash("handle", number=3) if stopped else None)
     (place / "crashed").unlink(missing_ok=True)
     shutil.copytree(place.path, path / "before")
@@ -106,8 +106,8 @@ def _sweep(
             part.failures.append(f"{what}: {number}: {again} {last} {expected}")
 
 
-def _changed(path: Path, change: Change) -> Place:
+def _changed(path: Path, change: Change) -> Workdir:
     """Return the job directory as the first run left it, with the changed program."""
     shutil.rmtree(path / "job")
     shutil.copytree(path / "before", path / "job")
-    return Place(path / "job", {"app_master.py": change.after, "app_slave.py": change.slave})
+    return Workdir(path / "job", {"app_master.py": change.after, "app_slave.py": change.slave})

@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 
 from sweep import Part, warm
 from sweep.distant import TRUTH, DistantPlace
@@ -83,12 +83,12 @@ class Series:
         squares = [number**2 for number in (*self.numbers, 10, 20)]
         return f"handled {list(enumerate(squares))}\n"
 
-    def place(self, path: Path) -> Place:
+    def place(self, path: Path) -> Workdir:
         """A job directory with the program."""
         files = {"app_master.py": self.program}
         if self.distant:
             return DistantPlace(path / "job", path / "elsewhere", files)
-        return Place(path / "job", files)
+        return Workdir(path / "job", files)
 
     def environ(self, path: Path, more: Mapping[str, str] | None = None) -> dict[str, str]:
         """The environment of a run."""
@@ -114,10 +114,10 @@ class Scenario:
     flags: Sequence[str] = ()
     environ: Mapping[str, str] = field(default_factory=dict)
     verb: Sequence[str] = ()
-    prepare: Callable[[Place], None] = lambda place: None
+    prepare: Callable[[Workdir], None] = lambda place: None
 
 
-def foreign_files(place: Place) -> None:
+def foreign_files(place: Workdir) -> None:
     """Files that are no outcomes lie about."""
     (place / "new/README").write_text("not an outcome")
     (place / "new/1_0.out.part").write_text("of another program")
@@ -187,7 +187,7 @@ class Case:
     state: State
     home: str
 
-    def make(self, path: Path) -> Place:
+    def make(self, path: Path) -> Workdir:
         """Make it real, as if it had always been here: copies of a batch are refused."""
         self.state.tree.write(path / "job")
         for file in (path / "job/.pyboinc").glob("*run.json*"):
@@ -222,20 +222,20 @@ class Case:
         first = [one for one in handled if one in recorded]
         assert first == in_phases(place, recorded), f"{recorded} was recorded"
 
-    def run(self, place: Place, environ: Mapping[str, str]) -> Run:
+    def run(self, place: Workdir, environ: Mapping[str, str]) -> Run:
         """Run the program to its end."""
         run = warm.run(place.path, *self.series.flags, environ=environ)
         assert (run.stdout, run.code) == (self.series.answer, 0), run
         return run
 
 
-def left_by_the_server(place: Place) -> bool:
+def left_by_the_server(place: Workdir) -> bool:
     """Whether something lies in the emulated project's upload and slots, of jobs that are done."""
     local = place / ".pyboinc/local"
     return any(path for name in ("upload", "slots") for path in (local / name).glob("*"))
 
 
-def recorded_order(place: Place) -> list[int]:
+def recorded_order(place: Workdir) -> list[int]:
     """The order that the next run must repeat; none if it is to set the batch aside."""
     record, journal = place / ".pyboinc/run.json", place / ".pyboinc/journal"
     if not record.exists() or not journal.exists() or '"abandoned": true' in record.read_text():
@@ -243,7 +243,7 @@ def recorded_order(place: Place) -> list[int]:
     return place.handled()
 
 
-def in_phases(place: Place, jobs: Sequence[int]) -> list[int]:
+def in_phases(place: Workdir, jobs: Sequence[int]) -> list[int]:
     """Jobs in the order in which a run handles them that were recorded in the order of *jobs*."""
     directory = place.directory()
     try:

@@ -17,7 +17,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from masters import Place, Run
+from masters import Run, Workdir
 
 from pyboinc import codec, disk
 from pyboinc.backends import Attempt, Counts, finding
@@ -136,7 +136,7 @@ SPOILT = 5
 _PLACES = ("new", "old")
 
 
-class DistantPlace(Place):
+class DistantPlace(Workdir):
     """A job directory whose project is a :class:`Distant` one, with its truth in *truth*."""
 
     def __init__(self, path: Path, truth: Path, files: dict[str, str]) -> None:

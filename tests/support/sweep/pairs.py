@@ -17,7 +17,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 
 from sweep import Part, warm
 from sweep.shared import add, attempt, is_meant, main, memory, share
@@ -72,25 +72,25 @@ class Workshop:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    def place(self, template: Path | None = None) -> Place:
+    def place(self, template: Path | None = None) -> Workdir:
         """The place, new or as it was kept in *template*."""
         shutil.rmtree(self.path / "job", ignore_errors=True)
         if template is not None:
             shutil.copytree(template, self.path / "job", symlinks=True)
-        return Place(self.path / "job", {"app_master.py": PROGRAM})
+        return Workdir(self.path / "job", {"app_master.py": PROGRAM})
 
-    def keep(self, place: Place) -> Path:
+    def keep(self, place: Workdir) -> Path:
         """Keep a place as it is now, and return what it can be had from again."""
         place.wait_for_processes()
         return Path(shutil.copytree(place.path, self.path / "kept", symlinks=True))
 
-    def run(self, place: Place, kill: Kill | None = None) -> Run:
+    def run(self, place: Workdir, kill: Kill | None = None) -> Run:
         """Run the program in *place*, killed as it is said."""
         environ = crash("*", "*", kill.number, who=kill.who, what=kill.what) if kill else {}
         return warm.run(place.path, *FLAGS, environ=environ)
 
 
-def where(place: Place) -> str | None:
+def where(place: Workdir) -> str | None:
     """The step before which the last kill struck; None if it did not."""
     crashed = place / "crashed"
     if not crashed.exists():
@@ -100,7 +100,7 @@ def where(place: Place) -> str | None:
     return step
 
 
-def killed(shop: Workshop, place: Place, kill: Kill) -> str | None:
+def killed(shop: Workshop, place: Workdir, kill: Kill) -> str | None:
     """Run and kill; return the step, or None if the run had ended before it reached that."""
     run = shop.run(place, kill)
     step = where(place)
@@ -112,13 +112,13 @@ def killed(shop: Workshop, place: Place, kill: Kill) -> str | None:
     return step
 
 
-def recorded_order(place: Place) -> list[int]:
+def recorded_order(place: Workdir) -> list[int]:
     """The order that the next run must repeat."""
     logs = (place / ".pyboinc/run.json", place / ".pyboinc/journal")
     return place.handled() if all(log.exists() for log in logs) else []
 
 
-def recover(shop: Workshop, place: Place, kills: Sequence[Kill]) -> list[str | None]:
+def recover(shop: Workshop, place: Workdir, kills: Sequence[Kill]) -> list[str | None]:
     """Kill run after run, then let one end, and check it; return the steps that were hit."""
     steps = [killed(shop, place, kill) for kill in kills]
     recorded = recorded_order(place)
@@ -128,7 +128,7 @@ def recover(shop: Workshop, place: Place, kills: Sequence[Kill]) -> list[str | N
     return steps
 
 
-def try_kills(shop: Workshop, place: Place, kills: Sequence[Kill], name: str, part: Part) -> bool:
+def try_kills(shop: Workshop, place: Workdir, kills: Sequence[Kill], name: str, part: Part) -> bool:
     """Do :func:`recover`, and tell *part* how it went; False if the last kill hit nothing."""
     steps: list[str | None] = []
     attempt(part, name, lambda: steps.extend(recover(shop, place, kills)))

@@ -11,7 +11,7 @@ from pathlib import Path
 from backups import Moments, mixtures, scratch, try_one
 from crowds import MASTER, crowd
 from masters import MASTER as SUM
-from masters import PROGRAM, Place, finish
+from masters import PROGRAM, Workdir, finish
 
 from sweep import Part
 
@@ -49,7 +49,7 @@ def sweep(seed: int, only: str) -> Part:
 
 def _masters(part: Part, seed: int, path: Path) -> None:
     """A hundred interpreters start; one gets the directory and waits until all others ended."""
-    place = Place(path / "masters", {"app_master.py": GATED})
+    place = Workdir(path / "masters", {"app_master.py": GATED})
     place.mkfifo("gate")
     masters = [place.start() for _ in range(100)]
     waiting = list(masters)
@@ -75,7 +75,7 @@ def _ended(master: subprocess.Popen[str]) -> bool:
 
 def _verbs(part: Part, seed: int, path: Path) -> None:
     draw = random.Random(seed)
-    place = Place(path / "verbs")
+    place = Workdir(path / "verbs")
     for number in range(ROUNDS):
         commands = [MASTER, *(draw.choice(VERBS) for _ in range(draw.randint(1, 8)))]
         part.count("commands at the same moment", len(commands))
@@ -110,7 +110,7 @@ def _mixtures(part: Part, seed: int, path: Path) -> None:
             part.failures.append(f"{mixture}: {found}")
 
 
-def _check(part: Part, place: Place, what: str) -> None:
+def _check(part: Part, place: Workdir, what: str) -> None:
     try:
         place.check()
     except AssertionError as error:

@@ -23,8 +23,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import starter
-from masters import Place, Run, crash
-from served_masters import Crowd, listens, pause, place_of, stop
+from masters import Run, Workdir, crash
+from served_masters import Crowd, listens, make_workdir, pause, stop
 
 from sweep import Part
 from sweep.shared import attempt, is_meant, memory, share
@@ -65,7 +65,7 @@ def _points(path: Path, only: str) -> Iterator[str]:
     """Each step of the server in a run that nobody kills, for each kind of server."""
     for kind in (one for one in KINDS if is_meant(one, only.partition(" ")[0])):
         steps = path / f"steps-{kind}"
-        place = place_of(path / f"reference-{kind}", JOBS)
+        place = make_workdir(path / f"reference-{kind}", JOBS)
         place.check(_run(place, kind, {"PYBOINC_TEST_STEPS": str(steps)}), ANSWER)
         number = sum(line.startswith("server\t") for line in steps.read_text().splitlines())
         yield from (f"{kind} {one}" for one in range(1, number + 1))
@@ -82,7 +82,7 @@ def _try(path: Path, kind: str, number: int) -> bool:
 
     The directory is kept if something is.
     """
-    place = place_of(path, JOBS)
+    place = make_workdir(path, JOBS)
     what = "kill all" if kind == "stands" else "kill"
     run = _run(place, kind, crash("*", "*", number, who="server", what=what, together=True))
     reached = place.crashed()
@@ -92,7 +92,7 @@ def _try(path: Path, kind: str, number: int) -> bool:
     return reached
 
 
-def _run(place: Place, kind: str, environ: Mapping[str, str]) -> Run:
+def _run(place: Workdir, kind: str, environ: Mapping[str, str]) -> Run:
     if kind == "own":
         flag = "--serve=127.0.0.1:0"
         return Crowd(place, place.start(flag, environ=environ, command=ALONE)).run()
@@ -101,7 +101,7 @@ def _run(place: Place, kind: str, environ: Mapping[str, str]) -> Run:
 
 
 @contextmanager
-def _standing(place: Place, environ: Mapping[str, str]) -> Iterator[None]:
+def _standing(place: Workdir, environ: Mapping[str, str]) -> Iterator[None]:
     """Let a server stand here, and another one when it is killed."""
     servers = [place.start(environ=environ, command=SERVE)]
     over = threading.Event()

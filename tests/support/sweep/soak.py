@@ -21,7 +21,7 @@ from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 
-from masters import TIMEOUT, Place, Run, crash, finish
+from masters import TIMEOUT, Run, Workdir, crash, finish
 
 from pyboinc.worker.processes import open_pidfd
 from sweep import Part
@@ -42,7 +42,7 @@ RESTS = 6
 """Crashes after which all outcomes are read and compared, which takes a while."""
 
 SLOTS = ".pyboinc/local/slots/"
-"""Where slaves are at work; what they leave is looked at in the end (``Place.check``)."""
+"""Where slaves are at work; what they leave is looked at in the end (``Workdir.check``)."""
 
 DESCRIPTORS = 4
 """How many more descriptors than at first a process may have, whatever it has done."""
@@ -216,7 +216,7 @@ class Soak:
 
     def __init__(self, path: Path, jobs: int, seed: int, part: Part) -> None:
         files = {"app_types.py": TYPES, "app_master.py": MASTER.format(calls=jobs)}
-        self.place = Place(path / "job", files)
+        self.place = Workdir(path / "job", files)
         self.jobs = jobs
         self.seed = seed
         self.part = part

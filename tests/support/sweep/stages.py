@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 from source import ROOT
 
 from sweep import warm
@@ -51,25 +51,25 @@ ANSWER = "The answer is 125\n"
 
 
 COPIED = {"PYBOINC_ACCEPT_COPY": "1"}
-"""What a fork is told of its directory; others are told by :meth:`Place.start`."""
+"""What a fork is told of its directory; others are told by :meth:`Workdir.start`."""
 
 
-def nothing(place: Place) -> None:
+def nothing(place: Workdir) -> None:
     """Nothing has happened yet."""
 
 
-def half_done(place: Place) -> None:
+def half_done(place: Workdir) -> None:
     """A run was killed when it had handled a part, with another outcome waiting in new/."""
     killed = place.run(environ=crash("load", "*_0.out"))
     assert killed.killed and place.crashed(), killed
 
 
-def finished(place: Place) -> None:
+def finished(place: Workdir) -> None:
     """Everything is handled."""
     assert place.run().code == 0
 
 
-def refused(place: Place) -> None:
+def refused(place: Workdir) -> None:
     """An outcome that waits in new/ is cut short, and something foreign lies beside it."""
     half_done(place)
     outcome = min((place / "new").glob("*.out"))
@@ -81,7 +81,7 @@ def refused(place: Place) -> None:
 class Scenario:
     """How it begins, the flags of the run that is disturbed, and whose calls are of interest."""
 
-    prepare: Callable[[Place], None]
+    prepare: Callable[[Workdir], None]
     flags: tuple[str, ...] = ()
     roles: tuple[str, ...] = ROLES
     whole: tuple[str, ...] = ()
@@ -134,21 +134,21 @@ class Stage:
         self.name = name
         self.scenario = SCENARIOS[name]
         self._path = path / name.replace(" ", "_")
-        self._prepared = Place(self._path / "prepared", {"app_master.py": PROGRAM})
+        self._prepared = Workdir(self._path / "prepared", {"app_master.py": PROGRAM})
         self._copies = itertools.count()
         self._points: dict[str, list[Point]] = {}
         self.scenario.prepare(self._prepared)
         self._prepared.wait_for_processes()
 
-    def copy(self) -> Place:
+    def copy(self) -> Workdir:
         """The prepared directory once more, for somebody to break."""
         path = self._path / f"copy{os.getpid()}-{next(self._copies)}"
         shutil.copytree(self._prepared.path, path, symlinks=True)
-        place = Place(path, {"app_master.py": PROGRAM})
+        place = Workdir(path, {"app_master.py": PROGRAM})
         place.measured = False  # a fault that strikes coverage's own files is of no interest
         return place
 
-    def run(self, place: Place, tracer: Tracer) -> Run:
+    def run(self, place: Workdir, tracer: Tracer) -> Run:
         """The run that is disturbed: by a fork, too, where this process is one for that."""
         with tracer:
             if not warm.ready:
@@ -156,7 +156,7 @@ class Stage:
             environ = {**tracer.environ, **COPIED}
             return warm.run(place.path, "--workers=1", *self.scenario.flags, environ=environ)
 
-    def run_plainly(self, place: Place) -> Run:
+    def run_plainly(self, place: Workdir) -> Run:
         """The run after it, which nobody disturbs, by a fork where this process is one for that."""
         if not warm.ready:
             return place.run()

@@ -18,7 +18,7 @@ from pathlib import Path
 
 import pytest
 from clients import PROJECT, Client
-from computers import Signpost
+from computers import Fifo
 from cryptography.hazmat.primitives.asymmetric import rsa
 from layers import MODULES, SLAVE_HALF, package_of
 from pythons import HERE, mirror
@@ -88,7 +88,7 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, rsa.RSAPrivate
     """A directory with both forms, built once, whatever number of processes the tests run in."""
     base = tmp_path_factory.getbasetemp()
     base = base.parent if "PYTEST_XDIST_WORKER" in os.environ else base
-    place, key_file = base / "built", base / "built.pem"
+    workdir, key_file = base / "built", base / "built.pem"
     with open(base / "built.lock", "w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if not key_file.exists():
@@ -98,15 +98,15 @@ def made(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, rsa.RSAPrivate
             builder = Builder(base, mirror=str(mirror(base / "pythons")))
             builder.fetch([HERE])
             files, _ = builder.build(version)
-            build.write_version(version, place / "self-contained", files)
-            build.write_version(version, place / "python3", system_python.build(version))
+            build.write_version(version, workdir / "self-contained", files)
+            build.write_version(version, workdir / "python3", system_python.build(version))
             signing.save(key, key_file)
-        return place, signing.load(key_file)
+        return workdir, signing.load(key_file)
 
 
 def form(made: tuple[Path, rsa.RSAPrivateKey], name: str) -> Form:
-    place, key = made
-    directory = place / name / "apps" / "pyboinc" / "1.0" / HERE
+    workdir, key = made
+    directory = workdir / name / "apps" / "pyboinc" / "1.0" / HERE
     (main,) = [
         found.findtext("physical_name") or ""
         for found in ElementTree.parse(directory / "version.xml").getroot().findall("file")
@@ -263,7 +263,7 @@ def test_app_version_runs_without_client(either: Form, tmp_path: Path) -> None:
 
 def test_quit_message_exits_with_status_0(volunteer: Volunteer) -> None:
     """App versions: a task that must quit ends with status 0."""
-    signpost = Signpost(volunteer.slot / "signpost")
+    signpost = Fifo(volunteer.slot / "signpost")
     process = volunteer.begin("wait")
     signpost.line()
     volunteer.send("<quit/>")
@@ -437,10 +437,10 @@ def test_app_version_runs_on_oldest_python(script: Form, tmp_path: Path) -> None
 
 def test_build_is_reproducible(made: tuple[Path, rsa.RSAPrivateKey]) -> None:
     """python3: what is built depends on the sources and the key, on no date and no order."""
-    place, key = made
+    workdir, key = made
     version = build.AppVersion("pyboinc", "1.0", HERE, signing.public_key(key))
     files = system_python.build(version)
-    assert build.write_version(version, place / "python3", files) is False
+    assert build.write_version(version, workdir / "python3", files) is False
 
 
 def test_app_version_contains_only_slave_side_modules(script: Form) -> None:

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
-from masters import Place, Run, crash
+from masters import Run, Workdir, crash
 from variants import swept
 
 pytestmark = pytest.mark.unmeasured
@@ -93,21 +93,21 @@ class Program:
             project = StandIn(path / "project")
             self.world = World(project)
             self.world.start()
-            self.place: Place = BoincPlace(path / "job", project, files)
+            self.workdir: Workdir = BoincWorkdir(path / "job", project, files)
         else:
-            self.place = Place(path / "job", files)
+            self.workdir = Workdir(path / "job", files)
 
     def run(self, text: str, *flags: str) -> Run:
         """Run the master *text*."""
-        (self.place / "app_master.py").write_text(text)
+        (self.workdir / "app_master.py").write_text(text)
         if self.name == "simulated":
             own = ("--select=faults", "--hosts=20", "--seed=3")
-            return self.verb("simulate", "app_master.py", *own, *flags)
-        return self.place.run(*flags)
+            return self.cli("simulate", "app_master.py", *own, *flags)
+        return self.workdir.run(*flags)
 
-    def verb(self, *words: str) -> Run:
+    def cli(self, *words: str) -> Run:
         """Run a verb of the command line in the program's directory."""
-        return self.place.run(command=[sys.executable, "-m", "pyboinc", *words])
+        return self.workdir.run(command=[sys.executable, "-m", "pyboinc", *words])
 
     def close(self) -> None:
         if self.world is not None:
@@ -145,15 +145,15 @@ def test_unhandled_failures_are_reported_once_and_can_be_rerun(program: Program)
     assert "1 of 3 jobs can not be done" in run.stderr
     assert "1 x ValueError: unlucky" in run.stderr
     assert "too many errors" in run.stderr
-    status = program.verb("status")
+    status = program.cli("status")
     assert status.code == 1 and "2 done" in status.stdout, status
     mended = SLAVE.replace("number == 13", "number == 14")
-    (program.place / "app_slave.py").write_text(mended)
-    rerun = program.verb("rerun", "--failed")
+    (program.workdir / "app_slave.py").write_text(mended)
+    rerun = program.cli("rerun", "--failed")
     assert rerun.code == 0 and "1 job will be done again" in rerun.stdout, rerun
     run = program.run(FAILING, "--accept-changes")
     assert (run.stdout, run.code) == ("The answer is 182\n", 0), run
-    assert program.verb("status").code == 0
+    assert program.cli("status").code == 0
 
 
 MANY = FAILING.replace("(2, 13, 3)", "range(12)").replace(", max_errors=1", "")
@@ -168,7 +168,7 @@ BROKEN = SLAVE.replace("if number == 13:", "if number < 100:").replace(
 @pytest.mark.parametrize("program", ["boinc"], indirect=True)
 def test_identical_early_failures_stop_batch_until_fixed(program: Program) -> None:
     """Contract: a slave that is broken is not tried nine times for each job; mended, it goes on."""
-    (program.place / "app_slave.py").write_text(BROKEN)
+    (program.workdir / "app_slave.py").write_text(BROKEN)
     run = program.run(MANY)
     assert run.code == 1
     # Quick volunteers may have tried all of them once.
@@ -176,10 +176,10 @@ def test_identical_early_failures_stop_batch_until_fixed(program: Program) -> No
     assert "x ValueError: no data for station" in run.stderr
     assert "Fix the cause, then: python app_master.py" in run.stderr
     failed = "select count(*) from result where outcome = 3"
-    assert program.place.select(failed)[0][0] < 12 * 9  # type: ignore[operator]  # a number
-    errors = program.verb("errors")
+    assert program.workdir.select(failed)[0][0] < 12 * 9  # type: ignore[operator]  # a number
+    errors = program.cli("errors")
     assert "no data for station" in errors.stdout and "cancelled" not in errors.stdout, errors
-    (program.place / "app_slave.py").write_text(SLAVE.replace("number == 13", "False"))
+    (program.workdir / "app_slave.py").write_text(SLAVE.replace("number == 13", "False"))
     run = program.run(MANY)
     assert (run.stdout, run.code) == ("The answer is 506\n", 0), run
 
@@ -188,13 +188,13 @@ def test_identical_early_failures_stop_batch_until_fixed(program: Program) -> No
 def test_rerun_job_uses_new_limits(program: Program) -> None:
     """Contract: a job that is done again has the limits that are given then."""
     assert program.run(FAILING.replace(", max_errors=1", ""), "--max-errors=1").code == 1
-    (program.place / "app_slave.py").write_text(SLAVE.replace("number == 13", "number == 14"))
-    assert program.verb("rerun", "--failed").code == 0
+    (program.workdir / "app_slave.py").write_text(SLAVE.replace("number == 13", "number == 14"))
+    assert program.cli("rerun", "--failed").code == 0
     flags = ("--accept-changes", "--memory=1GB", "--delay-bound=2h")
     run = program.run(FAILING.replace(", max_errors=1", ""), *flags)
     assert (run.stdout, run.code) == ("The answer is 182\n", 0), run
     memory = "memory" if program.world is None else "rsc_memory_bound"
-    found = program.place.select(f"select {memory}, delay_bound from workunit order by id")
+    found = program.workdir.select(f"select {memory}, delay_bound from workunit order by id")
     assert (1e9, 7200) in found, found
     assert found.count((5e8, 604800)) == len(found) - 1, found
 
@@ -205,18 +205,18 @@ def test_a_batch_is_cancelled_and_removed(program: Program) -> None:
     """Contract: cancelled jobs are failures of that name; clean leaves nothing at work."""
     if program.world is not None:
         program.world.stop()
-    (program.place / "app_master.py").write_text(FAILING)
+    (program.workdir / "app_master.py").write_text(FAILING)
     step = ("load", "*") if program.world is None else ("publish", "pyboinc_checkpoint")
-    killed = program.place.run(environ=crash(*step))
+    killed = program.workdir.run(environ=crash(*step))
     assert killed.killed
-    program.place.crashed()
-    again = program.verb("cancel")
+    program.workdir.crashed()
+    again = program.cli("cancel")
     assert again.code == 0, again
     if program.world is not None:
         program.world.start()
-    removed = program.verb("clean", "--yes")
+    removed = program.cli("clean", "--yes")
     assert removed.code == 0 and removed.stdout.endswith("Removed.\n"), removed
-    assert not (program.place / ".pyboinc").exists()
+    assert not (program.workdir / ".pyboinc").exists()
     if program.world is not None:
         open_ones = "select count(*) from workunit where canonical_resultid=0 and error_mask=0"
         assert program.world.project.select(open_ones) == [(0,)]
@@ -231,9 +231,9 @@ def test_database_password_appears_only_in_config_xml(tmp_path: Path) -> None:
     try:
         run = program.run(FAILING)
         assert run.code == 1
-        for text in (run.stdout, run.stderr, program.verb("config").stdout):
+        for text in (run.stdout, run.stderr, program.cli("config").stdout):
             assert PASSWORD not in text
-        for root in (program.place.path, tmp_path / "project"):
+        for root in (program.workdir.path, tmp_path / "project"):
             for path in root.rglob("*"):
                 if path.is_file() and not path.name.startswith("config.xml"):
                     assert PASSWORD.encode() not in path.read_bytes(), path

@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
 from lab_site import LabSite, OfficeComputer, begin
-from masters import Place, crash, finish
-from served_masters import ALONE, VERB, pause, serve, stop, until
+from masters import Workdir, crash, finish
+from served_masters import MASTER_COMMAND, PYBOINC, pause, serve, stop, until
 from starter import Process
 from variants import swept
 
@@ -47,16 +47,18 @@ WHEN_JOBS_ARE_MADE = crash("publish", "pyboinc_checkpoint")
 BEFORE_THE_SWITCH = crash("publish", ".pyboinc/run.json", what="pause")
 
 
-def leave_jobs_and_edit(place: Place) -> None:
+def leave_jobs_and_edit(workdir: Workdir) -> None:
     """Let a master make the jobs and be killed; then edit the slave."""
-    assert place.run(environ=WHEN_JOBS_ARE_MADE, command=ALONE).killed and place.crashed()
-    (place / "app_slave.py").write_text(NEW)
+    assert (
+        workdir.run(environ=WHEN_JOBS_ARE_MADE, command=MASTER_COMMAND).killed and workdir.crashed()
+    )
+    (workdir / "app_slave.py").write_text(NEW)
 
 
-def pause_after_the_look(place: Place) -> Process:
+def pause_after_the_look(workdir: Workdir) -> Process:
     """Start a master that finds no result; it switches the slave after ``place.crashed()``."""
-    master = place.start(environ=BEFORE_THE_SWITCH, command=ALONE)
-    until((place / "crashed").exists, master)
+    master = workdir.start(environ=BEFORE_THE_SWITCH, command=MASTER_COMMAND)
+    until((workdir / "crashed").exists, master)
     return master
 
 
@@ -86,19 +88,19 @@ def test_stale_results_from_served_project_are_discarded(
 ) -> None:
     """They come after the master has looked, and before the server has heard of the change."""
     gate = tmp_path / "gate"
-    place = Place(tmp_path / "job", {**FILES, "app_slave.py": gated(slave, gate)})
-    server, _ = serve(place, "--workers=1")
+    workdir = Workdir(tmp_path / "job", {**FILES, "app_slave.py": gated(slave, gate)})
+    server, _ = serve(workdir, "--workers=1")
     try:
-        leave_jobs_and_edit(place)
+        leave_jobs_and_edit(workdir)
         if is_killed:
             before_it_connects = crash("lock", ".pyboinc/local/standing")
-            assert place.run(environ=before_it_connects, command=ALONE).killed
+            assert workdir.run(environ=before_it_connects, command=MASTER_COMMAND).killed
         else:
-            master = pause_after_the_look(place)
+            master = pause_after_the_look(workdir)
         gate.touch()
-        until(lambda: len(place.names("new")) == 2, server)
-        assert place.crashed()
-        assert_all_new(place.start(command=ALONE) if is_killed else master)
+        until(lambda: len(workdir.names("new")) == 2, server)
+        assert workdir.crashed()
+        assert_all_new(workdir.start(command=MASTER_COMMAND) if is_killed else master)
     finally:
         stop(server)
 
@@ -113,16 +115,19 @@ def test_stale_result_is_discarded_after_data_file_edit(tmp_path: Path) -> None:
     )
     master_text = MASTER.replace("int(line)", "line.strip()")
     files = {"app_master.py": master_text, "app_slave.py": slave, "numbers.txt": f"{data}\n" * 2}
-    place = Place(tmp_path / "job", files)
-    server, _ = serve(place, "--workers=1")
+    workdir = Workdir(tmp_path / "job", files)
+    server, _ = serve(workdir, "--workers=1")
     try:
-        assert place.run(environ=WHEN_JOBS_ARE_MADE, command=ALONE).killed and place.crashed()
+        assert (
+            workdir.run(environ=WHEN_JOBS_ARE_MADE, command=MASTER_COMMAND).killed
+            and workdir.crashed()
+        )
         until(began.exists, server)
         data.write_text("new")
-        master = pause_after_the_look(place)
+        master = pause_after_the_look(workdir)
         gate.touch()
-        until(lambda: len(place.names("new")) == 2, server)
-        assert place.crashed()
+        until(lambda: len(workdir.names("new")) == 2, server)
+        assert workdir.crashed()
         assert_all_new(master)
     finally:
         stop(server)
@@ -163,14 +168,14 @@ def test_checkpoint_is_discarded_after_data_file_edit(tmp_path: Path, has_result
     """The job begins anew, or its output would be made of both versions of the file."""
     (tmp_path / "data.txt").write_text("old")
     text = CALLS_WITH_PATHS.replace("SIGNAL_FILES", "False, True" if has_result else "[True]")
-    place = Place(tmp_path / "job", {"app_master.py": text, "app_slave.py": ADDS_TWICE})
-    master = place.start("--workers=1")
+    workdir = Workdir(tmp_path / "job", {"app_master.py": text, "app_slave.py": ADDS_TWICE})
+    master = workdir.start("--workers=1")
     awaited = ["began", "handled"] if has_result else ["began"]
     until(lambda: all((tmp_path / name).exists() for name in awaited), master)
     master.send_signal(signal.SIGINT)
     finish(master)
     (tmp_path / "data.txt").write_text("new")
-    run = place.run("--workers=1", *["--accept-changes"] * has_result)
+    run = workdir.run("--workers=1", *["--accept-changes"] * has_result)
     assert (run.stdout, run.code) == ("old+old " * has_result + "new+new\n", 0), run
 
 
@@ -188,77 +193,79 @@ def world(tmp_path: Path) -> Iterator[World]:
 
 
 @pytest.fixture
-def place(tmp_path: Path, world: World) -> Place:
-    return BoincPlace(tmp_path / "job", world.project, FILES)
+def workdir(tmp_path: Path, world: World) -> Workdir:
+    return BoincWorkdir(tmp_path / "job", world.project, FILES)
 
 
 @pytest.mark.parametrize("slave", [OLD, BROKEN], ids=["outputs", "failures"])
 def test_stale_results_from_boinc_project_are_discarded(
-    place: Place, world: World, slave: str
+    workdir: Workdir, world: World, slave: str
 ) -> None:
     """They come after a master has noted the change, and was killed before it told the project."""
-    (place / "app_slave.py").write_text(slave)
-    leave_jobs_and_edit(place)
-    assert place.run(environ=crash("begin batch")).killed
+    (workdir / "app_slave.py").write_text(slave)
+    leave_jobs_and_edit(workdir)
+    assert workdir.run(environ=crash("begin batch")).killed
     world.settle()
     with world.at_work():
-        assert_all_new(place.start())
+        assert_all_new(workdir.start())
 
 
-def test_stale_results_of_later_phase_are_discarded(place: Place, world: World) -> None:
+def test_stale_results_of_later_phase_are_discarded(workdir: Workdir, world: World) -> None:
     """The phase before it has no result to ask about, since it makes no calls."""
     text = MASTER.replace("outputs = []", "outputs = []\npyboinc_master(lambda: None, print)")
-    (place / "app_master.py").write_text(text)
-    assert place.run(environ=crash("publish", "pyboinc_checkpoint", 3)).killed and place.crashed()
-    assert place.workunits("1") == ["1_0", "1_1"]
-    (place / "app_slave.py").write_text(NEW)
-    master = place.start(environ=crash("make jobs", what="pause"))
-    until((place / "crashed").exists, master)
+    (workdir / "app_master.py").write_text(text)
+    assert (
+        workdir.run(environ=crash("publish", "pyboinc_checkpoint", 3)).killed and workdir.crashed()
+    )
+    assert workdir.workunits("1") == ["1_0", "1_1"]
+    (workdir / "app_slave.py").write_text(NEW)
+    master = workdir.start(environ=crash("make jobs", what="pause"))
+    until((workdir / "crashed").exists, master)
     world.settle()
-    assert place.crashed()
+    assert workdir.crashed()
     with world.at_work():
         assert_all_new(master)
 
 
-def test_stale_output_after_stale_failures_is_discarded(place: Place, world: World) -> None:
+def test_stale_output_after_stale_failures_is_discarded(workdir: Workdir, world: World) -> None:
     """All jobs so far have failed, so they are tried again; then the other one succeeds."""
     world.fate = lambda name: "error" if name.startswith("pyb_1_0_") else "vanish"
-    assert place.run(environ=WHEN_JOBS_ARE_MADE).killed and place.crashed()
+    assert workdir.run(environ=WHEN_JOBS_ARE_MADE).killed and workdir.crashed()
     world.settle()
-    assert place.run(environ=crash("retire", "*.error")).killed and place.crashed()
-    (place / "app_slave.py").write_text(NEW)
-    master = pause_after_the_look(place)
+    assert workdir.run(environ=crash("retire", "*.error")).killed and workdir.crashed()
+    (workdir / "app_slave.py").write_text(NEW)
+    master = pause_after_the_look(workdir)
     world.fate = lambda name: "run"
     world.late("pyb_1_1", fate="run")
     world.settle()
-    assert place.crashed()
+    assert workdir.crashed()
     with world.at_work():
         assert_all_new(master)
-    assert place.directory().run_record.withdrawn == []  # or the next edit would not ask for it
+    assert workdir.directory().run_record.withdrawn == []  # or the next edit would not ask for it
 
 
-def edit_with_outputs_on_their_way(place: Place, world: World) -> None:
+def edit_with_outputs_on_their_way(workdir: Workdir, world: World) -> None:
     """Edit the slave, and let the project validate both jobs of the old one and deliver none."""
-    leave_jobs_and_edit(place)
+    leave_jobs_and_edit(workdir)
     world.assimilator_ended = "it is stopped"
     world.settle()
     world.assimilator_ended = ""
 
 
-def test_stale_outputs_awaiting_assimilator_are_discarded(place: Place, world: World) -> None:
+def test_stale_outputs_awaiting_assimilator_are_discarded(workdir: Workdir, world: World) -> None:
     """Their jobs are finished when the master looks, and they are delivered when it has gone."""
-    edit_with_outputs_on_their_way(place, world)
-    assert place.run(environ=WHEN_JOBS_ARE_MADE).killed
+    edit_with_outputs_on_their_way(workdir, world)
+    assert workdir.run(environ=WHEN_JOBS_ARE_MADE).killed
     world.settle()
-    assert_all_new(place.start())
+    assert_all_new(workdir.start())
 
 
 @pytest.mark.parametrize("program", [swept("cp"), "mv"])
 def test_stale_output_being_assimilated_is_discarded(
-    place: Place, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
+    workdir: Workdir, world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, program: str
 ) -> None:
     """Its script has looked at the list of replaced jobs just before the master writes that."""
-    edit_with_outputs_on_their_way(place, world)
+    edit_with_outputs_on_their_way(workdir, world)
     began, gate, slow = tmp_path / "began", tmp_path / "gate", tmp_path / "bin" / program
     slow.parent.mkdir()
     waits = f"touch {began}; until [ -e {gate} ]; do sleep 0.01; done"
@@ -266,22 +273,22 @@ def test_stale_output_being_assimilated_is_discarded(
     slow.chmod(0o755)
     monkeypatch.setenv("PATH", str(slow.parent), prepend=":")
     with world.at_work():
-        master = place.start(environ=crash("begin batch", what="pause"))
+        master = workdir.start(environ=crash("begin batch", what="pause"))
         try:
-            until(lambda: began.exists() and place.crashed(), master)
-            until((place / "pyboinc_checkpoint").exists, master)
+            until(lambda: began.exists() and workdir.crashed(), master)
+            until((workdir / "pyboinc_checkpoint").exists, master)
         finally:
             gate.touch()
         assert_all_new(master)
 
 
-def test_cancel_does_not_admit_stale_results(place: Place, world: World) -> None:
+def test_cancel_does_not_admit_stale_results(workdir: Workdir, world: World) -> None:
     """``pyboinc cancel`` does not tell the project of the new slave; the next master does."""
-    edit_with_outputs_on_their_way(place, world)
-    assert place.run(environ=crash("begin batch")).killed
-    assert place.run(command=(*VERB, "cancel")).code == 0
+    edit_with_outputs_on_their_way(workdir, world)
+    assert workdir.run(environ=crash("begin batch")).killed
+    assert workdir.run(command=(*PYBOINC, "cancel")).code == 0
     with world.at_work():
-        assert_all_new(place.start())
+        assert_all_new(workdir.start())
 
 
 # A lab.
@@ -292,23 +299,25 @@ def test_stale_results_at_lab_are_used_only_on_request(
     tmp_path: Path, flags: tuple[str, ...]
 ) -> None:
     """They were computed while the laptop was away, and count only if the user says so."""
-    lab, place = LabSite(tmp_path), Place(tmp_path / "job", FILES)
+    lab, workdir = LabSite(tmp_path), Workdir(tmp_path / "job", FILES)
     try:
         ann = lab.invite("ann")
-        master = begin(place, ann)
-        until((place / "pyboinc_checkpoint").exists, master)
-        until(lambda: "is_started" in next(lab.place.path.rglob("about.json")).read_text(), master)
+        master = begin(workdir, ann)
+        until((workdir / "pyboinc_checkpoint").exists, master)
+        until(
+            lambda: "is_started" in next(lab.workdir.path.rglob("about.json")).read_text(), master
+        )
         master.kill()
         master.communicate()
-        (place / "app_slave.py").write_text(NEW)
-        computer = OfficeComputer(lab.address, lab.word, 0)
+        (workdir / "app_slave.py").write_text(NEW)
+        computer = OfficeComputer(lab.address, lab.password, 0)
         computer.answer = lambda _: codec.encode("old")
-        while len(list(lab.place.path.glob("people/ann/*/new/*.out"))) < 2:
+        while len(list(lab.workdir.path.glob("people/ann/*/new/*.out"))) < 2:
             computer.ask_lab()
             computer.work()
             assert pause(lab.process)
         computer.answer = lambda _: codec.encode("new")
-        master = begin(place, ann, *flags)
+        master = begin(workdir, ann, *flags)
         while pause(master):
             with suppress(OSError, HTTPException):  # its project restarts for the new slave
                 computer.ask_lab()
@@ -330,10 +339,10 @@ def test_stale_results_at_project_behind_lab_are_discarded(
     try:
         monkeypatch.setenv("XDG_CONFIG_HOME", lab.invite("ann")["XDG_CONFIG_HOME"])
         monkeypatch.setenv("PYBOINC_BACKEND", "lab")
-        place = Place(tmp_path / "job", FILES)
-        edit_with_outputs_on_their_way(place, world)
-        master = place.start(command=ALONE)
-        until((place / "pyboinc_checkpoint").exists, master)
+        workdir = Workdir(tmp_path / "job", FILES)
+        edit_with_outputs_on_their_way(workdir, world)
+        master = workdir.start(command=MASTER_COMMAND)
+        until((workdir / "pyboinc_checkpoint").exists, master)
         with world.at_work():
             assert_all_new(master)
     finally:
@@ -356,14 +365,14 @@ def test_stale_results_at_project_behind_lab_are_discarded(
 )
 def test_stale_results_of_resubmitted_calls_are_not_used(tmp_path: Path, step: Any) -> None:
     """The program asks for them only after the switch.  They are set aside, despite any kill."""
-    place = Place(tmp_path / "job", FILES)
-    assert place.run().stdout == "old old\n"
-    (place / "numbers.txt").write_text("2\n3\n")
-    assert place.run("--keep-results", environ=crash("begin batch")).killed and place.crashed()
-    (place / "app_slave.py").write_text(NEW)
+    workdir = Workdir(tmp_path / "job", FILES)
+    assert workdir.run().stdout == "old old\n"
+    (workdir / "numbers.txt").write_text("2\n3\n")
+    assert workdir.run("--keep-results", environ=crash("begin batch")).killed and workdir.crashed()
+    (workdir / "app_slave.py").write_text(NEW)
     if step is not None:
-        assert place.run(environ=crash(*step)).killed
-    assert_all_new(place.start())
-    (place / "numbers.txt").write_text("0\n1\n")
-    assert_all_new(place.start("--keep-results"))
-    assert len(list(place.path.glob(".pyboinc/previous/*/*.out"))) == 2
+        assert workdir.run(environ=crash(*step)).killed
+    assert_all_new(workdir.start())
+    (workdir / "numbers.txt").write_text("0\n1\n")
+    assert_all_new(workdir.start("--keep-results"))
+    assert len(list(workdir.path.glob(".pyboinc/previous/*/*.out"))) == 2

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
 from cli_apps import run_cli
@@ -45,10 +45,10 @@ def project(tmp_path: Path) -> Iterator[StandIn]:
 
 def test_quick_calls_are_timed_locally_and_grouped(project: StandIn, tmp_path: Path) -> None:
     """Some are tried here first; a job's number of operations is that of all of its calls."""
-    place = BoincPlace(tmp_path / "job", project, {"fit.py": MANY})
+    workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": MANY})
     world = World(project)
     with world.at_work():
-        ran = place.run(command=[sys.executable, "fit.py"])
+        ran = workdir.run(command=[sys.executable, "fit.py"])
     world.close()
     assert ran.stdout == f"{sum(n**3 % 10 for n in range(2_500))}\n0 1\n", ran.stderr
     assert "timing last_digit() locally, to choose how many calls make a job" in ran.stderr
@@ -120,18 +120,18 @@ if __name__ == "__main__":
 
 def test_signing_counts_as_consent_to_send(project: StandIn, tmp_path: Path) -> None:
     """Who signs sees what travels; nothing is sent before, and nothing is asked again after."""
-    place = BoincPlace(tmp_path / "job", project, {"fit.py": SIGNED})
+    workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": SIGNED})
     command = [sys.executable, "fit.py"]
-    first = place.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})
+    first = workdir.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})
     assert first.code == 3 and "run pyboinc sign" in first.stderr, first
     assert project.select("select count(*) from workunit") == [(0,)]
-    shown = run_cli("sign", "--yes", "--key", project.key, place.path).output
+    shown = run_cli("sign", "--yes", "--key", project.key, workdir.path).output
     told = "scaled() takes this to volunteers' computers, where others can read it:"
     files = f"  files         fit.py ({len(SIGNED)} bytes)"
     assert f"{told}\n{files}\n  variables     rate = 0.5\n" in shown
     assert "files of PyBOINC, as they are here" in shown and told in first.stderr
     world = World(project)
     with world.at_work():
-        again = place.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})
+        again = workdir.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})
     world.close()
     assert (again.stdout, told in again.stderr) == ("0.0 0.5 1.0\n", False), again

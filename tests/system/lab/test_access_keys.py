@@ -47,7 +47,7 @@ def client_with_tasks(lab: LabSite, path: Path, person: str) -> FakeClient:
     environ = lab.invite(person)
     master = begin(program(path / person, 40), environ)
     key = {"Authorization": f"Bearer {key_of(environ)}"}
-    computer = OfficeComputer(lab.address, lab.word, 1)
+    computer = OfficeComputer(lab.address, lab.password, 1)
     while not (
         links := re.findall('href="/(pyboinc_\\w+/)"', lab.address.get("", key)[1].decode())
     ):
@@ -73,8 +73,8 @@ def is_office_password(lab: LabSite, password: str) -> bool:
 def test_secrets_are_printed_once_or_on_request(lab: LabSite) -> None:
     first = stop(lab)
     lab.start()
-    second, requested = stop(lab), run_cli("lab", lab.place.path, "--show-keys").stdout
-    for secret in (lab.word, lab.key):
+    second, requested = stop(lab), run_cli("lab", lab.workdir.path, "--show-keys").stdout
+    for secret in (lab.password, lab.key):
         assert len(secret) == 32
         assert [secret in text for text in (first, second, requested)] == [True, False, True]
     assert "--show-keys" in second
@@ -94,17 +94,17 @@ def test_lab_with_a_short_password_opens_and_warns(tmp_path: Path) -> None:
 
 
 def test_replaced_secrets_take_effect_in_a_running_lab(lab: LabSite, tmp_path: Path) -> None:
-    client, keys = client_with_tasks(lab, tmp_path, "ann"), AccessKeys(lab.place.path)
-    printed = run_cli("lab", lab.place.path, "--new-admin-key").stdout
-    assert keys.administrator_key in printed and keys.office_password == lab.word
+    client, keys = client_with_tasks(lab, tmp_path, "ann"), AccessKeys(lab.workdir.path)
+    printed = run_cli("lab", lab.workdir.path, "--new-admin-key").stdout
+    assert keys.administrator_key in printed and keys.office_password == lab.password
     assert [is_administrator(lab, key) for key in (lab.key, keys.administrator_key)] == [
         False,
         True,
     ]
 
-    printed = run_cli("lab", lab.place.path, "--new-office-password").stdout
+    printed = run_cli("lab", lab.workdir.path, "--new-office-password").stdout
     assert keys.office_password in printed and keys.administrator_key not in printed
-    assert "attach this computer again" in OfficeComputer(lab.address, lab.word, 1).ask_lab()
+    assert "attach this computer again" in OfficeComputer(lab.address, lab.password, 1).ask_lab()
     assert is_office_password(lab, keys.office_password)
     task = min(client.tasks)
     client.finish(task, square(0))
@@ -120,7 +120,7 @@ def test_wrong_passwords_do_not_lock_out_the_office(lab: LabSite) -> None:
         for _ in range(400):
             guesser = stack.enter_context(closing(HTTPConnection(urlsplit(lab.address.url).netloc)))
             guesser.request("POST", "/rpc.php", body)
-        assert is_office_password(lab, lab.word)
+        assert is_office_password(lab, lab.password)
         assert b"Wrong name or password" in guesser.getresponse().read()
     printed = stop(lab)
     assert printed.count("wrong office password from 127.0.0.1") == 10
@@ -154,7 +154,9 @@ def assert_cancelled(client: FakeClient) -> None:
 
 def test_withdraw_cancels_only_that_persons_jobs(lab: LabSite, tmp_path: Path) -> None:
     anns, bobs = (client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob"))
-    assert "jobs of ann are cancelled" in run_cli("lab", lab.place.path, "--withdraw", "ann").stdout
+    assert (
+        "jobs of ann are cancelled" in run_cli("lab", lab.workdir.path, "--withdraw", "ann").stdout
+    )
     assert_cancelled(anns)
     assert "<result_abort>" not in bobs.ask()
 
@@ -163,8 +165,8 @@ def test_withdraw_cancels_jobs_when_a_stopped_lab_starts(lab: LabSite, tmp_path:
     """A new invitation does not save them.  Neither does a withdrawal that only revoked keys."""
     clients = [client_with_tasks(lab, tmp_path, person) for person in ("ann", "bob")]
     stop(lab)
-    assert "The lab is stopped" in run_cli("lab", lab.place.path, "--withdraw", "ann").stdout
-    keys = AccessKeys(lab.place.path)
+    assert "The lab is stopped" in run_cli("lab", lab.workdir.path, "--withdraw", "ann").stdout
+    keys = AccessKeys(lab.workdir.path)
     keys.invite("ann")
     keys.withdraw("bob")
     lab.start()
@@ -179,20 +181,20 @@ def test_withdraw_cancels_jobs_at_a_real_project(tmp_path: Path, is_running: boo
         flags = f"--project={project.root}", f"--signing-key={project.key}"
         lab = LabSite(tmp_path, *flags, "--batch-user=ada@example.org")
         try:
-            place = program(tmp_path / "job", 4)
-            master = begin(place, lab.invite("ann"))
-            while len(project.workunits()) < 4 or not (place / "pyboinc_checkpoint").exists():
+            workdir = program(tmp_path / "job", 4)
+            master = begin(workdir, lab.invite("ann"))
+            while len(project.workunits()) < 4 or not (workdir / "pyboinc_checkpoint").exists():
                 assert pause(master), master.communicate()
             kill(master)
             if not is_running:
                 stop(lab)
-            result = run_cli("lab", lab.place.path, "--withdraw", "ann")
+            result = run_cli("lab", lab.workdir.path, "--withdraw", "ann")
             masks = [mask for (mask,) in project.select("select error_mask from workunit")]
             assert masks == [ErrorMask.CANCELLED] * 4, result.output
             if not is_running:
                 lab.start()
                 lab.address.get("pyboinc_0/")  # answered once the lab has resumed its batches
-            assert not list(lab.place.path.glob("people/ann/*/.pyboinc/withdrawn"))
+            assert not list(lab.workdir.path.glob("people/ann/*/.pyboinc/withdrawn"))
         finally:
             if lab.process.poll() is None:
                 stop(lab)

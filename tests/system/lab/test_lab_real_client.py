@@ -11,7 +11,7 @@ from pathlib import Path
 
 from boinc_lab import BOINC
 from lab_site import LabSite
-from masters import Place, finish
+from masters import Workdir, finish
 from served_site import free_port
 
 pytestmark = BOINC
@@ -49,12 +49,12 @@ def test_attached_client_runs_jobs_of_later_pool(tmp_path: Path) -> None:
     environ = {"PATH": "/usr/local/bin:/usr/bin:/bin", "HOME": str(folder), "LANG": "C.UTF-8"}
     client = subprocess.Popen(["boinc", *words], env=environ, start_new_session=True)
     try:
-        attach = ["--acct_mgr", "attach", lab.address.url, "office", lab.word]
+        attach = ["--acct_mgr", "attach", lab.address.url, "office", lab.password]
         command = ["boinccmd", "--host", f"127.0.0.1:{port}", "--passwd", "word", *attach]
         deadline = time.monotonic() + 100  # a refused login must fail the test, not hang it
         while (attempt := subprocess.run(command, capture_output=True, timeout=100)).returncode:
             assert client.poll() is None and time.monotonic() < deadline, attempt
-        pool = Place(tmp_path / "pool", {"fit.py": POOL})
+        pool = Workdir(tmp_path / "pool", {"fit.py": POOL})
         ann = lab.invite("ann")
         started = pool.start("--lab", environ=ann, command=(sys.executable, "fit.py"))
         run = finish(started, 240)

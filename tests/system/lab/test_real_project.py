@@ -13,7 +13,7 @@ from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, compute
 from boinc_project.world import World
 from lab_site import LabSite, OfficeComputer, begin
-from masters import Place, finish
+from masters import Workdir, finish
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.lab.real_project import RealProject
@@ -32,11 +32,11 @@ def test_lab_signs_and_forwards_jobs_to_remote_project(tmp_path: Path) -> None:
     flags = "--project", str(project.root), "--signing-key", str(project.key), *user
     lab = LabSite(tmp_path, *flags)
     try:
-        ann, place = lab.invite("ann"), Place(tmp_path / "job", FILES)
+        ann, workdir = lab.invite("ann"), Workdir(tmp_path / "job", FILES)
         with world.at_work():
-            run = finish(begin(place, ann))
+            run = finish(begin(workdir, ann))
         assert (run.stdout, run.code) == (EXPECTED, 0), run
-        computer = OfficeComputer(lab.address, lab.word, 1)
+        computer = OfficeComputer(lab.address, lab.password, 1)
         reply = computer.ask_lab()
         assert f"<authenticator>{WEAK_KEY}</authenticator>" in reply
         assert "key 3" not in reply

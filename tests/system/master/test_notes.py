@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from boinc_project.place import private_key
 from contract import BoincSide
-from masters import Place
+from masters import Workdir
 from quorum_side import side
-from served_masters import put_keys, serve, stop
+from served_masters import install_keys, serve, stop
 
 from pyboinc import app_versions as versions
 from pyboinc.app_versions import version_xml
@@ -31,18 +31,18 @@ def test_file_names_invalid_on_windows_are_detected() -> None:
     assert list(invalid_on_windows(names)) == expected
 
 
-def built(place: Place, *platforms: str) -> None:
+def built(workdir: Workdir, *platforms: str) -> None:
     """Put app versions into a job directory, which trust the key in key.pem."""
-    put_keys(place / ".pyboinc/local")
+    install_keys(workdir / ".pyboinc/local")
     key = private_key()
-    signing.save(key, place / "key.pem")
+    signing.save(key, workdir / "key.pem")
     for platform in platforms:
         version = versions.AppVersion("pyboinc", "1.0", platform, signing.public_key(key))
         files = {version.name: b"", "version.xml": version_xml(version, version.name)}
-        versions.write_version(version, place.path, files)
+        versions.write_version(version, workdir.path, files)
 
 
-def asking(path: Path, types: str = "") -> Place:
+def asking(path: Path, types: str = "") -> Workdir:
     """A job directory whose one job is done by a slave that runs on Linux only."""
     program = (
         "from pyboinc import *\ntotal = []\n"
@@ -52,7 +52,7 @@ def asking(path: Path, types: str = "") -> Place:
         "from pyboinc import *\nopen('aux.csv')\npyboinc_return_output(pyboinc_get_input() ** 2)"
     )
     files = {"app_slave.py": slave, "aux.csv": "", "app_types.py": types, "app_master.py": program}
-    return Place(path, files)
+    return Workdir(path, files)
 
 
 WORKERS = ("--workers=2", "--hosts=2", "--signing-key=key.pem")
@@ -71,9 +71,9 @@ def test_master_warns_of_mixed_hosts_before_first_job(
     tmp_path: Path, platforms: list[str], types: str, said: list[str]
 ) -> None:
     """Mixed hosts: a line for what fails on some, one for a quorum that wants the same last bit."""
-    place = asking(tmp_path / "job", types)
-    built(place, *platforms)
-    run = place.run("--serve=127.0.0.1:0", *WORKERS, "--quorum=2")
+    workdir = asking(tmp_path / "job", types)
+    built(workdir, *platforms)
+    run = workdir.run("--serve=127.0.0.1:0", *WORKERS, "--quorum=2")
     assert run.stdout == "[49]\n"
     notes = [line for line in run.stderr.splitlines() if "Windows" in line]
     assert [words in line for words, line in zip(said, notes, strict=True)] == [True] * len(said)
@@ -82,12 +82,12 @@ def test_master_warns_of_mixed_hosts_before_first_job(
 
 def test_platform_warning_appears_only_for_served_project(tmp_path: Path) -> None:
     """Mixed hosts: the clients of `pyboinc serve DIR` are its masters' hosts; else none come."""
-    place = asking(tmp_path / "job")
-    built(place, WINDOWS, LINUX)
+    workdir = asking(tmp_path / "job")
+    built(workdir, WINDOWS, LINUX)
     alone = (sys.executable, "app_master.py")
-    assert "Windows" not in place.run("--workers=1", command=alone).stderr
-    server, _ = serve(place, *WORKERS)
-    assert BAD_NAME in place.run("--fresh", command=alone).stderr
+    assert "Windows" not in workdir.run("--workers=1", command=alone).stderr
+    server, _ = serve(workdir, *WORKERS)
+    assert BAD_NAME in workdir.run("--fresh", command=alone).stderr
     stop(server)
 
 

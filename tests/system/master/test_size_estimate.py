@@ -11,7 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
 
@@ -101,14 +101,14 @@ def test_real_project_gets_the_size_from_a_local_run(tmp_path: Path) -> None:
     mariadb.require()
     with closing(StandIn(tmp_path / "project")) as project:
         files = {"app_master.py": MASTER, "app_slave.py": SLAVE}
-        place = BoincPlace(tmp_path / "job", project, files)
+        workdir = BoincWorkdir(tmp_path / "job", project, files)
         command = [sys.executable, "app_master.py"]
-        place.run(command=[*command, "--backend", "local"])
+        workdir.run(command=[*command, "--backend", "local"])
         with closing(World(project)) as world, world.at_work():
-            place.run(command=[*command, "--fresh"])
+            workdir.run(command=[*command, "--fresh"])
         sizes = project.select("select rsc_fpops_est from workunit order by name")
         simulate = [sys.executable, "-m", "pyboinc", "simulate", "--seeds", "1"]
-        plan = place.run(command=[*simulate, "--like", "."])
+        plan = workdir.run(command=[*simulate, "--like", "."])
     assert "(as recorded)" in plan.stdout, plan
     assert "after pyboinc setup" in plan.stdout
     assert [size for (size,) in sizes] == [estimate_fpops(0.0, 100)] * 3 + [1e9]

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 from boinc_project import mariadb
 from boinc_project.connection import Connection
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.pauses import shorten_pauses
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.world import World
@@ -294,13 +294,13 @@ def test_master_survives_database_restart(make: Make) -> None:
     try:
         side.open()
         way.cut()
-        way.mend()
+        way.repair()
         side.submit()
         way.cut()
         side.backend.wait(0.1)
         side.backend.wait(0.1)
         assert side.backend.counts().total == 2
-        way.mend()
+        way.repair()
         side.until(2)
         side.until_decided()
         assert side.backend.counts().done == 2
@@ -343,7 +343,7 @@ def test_database_outage_is_reported_once(
     said = capsys.readouterr().err
     assert said.count("database does not answer (") == 1
     assert "correct db_host in the project's config.xml" in said
-    way.mend()
+    way.repair()
     side.backend.wait(0.1)
     assert "answers again" in capsys.readouterr().err
     way.cut()
@@ -363,20 +363,20 @@ def test_fresh_keeps_batch_if_new_one_cannot_start(tmp_path: Path) -> None:
     """Database: --fresh is refused before the earlier batch is given up."""
     mariadb.require()
     project = StandIn(tmp_path / "project")
-    place = BoincPlace(tmp_path / "job", project)
+    workdir = BoincWorkdir(tmp_path / "job", project)
     config = project.root / "config.xml"
     text = config.read_text()
     try:
         with closing(World(project)) as world, world.at_work():
-            assert place.run().code == 0
-            run = place.run("--fresh", "--batch-user=eve@example.org")
+            assert workdir.run().code == 0
+            run = workdir.run("--fresh", "--batch-user=eve@example.org")
             assert run.code in (2, 3) and "has no user 'eve@example.org'" in run.stderr, run
             config.write_text(text.replace(PASSWORD, "wrong"))
-            run = place.run("--fresh")
+            run = workdir.run("--fresh")
             assert run.code in (2, 3) and "correct db_host, db_name, db_user or" in run.stderr, run
             config.write_text(text)
-            assert not (place / ".pyboinc/previous").exists()
-            assert "resume: 4 of 4 handled" in place.run().stderr
+            assert not (workdir / ".pyboinc/previous").exists()
+            assert "resume: 4 of 4 handled" in workdir.run().stderr
     finally:
         project.close()
 

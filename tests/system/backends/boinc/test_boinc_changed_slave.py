@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.world import World
 from changing_programs import PHASES, WITH_CENTRE
@@ -25,14 +25,14 @@ pyboinc_return_output(Output(number))
 """
 
 
-class Author(BoincPlace):
+class Author(BoincWorkdir):
     """A job directory whose master does not know the project's private key."""
 
     @property
     def environ(self) -> Mapping[str, str]:  # type: ignore[override]  # it is read only
         return {n: v for n, v in super().environ.items() if n != "PYBOINC_SIGNING_KEY"}
 
-    def verb(self, *words: object) -> str:
+    def cli(self, *words: object) -> str:
         """Type a command of PyBOINC's, and return what it says."""
         run = self.run(command=[sys.executable, "-m", "pyboinc", *map(str, words)])
         assert run.code == 0, run
@@ -40,7 +40,7 @@ class Author(BoincPlace):
 
     def sign(self) -> str:
         """Do what the master asks for."""
-        return self.verb("sign", "--key", self.project.key, "--yes")
+        return self.cli("sign", "--key", self.project.key, "--yes")
 
 
 @pytest.fixture
@@ -64,7 +64,7 @@ def test_fixed_slave_is_signed_and_run(author: Author) -> None:
 
     assert author.run("--accept-changes").code == 1  # the failed job has not been asked for again
     assert "Signed:" in author.sign()
-    author.verb("rerun", "--failed")
+    author.cli("rerun", "--failed")
     run = author.run()
 
     assert (run.code, run.stdout) == (0, "The answer is 6\n"), run

@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn
 from boinc_project.recovery import EXPECTED, FILES, check_recovery, compute
 from boinc_project.world import World
@@ -86,10 +86,10 @@ def reached(
     """The steps of a run that nobody kills, in their order."""
     path = tmp_path_factory.mktemp("reference")
     forget_templates(project)
-    place = BoincPlace(path / "job", project, FILES)
+    workdir = BoincWorkdir(path / "job", project, FILES)
     with world.at_work():
-        run = place.run(environ={"PYBOINC_TEST_STEPS": str(path / "steps")})
-    place.check(run, EXPECTED)
+        run = workdir.run(environ={"PYBOINC_TEST_STEPS": str(path / "steps")})
+    workdir.check(run, EXPECTED)
     lines = [line.split("\t") for line in (path / "steps").read_text().splitlines()]
     return [(step, about) for _, step, about in lines]
 
@@ -108,20 +108,20 @@ def occurrences(row: Row, reached: list[tuple[str, str]]) -> int:
 # ---------------------------------------------------------------- what happens before
 
 
-def kept(place: BoincPlace, world: World) -> None:
+def kept(workdir: BoincWorkdir, world: World) -> None:
     """A run was killed, and an output could not be put into new/ when it came."""
-    begun(place, world)
+    begun(workdir, world)
     world.settle()
-    (outcome,) = (place / "new").glob("*_0.out")
+    (outcome,) = (workdir / "new").glob("*_0.out")
     batch = outcome.name.partition("_")[0]
-    (place.project.ours / "kept" / batch).mkdir()
-    outcome.rename(place.project.ours / "kept" / batch / outcome.name)
+    (workdir.project.ours / "kept" / batch).mkdir()
+    outcome.rename(workdir.project.ours / "kept" / batch / outcome.name)
 
 
-def begun(place: BoincPlace, world: World) -> None:
+def begun(workdir: BoincWorkdir, world: World) -> None:
     """A run was killed when its jobs had been made; nobody has begun to work."""
-    killed = place.run(environ=crash("publish", "pyboinc_checkpoint"))
-    assert killed.killed and place.crashed(), killed
+    killed = workdir.run(environ=crash("publish", "pyboinc_checkpoint"))
+    assert killed.killed and workdir.crashed(), killed
 
 
 BEFORE = {"take kept": kept, "cancel": begun}
@@ -157,14 +157,14 @@ def test_master_recovers_from_kill_before_each_step(
         every = range(1, number + 1)
         chosen = list(every) if EVERY_STEP else [random.Random(seed).choice(every)]
     for one in chosen:
-        place = BoincPlace(tmp_path / f"job{one}", project, FILES)
+        workdir = BoincWorkdir(tmp_path / f"job{one}", project, FILES)
         forget_templates(project)
         before = BEFORE.get(row.step)
         if before is not None:
-            before(place, world)
+            before(workdir, world)
         with nullcontext() if row.step == "cancel" else world.at_work():
-            run = place.run(*FLAGS.get(row.step, []), environ=crash(row.step, row.about, one))
-        check_recovery(place, world, run.killed)
+            run = workdir.run(*FLAGS.get(row.step, []), environ=crash(row.step, row.about, one))
+        check_recovery(workdir, world, run.killed)
 
 
 def test_step_table_covers_all_project_steps(
@@ -197,14 +197,14 @@ def test_master_recovers_from_repeated_kills(
     project: StandIn, world: World, tmp_path: Path, seed: int
 ) -> None:
     """Recovery on a project: crashes in the recovery from crashes, at any steps, change nothing."""
-    place = BoincPlace(tmp_path / "job", project, FILES)
+    workdir = BoincWorkdir(tmp_path / "job", project, FILES)
     draw = random.Random(seed)
     with world.at_work():
         for _ in range(5):
             step = draw.randint(1, 70)
             print("killed before step", step)
-            place.run(environ=crash("*", "*", step))
-            place.crashed()
-            place.wait_for_processes()
-        place.check(place.run(), EXPECTED)
-        place.check_again(EXPECTED)
+            workdir.run(environ=crash("*", "*", step))
+            workdir.crashed()
+            workdir.wait_for_processes()
+        workdir.check(workdir.run(), EXPECTED)
+        workdir.check_again(EXPECTED)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import PASSWORD, StandIn
 from boinc_project.recovery import EXPECTED, FILES
 from boinc_project.world import World
@@ -76,9 +76,9 @@ def test_batch_runs_in_unusual_project_setup(
 ) -> None:
     """Projects: the same answer from a directory with letters of two scripts."""
     is_odd(world)
-    place = BoincPlace(tmp_path / "job \u00e9 \u0436", world.project, FILES)
+    workdir = BoincWorkdir(tmp_path / "job \u00e9 \u0436", world.project, FILES)
     with world.at_work():
-        run = place.run()
+        run = workdir.run()
     # Who purges at age 0 may have removed a host's words before the master can ask for them.
     purged = "too many errors, the hosts' reports are no longer in the project's database"
     answer = run.stdout.replace(purged, "ValueError: unlucky")

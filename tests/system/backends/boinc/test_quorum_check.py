@@ -88,12 +88,12 @@ def test_outdated_validator_rejects_only_new_batches(
         side.submit()
 
 
-def _older(place: Path) -> Path:
+def _older(workdir: Path) -> Path:
     """Make a Python with a PyBOINC of before `pyboinc setup` had its present place."""
-    (place / "older/pyboinc").mkdir(parents=True, exist_ok=True)
-    (place / "older/pyboinc/__init__.py").touch()
-    python = place / "older/python"
-    python.write_text(f'#!/bin/sh\nPYTHONPATH={place}/older exec {sys.executable} -S "$@"\n')
+    (workdir / "older/pyboinc").mkdir(parents=True, exist_ok=True)
+    (workdir / "older/pyboinc/__init__.py").touch()
+    python = workdir / "older/python"
+    python.write_text(f'#!/bin/sh\nPYTHONPATH={workdir}/older exec {sys.executable} -S "$@"\n')
     python.chmod(0o755)
     return python
 

@@ -11,13 +11,13 @@ from pathlib import Path
 
 import pytest
 from boinc_project import mariadb
-from boinc_project.masters import BoincPlace
+from boinc_project.masters import BoincWorkdir
 from boinc_project.place import StandIn, private_key
 from boinc_project.world import World
 from cli_apps import run_cli
 from click.testing import Result
 from contract import BoincSide
-from masters import Place
+from masters import Workdir
 from project_directory import cached_key, contents, make_versions
 
 from pyboinc import app_versions as versions
@@ -73,9 +73,9 @@ def test_fresh_project_is_ready_for_a_master(project: StandIn, tmp_path: Path) -
     assert f"boinccmd --project_attach http://127.0.0.1/test/ {weak_key}\n" in result.output
     assert key not in result.output
 
-    place = BoincPlace(tmp_path / "job", project)
+    workdir = BoincWorkdir(tmp_path / "job", project)
     with closing(World(project)) as world, world.at_work():
-        run = place.run(environ=SIGNS_BY_ITSELF)
+        run = workdir.run(environ=SIGNS_BY_ITSELF)
     assert run.stdout == "The answer is 14\n", run.stderr
     assert "no app version" not in run.stderr
 
@@ -218,15 +218,15 @@ def test_master_ignores_a_server_key_that_was_superseded(side: BoincSide) -> Non
 def test_pool_that_ran_locally_is_signed_after_its_first_start_on_the_project(
     side: BoincSide, tmp_path: Path
 ) -> None:
-    place, command = Place(tmp_path / "pool", {"fit.py": POOL}), [sys.executable, "fit.py"]
-    sign = ("sign", "--yes", "--key", side.project.key, place.path)
-    assert place.run(command=command).stdout == "49\n"
+    workdir, command = Workdir(tmp_path / "pool", {"fit.py": POOL}), [sys.executable, "fit.py"]
+    sign = ("sign", "--yes", "--key", side.project.key, workdir.path)
+    assert workdir.run(command=command).stdout == "49\n"
     assert "has only run locally" in run_cli(*sign).stderr
 
     environ = {"PYBOINC_DIR": str(side.project.root)}
-    refused = place.run(command=command, environ={**environ, "PYBOINC_FRESH": "1"})
+    refused = workdir.run(command=command, environ={**environ, "PYBOINC_FRESH": "1"})
     assert "it is not signed yet" in refused.stderr
     assert run_cli(*sign).output.count("Signed: ") == 1
     with side.world.at_work():
-        run = place.run(command=command, environ=environ)
+        run = workdir.run(command=command, environ=environ)
     assert run.stdout == "49\n", run.stderr

@@ -15,9 +15,18 @@ from boinc_lab import BOINC
 from cli_apps import run_cli
 from clients import until
 from fake_client import FakeClient
-from masters import Place, finish
+from masters import Workdir, finish
 from reverse_proxy import Proxy, self_made_certificate
-from served_masters import Address, Crowd, address_of, place_of, put_keys, serve, square, stop
+from served_masters import (
+    Address,
+    Crowd,
+    address_of,
+    install_keys,
+    make_workdir,
+    serve,
+    square,
+    stop,
+)
 from served_site import Site, free_port, rest
 from ticks import dates_kept
 
@@ -40,12 +49,12 @@ def test_a_key_without_its_certificate_is_refused(tmp_path: Path) -> None:
 
 def test_client_urls_point_to_proxy(tmp_path: Path) -> None:
     """Proxy: page, scheduler, downloads and uploads; what is fetched there is there."""
-    place, proxy = place_of(tmp_path / "job", 8), Proxy("/science")
+    workdir, proxy = make_workdir(tmp_path / "job", 8), Proxy("/science")
     proxy.port = free_port()
     with proxy.serving():
         flags = f"--serve=127.0.0.1:{proxy.port}", f"--public-url={proxy.url}"
-        master = place.start(*flags, command=(sys.executable, "app_master.py"))
-        near = address_of(place, master)
+        master = workdir.start(*flags, command=(sys.executable, "app_master.py"))
+        near = address_of(workdir, master)
         public = Address(proxy.url + near.url.split("/")[3] + "/", near.keys)
         client = FakeClient(public.keys[0], public.post, cpus=8)
         # The address is told before the jobs are made.
@@ -62,9 +71,9 @@ def test_client_urls_point_to_proxy(tmp_path: Path) -> None:
             client.finish(name, square(int(name.split("_")[1])))
         client.ask()
         run = finish(master)
-    place.check(run, "The answer is 140\n")
+    workdir.check(run, "The answer is 140\n")
     assert f"--project_attach {public.url} {public.keys[0]}" in run.stderr
-    assert f"page is in {place.path}/.pyboinc/local/page.html" in run.stderr
+    assert f"page is in {workdir.path}/.pyboinc/local/page.html" in run.stderr
 
 
 def test_local_clients_bypass_proxy(tmp_path: Path) -> None:
@@ -107,7 +116,7 @@ def test_access_through_proxy_requires_key(tmp_path: Path) -> None:
 
 def test_proxy_requires_fixed_port(tmp_path: Path) -> None:
     """Errors: a port that is chosen anew is no place for a proxy to lead to."""
-    run = Place(tmp_path / "job").run("--public-url", "https://boinc.example.org")
+    run = Workdir(tmp_path / "job").run("--public-url", "https://boinc.example.org")
     assert run.code == 2
     assert "give one, as in --serve 127.0.0.1:8080" in run.stderr
 
@@ -117,18 +126,18 @@ def test_proxy_requires_fixed_port(tmp_path: Path) -> None:
 
 def test_standalone_server_advertises_public_url(tmp_path: Path, certificate: Path) -> None:
     """Proxy and HTTPS: masters need to know nothing of it; the file of settings is for both."""
-    place, port = place_of(tmp_path / "job", 2), free_port()
-    (place / "pyboinc.toml").write_text(
+    workdir, port = make_workdir(tmp_path / "job", 2), free_port()
+    (workdir / "pyboinc.toml").write_text(
         f'serve = "127.0.0.1:{port}"\npublic_url = "https://boinc.example.org"\n'
         f'tls_certificate = "{certificate}"\n'
     )
-    server, address = serve(place)
+    server, address = serve(workdir)
     try:
-        master = place.start(command=(sys.executable, "app_master.py"))
-        run = Crowd(place, master, 1).run()
+        master = workdir.start(command=(sys.executable, "app_master.py"))
+        run = Crowd(workdir, master, 1).run()
     finally:
         ended = stop(server)
-    place.check(run, "The answer is 1\n")
+    workdir.check(run, "The answer is 1\n")
     assert "project_attach https://boinc.example.org/" in ended.stderr
     assert address.keys[0] in ended.stderr
 
@@ -217,15 +226,15 @@ def test_real_client_works_behind_tls_proxy(tmp_path: Path, certificate: Path) -
 
     They are calls of a pool: the script is a module there, with the files that it reads.
     """
-    place = Place(tmp_path / "job", {"fit.py": POOL, "more.txt": "1"})
-    put_keys(place / ".pyboinc/local")
+    workdir = Workdir(tmp_path / "job", {"fit.py": POOL, "more.txt": "1"})
+    install_keys(workdir / ".pyboinc/local")
     proxy = Proxy("/science", certificate)
     proxy.port = free_port()
     client = client_keeper.Client(tmp_path / "client", str(shutil.which("boinc")))
     with proxy.serving():
         flags = f"--serve=127.0.0.1:{proxy.port}", f"--public-url={proxy.url}"
-        master = place.start(*flags, command=(sys.executable, "fit.py", "--no-progress"))
-        near = address_of(place, master)
+        master = workdir.start(*flags, command=(sys.executable, "fit.py", "--no-progress"))
+        near = address_of(workdir, master)
         version = client_keeper._version_of(client.program)
         client.prepare(proxy.url + near.url.split("/")[3] + "/", near.keys[0], 8, version)
         shutil.copy(certificate, client.directory / "ca-bundle.crt")

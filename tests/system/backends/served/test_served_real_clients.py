@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 import pythons
 from boinc_lab import BOINC, Lab, command, ended
-from masters import Place
-from served_masters import place_of, put_keys
+from masters import Workdir
+from served_masters import install_keys, make_workdir
 
 from pyboinc import app_versions as build
 from pyboinc.app_versions.self_contained import Builder
@@ -107,42 +107,42 @@ def test_four_clients_complete_twenty_jobs(tmp_path: Path) -> None:
 
     They run what ``pyboinc build`` made, and the slave's archive is signed with its key.
     """
-    place = place_of(tmp_path / "job", 20)
-    program = _builds(place)
+    workdir = make_workdir(tmp_path / "job", 20)
+    program = _builds(workdir)
     begun = time.monotonic()
-    lab = Lab(place, place.start(command=command(4, "--signing-key=key.pem")))
+    lab = Lab(workdir, workdir.start(command=command(4, "--signing-key=key.pem")))
     run = ended(lab)
     print(f"20 jobs on 4 clients in {time.monotonic() - begun:.0f} s")
 
-    place.check(run, "The answer is 2470\n")
-    hosts = place.select("select distinct host from result")
+    workdir.check(run, "The answer is 2470\n")
+    hosts = workdir.select("select distinct host from result")
     assert len(hosts) == 4
-    assert place.select("select count(*) from result") == [(20,)]
+    assert workdir.select("select count(*) from result") == [(20,)]
     for client in lab.clients():
         (fetched,) = client.glob(f"projects/*/{program.name}")
         assert fetched.read_bytes() == program.read_bytes()
         assert not list(client.glob("projects/*/pyboinc_????????????????????????????????"))
 
 
-def _builds(place: Place) -> Path:
+def _builds(workdir: Workdir) -> Path:
     """Build what brings its own Python, as ``pyboinc build`` does; return its main program."""
     key = signing.generate()
-    signing.save(key, place / "key.pem")
+    signing.save(key, workdir / "key.pem")
     made = build.AppVersion("pyboinc", "1.0", pythons.HERE, signing.public_key(key))
-    builder = Builder(place / "scratch", mirror=str(pythons.mirror(place / "mirror")))
+    builder = Builder(workdir / "scratch", mirror=str(pythons.mirror(workdir / "mirror")))
     builder.fetch([pythons.HERE])
     files, _ = builder.build(made)
-    build.write_version(made, place.path, files)
-    return made.directory(place.path) / next(iter(files))
+    build.write_version(made, workdir.path, files)
+    return made.directory(workdir.path) / next(iter(files))
 
 
 def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
     """Real clients: suspended, aborted, killed, failed: the master ends with the right answer."""
-    place = Place(
+    workdir = Workdir(
         tmp_path / "job", {"app_types.py": TYPES, "app_slave.py": SLAVE, "app_master.py": MASTER}
     )
-    put_keys(place / ".pyboinc/local")
-    lab = Lab(place, place.start(command=command(2, "--max-errors=1")))
+    install_keys(workdir / ".pyboinc/local")
+    lab = Lab(workdir, workdir.start(command=command(2, "--max-errors=1")))
     for number in (0, 1, 6):
         lab.until(f"job {number} runs", lambda n=number: lab.starts(n))
     _sees_progress_and_checkpoints(lab, "1_0_0")
@@ -151,26 +151,26 @@ def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
     lab.until("the aborted job is done by another instance", lambda: len(lab.starts(1)) == 2)
     _kills_a_client(lab)
     os.kill(lab.find("pyboinc.backends.served.server"), signal.SIGKILL)
-    first = int(str(place.select("select min(id) from workunit")[0][0]))
+    first = int(str(workdir.select("select min(id) from workunit")[0][0]))
     _hears_what_a_task_says(lab, first)
-    (place / "go").touch()
+    (workdir / "go").touch()
     run = ended(lab)
 
     answer = sum(n**2 for n in range(10) if n not in (7, 8))
     assert run.stdout == f"The answer is {answer} [(7, 1, False), (8, 11, True)]\n"
     states = "select outcome, exit_status from result where workunit = {} order by instance"
-    assert place.select(states.format(first + 1)) == [(3, 203), (1, 0)]
-    assert place.select(states.format(first + 7)) == [(3, 1)] * 2
-    assert place.select(states.format(first + 8)) == [(3, 11)] * 2
-    assert place.select(states.format(first)) == [(1, 0)], "resumed, not repeated"
-    stderr = place.select(f"select stderr from result where workunit = {first + 7}")[0][0]
+    assert workdir.select(states.format(first + 1)) == [(3, 203), (1, 0)]
+    assert workdir.select(states.format(first + 7)) == [(3, 1)] * 2
+    assert workdir.select(states.format(first + 8)) == [(3, 11)] * 2
+    assert workdir.select(states.format(first)) == [(1, 0)], "resumed, not repeated"
+    stderr = workdir.select(f"select stderr from result where workunit = {first + 7}")[0][0]
     assert str(stderr).endswith("ValueError: this job fails on purpose: \u00fc\n")
 
 
 def _hears_what_a_task_says(lab: Lab, first: int) -> None:
     heard = f"select text from trickle where workunit = {first} and instance = 0"
     words = [(f"begins with <{steps}> & goes on",) for steps in lab.starts(0)]
-    lab.until("the project has heard what a task says", lambda: lab.place.select(heard) == words)
+    lab.until("the project has heard what a task says", lambda: lab.workdir.select(heard) == words)
 
 
 def _sees_progress_and_checkpoints(lab: Lab, name: str) -> None:
@@ -200,6 +200,6 @@ def _fraction(lab: Lab, name: str) -> float:
 def _kills_a_client(lab: Lab) -> None:
     lab.until("it has a checkpoint", lambda: _fraction(lab, "1_6_0") > 0.01)
     number = Path(lab.task("1_6_0")["client"]).name
-    os.kill(lab.find(f"--dir\0{lab.place.path}/.pyboinc/local/clients/{number}"), signal.SIGKILL)
+    os.kill(lab.find(f"--dir\0{lab.workdir.path}/.pyboinc/local/clients/{number}"), signal.SIGKILL)
     lab.until("the client's task goes on from its checkpoint", lambda: len(lab.starts(6)) == 2)
     assert lab.starts(6)[1] > 0
