@@ -31,13 +31,16 @@ class ConfigurationError(PyboincError, ValueError):
 
 
 class EncodeError(PyboincError, TypeError):
-    """A value that cannot be sent to or from a slave; ``path`` says where, and ``reason`` why."""
+    """A value that cannot be sent to or from a slave; ``path`` says where, and ``reason`` why.
+
+    ``problem`` is the reason without the advice on what to send instead.
+    """
 
     exit_code = 2
 
-    def __init__(self, message: str, path: str = "", reason: str = "") -> None:
+    def __init__(self, message: str, path: str = "", reason: str = "", problem: str = "") -> None:
         super().__init__(message)
-        self.path, self.reason = path, reason
+        self.path, self.reason, self.problem = path, reason, problem or reason
 
 
 class RejectedResult(PyboincError, ValueError):

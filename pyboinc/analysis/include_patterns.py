@@ -12,8 +12,8 @@ from unicodedata import normalize
 from pyboinc.analysis.job_files import spelt_as_on_disk
 from pyboinc.analysis.program_modules import is_master
 from pyboinc.analysis.send_policy import (
-    PRIVATE_KEY_REASON,
     RequestedBy,
+    Withheld,
     has_control_characters,
     is_pyboinc_file,
     reason_not_to_send,
@@ -31,7 +31,7 @@ class IncludedFiles:
         #: the files to send, as an ordered set that follows the order of *patterns*
         self.files: dict[Path, None] = {}
         #: the files that match but are not sent, each with the reason
-        self.files_left_out: dict[Path, str] = {}
+        self.files_left_out: dict[Path, Withheld] = {}
         self._root = root
         for pattern in patterns:
             self._add_matches(pattern)
@@ -56,9 +56,9 @@ class IncludedFiles:
                 prefix = _literal_prefix(relative_pattern)
                 reason = reason_not_to_send(name, path, RequestedBy.PATTERN, prefix)
                 if not reason and has_control_characters(path.name):  # such as a Mac's "Icon\r"
-                    reason = "its name has a control character"
+                    reason = Withheld("its name has a control character")
                 if not reason and is_master(self._root, path):
-                    reason = "it is a master"
+                    reason = Withheld("it is a master")
             if reason:
                 self.files_left_out[path] = reason
             else:
@@ -74,7 +74,7 @@ class IncludedFiles:
             name = path.relative_to(self._root).as_posix()
             if path in self.files or name in sent:
                 continue
-            if reason == PRIVATE_KEY_REASON:
+            if reason.is_private_key:
                 private_keys[name] = reason
             else:
                 # Report the thousands of files in a directory such as "a/.git/" only once.

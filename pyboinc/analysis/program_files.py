@@ -18,7 +18,6 @@ from pyboinc.analysis.master_outputs import add_master_outputs
 from pyboinc.analysis.path_expressions import files_only_written
 from pyboinc.analysis.program_modules import ProgramModules, is_master
 from pyboinc.analysis.send_policy import (
-    PRIVATE_KEY_REASON,
     RequestedBy,
     is_pyboinc_file,
     problem_with_name,
@@ -135,10 +134,10 @@ class ProgramFiles:
             return None
         if name in self.files.contents or is_pyboinc_file(name):
             return None
-        reason = reason_not_to_send(name, path, requested_by)
-        if reason and reason != PRIVATE_KEY_REASON:
-            reason += f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
-        if problem := reason or problem_with_name(name):
+        if reason := reason_not_to_send(name, path, requested_by):
+            advice = f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
+            return f"{reason}{'' if reason.is_private_key else advice}"
+        if problem := problem_with_name(name):
             return problem
         if path.suffix == ".py":  # a program that the slave starts, with modules of its own
             program = ProgramModules(self.files.root, name_on_disk)

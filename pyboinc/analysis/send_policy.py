@@ -21,6 +21,7 @@ import os
 import re
 from enum import Flag, auto
 from pathlib import Path, PurePosixPath
+from typing import NamedTuple
 
 from pyboinc.jobdir.ownership import is_byproduct_of_run
 
@@ -48,7 +49,15 @@ _PRIVATE_KEY_PATTERN = re.compile(
 #: How much of a file is searched for a private key, which may follow a chain of certificates.
 _BYTES_SEARCHED = 1 << 16
 
-PRIVATE_KEY_REASON = "it is a private key"
+
+class Withheld(NamedTuple):
+    """Why a file is not sent.  No setting can have a private key sent."""
+
+    reason: str
+    is_private_key: bool = False
+
+    def __str__(self) -> str:
+        return self.reason
 
 
 class RequestedBy(Flag):
@@ -61,27 +70,27 @@ class RequestedBy(Flag):
 
 def reason_not_to_send(
     name: str, path: Path, requested_by: RequestedBy, prefix: str = ""
-) -> str | None:
+) -> Withheld | None:
     """Return why the file *path* must not be sent, or None if it may be.
 
     *name* is its path in the job directory.  *prefix* is the start of *name* that ``include``
     spells out; hidden directories in it don't make the file hidden.
     """
     if is_pyboinc_file(name):
-        return "it is PyBOINC's own"
+        return Withheld("it is PyBOINC's own")
     if RequestedBy.NAME not in requested_by:
         if _has_secret_name(name):
-            return "it may hold a secret"
+            return Withheld("it may hold a secret")
         is_requested_twice = requested_by == RequestedBy.PATTERN | RequestedBy.SOURCE
         if is_hidden(name.removeprefix(prefix)) and not is_requested_twice:
-            return "it is hidden"
+            return Withheld("it is hidden")
     if has_private_key(path):
-        return PRIVATE_KEY_REASON
+        return Withheld("it is a private key", is_private_key=True)
     if requested_by == RequestedBy.SOURCE:
         if _POSSIBLY_SECRET_PATTERN.fullmatch(path.name):
-            return "it may be private"
+            return Withheld("it may be private")
         if path.stat().st_size > MAX_AUTOMATIC_BYTES:
-            return f"it has {path.stat().st_size:,} bytes"
+            return Withheld(f"it has {path.stat().st_size:,} bytes")
     return None
 
 

@@ -34,7 +34,7 @@ from pyboinc.codec.registry import Registry, why_not_users_class
 from pyboinc.codec.replacement_hints import suggest_replacement
 from pyboinc.codec.standard_types import CONSTRUCTORS
 from pyboinc.codec.table_reducers import pandas_reducers
-from pyboinc.errors import RejectedResult
+from pyboinc.errors import EncodeError, RejectedResult
 
 _MAX_OBJECTS = 50_000  # after this many objects, the error is reported without a path
 _MAX_PATH_LENGTH = 120  # characters
@@ -42,17 +42,18 @@ _SMALL_INTEGER = 2**62  # smaller integers are always accepted
 
 
 class _Unsendable(Exception):
-    """One object cannot be sent.  If its class *cls* is given, a replacement is suggested."""
+    """One object cannot be sent.  If its class *cls* is given, the advice is a replacement."""
 
-    def __init__(self, reason: str, cls: type | None = None) -> None:
-        hint = None if cls is None else suggest_replacement(cls)
-        super().__init__(reason if hint is None else f"{reason}; {hint}")
+    def __init__(self, problem: str, cls: type | None = None, advice: str | None = None) -> None:
+        advice = advice if cls is None else suggest_replacement(cls)
+        super().__init__(problem if advice is None else f"{problem}; {advice}")
+        self.problem = problem
 
 
-def find_unsendable_part(
+def explain_error(
     value: Any, label: str, registry: Registry, budget: Budget, error: Exception
-) -> tuple[str, str]:
-    """Return (path, reason) for the part of *value* that caused *error*; *label* names the root."""
+) -> EncodeError:
+    """Return an error for the part of *value* that caused *error*; *label* names the root."""
     checker = _Checker(registry, budget)
     seen: dict[int, Any] = {}  # holds the objects, so that their ids are not reused
     unvisited = deque([("", value, 1)])
@@ -62,7 +63,7 @@ def find_unsendable_part(
             continue
         seen[id(item)] = item
         if depth > budget.depth:
-            return _format_path(label, steps), f"nested more than {budget.depth} deep"
+            return _error_at(label, steps, _Unsendable(f"nested more than {budget.depth} deep"))
         if checker.is_always_accepted(item):
             continue
         try:
@@ -71,9 +72,15 @@ def find_unsendable_part(
             if not contents:
                 checker.check_round_trip(item)
         except Exception as item_error:  # noqa: BLE001 - user classes may raise anything
-            return _format_path(label, steps), _describe_error(item_error)
+            return _error_at(label, steps, item_error)
         unvisited.extend((steps + step, inner, depth + 1) for step, inner in contents)
-    return label, _describe_error(error)
+    return _error_at(label, "", error)
+
+
+def _error_at(label: str, steps: str, error: Exception) -> EncodeError:
+    path, reason = _format_path(label, steps), _describe_error(error)
+    problem = error.problem if isinstance(error, _Unsendable) else reason
+    return EncodeError(f"{path}: {reason}", path, reason, problem)
 
 
 def _format_path(label: str, steps: str) -> str:
@@ -118,7 +125,7 @@ class _Checker:
         if cls is defaultdict:
             name = getattr(item.default_factory, "__qualname__", "")
             if "<" in name:  # a lambda, or a function inside another one
-                raise _Unsendable(f"a function cannot be sent ({name}); send dict(value)")
+                raise _Unsendable(f"a function cannot be sent ({name})", advice="send dict(value)")
             self.check_round_trip(defaultdict(item.default_factory))
         if cls in (*MAPPINGS, set, frozenset):
             self._check_keys(item)
@@ -153,18 +160,19 @@ class _Checker:
 
     def _check_is_data(self, item: Any) -> None:
         if isinstance(item, type):
-            raise _Unsendable(f"a class cannot be sent ({full_name(item)}); send its name")
+            raise _Unsendable(f"a class cannot be sent ({full_name(item)})", advice="send its name")
         if _is_function(item):
             name = getattr(item, "__qualname__", item.__name__)
             advice = "define it in a module of the slave and send its name"
             if self._sends_definitions:
                 advice = "define it with def at the top level, so that slaves find it by its name"
-            raise _Unsendable(f"a function cannot be sent ({name}); {advice}")
+            raise _Unsendable(f"a function cannot be sent ({name})", advice=advice)
         if isinstance(item, BaseException):
             name = type(item).__name__
-            raise _Unsendable(f"an exception cannot be sent ({name}); send str(error)")
+            raise _Unsendable(f"an exception cannot be sent ({name})", advice="send str(error)")
         if isinstance(item, ModuleType):
-            raise _Unsendable(f"a module cannot be sent ({item.__name__}); import it in the slave")
+            advice = "import it in the slave"
+            raise _Unsendable(f"a module cannot be sent ({item.__name__})", advice=advice)
 
     def _check_keys(self, keys: Any) -> None:
         """Reject *keys* that are valid as list items, but not as dictionary keys or set items."""
@@ -180,7 +188,7 @@ class _Checker:
         if "<locals>" in cls.__qualname__:
             file = "the program" if self._sends_definitions else "app_types.py"
             reason = f"class {cls.__qualname__} is defined inside a function"
-            raise _Unsendable(f"{reason}; move it to the top of {file}")
+            raise _Unsendable(reason, advice=f"move it to the top of {file}")
         rebuilder = self._registry.rebuilder(cls.__module__, cls.__qualname__)
         if isinstance(rebuilder, RefusingRebuilder):
             raise _Unsendable(rebuilder.reason, cls)

@@ -59,7 +59,7 @@ def _unencodable(values: Mapping[str, Any], registry: codec.Registry) -> dict[st
         try:
             codec.encode(value, name, registry, _BUDGET)
         except EncodeError as error:
-            reasons[name] = error.reason.partition("; ")[0]  # any further clause advises slaves
+            reasons[name] = error.problem  # the advice is about inputs of slaves
     return reasons
 
 

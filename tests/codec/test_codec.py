@@ -622,6 +622,14 @@ def test_unserializable_value_is_reported_with_path(name: str) -> None:
     assert caught.value.path == str(caught.value)[: len(caught.value.path)]
 
 
+def test_problem_is_the_reason_without_advice() -> None:
+    with pytest.raises(EncodeError) as caught:
+        encode(pickle, "input", KNOWN)
+
+    assert caught.value.problem == "a module cannot be sent (pickle)"
+    assert caught.value.reason == f"{caught.value.problem}; import it in the slave"
+
+
 @pytest.mark.parametrize("name", REFUSED)
 def test_loader_rejects_what_encode_rejects(name: str) -> None:
     """No gap: where pickle can write such a value at all, the loader does not load it."""
