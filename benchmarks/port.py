@@ -1,7 +1,7 @@
 """A scientist's script and its ports: the lines that change, and how long each takes.
 
 ``programs/scan.py`` has a loop, and each port the edits that a person would make.  All must print
-the same.  PyBOINC's is run a second time, as after a change of the plot; the others compute anew.
+the same.  PyBOINC's is run a second time, as after a change of the plot; the others recompute.
 """
 
 from __future__ import annotations

@@ -8,7 +8,7 @@ from the seed.  Then the same program is started again, round after round: a pro
 start to its end, which takes the lock, reads spool and journal, loads and handles each result in
 the recorded order, and ends.
 
-In the same rounds: plain loops over the same files, and as many jobs as are quickly done anew.
+In the same rounds: plain loops over the same files, and a sample of the jobs, recomputed.
 """
 
 from __future__ import annotations
@@ -29,19 +29,19 @@ from typing import Any
 from measuring import PROGRAMS, NoAnswer, environment, in_turns, median, run, verdict
 
 RESTART = "restart"
-LOOP, ANEW = "plain loop", "doing the jobs anew"
+LOOP, RECOMPUTE = "plain loop", "recomputation"
 
 PROMISES = {
     RESTART: "recorded order; checked, bounded, nothing of a file is run; durable",
     LOOP: "open, read, pickle.loads: no order, runs what a file says",
-    ANEW: "the local emulator, a process for each job",
+    RECOMPUTE: "the local emulator, a process for each job",
 }
 
 _BAR = 10_000
 _GROWTH = 100
 
 
-class Place:
+class Workdir:
     """A job directory in which *results* results were handled, in an order drawn from *seed*."""
 
     def __init__(self, path: Path, results: int, seed: int, time_limit: float) -> None:
@@ -90,13 +90,13 @@ class Place:
         return rate
 
 
-def anew(jobs: int, time_limit: float) -> float:
-    """Return how many jobs a second are done anew, from the first call to the last result."""
+def recompute(jobs: int, time_limit: float) -> float:
+    """Return how many jobs a second are recomputed, from the first call to the last result."""
     answer = run(["app_master.py", str(jobs), "--quiet", "--backend", "local"], time_limit)
     return float(answer["jobs"] / answer["seconds"])
 
 
-def table(place: Place, rates: dict[str, list[float]], jobs: int) -> list[str]:
+def table(workdir: Workdir, rates: dict[str, list[float]], jobs: int) -> list[str]:
     """Return the lines of the comparison."""
     ours = median(rates[RESTART])
     lines = [f"{'':20} {'results':>8} {'results/s':>10} {'least..most':>15}  restart is"]
@@ -104,17 +104,17 @@ def table(place: Place, rates: dict[str, list[float]], jobs: int) -> list[str]:
         if not found:
             continue
         spread = f"{min(found):.0f}..{max(found):.0f}"
-        size = jobs if name == ANEW else place.results
+        size = jobs if name == RECOMPUTE else workdir.results
         row = f"{name:20} {size:8} {median(found):10.0f} {spread:>15}"
         lines.append(f"{row} {ours / median(found):8.2f} x  {PROMISES[name]}")
     return lines
 
 
-def memory(place: Place, peaks: list[float], smaller: Place) -> list[str]:
+def memory(workdir: Workdir, peaks: list[float], smaller: Workdir) -> list[str]:
     """Return what the master's memory is, and how it grows with the results."""
     smaller.restart()
     most, less = median(peaks), smaller.last["peak"]
-    growth = (most - less) / (place.results - smaller.results)
+    growth = (most - less) / (workdir.results - smaller.results)
     less_text = f"{less / 1e6:.1f} MB with {smaller.results} results"
     return [
         f"peak memory of the master: {most / 1e6:.1f} MB; {less_text}",
@@ -128,7 +128,7 @@ def arguments() -> argparse.Namespace:
     parser.add_argument("--results", type=int, default=100_000, help="handled before (100000)")
     parser.add_argument("--rounds", type=int, default=3, help="turns for each (3)")
     parser.add_argument("--seed", type=int, default=1, help="of the order of the results (1)")
-    parser.add_argument("--jobs", type=int, default=500, help="jobs done anew (500)")
+    parser.add_argument("--jobs", type=int, default=500, help="jobs recomputed (500)")
     parser.add_argument("--time-limit", type=float, default=3600.0, help="s for a turn (3600)")
     parser.add_argument("--directory", help="where the job directories are made (default: TMPDIR)")
     return parser.parse_args()
@@ -136,33 +136,33 @@ def arguments() -> argparse.Namespace:
 
 def measure(options: argparse.Namespace, directory: Path) -> int:
     """Make the job directories in *directory*, measure, and print what was found."""
-    place = Place(directory / "all", options.results, options.seed, options.time_limit)
-    smaller = Place(
+    workdir = Workdir(directory / "all", options.results, options.seed, options.time_limit)
+    smaller = Workdir(
         directory / "tenth", max(1, options.results // 10), options.seed, options.time_limit
     )
     inside: list[float] = []
     peaks: list[float] = []
 
     def restart() -> float:
-        rate = place.restart()
-        inside.append(place.results / place.last["seconds"] if place.last["seconds"] else 0.0)
-        peaks.append(place.last["peak"])
+        rate = workdir.restart()
+        inside.append(workdir.results / workdir.last["seconds"] if workdir.last["seconds"] else 0.0)
+        peaks.append(workdir.last["peak"])
         return rate
 
     contestants: dict[str, Callable[[], float]] = {
         RESTART: restart,
-        LOOP: partial(place.rate, "plain_replay.py"),
-        ANEW: partial(anew, options.jobs, options.time_limit),
+        LOOP: partial(workdir.rate, "plain_replay.py"),
+        RECOMPUTE: partial(recompute, options.jobs, options.time_limit),
     }
     rates, gone = in_turns(contestants, options.rounds)
     print("\n".join(gone.values()))
     if RESTART in gone:
         return 1
-    print("\n".join(table(place, rates, options.jobs)))
+    print("\n".join(table(workdir, rates, options.jobs)))
     print(f"between the first and the last result of a restart: {median(inside):.0f} results/s")
-    print(f"order: as recorded in all {options.rounds} restarts (sha256 {place.order[:16]}...)\n")
+    print(f"order: as recorded in all {options.rounds} restarts (sha256 {workdir.order[:16]}...)\n")
     print(verdict("replay, the whole process", median(rates[RESTART]), "results/s", _BAR, True))
-    print("\n".join(memory(place, peaks, smaller)))
+    print("\n".join(memory(workdir, peaks, smaller)))
     return 0
 
 

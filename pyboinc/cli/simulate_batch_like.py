@@ -24,14 +24,14 @@ _MAX_JOBS_READ = 10_000
 """Each job takes a query, so a larger batch is sampled."""
 
 
-class LikePlan(NamedTuple):
+class PlanFromRun(NamedTuple):
     """A plan, and how long the run took if the plan has all of its jobs and its hosts."""
 
     plan: Plan
     measured_days: float | None
 
 
-def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> LikePlan:
+def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
     """Give *plan* the jobs and limits of the run in *path*, and with *takes_hosts* its hosts."""
     with open_to_read(path) as batch:
         called = batch.journal.program.jobs()
@@ -61,9 +61,9 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> LikePlan:
     if is_pool and not is_remote:
         echo("pyboinc: note: on remote hosts, a pool groups its calls into other jobs", err=True)
     if not (takes_hosts and is_remote):
-        return LikePlan(plan, None)
+        return PlanFromRun(plan, None)
     plan = replace(plan, hosts=(), host_groups=run.host_groups(cores, measure_gflops()))
-    return LikePlan(plan, run.days if len(sample) == len(called) else None)
+    return PlanFromRun(plan, run.days if len(sample) == len(called) else None)
 
 
 def _finished_jobs(batch: StoredBatch) -> list[int]:

@@ -27,7 +27,7 @@ from importlib.machinery import EXTENSION_SUFFIXES
 
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.package_versions import is_installed_package
-from pyboinc.reuse.record import EXISTS, ReadKind, Record, States, find_changes, hash_of_end
+from pyboinc.reuse.record import EXISTS, ReadKind, Record, StateReader, find_changes, hash_of_end
 from pyboinc.user_code import users_file
 
 Reads = dict[str, str]
@@ -77,7 +77,7 @@ def name_of_file(relative_path: str) -> str:
 
 
 def state_of(name: str, job_directory: str) -> str:
-    return States(job_directory or os.sep, {}).state(*_decode_name(name)) or MISSING
+    return StateReader(job_directory or os.sep, {}).state(*_decode_name(name)) or MISSING
 
 
 @lru_cache(maxsize=4096)
@@ -130,7 +130,9 @@ def first_change(
 
     def state_now(kind: ReadKind, name: str) -> str:
         if (kind, name) not in known:
-            known[kind, name] = States(job_directory or os.sep, {}).state(kind, name) or MISSING
+            known[kind, name] = (
+                StateReader(job_directory or os.sep, {}).state(kind, name) or MISSING
+            )
         return known[kind, name]
 
     for name, state in reads.items():

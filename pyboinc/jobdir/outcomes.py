@@ -114,15 +114,15 @@ class OutcomeDirectories:
         """Move outcomes from old/ back to new/, so that they are handled."""
         self._move("restore", outcomes, self.old, self.new)
 
-    def _move(self, verb: str, outcomes: Iterable[OutcomeFile], source: Path, target: Path) -> None:
-        """Move those of *outcomes* that exist; *verb* names the action in error messages.
+    def _move(self, step: str, outcomes: Iterable[OutcomeFile], source: Path, target: Path) -> None:
+        """Move those of *outcomes* that exist; *step* names the action in error messages.
 
         The directories are not synced: if a crash undoes a move, the next run repeats it.
         """
         self.master_lock.verify()
         for outcome in outcomes:
             with suppress(FileNotFoundError):
-                disk.move(verb, f"{source}/{outcome.file}", f"{target}/{outcome.file}")
+                disk.move(step, f"{source}/{outcome.file}", f"{target}/{outcome.file}")
 
     def discard(self, outcomes: Iterable[OutcomeFile]) -> None:
         """Delete outcomes from both directories, because their jobs will be redone."""

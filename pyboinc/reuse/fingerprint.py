@@ -22,7 +22,7 @@ from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.os_hooks import STANDARD_INPUT, short_digest, variable_digest
 from pyboinc.reuse.package_versions import imported_packages, installed_versions
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import ReadKind, State, States, find_changes
+from pyboinc.reuse.record import ReadKind, State, StateReader, find_changes
 from pyboinc.user_code import users_file
 
 _DATA_KINDS = (
@@ -142,7 +142,7 @@ def take_fingerprint(
     the calls again.  What result handlers changed during *edition* counts as unchanged.
     """
     handler_changes = HandlerLog(root, edition).changes_to_ignore(PROGRAM_READS.databases.created)
-    path_states = States(root, handler_changes)
+    path_states = StateReader(root, handler_changes)
     PROGRAM_READS.detect_use_of_standard_input()
     load_digests(root / ".pyboinc")  # a cache that spares hashing unchanged files
     data = _data_states(path_states, previous, handler_changes)
@@ -177,7 +177,7 @@ def take_fingerprint(
 
 
 def _data_states(
-    path_states: States, previous: Fingerprint, changed_by_handlers: Iterable[str]
+    path_states: StateReader, previous: Fingerprint, changed_by_handlers: Iterable[str]
 ) -> _Reads:
     """Return the states of the data read; a file that handlers changed keeps its *previous* one."""
     old, reads = previous.reads, PROGRAM_READS.names

@@ -33,7 +33,7 @@ from pyboinc.analysis.file_digests import wait_for_clock_tick
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
 from pyboinc.reuse.listener import LISTENER, absolute
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import ReadKind, States, find_changes
+from pyboinc.reuse.record import ReadKind, StateReader, find_changes
 from pyboinc.reuse.recorder import Recorder, may_be_data
 
 _MAX_LOG_BYTES = 256 << 20
@@ -56,7 +56,7 @@ class HandlerLog:
         self._file: disk.AppendLog | None = None
         self.changed_files: dict[str, bool] = {}
         """Maps each changed file to whether it existed before."""
-        self._paths = States(job_directory, self.changed_files)
+        self._paths = StateReader(job_directory, self.changed_files)
         self._marked: dict[str, set[str]] = {mark: set() for mark in _Mark}  # the names with each
         self._states_when_read: dict[ReadKind, dict[str, str]] = defaultdict(dict)
         self._read_in_this_run: set[tuple[ReadKind, str]] = set()
@@ -142,7 +142,9 @@ class HandlerLog:
     def _append(self, name: str, value: object, kind: str = ReadKind.CONTENT) -> None:
         if self._file is None:
             parent = self._path.parent
-            if not (parent.exists() and os.path.samestat(parent.stat(), self._directory_status)):
+            with disk.wrap_os_errors("use", parent):
+                status = parent.stat() if parent.exists() else None
+            if status is None or not os.path.samestat(status, self._directory_status):
                 return  # the directory was moved, and the path may now belong to another batch
             self._file = disk.AppendLog(self._path)
         fields = [self._edition, name, value]

@@ -20,7 +20,7 @@ from pyboinc.analysis.file_digests import file_fingerprint, load_digests
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.fingerprint import files_written_by_program
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.reuse.record import DependencyChange, ReadKind, States, find_changes
+from pyboinc.reuse.record import DependencyChange, ReadKind, StateReader, find_changes
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.files import READ_BY_SLAVES
 from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
@@ -66,7 +66,7 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_ReadEntry, s
     if not entries:
         return
     load_digests(directory.state)  # a cache that spares hashing unchanged files
-    paths = States(directory.path, handler_changes={})
+    paths = StateReader(directory.path, handler_changes={})
     written = files_written_by_program(directory)  # in earlier runs
     written.update(map(paths.name_of, PROGRAM_READS.written))  # in this run
     written.update(entry.data_file for location, entry in entries.items() if location.suffix)

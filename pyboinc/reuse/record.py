@@ -1,7 +1,7 @@
 """The record of what a program, a slave or a call depends on, and the test for changes to it.
 
 A :data:`Record` has a *state* for each thing that was read: a string that changes whenever the
-thing does.  :class:`States` computes states, and :func:`find_changes` compares a record with them.
+thing does.  :class:`StateReader` computes states; :func:`find_changes` checks a record.
 Each kind of reader stores its record in the way that its lifetime requires:
 
 * a program, in the run record once it has made its calls (``fingerprint.py``);
@@ -78,14 +78,14 @@ class DependencyChange(NamedTuple):
     """A difference from an earlier run, such as "data.csv" "is new"."""
 
     subject: str
-    verb: str = "changed"
+    description: str = "changed"
 
     def __str__(self) -> str:
-        return f"{self.subject} {self.verb}"
+        return f"{self.subject} {self.description}"
 
     def is_write_to(self, files: Container[str]) -> bool:
         """Whether writing one of *files* would explain this change."""
-        return self.subject in files and self.verb != "is gone"
+        return self.subject in files and self.description != "is gone"
 
 
 def find_changes(
@@ -110,7 +110,7 @@ def find_changes(
                 yield DependencyChange(name, "is new" if old is None else "changed")
 
 
-class States:
+class StateReader:
     """Names paths and computes current states, for the job directory *root*.
 
     *handler_changes* maps each file that the program's result handlers changed to whether it

@@ -26,7 +26,7 @@ _QUIET_REVIEW_SHARE = 0.02
 
 
 @dataclass(slots=True, eq=False)
-class Client:
+class ScheduledHost:
     """What the scheduler knows about one host.  *poll* has the host make its regular request."""
 
     record: HostRecord
@@ -47,8 +47,8 @@ class PolicyServer(SimulatedServer):
 
     def __init__(self, clock: Clock, policies: Policies, seed: int) -> None:
         super().__init__(clock, policies, seed)
-        self._clients: dict[HostRecord, Client] = {}
-        self._idle: dict[Client, None] = {}  # on, and with a free core or a task to abort
+        self._clients: dict[HostRecord, ScheduledHost] = {}
+        self._idle: dict[ScheduledHost, None] = {}  # on, and with a free core or a task to abort
         self._tasks: dict[Job, list[HostTask]] = {}  # in progress
         self._backups: dict[Job, int] = {}
         self._size = JobSize(0.0)
@@ -58,8 +58,8 @@ class PolicyServer(SimulatedServer):
         self._is_reviewing = False
         self.backend.on_decided = self._abort_tasks
 
-    def attach(self, record: HostRecord, poll: Callable[[float], None]) -> Client:
-        client = self._clients[record] = Client(record, poll)
+    def attach(self, record: HostRecord, poll: Callable[[float], None]) -> ScheduledHost:
+        client = self._clients[record] = ScheduledHost(record, poll)
         return client
 
     def create_job(self, sequence: int, template: JobTemplate, size: float = 1.0) -> Job:
@@ -70,14 +70,14 @@ class PolicyServer(SimulatedServer):
             self.clock.set_alarm(self, self.clock.now + self.policies.transitioner_interval)
         return super().create_job(sequence, template, size)
 
-    def mark_on(self, client: Client, now: float) -> None:
+    def mark_on(self, client: ScheduledHost, now: float) -> None:
         for task in client.started_at:
             client.started_at[task] += now - client.off_since
         client.off_since = inf
         self._cores_on += client.record.cores
         self._flops_on += client.record.cores * client.record.flops
 
-    def mark_off(self, client: Client, now: float) -> None:
+    def mark_off(self, client: ScheduledHost, now: float) -> None:
         if client.off_since == inf:
             client.off_since = now
             self._cores_on -= client.record.cores
@@ -86,7 +86,7 @@ class PolicyServer(SimulatedServer):
 
     # Requests.
 
-    def assign(self, client: Client, held: int, now: float) -> list[HostTask]:
+    def assign(self, client: ScheduledHost, held: int, now: float) -> list[HostTask]:
         """Return the new tasks for a *client* that has *held* unfinished ones."""
         host, tasks = client.record, []
         while client.backups:
