@@ -19,10 +19,12 @@ from functools import cache
 from importlib.machinery import ModuleSpec
 from importlib.util import find_spec, module_from_spec, spec_from_file_location
 from pathlib import Path
+from traceback import walk_tb
 from types import ModuleType
 from typing import NamedTuple
 
 from pyboinc.analysis.syntax import module_level_nodes, names_bound
+from pyboinc.disk import job_directory_error
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave_detection import IN_SLOT, master_only_stub
 
@@ -175,11 +177,23 @@ def _import_tolerantly(
         if spec.loader is not None:
             spec.loader.exec_module(module)
         return sys.modules.get(name, module), None
-    except (Exception, SystemExit, NoMasterHere) as error:  # noqa: BLE001  # from the user's code
+    except (Exception, SystemExit, NoMasterHere) as error:  # from the user's code
         sys.modules.pop(name, None)
+        if isinstance(error, OSError) and _is_read_failure(error):
+            raise job_directory_error("read", error.filename or name, error) from error
         return module, f"{type(error).__name__}: {first_line(error)}"
     finally:
         _imports_in_progress -= 1
+
+
+def _is_read_failure(error: OSError) -> bool:
+    """Whether the import system failed to read from the disk.
+
+    That says nothing about the module, so it must not make outputs invalid.
+    """
+    *_, (innermost, _line) = walk_tb(error.__traceback__)
+    is_from_importlib = innermost.f_globals.get("__package__") == "importlib"
+    return is_from_importlib and not isinstance(error, PermissionError)
 
 
 def first_line(error: BaseException) -> str:

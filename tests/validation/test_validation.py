@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib
 import math
 import os
+import posix
 import select
 import signal
 import sys
@@ -21,7 +22,7 @@ from variants import swept
 from pyboinc.backends.local.records import Tally
 from pyboinc.backends.local.store import Store
 from pyboinc.codec import encode
-from pyboinc.errors import ConfigurationError
+from pyboinc.errors import ConfigurationError, JobDirectoryError
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.project import Outcome, ValidateState
 from pyboinc.validation.output_rules import OutputValidator, UserRules, load_user_rules
@@ -511,6 +512,23 @@ def test_outputs_of_moved_class_are_readable(
     classes = UserClasses(tmp_path)
     classes.add(["first_home", "next_home"])
     assert type(classes.decode(data)).__module__ == "next_home"
+
+
+def test_disk_error_during_import_does_not_invalidate_output(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "shapes.py").write_text("class Output:\n    pass\n")
+    classes = UserClasses(tmp_path)
+    classes.add(["shapes"])
+    monkeypatch.syspath_prepend(tmp_path)
+    data = encode(importlib.import_module("shapes").Output(), "an output")
+    del sys.modules["shapes"]
+    importlib.invalidate_caches()
+    with monkeypatch.context() as patch:
+        patch.setattr("posix.listdir", posix.readlink)  # fails with EINVAL, and adds no frame
+        with pytest.raises(JobDirectoryError, match="cannot read"):
+            classes.decode(data)
+    assert type(classes.decode(data)).__name__ == "Output"
 
 
 def test_output_printed_around_validation_appears_once(

@@ -35,7 +35,7 @@ from pathlib import Path
 
 from pyboinc import disk
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
-from pyboinc.errors import BackendError, PyboincError, RejectedResult
+from pyboinc.errors import BackendError, JobDirectoryError, PyboincError, RejectedResult
 from pyboinc.formatting import shell_quote
 from pyboinc.jobdir.run_record import RunRecord, parse_record
 from pyboinc.log import say
@@ -202,7 +202,7 @@ def _check_in_child(load: Callable[[], OutputValidator], check: Check) -> str | 
         yield "\n"
         try:
             yield json.dumps({"reason": check(rules)})
-        except RulesUnavailable as error:
+        except (RulesUnavailable, JobDirectoryError) as error:
             yield json.dumps({"unavailable": str(error)})
 
     try:
