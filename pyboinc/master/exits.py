@@ -20,8 +20,8 @@ from typing import Any
 import pyboinc
 from pyboinc.disk import job_directory_error
 from pyboinc.errors import ConfigurationError, EncodeError, PyboincError, ReplayMismatch
-from pyboinc.jobdir import JobDirectory
 from pyboinc.log import say
+from pyboinc.reuse import os_hooks
 from pyboinc.user_code import is_stdlib_file
 
 _PACKAGE_DIRECTORY = Path(pyboinc.__file__).parent
@@ -63,8 +63,8 @@ def _hide_own_frames(trace: TracebackType | None) -> None:
     An error raised in this package keeps its full traceback, unless a future raised it: then it
     comes from the user's function, which failed in another process.
     """
-    files = [frame.f_code.co_filename for frame, _ in traceback.walk_tb(trace)]
-    non_stdlib_files = [file for file in files if not is_stdlib_file(file)]
+    files = _files_of(trace)
+    non_stdlib_files = _non_stdlib(files)
     if not non_stdlib_files:
         return
     is_from_future = files[-1].endswith(_FUTURES_MODULE)
@@ -78,27 +78,32 @@ def _hide_own_frames(trace: TracebackType | None) -> None:
             trace = inner
 
 
+def _files_of(trace: TracebackType | None) -> list[str]:
+    return [frame.f_code.co_filename for frame, _ in traceback.walk_tb(trace)]
+
+
+def _non_stdlib(files: list[str]) -> list[str]:
+    """Return *files* without the standard library, and without our wrappers of its functions."""
+    return [file for file in files if not is_stdlib_file(file) and file != os_hooks.__file__]
+
+
 def _is_in_this_package(file: str) -> bool:
     return _PACKAGE_DIRECTORY in Path(file).parents
 
 
-def raise_if_disk_error(error: BaseException, directory: JobDirectory) -> None:
+@contextmanager
+def explaining_disk_errors(directory: Path) -> Iterator[None]:
     """Re-raise an ``OSError`` from PyBOINC's own code as an error with advice.
 
-    If *directory* was moved, that is reported as the cause, whatever failed.  An error whose
-    innermost frame outside the standard library belongs to the user is left alone.
+    An error whose innermost frame outside the standard library belongs to the user is left alone.
     """
-    if not isinstance(error, OSError):
-        return
-    directory.master_lock.verify()  # raises if the directory was moved
-    if isinstance(error, PyboincError):
-        return
-    for frame, _ in reversed(list(traceback.walk_tb(error.__traceback__))):
-        file = frame.f_code.co_filename
-        if _is_in_this_package(file):
-            raise job_directory_error("use", error.filename or directory.path, error) from error
-        if not is_stdlib_file(file):
-            return
+    try:
+        yield
+    except OSError as error:
+        innermost = _non_stdlib(_files_of(error.__traceback__))[-1]
+        if isinstance(error, PyboincError) or not _is_in_this_package(innermost):
+            raise
+        raise job_directory_error("use", error.filename or directory, error) from error
 
 
 def _render_for_ipython(error: PyboincError) -> list[str]:

@@ -14,7 +14,7 @@ from pyboinc.config.keywords import LimitKeywords, SettingKeywords
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
-from pyboinc.master.exits import raise_if_disk_error, show_errors_briefly
+from pyboinc.master.exits import explaining_disk_errors, show_errors_briefly
 from pyboinc.master.master import Master
 from pyboinc.master.outcome_handling import Handler, check_functions
 from pyboinc.reuse.listener import LISTENER
@@ -91,16 +91,18 @@ def pyboinc_master(
             path = absolute_path(directory)
         else:
             path = Path.cwd() if caller.program is None else caller.program.parent
-        master = _masters[path] = _master_for(path, settings, caller)
-        try:
-            master.run(make_calls, handle_result, handle_error)
-        except JobsFailed:
-            raise  # all other results were handled, so the program may catch this and continue
-        except BaseException as error:
-            del _masters[path]
-            with closing(master.directory):
-                raise_if_disk_error(error, master.directory)
-            raise
+        with explaining_disk_errors(path):
+            master = _masters[path] = _master_for(path, settings, caller)
+            try:
+                master.run(make_calls, handle_result, handle_error)
+            except JobsFailed:
+                raise  # all other results were handled, so the program may catch this and continue
+            except BaseException as error:
+                del _masters[path]
+                with closing(master.directory):
+                    if isinstance(error, OSError):
+                        master.directory.master_lock.verify()  # a move would be the real cause
+                raise
 
 
 def _master_for(path: Path, settings: Mapping[str, Any], caller: Caller) -> Master:

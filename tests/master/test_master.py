@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import importlib
 import os
+import posix
 import signal
 import sys
 import threading
 from collections.abc import Callable
-from functools import cache
+from functools import cache, partial
 from itertools import count
 from pathlib import Path
 from typing import Any
@@ -25,6 +26,7 @@ from pyboinc.errors import (
     DirectoryDamaged,
     EncodeError,
     Interrupted,
+    JobDirectoryError,
     ReplayMismatch,
 )
 from pyboinc.jobdir import JobDirectory, OutcomeFile, previous
@@ -1071,3 +1073,31 @@ def test_module_variable_set_only_in_master_is_reported(
     monkeypatch.setattr(scripted.Backend, "submit", listen_and_submit)
     run(directory, calls(2), lambda output: None)
     assert ["has set rates.rate, and its slaves don't see that" in text for text in said] == [told]
+
+
+def test_disk_error_before_directory_is_opened_has_advice(
+    project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyboinc.master.batch.JobDirectory", posix.readlink)  # fails with EINVAL
+    with pytest.raises(JobDirectoryError, match="cannot use .*run the same command"):
+        run(directory, calls(1), print)
+
+
+def test_failed_stat_in_user_code_is_not_a_disk_error(project: Project, directory: Path) -> None:
+    with pytest.raises(FileNotFoundError):
+        run(directory, lambda: os.stat(directory / "missing"), print)
+
+
+def test_disk_error_at_exit_is_reported_without_traceback(
+    project: Project,
+    directory: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    at_exit: list[Callable[[], None]] = []
+    monkeypatch.setattr("atexit.register", lambda *call: at_exit.append(partial(*call)))
+    monkeypatch.delattr(sys, "last_value", raising=False)  # pytest sets it after a failure
+    run(directory, calls(1), print)
+    (directory / ".pyboinc" / previous.CHANGED_BY_HANDLERS_FILE).mkdir()
+    at_exit[-1]()
+    assert "pyboinc: cannot " in capsys.readouterr().err

@@ -95,6 +95,11 @@ FOUND = {
         "newfstatat /proc/N/task",
         "EIO, ever after",
     ),
+    "a server that could not open the null device printed a traceback": (
+        "server",
+        "openat JOB /dev/null",
+        "EIO, ever after",
+    ),
 }
 """What the sweep has found: the role, the call and the fault that show it."""
 
