@@ -339,7 +339,13 @@ def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
         if "keeper" in arguments and (forked := _forked_keeper(arguments, options)):
             return forked
         if "pyboinc.backends.local.server" in arguments:
-            return ForkedServer([sys.executable, "-P", *arguments], **options)
+            try:
+                return ForkedServer([sys.executable, "-P", *arguments], **options)
+            except OSError as error:  # the real function reports a failed fork
+                from unittest.mock import patch
+
+                with patch("subprocess.Popen", side_effect=error):
+                    return start(what, *arguments, **options)
         return start(what, *arguments, **options)
 
     return started

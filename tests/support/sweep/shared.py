@@ -64,8 +64,8 @@ def attempt(part: Part, name: str, check: Callable[[], None]) -> None:
 
 
 def is_meant(name: str, only: str) -> bool:
-    """Whether *name* is to be tried, if only what the pattern *only* names is."""
-    return not only or fnmatchcase(name, only)
+    """Whether *name* is to be tried: *only* is empty, or has a line whose pattern matches it."""
+    return not only or any(fnmatchcase(name, pattern) for pattern in only.splitlines())
 
 
 def memory() -> Path | None:

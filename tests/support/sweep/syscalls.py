@@ -8,6 +8,10 @@ clear message, and in either case the next plain run ends with the right answer;
 invariants hold throughout.
 
 A point counts only if strace says that it struck, and once for the same call of the same run.
+
+--only takes one pattern per line.  The number of a call changes with the code, so leave it open:
+
+    python -m sweep syscalls --only 'first: EIO at lseek * of the master (*changed_by_handlers #1)'
 """
 
 from __future__ import annotations
@@ -22,14 +26,13 @@ import sys
 import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor
-from fnmatch import fnmatchcase
 from pathlib import Path
 
 from masters import Run
 
 from pyboinc.errors import PyboincError
 from sweep import Part, warm
-from sweep.shared import memory
+from sweep.shared import is_meant, memory
 from sweep.stages import ANSWER, SCENARIOS, Point, Stage
 from sweep.tracing import STRACE, Call, Tracer
 
@@ -53,7 +56,7 @@ def sweep(seed: int, only: str) -> Part:
         stages = make_stages(Path(directory))
         known: set[tuple[str, str]] = set()
         points = [point for stage in stages.values() for point in stage.points(known)]
-        points = [point for point in points if not only or fnmatchcase(str(point), only)]
+        points = [point for point in points if is_meant(str(point), only)]
         random.Random(seed).shuffle(points)
         print(f"  {len(points):,} points", flush=True)
         try_points(points, stages, part)
