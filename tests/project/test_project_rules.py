@@ -276,7 +276,7 @@ def test_rule_7_stragglers_that_fail_add_a_mask() -> None:
 
 
 def test_rule_8_failed_workunit_stops_sending_and_validating() -> None:
-    """Unsent instances are dropped, successes go unchecked, and running ones go on."""
+    """Unsent instances are dropped, successes go unchecked, and running ones continue."""
     job = Story(min_quorum=3, target_nresults=4, max_success_results=4, max_total_results=8)
 
     job.sends(0, 1, 2).succeeds(0).is_cancelled()
@@ -382,9 +382,9 @@ def test_rule_12_inputs_stay_while_an_instance_runs() -> None:
 def test_lowered_quorum_validates_waiting_results() -> None:
     """Limits given later: the successes that waited for others are judged at once."""
     job = Story(max_total_results=8, max_success_results=8, **THREE).sends(0, 1, 2).succeeds(0)
-    assert job.canonical is None
+    assert job.succeeds(1).canonical is None
 
-    job.gets(quorum=1)
+    job.gets(quorum=2)
 
     assert (job.canonical, job.assimilations) == (0, [Assimilation(0, "A", ErrorMask.NONE)])
 
