@@ -26,7 +26,7 @@ from pathlib import Path
 
 from source import ROOT, TESTS
 
-# pytest would compile all of PyBOINC anew, in each process, as it does for a package with a plugin.
+# pytest would recompile all of PyBOINC in each process, as it does for a package with a plugin.
 for finder in sys.meta_path:
     getattr(finder, "_must_rewrite", set()).difference_update({"pyboinc", "pyboinc_simulator"})
 
@@ -163,7 +163,7 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
 def pytest_runtest_makereport(
     item: pytest.Item, call: pytest.CallInfo[None]
 ) -> Generator[None, pytest.TestReport, pytest.TestReport]:
-    """End what a test that failed has left at work in its directory: others need the machine."""
+    """End what a test that failed has left running in its directory: others need the machine."""
     place = getattr(item, "funcargs", {}).get("tmp_path")
     if call.excinfo is not None and place is not None:
         for process in masters.processes_of(str(place)):

@@ -1,5 +1,5 @@
 #!/bin/sh
-# Installs packages of Debian, if root types it where there is apt; else says what is to be typed.
+# Installs packages of Debian, if root runs it where there is apt; else says what is to be run.
 set -eu
 if [ "$(id -u)" != 0 ] || ! command -v apt-get > /dev/null; then
     echo "missing here; as root: apt-get install $*"

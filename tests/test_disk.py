@@ -246,7 +246,7 @@ def test_publish_works_without_directory_fsync(
 
 
 def test_short_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Files appear whole: a short write goes on where it stopped."""
+    """Files appear whole: a short write resumes where it stopped."""
     real = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, data: real(descriptor, data[:3]))
     disk.publish(tmp_path / "file", b"0123456789")

@@ -100,7 +100,7 @@ class InterruptedWhileWriting(io.RawIOBase):
 
 
 def test_interrupt_during_stderr_write_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """^C: it is heard, and said, also while something else is being written to stderr."""
+    """^C: it is handled, and reported, also while something else is being written to stderr."""
     reader, writer = os.pipe()
     buffer = io.BufferedWriter(InterruptedWhileWriting(writer))
     monkeypatch.setattr(sys, "stderr", io.TextIOWrapper(buffer, line_buffering=True))

@@ -98,7 +98,7 @@ sys.meta_path.insert(0, Interrupt())
 from pyboinc import pyboinc_master
 print("imported")
 """
-"""A program that hears ^C while it imports a master."""
+"""A program that gets ^C while it imports a master."""
 
 
 @pytest.mark.slow

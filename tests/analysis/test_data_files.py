@@ -1,4 +1,4 @@
-"""Data files that a slave names in its text travel with it, and nothing else does."""
+"""Data files that a slave names in its text are sent with it, and nothing else is."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ RETURNS = "\npyboinc_return_output(1)\n"
 
 @pytest.fixture
 def job(tmp_path: Path) -> Path:
-    """A job directory with data, and with what must stay at home."""
+    """A job directory with data, and with what must stay local."""
     for name in [
         "power.txt",
         "other.txt",
@@ -200,7 +200,7 @@ def test_files_slave_does_not_read_are_not_sent(job: Path, text: str) -> None:
 def test_slave_that_only_writes_results_to_files_gets_warning(
     job: Path, text: str, told: str
 ) -> None:
-    """At home the files would be there, and from a host nobody gets them."""
+    """Locally the files would be there, and from a host nobody gets them."""
     notes = packed(job, text).notes
 
     expected = f"app_slave.py writes {told}, which stays on the computer that runs it: return what"
@@ -208,7 +208,7 @@ def test_slave_that_only_writes_results_to_files_gets_warning(
 
 
 def test_data_is_found_relative_to_slave_or_job_directory(job: Path) -> None:
-    """Both ways to start it at home: in its folder, and in the job directory."""
+    """Both ways to start it locally: in its folder, and in the job directory."""
     text = "open('near.txt'), open('slaves/near.txt'), open('power.txt')"
 
     assert packed(job, text, "slaves/app_slave.py").data_files == ("power.txt", "slaves/near.txt")
@@ -384,7 +384,7 @@ def test_data_read_only_by_master_is_not_sent(job: Path) -> None:
     ],
 )
 def test_master_output_files_are_not_sent(job: Path, master: str, sent: bool) -> None:
-    """It changes with each run, and the slave does not; parameters written before do travel."""
+    """It changes with each run, and the slave does not; parameters written before are sent."""
     (job / "app_master.py").write_text(master)
 
     bundle = packed(job, "subprocess.run(['tool', 'results.csv'])")
@@ -424,7 +424,7 @@ def test_file_written_by_master_module_is_sent_only_if_named(
 def test_master_output_named_in_shared_module_is_not_sent(
     job: Path, master: str, sent: bool
 ) -> None:
-    """A name whose value is only ever written to is no data, wherever the value goes on its way."""
+    """A name whose value is only ever written to is no data, wherever it is passed."""
     setting = (
         "SETTINGS = {'report': 'results.csv'}" if "SETTINGS" in master else "OUT = 'results.csv'"
     )
@@ -446,7 +446,7 @@ def test_redirected_master_stdout_is_not_sent(job: Path) -> None:
 
 
 def test_importing_master_does_not_send_its_data(job: Path) -> None:
-    """What the master reads stays at home."""
+    """What the master reads stays local."""
     (job / "app_master.py").write_text("import matplotlib, patients\npyboinc_master()\n")
     (job / "patients.py").write_text("open('other.txt')\n")
 

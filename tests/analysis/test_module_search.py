@@ -170,7 +170,7 @@ def test_slave_in_subdirectory_finds_namespace_packages(tmp_path: Path) -> None:
 def test_environment_in_job_directory_is_not_sent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An environment there, or Python itself in a home directory, does not travel."""
+    """An environment there, or Python itself in a home directory, is not sent."""
     ours = ["src", "env/lib/site-packages", ".hidden", "python/lib"]
     for name in ours:
         (tmp_path / name).mkdir(parents=True)
@@ -182,7 +182,7 @@ def test_environment_in_job_directory_is_not_sent(
 
 
 def test_unsent_package_module_is_reported(tmp_path: Path) -> None:
-    """Only the job directory travels: who imports more from around it is told what to do."""
+    """Only the job directory is sent: who imports more from around it is told what to do."""
     directory = write(tmp_path, "lab.campaign", ".")
     write_all(tmp_path / "lab", {"tables.py": ""})
     (directory / "app_slave.py").write_text("from ..tables import x\n")

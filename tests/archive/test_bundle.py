@@ -28,7 +28,7 @@ PATHS = st.lists(NAMES, min_size=1, max_size=3).map("/".join)
 
 @pytest.fixture
 def job(tmp_path: Path) -> Path:
-    """A job directory with a slave, its modules, data, and what must never travel."""
+    """A job directory with a slave, its modules, data, and what must never be sent."""
     files = {
         "app_slave.py": SLAVE,
         "app_types.py": "class Input: pass\n",
@@ -105,7 +105,7 @@ def test_dates_and_permissions_do_not_affect_archive(job: Path) -> None:
 
 
 def test_files_are_included_by_name_pattern_and_directory(job: Path) -> None:
-    """Data travels when it is named; caches and PyBOINC's own files never do."""
+    """Data is sent when it is named; caches and PyBOINC's own files never are."""
     everything = ("data/deep/more.csv", "data/table.csv")
 
     assert pack(job, "app_slave.py", ["data/table.csv"]).data_files == ("data/table.csv",)
@@ -124,7 +124,7 @@ def test_imports_of_included_module_are_packed(job: Path) -> None:
 
 
 def test_non_importable_file_is_packed_as_data(job: Path) -> None:
-    """my-notes/draft.py is no module's name: it travels as it is."""
+    """my-notes/draft.py is no module's name: it is sent as it is."""
     packed = pack(job, "app_slave.py", ["my-notes"])
 
     assert packed.data_files == ("my-notes/draft.py",)
@@ -279,7 +279,7 @@ def test_changed_data_file_is_detected(job: Path) -> None:
 
 
 def test_adding_missing_file_is_not_program_change(job: Path) -> None:
-    """Who puts the forgotten file beside the slave goes on without being asked."""
+    """Who puts the forgotten file beside the slave continues without being asked."""
     (job / "app_slave.py").write_text("open('power.txt')")
     before = recorded(job, "app_slave.py")
     (job / "power.txt").write_text("2")

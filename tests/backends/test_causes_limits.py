@@ -38,7 +38,7 @@ def test_limit_set_in_program_suggests_keyword_not_flag() -> None:
 
 @given(st.sampled_from(["memory", "disk", "delay_bound"]), st.floats(0.001, 3e7), st.floats(0, 3e7))
 def test_suggested_limit_exceeds_usage(name: str, limit: float, used: float) -> None:
-    """Limits: what is told to be typed is read as a limit that has room for what was used."""
+    """Limits: what is suggested is read as a limit that has room for what was used."""
     line = limit_message(name, limit, used)
     typed = re.findall(r"give --[a-z-]+ (\S+)$", line)[0]
     assert getattr(Limits().replace(**{name: typed}), name) > max(limit, used)

@@ -1,4 +1,4 @@
-"""The command line as a whole: verbs, help, mistakes in typing, and what every error becomes."""
+"""The command line as a whole: commands, help, mistakes in typing, and what every error becomes."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_python_m_pyboinc_matches_console_script(tmp_path: Path) -> None:
 
 
 def test_help_lists_every_command_and_exit_code() -> None:
-    """Help: all verbs in the order of use, each explained, and what the exit codes mean."""
+    """Help: all commands in the order of use, each explained, and what the exit codes mean."""
     text = run_cli("--help").stdout
     places = [text.index(f"\n  {name} ") for name in cli.COMMANDS]
     assert places == sorted(places)
@@ -47,7 +47,7 @@ def test_help_lists_every_command_and_exit_code() -> None:
 
 @pytest.mark.parametrize("name", cli.COMMANDS)
 def test_every_command_has_help(name: str) -> None:
-    """Help: ``pyboinc VERB --help`` works for each, and each flag is explained."""
+    """Help: ``pyboinc COMMAND --help`` works for each, and each flag is explained."""
     result = run_cli(name, "--help")
     assert result.exit_code == 0
     command = cli.main.get_command(click.Context(cli.main), name)
@@ -64,7 +64,7 @@ def test_simulate_help_names_every_host_preset() -> None:
 
 
 def test_command_imports_only_its_own_module() -> None:
-    """Quick start: the verbs that are not used are not imported, nor is rich."""
+    """Quick start: the commands that are not used are not imported, nor is rich."""
     program = (
         "import sys; from pyboinc.cli import main; main(['config'], standalone_mode=False);"
         "print(*sorted(name for name in sys.modules if name.startswith(('pyboinc.cli.', 'rich'))),"
@@ -77,7 +77,7 @@ def test_command_imports_only_its_own_module() -> None:
 
 
 def test_unknown_command_lookup_returns_none() -> None:
-    """Verbs: asked by name (as shell completion does), an unknown one is None and no error."""
+    """Commands: asked by name (as shell completion does), an unknown one is None and no error."""
     assert cli.main.get_command(click.Context(cli.main), "stauts") is None
 
 
@@ -227,7 +227,7 @@ def test_command_without_batch_exits_with_code_2(name: str, tmp_path: Path) -> N
 
 
 def test_clean_without_batch_succeeds(tmp_path: Path) -> None:
-    """No batch: clean has nothing to do, and says so; typed twice, it is no mistake."""
+    """No batch: clean has nothing to do, and says so; run twice, it is no mistake."""
     result = run_cli("clean", "--yes", tmp_path)
     assert (result.exit_code, result.stderr) == (0, "")
     assert f"nothing of PyBOINC's in {tmp_path}" in result.stdout
@@ -238,7 +238,7 @@ def test_clean_without_batch_succeeds(tmp_path: Path) -> None:
 def test_command_with_arguments_reports_missing_batch(
     words: tuple[str, ...], tmp_path: Path
 ) -> None:
-    """No batch: the same for verbs with more arguments."""
+    """No batch: the same for commands with more arguments."""
     result = run_cli(*words, tmp_path)
     assert result.exit_code == 2
     assert "there is no batch" in result.stderr
@@ -247,7 +247,7 @@ def test_command_with_arguments_reports_missing_batch(
 
 @pytest.mark.parametrize("words", [("status",), ("replay", "1"), ("rerun", "--failed")])
 def test_missing_directory_is_reported(words: tuple[str, ...], tmp_path: Path) -> None:
-    """Verbs with a directory say that there is none."""
+    """Commands with a directory say that there is none."""
     result = run_cli(*words, tmp_path / "sqaures")
     assert result.exit_code == 2
     assert "sqaures' does not exist" in result.stderr
@@ -280,7 +280,7 @@ def test_importing_pyboinc_does_not_load_cli(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("name", cli.COMMANDS)
 def test_every_command_and_flag_is_documented(name: str) -> None:
-    """docs/command_line.md has a line for each verb, and ``--help`` one for each of its flags."""
+    """docs/command_line.md has a line for each command, and ``--help`` one for each flag."""
     text = (ROOT / "docs" / "command_line.md").read_text("utf-8")
     assert f"\n| `{name}` | " in text
     command = cli.main.get_command(click.Context(cli.main), name)

@@ -56,7 +56,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def typed(pair: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """An own folder to type commands in, with a cache that is empty; the public key lies there."""
+    """An own folder to run commands in, with a cache that is empty; the public key lies there."""
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     place = tmp_path / "typed"
     place.mkdir()

@@ -137,7 +137,7 @@ def test_unwritable_directory_is_reported(tmp_path: Path, monkeypatch: pytest.Mo
 def test_failed_write_on_full_disk_does_not_stop_checks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """doctor: a full disk takes an empty file and no byte more; the other checks go on."""
+    """doctor: a full disk takes an empty file and no byte more; the other checks continue."""
 
     def refuse(path: Path) -> int:
         raise disk.job_directory_error("lock", path, OSError(errno.ENOSPC, "No space left"))

@@ -93,7 +93,7 @@ def test_endless_output_keeps_head_and_tail() -> None:
 
 
 def test_slave_stdout_keeps_standard_stream_interface() -> None:
-    """What was released goes on: bytes, a descriptor, reconfigure, and letters of any kind."""
+    """What was released still works: bytes, a descriptor, reconfigure, and letters of any kind."""
     program = (
         "import sys, subprocess; from pyboinc.slave import stdout; stdout.send_to_stderr()\n"
         "sys.stdout.reconfigure(line_buffering=False)\n"

@@ -63,7 +63,7 @@ def files(directory: Path) -> dict[str, bytes]:
 def killed_before_each_step(
     monkeypatch: pytest.MonkeyPatch, *words: object
 ) -> Iterator[Result | None]:
-    """Type a command again and again, killed before one step later each time, until it is done."""
+    """Run a command again and again, killed before one step later each time, until it is done."""
 
     class Killed(BaseException):
         pass
@@ -255,7 +255,7 @@ def test_replay_truncates_long_output(app: Path) -> None:
 
 @pytest.mark.slow
 def test_rerun_failed_uses_fixed_slave(app: Path) -> None:
-    """rerun --failed: the mended slave does them, and the answer is whole."""
+    """rerun --failed: the fixed slave does them, and the answer is whole."""
     first_line = python("app_master.py", cwd=app).stderr.splitlines()[0]
     assert first_line.endswith("1 of them failed (to try these again: pyboinc rerun --failed)")
     (app / "app_slave.py").write_text(GOOD_SLAVE)
@@ -322,7 +322,7 @@ def test_rerun_reports_slave_that_is_still_invalid(app: Path) -> None:
 
 
 def test_interrupted_rerun_can_be_repeated(app: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """rerun: killed before any step and typed again, it loses no job and makes none twice."""
+    """rerun: killed before any step and run again, it loses no job and makes none twice."""
     (app / "app_slave.py").write_text(GOOD_SLAVE)
     for _ in killed_before_each_step(monkeypatch, "rerun", "--job", "3", "--job", "0", app):
         outcomes = [path for path in app.rglob("1_[03].*") if path.suffix in (".out", ".error")]
@@ -366,7 +366,7 @@ print(*squares)
 
 @pytest.mark.slow
 def test_rerun_remakes_calls_made_by_handler(tmp_path: Path) -> None:
-    """rerun: the calls are made anew, for what the mended slave returns."""
+    """rerun: the calls are made again, for what the fixed slave returns."""
     slave = GOOD_SLAVE.replace("** 2", "** {}")
     app = make_app(tmp_path / "app", master=PARENTS)
     (app / "app_slave.py").write_text(slave.format(2))
@@ -416,7 +416,7 @@ def test_cancelled_jobs_fail_and_can_be_rerun(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_suggested_command_accounts_for_changed_slave(tmp_path: Path) -> None:
-    """cancel, status, rerun: each names the same command, which goes on and asks nothing."""
+    """cancel, status, rerun: each names the same command, which continues and asks nothing."""
     app = make_app(tmp_path / "app", slave=GOOD_SLAVE)
     assert python("app_master.py", cwd=app).returncode == 0
     (app / "app_slave.py").write_text(GOOD_SLAVE.replace("** 2", "** 2 + 1"))

@@ -1,4 +1,4 @@
-"""``pyboinc replay`` for a call of a pool at home: the program itself is run again up to there."""
+"""``pyboinc replay`` for a call of a local pool: the program itself is run again up to there."""
 
 from __future__ import annotations
 

@@ -367,7 +367,7 @@ def test_interrupt_stops_master_and_shows_resume_command(tmp_path: Path) -> None
     """run: ^C ends with 130, and the same command then gives the answer of an undisturbed run.
 
     The results were computed and still on their way when it was stopped: each is computed
-    anew in a slot of its own, and not among the files of another.
+    again in a slot of its own, and not among the files of another.
     """
     run_cli("init", tmp_path / "app")
     with running_master(tmp_path / "app", "--seed", "3") as master:

@@ -106,7 +106,7 @@ def test_status_of_unfinished_batch_shows_resume_command(half: Path) -> None:
 
 
 def test_status_suggests_pyboinc_run_for_importless_program(half: Path) -> None:
-    """status: a program that imports nothing from pyboinc goes on with pyboinc run."""
+    """status: a program that imports nothing from pyboinc continues with pyboinc run."""
     start = f"  to resume:    (cd {path_from_here(half)} &&"
     (half / "app_master.py").write_text("pyboinc_master(make_calls, print)")
     assert f"{start} pyboinc run app_master.py)" in run_cli("status", half).stdout
@@ -179,7 +179,7 @@ def test_status_measures_the_rate_of_the_last_minute(half: Path) -> None:
 
 
 def test_file_moved_during_listing_counts_as_old(tmp_path: Path) -> None:
-    """status: beside a master at work a listing is never quite true, and no error."""
+    """status: beside a running master a listing is never quite true, and no error."""
     assert module._time_written(tmp_path / "gone") == 0.0
 
 

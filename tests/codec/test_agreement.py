@@ -37,7 +37,7 @@ def agree(a: Any, b: Any, relative: float = 1e-9, absolute: float = 0.0) -> bool
 
 @pytest.mark.parametrize("name", VALUES)
 def test_value_agrees_with_its_round_trip(name: str) -> None:
-    """Agreement: whatever can travel agrees with what it is when it has travelled."""
+    """Agreement: whatever can be sent agrees with what it is when it was sent."""
     registry = Registry.from_modules([codec_types])
     there = decode(encode(VALUES[name], registry=registry), registry)
     assert close_to()(VALUES[name], there)

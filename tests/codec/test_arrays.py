@@ -1,4 +1,4 @@
-"""Arrays with named fields and of objects: whatever numpy makes travels, and lies are refused."""
+"""Arrays with named fields and of objects: whatever numpy makes is sent, and lies are refused."""
 
 from __future__ import annotations
 
@@ -228,7 +228,7 @@ def test_object_array_contents_are_validated(holder: str) -> None:
 
 
 def test_oversized_value_is_rejected_with_little_memory() -> None:
-    """Else a slave reaches its memory limit, and nobody hears that its output is too large."""
+    """Else a slave reaches its memory limit, and nobody learns that its output is too large."""
     size = 8_000_000
     table = [np.ones(size // 8)]
     tracemalloc.start()

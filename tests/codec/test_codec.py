@@ -1,4 +1,4 @@
-"""What may travel comes out as it went in; what may not is refused at once, by name."""
+"""What may be sent comes out as it went in; what may not is refused at once, by name."""
 
 from __future__ import annotations
 
@@ -678,7 +678,7 @@ def test_encode_rejects_oversized_value() -> None:
 
 
 def test_a_class_outside_the_registry_is_refused() -> None:
-    """Registry: a class that the other side does not know is refused, even if it could travel."""
+    """Registry: a class that the other side does not know is refused, even if it could be sent."""
     with pytest.raises(
         EncodeError, match=r"codec_types.Plain is not a class of this job's modules"
     ):
@@ -982,7 +982,7 @@ def test_third_party_object_is_rejected_with_advice(
 def test_third_party_table_is_rejected_with_advice(
     monkeypatch: pytest.MonkeyPatch, methods: list[str], says: str
 ) -> None:
-    """As those of pandas, polars and torch: a method of theirs returns what may travel."""
+    """As those of pandas, polars and torch: a method of theirs returns what may be sent."""
     library = types.ModuleType("tables_of_others")
     library.__file__ = "/lib/site-packages/tables_of_others.py"
     base = type("Base", (), {"__module__": library.__name__, **dict.fromkeys(methods, len)})

@@ -1,4 +1,4 @@
-"""What functions of numpy, scipy and `statistics` return: it travels by value, and runs nothing."""
+"""What functions of numpy, scipy and `statistics` return: it is sent by value, and runs nothing."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def test_results_of_other_versions_are_read(module: str, called: str, fields: by
 
 
 def test_result_class_missing_in_this_version_is_explained() -> None:
-    """The message says whose version is at fault, and what travels between any two."""
+    """The message says whose version is at fault, and what is sent between any two."""
     told = rf"SpearmanrResult does not exist in scipy {scipy.__version__}, which is"
     with pytest.raises(codec.RejectedResult, match=told):
         codec.decode(

@@ -1,4 +1,4 @@
-"""Whatever value Hypothesis thinks of travels; whatever bytes, nothing but a refusal comes."""
+"""Whatever value Hypothesis thinks of is sent; whatever bytes, nothing but a refusal comes."""
 
 from __future__ import annotations
 

@@ -90,7 +90,7 @@ def test_unregistered_function_is_rejected() -> None:
 
 
 def test_bound_method_is_serialized_with_its_instance() -> None:
-    """Functions: a method is its function's name and its object, which travels by value."""
+    """Functions: a method is its function's name and its object, which is sent by value."""
     model = Model()
     model.scale = [2.5]
     value = [model.weight, {"model": model}]

@@ -1,4 +1,4 @@
-"""pandas' tables, columns, indexes and times travel, and nothing in them runs."""
+"""pandas' tables, columns, indexes and times are sent, and nothing in them runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Job directories that releases left behind go on: the right answer, and no job done twice.
+"""Job directories that releases left behind resume: the right answer, and no job done twice.
 
 ``released/make.py`` made them, with the programs in ``released/programs``.  Each slave writes a
 line into NAME.runs, beside the directory.
@@ -65,7 +65,7 @@ def test_killed_batch_resumes(commit: str, name: str, tmp_path: Path) -> None:
 
 
 def test_batch_resumes_without_previously_included_env_file(commit: str, tmp_path: Path) -> None:
-    """Released: a batch whose slaves had ``.env`` goes on without it."""
+    """Released: a batch whose slaves had ``.env`` continues without it."""
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     (released.path / ".env").write_text("PASSWORD=x")
     path = released.path / ".pyboinc/run.json"
@@ -190,7 +190,7 @@ def test_killed_pool_resumes(commit: str, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("commit", ["b2cf6ef9"])
 def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path) -> None:
-    """Released: a line says, once, that a pool computes its earlier results anew."""
+    """Released: a line says, once, that a pool recomputes its earlier results."""
     released = Released(commit, "pool", tmp_path)
     before = released.outcomes()
     assert "run its script to recompute it" in released.cli("replay", "3").stderr
@@ -213,7 +213,7 @@ def test_pool_recomputes_old_results_with_one_notice(commit: str, tmp_path: Path
 
 
 def test_edited_program_is_distinguished_from_random_inputs(commit: str, tmp_path: Path) -> None:
-    """Released: a program edited since asks before it goes on with calls that it makes no more."""
+    """Released: a program edited since asks before resuming calls that it no longer makes."""
     released = Released(commit, "finished", tmp_path)
     master = released.path / "app_master.py"
     master.write_text(master.read_text().replace("range(12)", "range(100, 112)"))
@@ -232,7 +232,7 @@ def test_batch_with_quorum_and_faults_resumes(commit: str, tmp_path: Path) -> No
 
 
 def test_finished_batch_is_not_recomputed(commit: str, tmp_path: Path) -> None:
-    """Released: a finished batch is printed again without a job; every verb knows it."""
+    """Released: a finished batch is printed again without a job; every command knows it."""
     released = Released(commit, "finished", tmp_path)
     status = released.cli("status", "--json")
     assert status.returncode == 0
@@ -261,7 +261,7 @@ def test_released_program_prints_same_output(commit: str, tmp_path: Path) -> Non
 
 
 def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> None:
-    """Released: a failed job is explained, replayed, and done again when its cause is mended."""
+    """Released: a failed job is explained, replayed, and done again when its cause is fixed."""
     released = Released(commit, "failed", tmp_path)
     assert released.cli("status").returncode == 1
     errors = released.cli("errors")
@@ -279,7 +279,7 @@ def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> No
 
 
 def test_serve_resumes_killed_batch(commit: str, tmp_path: Path) -> None:
-    """Released: `pyboinc serve` goes on with what was killed half-way, and its master too."""
+    """Released: `pyboinc serve` continues with what was killed half-way, and its master too."""
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     programs = {path.name: path.read_text() for path in released.path.glob("*.py")}
     server, _ = serve(Workdir(released.path, programs), "--workers=1")
@@ -300,7 +300,7 @@ def test_cancelled_jobs_can_be_rerun(commit: str, tmp_path: Path) -> None:
 
 
 def test_moved_directory_resumes_with_accept_copy(commit: str, tmp_path: Path) -> None:
-    """Released: what was moved to another disk asks once, and goes on with --accept-copy."""
+    """Released: what was moved to another disk asks once, and continues with --accept-copy."""
     released = Released(commit, "finished", tmp_path)
     record = released.path / ".pyboinc/run.json"
     record.write_text(record.read_text().replace(str(tmp_path), "/somewhere/else"))

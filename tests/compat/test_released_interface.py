@@ -88,7 +88,7 @@ VERBS_VALUES = {
     "--tls-key": __file__,
     "--validator": "script",
 }
-"""What the flags of verbs take that take no number."""
+"""What the flags of commands take that take no number."""
 
 
 @pytest.fixture(params=COMMITS)
@@ -193,11 +193,11 @@ def test_lab_setting_chooses_the_lab(commit: str, tmp_path: Path) -> None:
     assert [each.lab for each in loaded] == [True] * 4
 
 
-# ---------------------------------------------------------------- verbs
+# ---------------------------------------------------------------- commands
 
 
 def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
-    """Released: every verb understands its flags, in each spelling, and its arguments."""
+    """Released: every command understands its flags, in each spelling, and its arguments."""
     for name, parameters in interface["verbs"].items():
         flags = [flag for each in parameters if not each["argument"] for flag in written(each)]
         arguments = [each["names"][0] for each in parameters if each["argument"]]
@@ -214,13 +214,13 @@ def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
 
 
 def written(parameter: Mapping[str, Any]) -> Iterable[str]:
-    """Return a flag of a verb in each of its spellings, with a value if it takes one."""
+    """Return a flag of a command in each of its spellings, with a value if it takes one."""
     value = VERBS_VALUES.get(parameter["names"][0], "1")
     return [name if parameter["is_flag"] else f"{name}={value}" for name in parameter["names"]]
 
 
 def test_json_output_keeps_keys_and_types(interface: Any, tmp_path: Path) -> None:
-    """Released: what verbs print with --json has every key, with a value of the same kind."""
+    """Released: what commands print with --json has every key, with a value of the same kind."""
     directory = unpack(COMMITS[0], "failed", tmp_path)
     commands = {
         "status": ("status", "--json", directory),

@@ -166,7 +166,7 @@ def test_misbehaving_slave_fails_job_with_reason(tmp_path: Path, what: str) -> N
 
 @pytest.mark.slow
 def test_failed_job_reruns_after_slave_is_fixed(tmp_path: Path) -> None:
-    """Bad input: it stays failed until it is mended and rerun; no good job is done twice."""
+    """Bad input: it stays failed until it is fixed and rerun; no good job is done twice."""
     bad = MISBEHAVING.replace("WHAT", "raise ValueError(number)")
     files = {"app_slave.py": bad, "app_master.py": telling(", max_errors=1")}
     workdir = Workdir(tmp_path / "job", files)
@@ -210,7 +210,7 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
 
 @pytest.mark.sweep
 def test_handler_exception_keeps_earlier_results(tmp_path: Path) -> None:
-    """Bad input: the six results before are kept, and the mended program goes on after them."""
+    """Bad input: the six results before are kept, and the fixed program continues after them."""
     program = MASTER.format(calls=12).replace(
         "    global total\n",
         "    global total, count\n    count += 1\n    if count == 7: open('no such file')\n",
@@ -301,7 +301,7 @@ STOPPED_AT = [
 def test_disk_error_is_reported_and_run_resumes(
     workdir: Workdir, step: str, subject: str, error: str
 ) -> None:
-    """Bad input: one message that says what to do, and the same command goes on afterwards."""
+    """Bad input: one message that says what to do, and the same command continues afterwards."""
     stops(workdir.run(environ=crash(step, subject, what=error)), 2, NOT_WRITABLE[error])
     goes_on(workdir)
 
@@ -348,7 +348,7 @@ def test_read_only_file_system_is_reported(workdir: Workdir) -> None:
 
 @pytest.mark.slow
 def test_full_disk_stops_master_until_space_is_freed(tmp_path: Path) -> None:
-    """Bad input: on a disk that is really full the master stops, and goes on when there is room."""
+    """Bad input: on a full disk the master stops, and resumes when there is room."""
     types = "from typing import Any, NamedTuple\n" + "".join(
         f"class {name}(NamedTuple):\n    {field}: Any\n"
         for name, field in (("Input", "number"), ("Output", "value"))
@@ -556,7 +556,7 @@ DAMAGES: dict[str, tuple[Callable[[Workdir], object], str]] = {
     ),
 )
 def test_corrupt_state_file_is_reported_and_left_unchanged(half_done: Workdir, what: str) -> None:
-    """Bad input: a damaged file is named, and nothing is changed; --fresh begins anew."""
+    """Bad input: a damaged file is named, and nothing is changed; --fresh starts over."""
     damage, told = DAMAGES[what]
     damage(half_done)
     before = contents(half_done)
@@ -645,7 +645,7 @@ def test_other_master_in_directory_reuses_matching_results(half_done: Workdir) -
 
 @pytest.mark.slow
 def test_rejected_program_does_not_change_resume_command(workdir: Workdir) -> None:
-    """Bad input: what is to be typed next is still the command of the batch's own program."""
+    """Bad input: what is to be run next is still the command of the batch's own program."""
     assert workdir.run(environ=crash("handle")).killed
     squares = (workdir / "app_master.py").read_text()
     (workdir / "other_master.py").write_text(squares.replace("range(4)", "range(50, 54)"))
@@ -669,7 +669,7 @@ def test_accepted_changes_survive_kill(half_done: Workdir) -> None:
 
 
 def test_suggested_command_quotes_program_name_with_spaces(half_done: Workdir) -> None:
-    """Bad input: the command in a message can be typed as it stands."""
+    """Bad input: the command in a message can be run as it stands."""
     (half_done / "app_master.py").rename(half_done / "my master.py")
     slave = half_done / "app_slave.py"
     slave.write_text(slave.read_text().replace("** 2", "** 3"))
@@ -831,7 +831,7 @@ def test_simulated_backend_requires_simulate_command(workdir: Workdir) -> None:
 
 @pytest.mark.slow
 def test_different_backend_on_resume_is_rejected(half_done: Workdir) -> None:
-    """Bad input: a batch goes on where it was begun, and says so if it is asked otherwise."""
+    """Bad input: a batch resumes where it was begun, and says so if it is asked otherwise."""
     run_json = half_done / ".pyboinc/run.json"
     text = run_json.read_text()
     run_json.write_text(text.replace('"backend": "local"', '"backend": "elsewhere"'))
@@ -861,7 +861,7 @@ def measure():
 
 @pytest.mark.sweep
 def test_10_000_calls_resume_in_bounded_memory(tmp_path: Path) -> None:
-    """Bad input: 10,000 calls are made, killed and gone on with, in 300 bytes of memory for each.
+    """Bad input: 10,000 calls are made, killed and resumed, in 300 bytes of memory for each.
 
     ``make sweep PARTS=soak`` has 100,000.
     """
@@ -890,7 +890,7 @@ def peaks_of(path: Path, calls: int) -> list[int]:
 
 @pytest.mark.sweep
 def test_first_interrupt_stops_gracefully(workdir: Workdir) -> None:
-    """^C: pressed once, what is at hand is finished, and the last line says how to go on."""
+    """^C: pressed once, what is at hand is finished, and the last line says how to resume."""
     run = workdir.run(environ=crash("handle", what="interrupt"))
     assert run.code == 130, run
     assert "pyboinc: stopping; press ^C again to stop at once" in run.stderr
@@ -928,7 +928,7 @@ pyboinc_return_output(Output(pyboinc_get_input().number ** 2))
     (workdir / "app_slave.py").write_text(slave.replace("PLACE", str(workdir.path)))
     os.mkfifo(workdir / "pipe")
     master = workdir.start()
-    with open(workdir / "pipe", "w"):  # opens when the slave is at work
+    with open(workdir / "pipe", "w"):  # opens when the slave is running
         os.killpg(master.pid, signal.SIGINT)
         run = finish(master)
     assert run.code == 130, run

@@ -572,7 +572,7 @@ def test_renamed_class_keeps_results_and_suggests_fix(tmp_path: Path) -> None:
 
 @pytest.mark.sweep
 def test_fixing_slave_without_results_needs_no_confirmation(tmp_path: Path) -> None:
-    """Mended: there is no result to lose, so nobody is asked; as often as it takes."""
+    """Fixed: there is no result to lose, so nobody is asked; as often as it takes."""
     study = Study(tmp_path / "job", "range(3)")
     slave = study / "app_slave.py"
     for mistake in ("no_name", "1 / 0"):
@@ -771,7 +771,7 @@ print(*sorted(seen))
 
 @pytest.mark.slow
 def test_pyboinc_flags_are_hidden_from_program_parser(tmp_path: Path) -> None:
-    """What a message tells to type works: the program's own parser never sees PyBOINC's flags."""
+    """What a message says to run works: the program's own parser never sees PyBOINC's flags."""
     workdir = Workdir(tmp_path / "job", {"app_master.py": PARSING})
     assert workdir.run("0", "--workers=1").stdout == "0 1 4\n"
     asked = workdir.run("5", "--workers", "1")
@@ -1053,7 +1053,7 @@ def test_renamed_slave_keeps_results(tmp_path: Path) -> None:
 
 @pytest.mark.sweep
 def test_suggested_commands_work_for_replaced_slave(tmp_path: Path) -> None:
-    """Each way out that is printed works: to keep the results, or to do all anew."""
+    """Each way out that is printed works: to keep the results, or to do all again."""
     study = Study(tmp_path, "range(3)")
     first = study.go()[0]
     (study / "app_slave.py").unlink()
@@ -1244,7 +1244,7 @@ print(*sorted(done.values()))
 
 @pytest.mark.sweep
 def test_deleted_answer_file_is_recomputed(tmp_path: Path) -> None:
-    """A program that skips what it has in a file computes that anew when the file is gone."""
+    """A program that skips what it has in a file recomputes that when the file is gone."""
     slave = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
     workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": KEEPS})
     (workdir / "done.json").write_text('{"0": 100}')
@@ -1448,7 +1448,7 @@ pyboinc_return_output(sum(pyboinc_get_input()))
 def test_phase_depending_on_recomputed_results_remakes_calls(
     tmp_path: Path, again: str, failed: int, answers: tuple[str, str]
 ) -> None:
-    """Its calls are made anew: those of before had only what there was then, if anything."""
+    """Its calls are made again: those of before had only what there was then, if anything."""
     files = {"app_master.py": AVERAGES, "app_slave.py": ROOT.format(least=failed), "sum.py": SUM}
     workdir = Workdir(tmp_path / "job", files)
     assert workdir.run().stdout == answers[0]

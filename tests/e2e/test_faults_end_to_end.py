@@ -90,7 +90,7 @@ def test_delay_faults_cost_only_time(workdir: Workdir, seed: int) -> None:
     ends_well(workdir, f"--fault={faults}", f"--seed={seed}")
     plan = FaultPlan(0.0, parse_faults(faults), seed)
     for (job, instance), (outcome,) in results(workdir).items():
-        if outcome != Outcome.SUCCESS:  # late itself, or at work when an earlier one's answer came
+        if outcome != Outcome.SUCCESS:  # late itself, or running when an earlier one's answer came
             assert any(FaultKind.LATE in plan.draw(job, number) for number in range(instance + 1))
 
 
@@ -248,7 +248,7 @@ def test_always_failing_job_raises_jobs_failed(workdir: Workdir) -> None:
 
 @pytest.mark.slow
 def test_repeatedly_killed_master_finishes_batch(tmp_path: Path, seed: int) -> None:
-    """Faults: master_killed strikes at steps as drawn; the same command goes on until the end."""
+    """Faults: master_killed strikes at steps as drawn; the same command is rerun until the end."""
     workdir = Workdir(tmp_path / "job", {"app_master.py": MASTER.format(calls=3)})
     flags = ("--fault=master_killed=0.04", f"--seed={seed}")
     killed = 0

@@ -133,7 +133,7 @@ def test_fixed_slave_runs_failed_jobs(session: Session, tmp_path: Path) -> None:
 
 
 def test_idle_session_releases_directory(session: Session, tmp_path: Path) -> None:
-    """While nothing runs in it, others may have the directory; then it goes on."""
+    """While nothing runs in it, others may have the directory; then it continues."""
     workdir = Workdir(tmp_path / "job")
 
     def cli(*words: str) -> str:
@@ -187,7 +187,7 @@ def test_error_does_not_end_session(tmp_path: Path, flags: list[str]) -> None:
 
 
 def test_rerun_tells_session_user_to_run_cell_again(tmp_path: Path) -> None:
-    """At a prompt no command can be typed to go on: the cell has to be run again."""
+    """At a prompt no command can be run to continue: the cell has to be run again."""
     workdir = Workdir(tmp_path / "job")
     session = Session(workdir)
     session.type("from pyboinc import Executor\nwith Executor() as pool:\n")

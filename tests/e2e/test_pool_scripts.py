@@ -277,7 +277,7 @@ WITHOUT_NAMES = """
         assert pool.submit(third).result() == 2
         assert list(pool.map(" ".join, [["a", "b"]])) == ["a b"]
 """
-"""The end of that script at home; ``test_function_for_volunteers.py`` has such calls elsewhere."""
+"""That script's local end; ``test_function_for_volunteers.py`` has such calls elsewhere."""
 
 
 def test_all_kinds_of_functions_can_be_submitted(tmp_path: Path) -> None:
@@ -580,7 +580,7 @@ def test_calls_can_use_process_state_of_program(tmp_path: Path) -> None:
 
 
 def jobs_in(workdir: Workdir) -> int:
-    """How many jobs were ever done there; what a later run adds was computed anew."""
+    """How many jobs were ever done there; what a later run adds was recomputed."""
     return sum(len(os.listdir(workdir / folder)) for folder in ("new", "old"))
 
 
@@ -727,7 +727,7 @@ if __name__ == "__main__":
 
 
 def test_module_edited_during_run_is_recomputed_next_run(tmp_path: Path) -> None:
-    """A run has one version of it, and the next run computes anew."""
+    """A run has one version of it, and the next run recomputes."""
     workdir = make_workdir(tmp_path, EDITED, model="def energy(x): return x")
     assert run(workdir, "edit").stdout == "0 1 2\n0 1 2 3 4\n"
     again = run(workdir)
@@ -918,7 +918,7 @@ if __name__ == "__main__":
 
 
 def test_killed_run_finishes_after_comment_is_added(tmp_path: Path) -> None:
-    """Only a copy of the program as it was then could go on with the jobs that were left."""
+    """Only a copy of the program as it was then could continue with the jobs that were left."""
     workdir = make_workdir(tmp_path, UNFINISHED)
     assert workdir.run(
         command=[sys.executable, "fit.py"], environ=crash("handled", number=2)
@@ -995,7 +995,7 @@ if __name__ == "__main__":
 
 
 def test_generator_arguments_draw_expected_numbers(tmp_path: Path) -> None:
-    """One for all calls draws others in each; one for each call draws what it draws at home."""
+    """One for all calls draws others in each; one for each call draws what it draws locally."""
     workdir = make_workdir(tmp_path / "job", DRAWS)
     first, again = run(workdir), run(workdir, "--fresh")
     assert first.stdout.startswith("5 5 5 5 True "), first.stderr
@@ -1328,7 +1328,7 @@ if __name__ == "__main__":
 
 
 def test_files_read_or_opened_by_program_are_tracked(tmp_path: Path) -> None:
-    """Nobody hears a call read them; and a relative name means another file elsewhere."""
+    """Reads of them go undetected; and a relative name means another file elsewhere."""
     workdir, jobs = make_workdir(tmp_path, EARLIER), []
     for folder, text in (("one", "1"), ("two", "2"), ("two", "3")):
         (tmp_path / folder).mkdir(exist_ok=True)

@@ -1,4 +1,4 @@
-"""Masters, verbs, writers and the clock: everything that may happen at the same moment."""
+"""Masters, commands, writers and the clock: everything that may happen at the same moment."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_only_one_concurrent_master_runs(tmp_path: Path) -> None:
 
 @pytest.mark.sweep
 def test_only_one_concurrent_master_resumes(tmp_path: Path) -> None:
-    """Lock: also when there is a batch to go on with, and leftovers of a killed master."""
+    """Lock: also when there is a batch to resume, and leftovers of a killed master."""
     workdir = Workdir(
         tmp_path / "job", {"app_master.py": GATED.replace("open('gate').read()", "pass")}
     )

@@ -6,10 +6,10 @@ The README's code is run in one directory, which begins as ``pyboinc init`` make
 * a ``console`` block is one shell session: lines with ``$`` are typed, the others are all
   that it prints, on stdout and stderr alike; a line ``...`` stands for lines that are left out;
 * each session gets its own copy of the directory, with all files of the page;
-* ``make`` is typed in a copy of the repository, whose environment is already installed.
+* ``make`` is run in a copy of the repository, whose environment is already installed.
 
 What differs from run to run is compared by its shape, as ``VARIES`` says; the rest exactly.
-``PYTHONPATH=tests/support python tests/e2e/test_readme.py`` types all of it and writes what was
+``PYTHONPATH=tests/support python tests/e2e/test_readme.py`` runs all of it and writes what was
 printed into the README.
 """
 

@@ -152,7 +152,7 @@ class Scenario:
 
 SCENARIOS = {
     "The first run": Scenario(),
-    "A run that goes on": Scenario(half_done, environ={"PHASES": "2"}),
+    "A resumed run": Scenario(half_done, environ={"PHASES": "2"}),
     "A file that is refused": Scenario(with_foreign_files),
     "--fresh": Scenario(half_done, flags=("--fresh",)),
     "The emulated project": Scenario(),
@@ -277,7 +277,7 @@ def test_repeated_kills_resume_to_same_answer(on_disk: Path, seed: int) -> None:
     workdir.check_again("handled [0, 1, 2, 3] answer 105\n")
 
 
-# ---------------------------------------------------------------- processes killed at work
+# ---------------------------------------------------------------- processes killed while running
 
 WAITING_SLAVE = """
 import os
@@ -301,7 +301,7 @@ pyboinc_return_output(Output(number ** 2))
 
 @pytest.fixture
 def waiting(on_disk: Path) -> Workdir:
-    """A program whose first slave is at work for as long as it is let live."""
+    """A program whose first slave runs until it is killed."""
     workdir = Workdir(on_disk / "job")
     slave = WAITING_SLAVE.replace("PLACE", str(workdir.path))
     (workdir / "app_slave.py").write_text(slave)
@@ -328,7 +328,7 @@ def test_killed_child_process_only_costs_time(waiting: Workdir, ancestor: str) -
 @pytest.mark.slow
 @pytest.mark.parametrize("isolation", ["fork", swept("spawn")])
 def test_no_process_outlives_killed_master(waiting: Workdir, isolation: str) -> None:
-    """Recovery: kill -9 of the master ends every process behind it, and the next run goes on."""
+    """Recovery: kill -9 of the master ends every process behind it, and the next run resumes."""
     master = waiting.start(f"--isolation={isolation}")
     slave = int((waiting / "pipe").read_text())
     os.kill(master.pid, signal.SIGKILL)
@@ -342,7 +342,7 @@ def test_no_process_outlives_killed_master(waiting: Workdir, isolation: str) -> 
 
 @pytest.mark.slow
 def test_run_resumes_after_all_processes_are_killed(waiting: Workdir) -> None:
-    """Recovery: with master, server, keeper, fork server and slave gone, the next run goes on."""
+    """Recovery: with master, server, keeper, fork server and slave gone, the next run resumes."""
     master = waiting.start(environ=WHOLE)
     process = int((waiting / "pipe").read_text())
     family = [process]
@@ -406,7 +406,7 @@ def test_orphaned_handler_pool_holds_no_lock_or_project(on_disk: Path) -> None:
 
 @pytest.mark.sweep
 def test_run_resumes_after_process_group_is_killed(waiting: Workdir) -> None:
-    """Recovery: what a terminal does when it is closed leaves nothing, and the next run goes on."""
+    """Recovery: what a terminal does when it is closed leaves nothing, and the next run resumes."""
     master = waiting.start()
     (waiting / "pipe").read_text()
     os.killpg(master.pid, signal.SIGKILL)
@@ -432,7 +432,7 @@ def test_crash_looping_server_fails_master(tmp_path: Path) -> None:
 
 
 def test_resume_removes_leftovers_of_killed_processes(tmp_path: Path) -> None:
-    """Recovery: half of an unpacked archive and a slot go when the batch goes on."""
+    """Recovery: half of an unpacked archive and a slot go when the batch resumes."""
     workdir = Workdir(tmp_path / "job")
     assert workdir.run(environ=crash("load")).killed
     workdir.wait_for_processes()

@@ -115,7 +115,7 @@ if __name__ == "__main__":
 
 
 def test_only_finished_calls_count_as_cached_after_kill(tmp_path: Path) -> None:
-    """The jobs that were left unfinished go on, but their calls are yet to be computed."""
+    """The jobs that were left unfinished continue, but their calls are yet to be computed."""
     workdir = Workdir(tmp_path, {"fit.py": HELD})
     assert run(workdir, **crash("handled")).killed
     assert [reused(run(workdir)) for _ in range(2)] == [1, 2]

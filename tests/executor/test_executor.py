@@ -674,7 +674,7 @@ def test_each_call_draws_its_own_numbers(tmp_path: Path) -> None:
 def test_equal_calls_are_computed_separately(tmp_path: Path) -> None:
     """Draws at random differ, also in a second pool; run again, each is the same as before.
 
-    The script has no guard, and each slave is started anew: it gets the function alone.
+    The script has no guard, and each slave is a new process: it gets the function alone.
     """
     script = Script(tmp_path, DRAWS)
     ran = script.go(PYBOINC_ISOLATION="spawn")
@@ -783,7 +783,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_commands_show_decoded_results_and_exceptions(tmp_path: Path) -> None:
-    """``replay`` and ``errors`` show what a person reads, not how it travels."""
+    """``replay`` and ``errors`` show what a person reads, not how it is sent."""
     script = Script(tmp_path, SHOWN)
     ran = script.go()
     assert ran.code == 0 and 'fit.py", line 9, in inverse' in ran.stdout, ran
@@ -900,7 +900,7 @@ def test_calls_without_a_result_are_not_counted_as_done(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_a_crash_between_two_steps_loses_nothing(tmp_path: Path) -> None:
-    """Killed when jobs are made and when results are handled, it goes on from there."""
+    """Killed when jobs are made and when results are handled, it resumes from there."""
     script = Counted(tmp_path)
     for step in ("begin batch", "make jobs", "handle", "handled"):
         ran = script.go("6", "-1", **crash(step))
@@ -924,7 +924,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_second_script_in_busy_directory_exits_with_advice(tmp_path: Path) -> None:
-    """The second one says what to do, which helps, and the first one goes on."""
+    """The second one says what to do, which helps, and the first one continues."""
     script, path = Script(tmp_path / "job", HELD), str(tmp_path / "gate")
     os.mkfifo(path)
     environ = {"PYBOINC_BACKEND": "local"}
@@ -1147,7 +1147,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_calls_see_variables_and_arguments_as_submitted(tmp_path: Path) -> None:
-    """A new pool reads variables anew, and what one call changes is as before in the others."""
+    """A new pool reads variables again, and what one call changes is as before in the others."""
     ran = Script(tmp_path, CHANGING).go()
     assert ran.stdout.splitlines() == ["[0, 1, 2]", "[0, 3, 6]", "True", "[1, 2, 3]"], ran.stderr
 
@@ -1264,7 +1264,7 @@ if __name__ == "__main__":
 
 @pytest.mark.sweep
 def test_script_output_in_input_directory_recomputes_at_most_once(tmp_path: Path) -> None:
-    """What the script writes there after its calls may make them anew, and only once."""
+    """What the script writes there after its calls may make them again, and only once."""
     script, folder = Script(tmp_path / "job", BASE), tmp_path / "data"
     folder.mkdir()
     (folder / "b").write_text("2")
@@ -1315,7 +1315,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_unread_files_do_not_invalidate_cache(tmp_path: Path) -> None:
-    """Those that it writes, or that only the script uses, are no reason to compute anew.
+    """Those that it writes, or that only the script uses, are no reason to recompute.
 
     The folders ``in`` and ``out`` are the user's, although a host has files of these names.
     """
@@ -1346,7 +1346,7 @@ with pyboinc.Executor(1) as pool:
 
 @pytest.mark.slow
 def test_script_does_not_hang_after_pool_fails_to_start(tmp_path: Path) -> None:
-    """A script that goes on after the error does not wait for calls that nobody will do."""
+    """A script that continues after the error does not wait for calls that nobody will do."""
     script = Script(tmp_path, DAMAGED)
     assert script.go().code == 0
     (script / ".pyboinc" / "run.json").unlink()

@@ -1,4 +1,4 @@
-"""Calls of a pool as other people's computers do them: with what travels, and with nothing else.
+"""Calls of a pool as other people's computers do them: with what is sent, and with nothing else.
 
 The project is served, and its emulated hosts do the jobs.
 """
@@ -411,7 +411,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_slow_first_call_is_stopped_and_sent_to_hosts(tmp_path: Path) -> None:
-    """Volunteers: it is ended, and begun as theirs; what it has read until then travels.
+    """Volunteers: it is ended, and begun as theirs; what it has read until then is sent.
 
     That holds for a program that survives no fork, too.  A call that no signal ends is killed.
     """
@@ -467,7 +467,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_database_opened_by_calls_is_sent(tmp_path: Path) -> None:
-    """Volunteers: it travels, though they change such a file in place; at home it is the same."""
+    """Volunteers: it is sent, though they change such a file in place; locally it is the same."""
     workdir = Workdir(tmp_path, {"fit.py": DATABASE})
     with closing(sqlite3.connect(workdir / "prices.db")) as database, database:
         database.execute("create table prices as select 7 as price")
@@ -496,7 +496,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_without_fork_only_named_or_included_files_are_sent(tmp_path: Path) -> None:
-    """Volunteers: on a Mac nothing is tried; files travel that calls name or the user includes."""
+    """Volunteers: on a Mac nothing is tried; named and included files are sent."""
     workdir = Workdir(
         tmp_path, {"fit.py": ELSEWHERE, "bias.txt": "5", "one.txt": "1", "two.txt": "2"}
     )
@@ -528,7 +528,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_equal_results_match_despite_internal_layout(tmp_path: Path) -> None:
-    """A table that came back is equal to that at home, though pandas holds it in another way."""
+    """A table that came back is equal to the local one, though pandas holds it in another way."""
     pytest.importorskip("pandas")
     assert run(Workdir(tmp_path, {"script.py": EQUAL}), "script.py").stdout == "6\n"
 
@@ -561,7 +561,7 @@ if __name__ == "__main__":
 
 @pytest.mark.slow
 def test_generator_subclasses_keep_methods_and_numbers(tmp_path: Path) -> None:
-    """They have their methods and attributes, and each call draws what it draws at home."""
+    """They have their methods and attributes, and each call draws what it draws locally."""
     ran = run(Workdir(tmp_path / "away", {"dice.py": SUBCLASSES}), "dice.py")
     home = Workdir(tmp_path / "home", {"dice.py": SUBCLASSES})
     assert ran.stdout.startswith("3 [(")

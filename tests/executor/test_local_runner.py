@@ -1,4 +1,4 @@
-"""Pools at home when something goes wrong, and when the program was edited: real processes."""
+"""Local pools when something goes wrong, and when the program was edited: real processes."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def test_master_in_copy_stops_without_touching_original_batch(
 
 
 def test_accept_copy_resumes_batch_in_copy(project: Project, directory: Path) -> None:
-    """Copies: --accept-copy goes on here, once and for all."""
+    """Copies: --accept-copy continues here, once and for all."""
     half_done(directory)
     other = copy(directory, "copy")
     shutil.rmtree(directory)
@@ -119,7 +119,7 @@ def test_fresh_in_accepted_copy_cancels_original_jobs(project: Project, director
 def test_copy_at_old_path_resumes_and_moved_original_is_rejected(
     project: Project, directory: Path
 ) -> None:
-    """Copies: of an original that was moved and a copy at its old path, one goes on."""
+    """Copies: of an original that was moved and a copy at its old path, one continues."""
     half_done(directory)
     moved = directory.rename(directory.with_name("moved"))
     shutil.copytree(moved, directory)
@@ -130,7 +130,7 @@ def test_copy_at_old_path_resumes_and_moved_original_is_rejected(
 
 
 def test_repeatedly_moved_directory_resumes(project: Project, directory: Path) -> None:
-    """Moves: what was only renamed goes on without a question, also under another path."""
+    """Moves: what was only renamed continues without a question, also under another path."""
     half_done(directory)
     moved = directory.rename(directory.with_name("moved"))
     half_done(moved)
@@ -144,7 +144,7 @@ def test_repeatedly_moved_directory_resumes(project: Project, directory: Path) -
 
 
 def test_changed_device_number_is_not_mistaken_for_copy(project: Project, directory: Path) -> None:
-    """Moves: a directory is no copy of itself, though a restart numbers its disk anew."""
+    """Moves: a directory is no copy of itself, though a restart renumbers its disk."""
     half_done(directory)
     run_json = directory / ".pyboinc/run.json"
     workdir = JobDirectory(directory, read_only=True)
@@ -157,7 +157,7 @@ def test_changed_device_number_is_not_mistaken_for_copy(project: Project, direct
 
 @pytest.mark.slow
 def test_restored_backup_resumes(project: Project, directory: Path) -> None:
-    """Backups: restored where it was, a directory goes on, older than the project or not."""
+    """Backups: restored where it was, a directory resumes, older than the project or not."""
     half_done(directory)
     backup = copy(directory, "backup")
     run(directory, two_calls, ignore)
@@ -204,7 +204,7 @@ def copied(prepared: Workdir, path: Path) -> Workdir:
 
 
 def pyboinc(workdir: Workdir, *words: str) -> Run:
-    """Type ``pyboinc WORDS``."""
+    """Run ``pyboinc WORDS``."""
     return workdir.run(command=[sys.executable, "-m", "pyboinc", *words], environ=ITSELF)
 
 
@@ -253,7 +253,7 @@ pyboinc_return_output(Output(number ** 2))
 @pytest.mark.slow
 @pytest.mark.parametrize("replaced", [False, True])
 def test_moving_directory_stops_master_and_batch_resumes(tmp_path: Path, replaced: bool) -> None:
-    """Moves: the master at work ends with one message, no job suffers, and it goes on there.
+    """Moves: the running master ends with one message, no job suffers, and it continues there.
 
     Also if a copy was put in its place, of which it must not touch anything.
     """
@@ -261,7 +261,7 @@ def test_moving_directory_stops_master_and_batch_resumes(tmp_path: Path, replace
     workdir = Workdir(tmp_path / "job", files)
     workdir.mkfifo("pipe")
     master = workdir.start("--max-errors=1", environ=ITSELF)
-    with open(workdir / "pipe", "w"):  # opens when the slave of job 3 is at work
+    with open(workdir / "pipe", "w"):  # opens when the slave of job 3 is running
         # Files of other jobs are moved by their paths, which may lead into the copy by then.
         until(lambda: len(workdir.names("old")) == 3)
         workdir.path.rename(tmp_path / "moved")
@@ -310,7 +310,7 @@ def test_directory_moved_mid_step_is_reported(
 
 @pytest.mark.slow
 def test_removing_lock_file_stops_running_master(tmp_path: Path) -> None:
-    """Lock: without its file it would keep nobody out, so the master at work stops."""
+    """Lock: without its file it would keep nobody out, so the running master stops."""
     workdir = Workdir(
         tmp_path / "job", {"app_slave.py": SLOW.replace("PLACE", str(tmp_path / "job"))}
     )

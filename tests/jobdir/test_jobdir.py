@@ -324,7 +324,7 @@ def test_non_integer_format_is_reported_as_damage(directory: JobDirectory) -> No
             looked_at(directory.path)
 
 
-# ---------------------------------------------------------------- beginning anew
+# ---------------------------------------------------------------- starting over
 
 
 def test_files_named_like_outcomes_block_new_batch(directory: JobDirectory) -> None:

@@ -88,7 +88,7 @@ def finished(original: Path, tmp_path: Path) -> Workdir:
 
 @pytest.mark.slow
 def test_run_resume_and_fresh_keep_user_files(workdir: Workdir) -> None:
-    """Ownership: runs that end, are killed, go on or begin anew leave the user's files alone."""
+    """Ownership: runs that end, are killed, continue or start over leave the user's files alone."""
     assert workdir.run(environ=crash("retire", "*_2.out")).killed
     workdir.wait_for_processes()
     for flags in ([], ["--fresh"]):

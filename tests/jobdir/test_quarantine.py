@@ -300,7 +300,7 @@ OUTPUTS: dict[str, Callable[[Path], object]] = {
 
 @pytest.mark.parametrize("what", OUTPUTS)
 def test_non_regular_output_file_is_rejected(open_place: Path, what: str) -> None:
-    """Uploads: of what is no plain file nothing is taken, nothing waits, and the batch goes on."""
+    """Uploads: of what is no plain file nothing is taken, nothing waits, and the batch resumes."""
 
     def act() -> None:
         bench = Bench(open_place)
@@ -457,7 +457,7 @@ def bomb() -> bytes:
 
 @pytest.mark.slow
 def test_replaced_archive_is_restored_not_unpacked(tmp_path: Path) -> None:
-    """Archives: what was put in the place of a slave's archive is never unpacked, and mended."""
+    """Archives: what was put in the place of a slave's archive is never unpacked, and fixed."""
     place = Workdir(tmp_path / "job")
     assert place.run(environ=crash("make jobs")).killed
     place.wait_for_processes()

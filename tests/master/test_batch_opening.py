@@ -235,12 +235,12 @@ def test_every_start_is_counted(
     assert told == [0, 1, 2]
 
 
-# ---------------------------------------------------------------- going on
+# ---------------------------------------------------------------- resuming
 
 
 @pytest.mark.slow
 def test_different_backend_on_resume_is_rejected(project: Project, directory: Path) -> None:
-    """Going on: a batch stays where it was begun."""
+    """Resuming: a batch stays where it was begun."""
     run(directory, two_calls, ignore)
     with pytest.raises(CheckpointMismatch) as caught:
         run(directory, two_calls, ignore, backend="local")
@@ -254,7 +254,7 @@ def test_different_backend_on_resume_is_rejected(project: Project, directory: Pa
 def test_moved_directory_is_reported_once(
     project: Project, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Going on: a directory that was moved is recognised, and says so once."""
+    """Resuming: a directory that was moved is recognised, and says so once."""
     run(directory, two_calls, ignore)
     moved = directory.rename(directory.with_name("elsewhere"))
     run(moved, two_calls, ignore)
@@ -265,7 +265,7 @@ def test_moved_directory_is_reported_once(
 
 @pytest.mark.slow
 def test_changed_program_stops_master(project: Project, directory: Path) -> None:
-    """Going on: a changed file stops the master, until it is told what is meant."""
+    """Resuming: a changed file stops the master, until it is told what is meant."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").write_text("import pyboinc, json\n")
     with pytest.raises(CheckpointMismatch) as caught:
@@ -287,7 +287,7 @@ def test_changed_program_stops_master(project: Project, directory: Path) -> None
 
 
 def test_limits_are_recorded_despite_checkpoint_mismatch(project: Project, directory: Path) -> None:
-    """Going on: the command that is advised need not repeat a limit of this one."""
+    """Resuming: the command that is advised need not repeat a limit of this one."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").write_text("import pyboinc, json\n")
     with pytest.raises(CheckpointMismatch):
@@ -297,7 +297,7 @@ def test_limits_are_recorded_despite_checkpoint_mismatch(project: Project, direc
 
 @pytest.mark.slow
 def test_missing_slave_is_reported(project: Project, directory: Path) -> None:
-    """Going on: a file of the program that is missing is named."""
+    """Resuming: a file of the program that is missing is named."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").unlink()
     with pytest.raises(CheckpointMismatch, match=r"app_slave.py is gone"):
@@ -313,7 +313,7 @@ def test_two_masters_in_directory_share_only_common_calls(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """Going on: two programs in one directory share what both of them ask for, and no more."""
+    """Resuming: two programs in one directory share what both of them ask for, and no more."""
     main, given = sys.modules["__main__"], []
     for name in ("one.py", "two.py", "three.py"):
         (directory / name).touch()
@@ -421,7 +421,7 @@ def test_fresh_warns_and_continues_if_cancel_fails(
     monkeypatch: pytest.MonkeyPatch,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    """--fresh: if the jobs can not be cancelled it says so, and goes on."""
+    """--fresh: if the jobs can not be cancelled it says so, and continues."""
     run(directory, two_calls, ignore)
 
     def fail(backend: object) -> int:

@@ -98,7 +98,7 @@ def test_included_files_are_in_every_archive(directory: JobDirectory) -> None:
 
 
 def test_dropped_calls_can_be_recorded_again(calls: Calls, directory: JobDirectory) -> None:
-    """Calls: after a handler that raised the numbers go on from where they were; what is
+    """Calls: after a handler that raised the numbers continue from where they were; what is
     committed stays."""
     for value in range(2):
         calls.record_call("one_slave.py", value, {})
@@ -126,7 +126,7 @@ def test_input_class_unknown_to_slave_is_rejected(calls: Calls) -> None:
 
 
 def test_class_from_slave_modules_round_trips(calls: Calls, directory: JobDirectory) -> None:
-    """Calls: classes of the slave's own modules travel, and come back as what they are."""
+    """Calls: classes of the slave's own modules are sent, and come back as what they are."""
     sys.path.insert(0, str(directory.path))
     from types_of_calls import Input  # type: ignore[import-not-found]  # made by the fixture
 

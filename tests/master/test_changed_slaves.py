@@ -95,7 +95,7 @@ def test_reverted_slave_runs_remaining_jobs(half: Half) -> None:
 
 
 def test_running_server_switches_slave_before_make_calls(half: Half) -> None:
-    """``pyboinc serve DIR`` goes on with the old slave until then, and not while they are made."""
+    """``pyboinc serve DIR`` keeps the old slave until then, but not while they are made."""
     server, _ = serve(half, "--workers=1")
     master = half.start(command=MASTER_COMMAND)
     while not (half.signs / "began").exists():

@@ -26,7 +26,7 @@ def stopped(run: Run) -> bool:
 
 @pytest.mark.slow
 def test_running_same_command_again_tries_every_job(tmp_path: Path) -> None:
-    """First jobs: who types the command again, with the same slave, wants every job tried.
+    """First jobs: who runs the command again, with the same slave, wants every job tried.
 
     The others wait: on a quick computer they are done before the master looks.  The file's name is
     spelled backwards, or it would count as a part of the slave.
@@ -87,7 +87,7 @@ print(sum(values))
 
 @pytest.mark.slow
 def test_fixed_slave_runs_all_jobs_after_kill_during_stop(tmp_path: Path) -> None:
-    """First jobs: with journal and record half-way written, a mended slave does all jobs."""
+    """First jobs: with journal and record half-way written, a fixed slave does all jobs."""
     # Those that fail are tried again before the others, so that some are given up by then.
     fails = "import signal; number < 12 or signal.pause(); raise ValueError(number)"
     there = workdir(tmp_path, fails, KILLED_BETWEEN_TWO_FILES)
@@ -123,7 +123,7 @@ def test_slave_without_output_stops_batch(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_broken_validate_stops_batch_until_fixed(tmp_path: Path) -> None:
-    """First jobs: a forgotten return or an error in ``validate`` stops the batch; mended, all pass.
+    """First jobs: a forgotten return or an error in ``validate`` stops the batch; fixed, all pass.
 
     A ``validate`` that says no may be right, and other hosts do the job.
     """
@@ -188,7 +188,7 @@ def test_outputs_that_never_agree_stop_batch(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_limit_hit_by_all_jobs_stops_batch_until_raised(tmp_path: Path) -> None:
-    """First jobs: a limit is named with its number and its flag; given a larger one, it goes on."""
+    """First jobs: a limit is named with its number and its flag; with a larger one, it resumes."""
     slave = "memory = bytearray(120_000_000); import time; time.sleep(0.3)"
     there = workdir(tmp_path, slave, calls=6)
     run = there.run("--memory=100MB")

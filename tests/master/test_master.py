@@ -296,7 +296,7 @@ def test_results_of_a_later_phase_wait(project: Project, directory: Path) -> Non
 
 
 def test_next_phase_runs_after_jobs_failed_is_caught(project: Project, directory: Path) -> None:
-    """Phases: a program that catches JobsFailed goes on with its next phase."""
+    """Phases: a program that catches JobsFailed continues with its next phase."""
     project.answer = lambda sequence, value: (
         Failure(sequence, f"1_{sequence}", "too many errors") if sequence == 1 else value
     )
@@ -534,7 +534,7 @@ def test_exception_in_handle_error_is_reported(project: Project, directory: Path
 def test_exit_in_handler_ends_program_and_next_run_resumes(
     project: Project, directory: Path
 ) -> None:
-    """Handlers: sys.exit in a handler ends the program, and the next run goes on."""
+    """Handlers: sys.exit in a handler ends the program, and the next run resumes."""
     with pytest.raises(SystemExit):
         run(directory, calls(2), lambda output: sys.exit(5))
     handled: list[int] = []
@@ -948,7 +948,7 @@ def test_interrupt_stops_replay_after_current_result(project: Project, directory
 def test_interrupt_in_make_calls_stops_immediately(
     project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """^C: in make_calls one is enough, and there is nothing to go on with."""
+    """^C: in make_calls one is enough, and there is nothing to resume."""
 
     def make_calls() -> None:
         pyboinc_call("app_slave.py", 1)

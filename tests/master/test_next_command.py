@@ -76,7 +76,7 @@ def test_advice_fixes_file_missing_in_some_jobs(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_advice_includes_path_of_program_in_other_directory(tmp_path: Path) -> None:
-    """What is printed has the name of that folder, as it has to be typed where the user is."""
+    """What is printed has the name of that folder, as it has to be run where the user is."""
     slave = READS.format(which="> 4")
     program = f"import os\nos.chdir(os.path.dirname(__file__))\n{MASTER}"
     folder = Workdir(tmp_path / "my job", {"app_slave.py": slave, "app_master.py": program})
@@ -96,7 +96,7 @@ def test_advice_includes_path_of_program_in_other_directory(tmp_path: Path) -> N
 
 @pytest.mark.slow
 def test_advice_fixes_file_missing_in_all_jobs(tmp_path: Path) -> None:
-    """The first jobs all fail for want of a file: what is said to be typed has them done.
+    """The first jobs all fail for want of a file: what is suggested has them done.
 
     That are two commands if all were tried to the end before the master looked.  The results are
     those of that file, and not of a later one.
@@ -239,7 +239,7 @@ GIVEN = "--memory 2000000000 --max-output 100000000 --include 'my table'"
 
 @pytest.mark.parametrize("case", ["a copy", swept("other calls")])
 def test_every_fresh_start_advice_keeps_earlier_settings(tmp_path: Path, case: str) -> None:
-    """Whoever is asked, and begins anew, types the limits and files of before with it."""
+    """Whoever is asked, and starts over, repeats the earlier limits and files."""
     slave = READS.format(which=">= 0")
     workdir = Workdir(tmp_path / "job", {"app_slave.py": slave, "app_master.py": MASTER})
     (workdir / "my table").touch()

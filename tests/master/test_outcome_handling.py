@@ -42,7 +42,7 @@ pyboinc_return_output(Output(solve(pyboinc_get_input().number)))
 
 
 def workdir(path: Path, rest: str) -> Workdir:
-    """A program of five calls, two of which fail, that goes on with *rest*."""
+    """A program of five calls, two of which fail, that continues with *rest*."""
     return Workdir(path / "job", {"app_master.py": PROGRAM + rest, "app_slave.py": SLAVE})
 
 

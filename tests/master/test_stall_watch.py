@@ -30,7 +30,7 @@ LAST = Counts(total=6, running=1, done=5)
 def test_job_is_late_after_long_wait_without_progress(
     counts: Counts, waited: float, is_late: bool
 ) -> None:
-    """Late: nothing comes for long, although a host is at work and doesn't say how far it is."""
+    """Late: nothing comes for long, although a host is busy and doesn't say how far it is."""
     now = 0.0
     jobs = StallWatch(0, lambda: now)
     now = 2.0

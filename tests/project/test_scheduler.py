@@ -201,7 +201,7 @@ def test_duplicated_old_report_clears_exit_status() -> None:
 
 
 def test_detach_ends_only_that_hosts_instances() -> None:
-    """A host that attaches anew has lost its instances; their replacements are made at once."""
+    """A host that attaches again has lost its instances; their replacements are made at once."""
     job = Story(target_nresults=3, max_success_results=3, max_total_results=9).sends(0, 1)
     workunit, rows = job.workunit, tuple(row.copy() for row in job.results)
     for row in rows:
@@ -218,7 +218,7 @@ def test_detach_ends_only_that_hosts_instances() -> None:
 
 
 def test_unneeded_instances_get_abort_requests() -> None:
-    """What a client hears about work that is no use any more."""
+    """What a client learns about work that is no use any more."""
     job = Story(target_nresults=2, max_total_results=4, max_success_results=4).sends(0, 1)
     assert abort_request(job.workunit, job.results[1]) is AbortRequest.NONE
 

@@ -140,5 +140,5 @@ def test_exited_process_keeps_pid_until_reaped(tmp_path: Path) -> None:
     assert process.stdout is not None
     assert process.stdout.read() == "x\n"
     with open(f"/proc/{process.pid}/stat") as file:
-        assert file.read()  # it is there, at work or ended
+        assert file.read()  # it is there, running or ended
     assert finish(process).code == 0

@@ -164,7 +164,7 @@ def test_each_decision_row_is_reached_and_logged(tmp_path: Path, name: str) -> N
 
 
 def test_keep_results_takes_new_calls_when_inputs_are_random(tmp_path: Path) -> None:
-    """Also if the program draws them, and else goes on with those of before."""
+    """Also if the program draws them, and else continues with those of before."""
     workdir = Workdir(tmp_path, {"app_slave.py": SQUARE})
     draw, _ = STEPS["other inputs were drawn"]
     draw(workdir)

@@ -29,7 +29,7 @@ VALUES = {
 
 
 def key(value: Any, protocol: int = 4) -> bytes:
-    """The key of a value that has travelled."""
+    """The key of a value that was sent."""
     return key_of_value(decode(pickle.dumps(value, protocol), CLASSES))
 
 

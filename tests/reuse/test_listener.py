@@ -131,7 +131,7 @@ def test_recently_modified_file_is_read_again(
 
 
 def test_handler_change_to_just_modified_database_is_detected(tmp_path: Path) -> None:
-    """Its dates tell whether the handler changes it: their clock has gone on when it is called."""
+    """Its dates tell whether the handler changes it: their clock has advanced when it is called."""
     path = tmp_path / "done.db"
     (tmp_path / ".pyboinc").mkdir()
     changes = HandlerLog(tmp_path, 0)
@@ -143,7 +143,7 @@ def test_handler_change_to_just_modified_database_is_detected(tmp_path: Path) ->
 
 @pytest.mark.parametrize("is_replaced", [False, True])
 def test_writes_after_directory_move_are_not_recorded(tmp_path: Path, is_replaced: bool) -> None:
-    """Moves: the program goes on writing files, and nothing is noted in what lies there now."""
+    """Moves: the program keeps writing files, and nothing is noted in what lies there now."""
     batch = tmp_path / "batch"
     (batch / ".pyboinc").mkdir(parents=True)
     changes = HandlerLog(batch, 0)

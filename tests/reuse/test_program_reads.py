@@ -1,4 +1,4 @@
-"""What the calls of a program come from is heard, however it reads that.
+"""What the calls of a program come from is detected, however it reads that.
 
 Each program is run, one thing is changed, and it is run again.
 """
@@ -205,7 +205,7 @@ RANDOM = {
 
 @pytest.mark.parametrize("how", swept_except(RANDOM, "at the top", "clock"))
 def test_nondeterministic_inputs_are_kept_on_resume(tmp_path: Path, how: str) -> None:
-    """They stay what they were: the same command goes on, also after an edit of a label."""
+    """They stay what they were: the same command resumes, also after an edit of a label."""
     top, number = RANDOM[how]
     program = PROGRAM.format(numbers=f"[{number}]").replace("squares = []", f"squares = []\n{top}")
     workdir = Workdir(tmp_path / "job", {"app_master.py": program, "app_slave.py": SQUARE})
@@ -218,7 +218,7 @@ def test_nondeterministic_inputs_are_kept_on_resume(tmp_path: Path, how: str) ->
 
 
 def test_variable_read_by_python_itself_is_ignored(tmp_path: Path) -> None:
-    """Each job of a cluster has another folder for temporary files: a program goes on there."""
+    """Each job of a cluster has another folder for temporary files: a program continues there."""
     numbers = "[random.random() + len(__import__('tempfile').gettempdir())]"
     files = {"app_master.py": PROGRAM.format(numbers=numbers), "app_slave.py": SQUARE}
     workdir = Workdir(tmp_path / "job", files)

@@ -73,7 +73,7 @@ def test_pipe_named_by_argument_reruns_calls(tmp_path: Path) -> None:
 
 
 def test_pipe_read_before_import_is_compared_by_variable(tmp_path: Path) -> None:
-    """Nobody hears that, but the variable is compared."""
+    """That goes undetected, but the variable is compared."""
     workdir = workdir_that_reads(tmp_path, "given", early="given = sys.stdin.read()")
     assert [printed(workdir, FROM_PIPE, number) for number in (5, 6)] == ["called 25", "called 36"]
 

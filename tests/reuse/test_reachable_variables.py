@@ -1,4 +1,4 @@
-"""A program that goes on finds its variables as ``make_calls`` has left them."""
+"""A program that resumes finds its variables as ``make_calls`` has left them."""
 
 from __future__ import annotations
 
@@ -530,7 +530,7 @@ print(held["names"] is names, held["drawn"] is drawn)
 
 @pytest.mark.slow
 def test_accepted_change_keeps_variables_of_recorded_calls(tmp_path: Path) -> None:
-    """If a changed program goes on with its earlier calls, it has the variables of these."""
+    """If a changed program continues with its earlier calls, it has the variables of these."""
     study = workdir(tmp_path, DRAWS_FOR_A_STUDY)
     first = study.run()
     assert first.code == 0, first

@@ -49,7 +49,7 @@ def client(tmp_path: Path) -> Iterator[Client]:
 
 
 class Workdir:
-    """A client with a slave of which the test hears through a signpost."""
+    """A client with a slave that reports to the test through a FIFO."""
 
     def __init__(self, client: Client, program: str) -> None:
         self.client = client
@@ -67,7 +67,7 @@ class Workdir:
 @pytest.mark.slow
 @pytest.mark.parametrize("work", ["in threads", "in a process of its own"])
 def test_quit_exits_0_without_finishing(client: Client, work: str) -> None:
-    """Quit: a task at work ends with status 0, not as one that has finished."""
+    """Quit: a running task ends with status 0, not as one that has finished."""
     workdir = Workdir(client, COMPUTE[work])
     process, _ = workdir.start()
     client.send("<quit/>")
@@ -128,7 +128,7 @@ def test_task_exceeding_memory_limit_is_stopped(client: Client) -> None:
 
 @pytest.mark.slow
 def test_a_suspended_task_does_not_compute(client: Client) -> None:
-    """Suspend: the process stands still but for a short look now and then, until it may go on."""
+    """Suspend: the process only polls briefly until it is resumed."""
     process, _ = Workdir(client, COMPUTE["in threads"]).start()
     client.send("<suspend/>")
     until(lambda: state_of(process.pid) == "T")
@@ -145,7 +145,7 @@ def test_a_suspended_task_does_not_compute(client: Client) -> None:
 
 @pytest.mark.slow
 def test_the_processes_of_a_suspended_task_stop_too(client: Client) -> None:
-    """Suspend: what the slave has started stands still with it, and goes on with it."""
+    """Suspend: what the slave has started stands still with it, and continues with it."""
     workdir = Workdir(
         client,
         "child = subprocess.Popen([sys.executable, '-c', 'while True: pass'])\n"
@@ -409,7 +409,7 @@ def test_hung_task_exits_after_deadline(
 def test_poll_interval_backs_off(
     client: Client, monkeypatch: pytest.MonkeyPatch, ends: list[int]
 ) -> None:
-    """Suspend: a task that is suspended for long looks less and less often, and hears resume.
+    """Suspend: a task that is suspended for long looks less and less often, and notices resume.
 
     At first it looks often: a client that allows 50 % of the time suspends every other second.
     """

@@ -150,7 +150,7 @@ def test_a_statement_that_failed_is_not_run_again(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_failing_master_line_in_slave_is_reported(tmp_path: Path) -> None:
-    """A master reads its data at home: a slave that wants what comes of that hears the reason."""
+    """A master reads its data locally: a slave that wants what comes of that gets the reason."""
     master = "power = open('powers.txt').read\n" + MASTER.format(calls=3)
     (tmp_path / "powers.txt").touch()
 

@@ -148,7 +148,7 @@ def test_chained_exceptions_are_shown(computer: Computer) -> None:
 
 
 def test_slave_runs_like_ordinary_script(computer: Computer) -> None:
-    """Program: __main__, __file__, sys.argv, source text and data files are as at home."""
+    """Program: __main__, __file__, sys.argv, source text and data files are as in a local run."""
     program = """
 import inspect, os, sys
 import helper
@@ -286,7 +286,7 @@ pyboinc_return_output(found)
 
 
 def test_archive_is_unpacked_read_only_and_repaired(tmp_path: Path) -> None:
-    """Archives: files are unpacked read-only; one that was spoilt is mended."""
+    """Archives: files are unpacked read-only; one that was spoilt is fixed."""
     archive = pack(tmp_path / "a.zip", {"app_slave.py": "pass\n", "data/x.txt": "x", "empty/": ""})
     for spoil in ("", "spoilt", None):
         unpack(str(archive), str(tmp_path / "a"))
@@ -300,7 +300,7 @@ def test_archive_is_unpacked_read_only_and_repaired(tmp_path: Path) -> None:
 
 
 def test_programs_in_an_archive_stay_executable(tmp_path: Path) -> None:
-    """Archives: what can be started at home can be here; an x that was lost comes back."""
+    """Archives: what can be started locally can be here; an x that was lost comes back."""
     archive = tmp_path / "a.zip"
     archive.write_bytes(uncompressed_zip({"solve": b"#!/bin/sh\n", "x.txt": b"x"}, {"solve"}))
     for _ in range(2):

@@ -89,7 +89,7 @@ def test_crash_is_not_reported_as_client_error(
 
 
 def test_exceeded_limit_is_reported_like_crash(workdir: Workdir) -> None:
-    """Limits: the slave ends itself, and the client hears of no error."""
+    """Limits: the slave ends itself, and the client learns of no error."""
     workdir.client.tell(rsc_memory_bound=2e8)
     ended, stderr = workdir.client.ended(
         workdir.start("data = bytes(10**6) * 250\nwhile True: pass\n")

@@ -80,7 +80,7 @@ def output(slot: Path) -> object:
 
 
 def test_every_slave_side_module_is_importable(tmp_path: Path) -> None:
-    """Volunteers: each module that travels is importable on this Python."""
+    """Volunteers: each module that is sent is importable on this Python."""
     other_system = "posix" if sys.platform == "win32" else "windows"
     names = [
         ".".join(["pyboinc", *path.relative_to(PACKAGE).with_suffix("").parts])
@@ -197,7 +197,7 @@ def test_tampered_archive_does_not_run(slot: Path, place: int) -> None:
 
 @pytest.mark.skipif(sys.platform == "win32", reason="there a launcher is between the two")
 def test_slave_exits_silently_on_client_quit(slot: Path) -> None:
-    """Client: a slave in a slot hears that it must quit, and ends without a word."""
+    """Client: a slave in a slot learns that it must quit, and ends without a word."""
     (slot / "init_data.xml").write_text(f"<client_pid>{os.getpid()}</client_pid>")
     memory = bytearray(8 * 1024)
     memory[0:9] = b"\1<quit/>\0"

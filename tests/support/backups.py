@@ -1,6 +1,6 @@
 """Job directories put together from pieces of two moments: what careless backups give back.
 
-A program runs to a first moment and is killed; its directory is kept.  It goes on to a
+A program runs to a first moment and is killed; its directory is kept.  It resumes up to a
 second one.  A :class:`Mixture` takes some pieces from the earlier moment and the others from
 the later one.  In a third run the program's handlers may make other calls than in the
 second (``TIMELINE``), as one does that reads the clock or asks a person.
@@ -169,14 +169,14 @@ def verdict(workdir: Workdir, mixture: Mixture, run: Run) -> str:
         return "refused"
     if run.code != 0:
         return f"wrong: {run}"
-    # A later timeline may go on where its calls were all made before, or all anew.
+    # A later timeline may resume if its calls were all made before, or all remade.
     if run.stdout not in {f"The answer is {answer(one)}\n" for one in {1, mixture.timeline}}:
         return f"wrong: {run}"
     return "right"
 
 
 def try_one(moments: Moments, mixture: Mixture, path: Path) -> str:
-    """Mix, run, and judge; then begin anew if it was refused, which must work."""
+    """Mix, run, and judge; then start over if it was refused, which must work."""
     workdir = moments.mix(mixture, path)
     environ = {"TIMELINE": str(mixture.timeline)}
     found = verdict(workdir, mixture, workdir.run(environ=environ))

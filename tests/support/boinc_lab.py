@@ -1,4 +1,4 @@
-"""A master at work with real BOINC clients, and the hands of their volunteers."""
+"""A running master with real BOINC clients, and controls for those clients."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ BOINC = [
 
 
 class Lab:
-    """A master at work with real clients, and the hands of a volunteer."""
+    """A running master, and the real clients that work for it."""
 
     def __init__(self, workdir: Workdir, process: Process) -> None:
         self.workdir = workdir

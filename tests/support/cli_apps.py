@@ -1,4 +1,4 @@
-"""What the tests of the command line share: a small app, and ways to type commands."""
+"""Helpers for the command line's tests: a small app, and ways to run commands."""
 
 from __future__ import annotations
 
@@ -77,14 +77,14 @@ def make_app(directory: Path, *, slave: str = SLAVE, master: str = MASTER) -> Pa
 
 
 def run_cli(*words: object) -> Result:
-    """Type ``pyboinc WORDS`` within this process."""
+    """Run ``pyboinc WORDS`` within this process."""
     return CliRunner().invoke(main, [str(word) for word in words], prog_name="pyboinc")
 
 
 def run_process(
     *words: object, cwd: Path, stdin: str = "", **environ: str
 ) -> subprocess.CompletedProcess[str]:
-    """Type ``pyboinc WORDS`` in *cwd*, as a process."""
+    """Run ``pyboinc WORDS`` in *cwd*, as a process."""
     command = [sys.executable, "-m", "pyboinc", *map(str, words)]
     return starter.run(command, cwd, {**os.environ, **environ}, stdin)
 
@@ -104,7 +104,7 @@ def copy_of(directory: Path, target: Path) -> Path:
 
 @contextmanager
 def running_master(directory: Path, *flags: str) -> Iterator[starter.Process]:
-    """A real master whose results are a minute on their way; stopped by ^C at the end."""
+    """A real master whose results take a minute; stopped by ^C at the end."""
     command = [sys.executable, "-m", "pyboinc", "run", "--latency", "60", *flags, "app_master.py"]
     with starter.start(command, directory, os.environ) as master:
         try:

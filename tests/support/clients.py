@@ -80,7 +80,7 @@ class Client:
         return process.returncode, stderr
 
     def send(self, text: str, channel: str = "process_control_request") -> None:
-        """Say *text* to the task, when it has heard what was said before."""
+        """Send *text* to the task once it has read the last message."""
         start = CHANNELS.index(channel) * CHANNEL_SIZE
         until(lambda: not self._memory[start])
         data = text.encode() + b"\0"
@@ -88,7 +88,7 @@ class Client:
         self._memory[start] = 1
 
     def receive(self, channel: str = "app_status") -> str | None:
-        """Take what the task has said, if anything."""
+        """Return the task's message, if any."""
         start = CHANNELS.index(channel) * CHANNEL_SIZE
         if not self._memory[start]:
             return None

@@ -543,7 +543,7 @@ def _wrap(maker: bytes, attribute: str, index: int) -> bytes:
 
 
 def streams() -> Iterator[tuple[str, bytes]]:
-    """Streams that end, begin or go on where they should not."""
+    """Streams that end, begin or continue where they should not."""
     benign = pickle.dumps({"a": [1.5, "x", (2, 3)]}, 4)
     yield "nothing", b""
     yield "PROTO alone", PROTO

@@ -1,6 +1,6 @@
 """Why each hostile payload is refused, in the words that stand beside it in quarantine.
 
-``python tests/support/codec_reasons.py`` writes tests/data/refused.txt anew: a line for each reason
+``python tests/support/codec_reasons.py`` rewrites tests/data/refused.txt: a line for each reason
 in each group, with the number of payloads refused for it, one of them, and where in that one.
 """
 

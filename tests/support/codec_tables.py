@@ -1,4 +1,4 @@
-"""A value of every kind of pandas' that may travel, and whether two of them are the same.
+"""Every kind of pandas value that may be sent, and a comparison for them.
 
 `tests/data/make_tables.py` has other versions of pandas write these values.
 """

@@ -6,7 +6,7 @@ import math
 
 
 class Trusted:
-    """It notes that its __setstate__ ran, and keeps what could not have travelled."""
+    """It notes that its __setstate__ ran, and keeps what could not have been sent."""
 
     def __init__(self, value):
         self.value = value

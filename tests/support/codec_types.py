@@ -1,4 +1,4 @@
-"""Classes as a user's app_types.py defines them, and a value of every kind that may travel.
+"""Classes as a user's app_types.py defines them, and a value of every kind that may be sent.
 
 It runs on Python 3.8 too: `tests/data/make_codec_pickles.py` writes these values with other
 interpreters and other versions of numpy.
@@ -353,7 +353,7 @@ def _structured_values(np):
 
 
 def numpy_values():
-    """name -> an array or scalar of every kind that may travel."""
+    """name -> an array or scalar of every kind that may be sent."""
     import numpy as np
 
     grid = np.arange(24.0).reshape(2, 3, 4)
@@ -381,7 +381,7 @@ def numpy_values():
             "days": np.array(["2024-02-29", "NaT"], dtype="M8[D]"),
             "weeks": np.array([1, 2], dtype="m8[3W]"),
             "nanoseconds": np.array(["2024-01-01T00:00:00.000000001"], dtype=">M8[ns]"),
-            "no unit": np.array([1]).view("m8"),  # newer numpys warn of what makes one anew
+            "no unit": np.array([1]).view("m8"),  # newer numpys warn of what creates one
             "scalar datetime": np.datetime64("2024-01-01", "25s"),
             "scalar timedelta": np.timedelta64(5, "us"),
             "dtype": np.dtype(">f8"),

@@ -1,4 +1,4 @@
-"""Many masters and verbs that start at the same moment in one job directory.
+"""Many masters and commands that start at the same moment in one job directory.
 
 :func:`crowd` forks them from one process that has all of PyBOINC imported, so that a hundred
 cost little and begin together; each is a program of its own from then on, with its own
@@ -79,7 +79,7 @@ class Member:
 
 
 def crowd(workdir: Workdir, commands: Sequence[Sequence[str]], held: bool = False) -> list[Member]:
-    """Type ``pyboinc WORDS`` for each of *commands*, at the same moment; return how each ended.
+    """Run ``pyboinc WORDS`` for each of *commands*, at the same moment; return how each ended.
 
     With *held* the program reads a pipe called "gate" when it handles its first result; that is
     opened when all others have ended.

@@ -11,7 +11,7 @@ from pyboinc.master.progress import Display
 
 
 class Clock:
-    """Time that goes on when it is told to."""
+    """A clock that advances when it is told to."""
 
     def __init__(self) -> None:
         self.now = 1000.0

@@ -59,7 +59,7 @@ def environment_with_tools(workdir: Path, python: str = sys.executable) -> dict[
 
 
 def run_session(session: str, directory: Path, environment: dict[str, str]) -> str:
-    """Type the lines of *session* with a ``$`` into a shell; return them with what it prints."""
+    """Run the ``$`` lines of *session* in a shell; return them with their output."""
     typed = [line for line in session.splitlines() if line.startswith("$ ")]
     script = "\n".join(f"echo {shlex.quote(line)}\n{line[2:]}" for line in typed)
     run = subprocess.run(

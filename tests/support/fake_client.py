@@ -174,14 +174,14 @@ class FakeClient:
         )
 
     def ask(self, seconds: float = 1.0) -> str:
-        """Make one scheduler request, and take what the answer says to heart."""
+        """Make one scheduler request, and apply the reply."""
         self.seqno += 1
         answer = self.post("cgi", self.request(seconds)).decode()
         self.take(answer)
         return answer
 
     def take(self, answer: str) -> None:
-        """Take a scheduler's reply to heart."""
+        """Apply a scheduler's reply."""
         assert answer.startswith("<scheduler_reply>"), answer
         assert answer.endswith("</scheduler_reply>\n"), answer
         self.said = re.findall("<message [^>]*>(.*)</message>", answer)

@@ -1,6 +1,6 @@
 """Forks this process for whoever asks, and tells the asker the fork's number and how it ends.
 
-Whoever connects to its address sends one message, and descriptors for the fork, and hears the
+Whoever connects to its address sends one message, and descriptors for the fork, and gets the
 number of the process at once, and its exit code in the end.  The process is a zombie until the
 connection is closed, so that its number means nobody else for as long as anybody asks.
 
@@ -139,7 +139,7 @@ class Server:
         self.address = self._control.recv(100)
 
     def close(self, wait):
-        """End it; what it has forked goes on."""
+        """End it; what it has forked continues."""
         self._control.close()
         if wait:
             self._process.wait()

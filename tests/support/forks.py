@@ -44,7 +44,7 @@ WARM = (
     "cli.init cli.options cli.replay cli.rerun cli.run cli.status master.exits master.terminal_bar "
     "executor.session master.functions master.progress slave.volunteer worker.worker"
 )
-"""Modules of pyboinc that a master or a verb imports when it needs them."""
+"""Modules of pyboinc that a master or a command imports when it needs them."""
 
 _search_path: list[str] = []
 _forgotten: list[object] = []
@@ -332,7 +332,7 @@ def _forked_keeper(arguments: Sequence[str], options: Mapping[str, Any]) -> fork
 def _starting(start: Callable[..., Any]) -> Callable[..., Any]:
     """Return ``processes.start_python``, but the emulator's server and keepers are forks.
 
-    The server is one of a master, of which another thread may be at work: it waits for results.
+    The server is one of a master, of which another thread may be running: it waits for results.
     """
 
     def started(what: str, *arguments: str, **options: Any) -> Any:

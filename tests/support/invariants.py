@@ -11,7 +11,7 @@ assertion says which invariant it is of.
     I5   the checkpoint is always the previous or the next complete one
     I6   the answer after any faults equals the answer without them
     I7   once faults stop, the run ends (``masters.finish`` fails if it does not)
-    I8   never are two masters at work in one directory
+    I8   two masters never run in one directory
     I9   a hostile result changes nothing but quarantine
     I10  at the end no process, temporary file or lock is left
     I11  each refused file lies in quarantine once, with its reason
@@ -103,7 +103,7 @@ def check_again(workdir: Workdir, expected: str) -> None:
 
 
 def check_at_rest(workdir: Workdir) -> None:
-    """Check what holds at any instant: no process of the batch is at work, one may have died.
+    """Check what holds at any instant: no process of the batch is running, one may have died.
 
     The outcomes that lie there are remembered, for :func:`check` to see that they are kept.
     """

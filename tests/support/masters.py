@@ -32,7 +32,7 @@ TIMEOUT = 120.0
 """Seconds after which a run counts as hanging; nothing is asserted about shorter times."""
 
 PROGRAM = (sys.executable, "app_master.py", "--workers=1")
-"""What a user types to run a master; the tests have one worker, to share the machine."""
+"""The command that starts a master; with one worker, to share the machine."""
 
 TYPES = """
 from dataclasses import dataclass
@@ -117,7 +117,7 @@ class Workdir:
         self.measured = True
         """Whether coverage is measured in what is started here, if it is measured at all."""
         self.timeout = TIMEOUT
-        """Seconds after which :meth:`run` takes a run for one that hangs."""
+        """Seconds after which :meth:`run` fails."""
         path.mkdir(parents=True, exist_ok=True)
         standard = {
             "app_types.py": TYPES,

@@ -26,7 +26,7 @@ FOUND = os.environ["COVERAGE_FOUND"]
 SOURCE = os.environ["COVERAGE_SOURCE"]
 SIMULATOR = os.environ["COVERAGE_SIMULATOR"]
 SENT = "/library/pyboinc/"
-"""Where jobs at volunteers have the package: a copy of it travels with the program."""
+"""Where jobs at volunteers have the package: a copy of it is sent with the program."""
 
 
 def _types() -> tuple[Any, Any]:

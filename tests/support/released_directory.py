@@ -38,7 +38,7 @@ class Released:
         return sum(len(os.listdir(self.path / name)) for name in ("new", "old"))
 
     def run(self, *flags: str, script: str = "app_master.py") -> CompletedProcess[str]:
-        """Type the command that began the batch."""
+        """Run the command that began the batch."""
         return python(script, "--workers=1", *flags, cwd=self.path)
 
     def run_pool(self) -> CompletedProcess[str]:
@@ -53,7 +53,7 @@ class Released:
         return (self.path / "printed.txt").read_text()
 
     def cli(self, *words: str) -> CompletedProcess[str]:
-        """Type a verb there."""
+        """Run a ``pyboinc`` command in the directory."""
         return run_process(*words, cwd=self.path)
 
     def had(self, changes: dict[str, str]) -> None:
@@ -74,5 +74,5 @@ class Released:
         return run_process("replay", job, cwd=self.path, TMPDIR=str(self.path.parent))
 
     def repair(self) -> None:
-        """Take away what stops a slave."""
+        """Remove the cause of the slave's failure."""
         Path(f"{self.path}.mended").touch()

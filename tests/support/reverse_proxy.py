@@ -57,7 +57,7 @@ class Proxy(ThreadingHTTPServer):
 
 
 class Passing(BaseHTTPRequestHandler):
-    """One request, passed on; the server hears its own address as Host, as nginx does it."""
+    """One request, passed on; the server gets its own address as Host, as nginx does it."""
 
     server: Proxy
     protocol_version = "HTTP/1.1"

@@ -22,7 +22,7 @@ States = dict[str, tuple[int, int | None, list[tuple[int, ...]]]]
 def simulated(
     workdir: Workdir, flags: tuple[str, ...], faults: FaultPlan, *, to_the_end: bool = False
 ) -> States:
-    """The same in virtual time, on hosts that are always on; *to_the_end*: until all are heard."""
+    """The same in virtual time, on hosts that are always on; *to_the_end*: until all report."""
     campaign = Campaign(
         MasterProgram(workdir / "app_master.py", flags=flags), 1, "fork", 64_000_000
     )

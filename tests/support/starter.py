@@ -1,4 +1,4 @@
-"""Masters and verbs started at a quarter of the cost, by a fork of a process that is warm.
+"""Starts masters and commands at a quarter of the cost, by forking a warm process.
 
 :func:`start` is given what :class:`subprocess.Popen` would be, and returns what it would: a
 process of its own, in a group of its own, with pipes for its output.  Where the command is
@@ -178,7 +178,7 @@ class Starter:
         return Started(command, fork, out, error)
 
     def close(self) -> None:
-        """End the server; what it has started goes on."""
+        """End the server; what it has started continues."""
         self._server.close(self._owner == os.getpid())
 
 

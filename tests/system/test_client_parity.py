@@ -217,7 +217,7 @@ def _both_have(lab: Lab, outcome: int) -> bool:
 
 
 def _is_cancelled(lab: Lab) -> None:
-    """Cancel what is not done: a task that runs; wait until its client has heard of it."""
+    """Cancel what is not done: a task that runs; wait until its client has learned of it."""
     _wait_for_all_but_one(lab, len(REAL))
     cancel(lab)
     lab.until("all instances are over", lambda: _is_over(lab.workdir))
@@ -231,7 +231,7 @@ def _wait_for_all_but_one(lab: Lab, jobs: int) -> None:
 
 
 def cancel(lab: Lab) -> None:
-    """Say to the project what ``pyboinc cancel`` says to it, while a master is at work."""
+    """Say to the project what ``pyboinc cancel`` says to it, while a master is running."""
     os.kill(lab.process.pid, signal.SIGUSR1)
 
 

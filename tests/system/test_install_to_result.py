@@ -96,7 +96,7 @@ def write(workdir: Path) -> None:
 
 
 def test_plain_install_can_init_run_simulate_and_build(scientist: Scientist) -> None:
-    """Journey: one plain install has every verb, and a program with numpy runs in each world."""
+    """Journey: one plain install has every command, and a program with numpy runs in each world."""
     scientist.types("pyboinc init mine")
     assert scientist.types("cd mine; python app_master.py") == "The answer is 328350\n"
 

@@ -1,4 +1,4 @@
-"""What releases left at BOINC projects and on volunteers' computers goes on, whatever is newer.
+"""What releases left at BOINC projects and on volunteers' computers still works, whatever is newer.
 
 ``released/volunteers_and_projects.py`` made it: a project that was set up, its keys, an archive
 signed with them, and an app version, which volunteers keep for as long as they like.
@@ -119,7 +119,7 @@ def test_setup_with_pending_jobs_loses_nothing(tmp_path: Path, validator: str) -
 def test_quorum_is_rejected_until_setup_is_rerun(
     commit: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Released: one message names all that is wrong, and the command that mends it."""
+    """Released: one message names all that is wrong, and the command that fixes it."""
     monkeypatch.setattr(socket, "gethostname", lambda: "server")
     root = unpack(commit, "project", tmp_path)
     project = Project(root, "pyboinc")
@@ -290,7 +290,7 @@ def pool(tmp_path_factory: pytest.TempPathFactory) -> Workdir:
 def test_released_app_version_runs_current_pool_calls(
     commit: str, pool: Workdir, tmp_path: Path
 ) -> None:
-    """Released: an app version of then does calls of today, as their PyBOINC travels with them."""
+    """Released: an app version of then does calls of today, as their PyBOINC is sent with them."""
     released = unpack(commit, "volunteers", tmp_path)
     directory = JobDirectory(pool, read_only=True)
     directory.load()

@@ -113,7 +113,7 @@ FOUND = {
     ),
 )
 def test_past_findings_stay_fixed(stage: Stage, what: str) -> None:
-    """Every crash: what was found once stays mended."""
+    """Every crash: what was found once stays fixed."""
     role, call, kind = FOUND[what]
     point = the_first(stage.points_of(role), call, kind)
     assert Trial(point, stage).run(), f"{point} did not strike"

@@ -1,7 +1,7 @@
 """docs/volunteers.md is true: its commands are typed, against a stand-in of a BOINC project.
 
 The stand-in has a real database, and programs, daemons and volunteers that behave as BOINC's.
-``PYTHONPATH=tests/support python tests/system/test_volunteers_page.py`` types all of it and writes
+``PYTHONPATH=tests/support python tests/system/test_volunteers_page.py`` runs all of it and writes
 what was printed into the page.
 """
 
@@ -42,7 +42,7 @@ _DIGITS = [
 
 @contextmanager
 def project(root: Path) -> Iterator[None]:
-    """A project as ``make_project`` leaves it, in which everybody is at work."""
+    """A project as ``make_project`` leaves it, in which everybody is busy."""
     stand_in = StandIn(root, prepared=False)
     world = World(stand_in)
     try:
@@ -76,7 +76,7 @@ def shape(output: str) -> list[str]:
 
 
 def test_documented_steps_print_what_is_shown(on_disk: Path) -> None:
-    """Volunteers: the steps, typed as they stand, print what the page shows."""
+    """Volunteers: the steps, run verbatim, print what the page shows."""
     mariadb.require()
     count = 0
     for shown, actual in sessions(PAGE.read_text(), on_disk):

@@ -278,7 +278,7 @@ def test_emulated_and_windows_hosts_agree(system: Wine, tmp_path: Path) -> None:
             process = host.begin()
             try:
                 process.wait(30)
-            except subprocess.TimeoutExpired:  # seen once, on a busy computer: begun anew
+            except subprocess.TimeoutExpired:  # seen once, on a busy computer: restarted
                 host.close()
                 continue
             assert host.ended(process) == (0, "")

@@ -208,7 +208,7 @@ def test_app_types_without_rules_is_not_imported(app: Say, tmp_path: Path) -> No
 
 @pytest.mark.slow
 def test_invalid_rule_is_reported_before_jobs_are_created(tmp_path: Path) -> None:
-    """Mistakes: exit code 2, file and line, and no job; mended, the same command runs."""
+    """Mistakes: exit code 2, file and line, and no job; fixed, the same command runs."""
     workdir = Workdir(tmp_path / "job", {"app_types.py": TYPES + "compare = 1e-9\n"})
     run = workdir.run()
     assert (run.code, run.stdout) == (2, ""), run
@@ -485,7 +485,7 @@ def test_the_judge_ends_with_its_server(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_interrupted_master_does_not_wait_for_verdict(tmp_path: Path) -> None:
-    """Processes: ^C while validate is at work ends the master, and the output is not to blame."""
+    """Processes: ^C while validate is running ends the master, and the output is not to blame."""
     types = TYPES + "\ndef validate(output):\n    open('%s', 'w').close()\n    while True: pass\n"
     workdir = Workdir(tmp_path / "job", {"app_types.py": types % (tmp_path / "job/pipe")}, calls=1)
     workdir.mkfifo("pipe")

@@ -1,4 +1,4 @@
-"""Slots: whose files a job that goes on finds there."""
+"""Slots: whose files a job that resumes finds there."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def path(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_resumed_job_keeps_its_files(path: Path) -> None:
-    """Restart: the host's job goes on from its checkpoint."""
+    """Restart: the host's job resumes from its checkpoint."""
     Slot(str(path)).prepare(b"input", SENT)
     assert (path / "checkpoint").read_bytes() == b"state"
 

@@ -87,7 +87,7 @@ def test_large_inputs_may_wait_in_the_queue(computer: Computer, signpost: Fifo) 
 
 
 def test_queued_instances_can_be_withdrawn(computer: Computer, signpost: Fifo) -> None:
-    """Queue: what has not begun comes back when that is asked for, and what runs goes on."""
+    """Queue: what has not begun comes back when that is asked for, and what runs continues."""
     first = computer.start(TELL + STOP, signpost.path)
     (pid,) = signpost.numbers()
     waiting = [computer.start(HEAD + "pyboinc_return_output(1)\n") for _ in range(3)]
@@ -372,7 +372,7 @@ def test_shorter_input_truncates_previous_one(computer: Computer) -> None:
 
 
 def test_restarted_job_resumes_with_its_files(computer: Computer, signpost: Fifo) -> None:
-    """Slots: a job that resumes has its checkpoint and files, and stderr goes on; no output."""
+    """Slots: a job that resumes has its checkpoint and files, and stderr continues; no output."""
     program = (
         TELL
         + """
@@ -399,7 +399,7 @@ pyboinc_return_output([state + 2, os.path.exists("mine")])
 
 
 def test_slot_creation_failure_is_reported(computer: Computer) -> None:
-    """Slots: an instance without a slot ends with the reason, and the computer goes on."""
+    """Slots: an instance without a slot ends with the reason, and the computer continues."""
     (computer.directory / "file").write_text("in the way")
     ended = computer.run(slot=computer.directory / "file" / "slot")
     assert ended.exit_status == 1
@@ -518,7 +518,7 @@ def test_injected_wrong_output_is_deterministic(computer: Computer) -> None:
 def test_suspended_slave_pauses_and_continues(
     computer: Computer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Faults: its host needs the processor: the slave is stopped, and goes on after a while."""
+    """Faults: its host needs the processor: the slave is stopped, and continues after a while."""
     ended = computer.run(HEAD + "pyboinc_return_output(1)\n", suspended=True)
     assert (ended.exit_status, ended.reason) == (0, None)
 

@@ -473,7 +473,7 @@ def test_malicious_arguments_create_no_files(
     error: bool,
     number: str,
 ) -> None:
-    """Hostile names: no file comes to be that should not, and the daemon goes on."""
+    """Hostile names: no file comes to be that should not, and the daemon continues."""
     workdir = tmp_path_factory.mktemp("hostile")
     assimilator = Assimilator(workdir / "project", workdir / "job")
     before = everything(workdir)

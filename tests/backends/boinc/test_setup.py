@@ -298,7 +298,7 @@ def test_validator_flag_replaces_validator(project: Path, first: str) -> None:
 
 @pytest.fixture
 def at_work(project: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
-    """The project's daemons at work: each ends a moment after it is told to, as BOINC's do.
+    """The project's running daemons: each ends a moment after it is told to, as BOINC's do.
 
     Nobody waits for them then, as in a container whose first process starts nothing.
     """
@@ -320,7 +320,7 @@ def at_work(project: Path) -> Iterator[dict[str, subprocess.Popen[bytes]]]:
 
 
 def test_daemons_are_started(project: Path, at_work: dict[str, subprocess.Popen[bytes]]) -> None:
-    """setup: a project at work has its new daemons at once; those that run are left alone."""
+    """setup: a running project has its new daemons at once; those that run are left alone."""
     assert lines(project / "calls").count("start") == 3  # the fixture's, one daemon at a time
     assert "There is nothing to do." in setup(project).output
     result = setup(project, "--validator", "script")
@@ -488,7 +488,7 @@ def test_output_is_optional_only_if_validator_checks_it(project: Path, limit: in
         )
     )
     assert setup(project).exit_code == 0
-    assert template.read_text() == required  # nobody would hear why slaves fail
+    assert template.read_text() == required  # nobody would learn why slaves fail
 
 
 def test_app_flag_sets_name_everywhere(project: Path) -> None:
@@ -742,7 +742,7 @@ def test_app_versions_with_another_key_are_rejected(
 def test_boinc_tool_failure_is_detected_despite_exit_code(
     project: Path, built: Path, program: str, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """setup: their exit codes tell little; what they say is shown, and it goes on from there."""
+    """setup: their exit codes tell little; what they say is shown, and it resumes from there."""
 
     def look(login: DatabaseLogin, app: str) -> registration.AppRegistration:
         """Tell what these programs have put into the database: here it is a file for each."""
@@ -897,7 +897,7 @@ def crash_at(number: int, monkeypatch: pytest.MonkeyPatch) -> Iterator[int]:
 
 
 def crashes(project: Path, number: int, monkeypatch: pytest.MonkeyPatch, *flags: object) -> bool:
-    """Type a command that is cut short before its step *number*; return whether it was."""
+    """Run a command that is cut short before its step *number*; return whether it was."""
     crash = crash_at(number, monkeypatch)
     next(crash)
     try:

@@ -164,7 +164,7 @@ def test_output_of_unknown_batch_is_accepted(server: Server, said: Said) -> None
     assert validate.main(["--compare", late, server.upload(3.0, 1, "pyb_6_3")]) == ACCEPT
     other = server.upload(-1.0, workunit="by_hand")
     assert validate.main([other]) == ACCEPT
-    server.record(batch="8")  # the directory has begun anew
+    server.record(batch="8")  # the directory has started over
     assert validate.main([server.upload(-1.0)]) == ACCEPT
     assert said() == ""
 

@@ -77,7 +77,7 @@ def test_scripts_wait_for_broken_interpreter(tmp_path: Path, shell: str, end: st
         daemon = install(tmp_path / "project", str(tmp_path / "my python"))
     else:
         daemon = install(tmp_path / "project", interpreter(tmp_path, end))
-    # Each time it sleeps somebody works at it; the third time it is mended.
+    # Each time it sleeps somebody works at it; the third time it is fixed.
     python = f'"{tmp_path}/my python"'
     mend = f'[ -e two ] && printf "#!/bin/sh\\n" >{python} && chmod +x {python}'
     sleep(tmp_path, f"{mend}\n[ -e one ] && touch two\ntouch one")
@@ -97,7 +97,7 @@ print("went on with status", status, flush=True)
 @pytest.mark.parametrize("shell", SHELLS)
 @pytest.mark.parametrize("between", ["", "; exit $?"], ids=["called", "a shell between"])
 def test_waiting_script_ends_daemon_on_stop(tmp_path: Path, shell: str, between: str) -> None:
-    """Validation: who waits hears of bin/stop, and ends the daemon before that takes an answer.
+    """Validation: who waits learns of bin/stop, and ends the daemon before that takes an answer.
 
     A daemon that is asked to end takes it first, and has the job done again.  Some shells stay
     between the daemon and what it calls by ``system()``.

@@ -132,7 +132,7 @@ Make = Callable[..., Project]
 
 @pytest.mark.slow
 def test_a_slave_that_kills_its_worker_fails_alone(make: Make) -> None:
-    """Emulator: the instances that wait behind it at the worker have done nothing, and go on."""
+    """Emulator: the instances that wait behind it at the worker have done nothing, and continue."""
     project = make([0, *range(1, 9)], slave=KILLER)
     project.submit()
     project.finish()
@@ -296,7 +296,7 @@ def test_new_delay_bound_applies_to_running_instance(make: Make) -> None:
 
 
 def test_a_server_that_dies_is_replaced(make: Make) -> None:
-    """Backend: a killed server is noticed at the next word, and another one goes on."""
+    """Backend: a killed server is noticed at the next word, and another one continues."""
     project = make(list(range(5)))
     project.submit()
     project.backend.start()

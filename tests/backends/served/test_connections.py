@@ -36,7 +36,7 @@ def test_idle_connection_times_out(site: Site) -> None:
 
 @pytest.mark.slow
 def test_incomplete_body_gets_408(site: Site) -> None:
-    """Protocol: a client that falls silent in its request hears 408, and that it is let go."""
+    """Protocol: a client that falls silent in its request gets 408 and is disconnected."""
     body = site.head("POST", "cgi", "Content-Length: 100")
     chunks = site.head("POST", "file_upload_handler", "Transfer-Encoding: chunked")
     silent = [body, body + b"<scheduler", chunks + b"5\r\n<data\r\n"]
@@ -51,7 +51,7 @@ def assert_gone(answer: bytes) -> None:
 
 
 def test_stalled_upload_gets_408_and_can_resume(site: Site) -> None:
-    """Protocol: a client that falls silent in an upload hears 408, and what came is kept."""
+    """Protocol: a client that falls silent in an upload gets 408, and what came is kept."""
     site.bench.create()
     client = site.bench.client()
     client.ask()

@@ -117,7 +117,7 @@ def test_network_access_requires_key(opened: Site) -> None:
 
 
 def test_locally_created_key_works_over_network(site: Site) -> None:
-    """Strangers: whoever uses this computer may make an account, and its key goes on working."""
+    """Strangers: whoever uses this computer may make an account, and its key keeps working."""
     person = f"email_addr=user%40b.c&passwd_hash={'5' * 32}"
     made = site.ask(f"GET {site.path}create_account.php?{person}")[1].decode()
     client = site.bench.client()

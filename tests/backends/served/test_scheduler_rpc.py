@@ -356,7 +356,7 @@ def test_slave_change_withdraws_instances_of_old_slave(bench: ServedBench, is_la
 
 
 def test_reset_client_becomes_new_host(bench: ServedBench) -> None:
-    """Hosts: a client of ours with an empty directory is a new host, and the work goes on."""
+    """Hosts: a client of ours with an empty directory is a new host, and the work continues."""
     bench.create()
     bench.client(1).ask()
     again = bench.client(1, cpid="f" * 32)
@@ -898,7 +898,7 @@ def _tell_served(bench: ServedBench) -> None:
         if what == "cancel":
             bench.emulator.cancel()
             bench.emulator.commit()
-            at_work.ask(seconds=0)  # it hears of it
+            at_work.ask(seconds=0)  # it learns of it
             at_work.ask(seconds=0)  # and reports what became of it
             continue
         client = bench.client(0, cpid=f"{number:032x}")

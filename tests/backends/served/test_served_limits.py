@@ -68,7 +68,7 @@ def test_longest_idle_connection_is_evicted(site: Site, said: str) -> None:
 
 
 def test_busy_project_returns_503_with_retry_time(site: Site) -> None:
-    """Strangers: while the project is busy with many, the next hear 503, and when to come."""
+    """Strangers: while the project is busy with many, the next get 503 with a retry time."""
     body = site.bench.client().request()
     head = site.head("POST", "cgi", f"Content-Length: {len(body)}", "Connection: close")
     asking = [site.connect(head + body) for _ in range(FEW)]
@@ -149,7 +149,7 @@ def test_unused_account_is_evicted(bench: ServedBench, monkeypatch: pytest.Monke
 
 
 def test_idle_host_is_evicted(bench: ServedBench, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Strangers: any number of hosts may come; those at work keep what they have."""
+    """Strangers: any number of hosts may come; the busy ones keep what they have."""
     monkeypatch.setattr(accounts_and_hosts, "MAX_HOSTS", 3)
     bench.create(2, quorum=1)
     worker = bench.client(cpid="worker", cpus=2)
@@ -172,7 +172,7 @@ def test_idle_host_is_evicted(bench: ServedBench, monkeypatch: pytest.MonkeyPatc
 def test_host_over_limit_is_told_to_retry(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Strangers: when all hosts are at work, another is told to come later, and then gets a job."""
+    """Strangers: when all hosts are busy, another is told to come later, and then gets a job."""
     monkeypatch.setattr(accounts_and_hosts, "MAX_HOSTS", 2)
     bench.create(3)
     workers = [bench.client(cpid=f"{n}") for n in range(2)]
@@ -197,7 +197,7 @@ def test_host_over_limit_is_told_to_retry(
 def test_upload_without_disk_space_gets_transient_error(
     bench: ServedBench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Strangers: where there is none, clients hear "transient", and come again."""
+    """Strangers: where there is none, clients get "transient", and come again."""
     monkeypatch.setattr(upload_handler, "has_room", lambda directory, size: size <= 150)
     bench.create(2)
     client = bench.client(cpus=2)

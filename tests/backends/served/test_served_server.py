@@ -85,7 +85,7 @@ FURTHER_STEPS = [
 def test_a_server_that_is_killed_loses_nothing_and_repeats_nothing(
     tmp_path: Path, steps: list[tuple[str, str]], seed: int
 ) -> None:
-    """Durability: killed before a step in mid-batch, another server goes on with all of it."""
+    """Durability: killed before a step in mid-batch, another server continues with all of it."""
     workdir = Workdir(tmp_path / "job", files(8))  # which has no keys yet
     environ: Mapping[str, str] | None = None
     for step in reversed(steps):
@@ -130,7 +130,7 @@ def test_restarted_master_keeps_its_clients(tmp_path: Path) -> None:
 def test_run_without_serve_reclaims_client_jobs(tmp_path: Path) -> None:
     """Together: a run without --serve takes back what real hosts have, and says so.
 
-    Before that status tells how to go on with the clients, and what a job prints is not known.
+    Before that status tells how to resume the clients, and what a job prints is not known.
     """
     workdir = make_workdir(tmp_path / "job", 8)
     process = workdir.start(*SERVE, command=MASTER_COMMAND)
@@ -165,7 +165,7 @@ def has_begun(workdir: Workdir) -> bool:
 
 @pytest.mark.slow
 def test_clients_take_over_jobs_of_emulated_hosts(tmp_path: Path) -> None:
-    """Together: a batch that was begun on this computer goes on without emulated workers.
+    """Together: a batch that was begun on this computer continues without emulated workers.
 
     Status names those, too, for who wants them again.
     """
@@ -236,7 +236,7 @@ def test_accounts_are_made_and_looked_up(served: tuple[Workdir, Address]) -> Non
 
 
 def test_downloads_support_ranges(served: tuple[Workdir, Address]) -> None:
-    """Protocol: a download that broke goes on where it was; one that is complete is told so."""
+    """Protocol: a download that broke resumes where it was; one that is complete is told so."""
     workdir, address = served
     secret = TransferSecret(workdir / ".pyboinc/local/keys/upload")
     name = f"download/{secret.input_token('1_0.in')}/1_0.in"
@@ -368,7 +368,7 @@ def test_missing_client_error_says_how_to_install(tmp_path: Path) -> None:
 
 @pytest.mark.slow
 def test_suspended_master_does_not_block_server(tmp_path: Path) -> None:
-    """Together: ^Z stops a master alone; clients go on, however much news there is for it."""
+    """Together: ^Z stops a master alone; clients continue, however much news there is for it."""
     workdir = make_workdir(tmp_path / "job", 100)
     master = workdir.start(*SERVE, command=MASTER_COMMAND)
     address = address_of(workdir, master)

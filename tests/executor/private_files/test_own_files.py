@@ -552,7 +552,7 @@ def test_prepared_view_shows_edits_made_between_jobs(program: Program) -> None:
 
 
 def test_directory_listing_shows_no_private_copies(program: Program) -> None:
-    """Files: no copy shows anywhere in the folder, to calls that are at work, nor later at home."""
+    """Files: no copy shows anywhere in the folder, to calls that are running, nor later locally."""
     (program.folder / "a.csv").touch()
     meet, go_on = Meeting(), Meeting()
 
@@ -650,7 +650,7 @@ def test_partial_write_is_completed_after_kill(program: Program, cut: int) -> No
 
 
 def test_concurrent_append_by_program_loses_no_data(program: Program) -> None:
-    """Files: what the program writes at home in the same moment costs no call a letter."""
+    """Files: what the program writes locally in the same moment costs no call a letter."""
     (program.folder / "rows.csv").write_text("x\n")
     [(_, changes)] = program.jobs(partial(rows, 1, lambda: None))
 
@@ -671,7 +671,7 @@ def csv_of(program: Program) -> str:
 
 @pytest.mark.parametrize("is_begun_anew", [True, False])
 def test_cached_results_restore_their_appended_rows(program: Program, is_begun_anew: bool) -> None:
-    """Files: earlier results write their rows again if the program has begun the file anew.
+    """Files: earlier results write their rows again if the program has truncated the file.
 
     Else the rows stay as they are.  A new result adds its own in both cases.
     """
@@ -714,7 +714,7 @@ def test_file_rewritten_unchanged_is_recorded_as_change(program: Program, size: 
 
 
 def test_large_file_is_moved_not_copied(program: Program) -> None:
-    """Files: it counts as there if a later call has written it anew, until somebody changes it."""
+    """Files: it counts as there if a later call has rewritten it, until somebody changes it."""
     large = program.folder / "fields"
     jobs = program.jobs(*(partial(write, "fields", str(n) * MAX_INLINE_BYTES) for n in range(2)))
     assert sum(len(pickle.dumps(changes)) for _, changes in jobs) < 1000
@@ -730,7 +730,7 @@ def test_large_file_is_moved_not_copied(program: Program) -> None:
 
 
 def test_cached_result_is_recomputed_without_its_database(program: Program) -> None:
-    """Files: rows that a call wrote in place are in no result: without them it is computed anew."""
+    """Files: rows that a call wrote in place are in no result: without them it is recomputed."""
     furnish(program.folder)
     [(_, changes)] = program.jobs(partial(memory_map, 1, lambda: None))
     assert program.files().try_apply("job", changes)
@@ -751,7 +751,7 @@ def test_directory_can_be_copied_and_removed_after_jobs(program: Program) -> Non
 
 
 def test_full_disk_error_names_file_and_fix(program: Program) -> None:
-    """Bad input: one message; what was written goes on there when there is room."""
+    """Bad input: one message; what was written continues there when there is room."""
     (program.folder / "rows.csv").write_text("x\n")
     [(_, changes)] = program.jobs(partial(rows, 1, lambda: None))
 

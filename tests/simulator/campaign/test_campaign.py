@@ -130,14 +130,14 @@ def test_fresh_master_cancels_abandoned_batch(simulated: Simulate) -> None:
 
 @pytest.mark.slow
 def test_simulation_works_with_spawn(simulated: Simulate) -> None:
-    """Isolation: with spawn every slave is a fresh interpreter, and masters import all anew."""
+    """Isolation: with spawn every slave is a fresh interpreter, and masters reimport everything."""
     run = simulated("def handle_result(output)", isolation="spawn", master_crashes=1, seed=1)
     assert run.stdout == "The answer is 55\n"
 
 
 @pytest.mark.slow
 def test_processes_are_reused_for_same_program_and_settings(tmp_path: Path) -> None:
-    """pytest: a simulation like the last one is quick; other --workers are processes anew."""
+    """pytest: a simulation like the last one is quick; other --workers get new processes."""
     workdir = Workdir(tmp_path / "app", calls=2)
     simulations = Simulations()
     try:

@@ -135,7 +135,7 @@ def test_preset_speeds_match_measurements(name: str, gflops: float, within: floa
 
 @pytest.mark.parametrize("name", sorted({*presets.HOSTS, *presets.AVAILABILITY} - {"always"}))
 def test_presets_cite_source_and_are_serializable(name: str) -> None:
-    """Presets: the comment above each has a trust mark; each travels to another process."""
+    """Presets: the comment above each has a trust mark; each is sent to another process."""
     comment = re.search(rf'((?:    #.*\n)+)    "{name}":', Path(presets.__file__).read_text())
     assert comment and re.search(r"\[[VAM]\]", comment[1])
     preset = {**presets.HOSTS, **presets.AVAILABILITY}[name]

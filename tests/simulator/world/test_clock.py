@@ -116,7 +116,7 @@ def test_simpy_process_exception_propagates() -> None:
 
 
 def test_alarm_wakes_simpy_process() -> None:
-    """A process that waits for an alarm goes on at the time of the alarm."""
+    """A process that waits for an alarm continues at the time of the alarm."""
     clock, times = Clock(), list[float]()
     rung = clock.environment.event()
 
@@ -137,7 +137,7 @@ def _turn(one: tuple[float, float | str]) -> tuple[float, bool]:
 
 
 def test_clock_stops_on_request_and_resumes() -> None:
-    """Time stops as soon as there is enough, and goes on from there."""
+    """Time stops as soon as there is enough, and resumes from there."""
     clock, rung = Clock(), list[int]()
 
     def heard(bell: Bell) -> None:

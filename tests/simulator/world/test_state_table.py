@@ -54,7 +54,7 @@ INSTANT_DAEMONS = Policies(
 
 
 class ByTheRules:
-    """A workunit that goes by the rules themselves, with times that go on."""
+    """A workunit that goes by the rules themselves, with advancing times."""
 
     def __init__(self) -> None:
         self.now = 5.0

@@ -89,7 +89,7 @@ FILES = {"app_master.py": PROGRAM, "app_slave.py": SLAVE}
 
 
 def check_recovery(workdir: BoincWorkdir, world: World, killed: bool) -> None:
-    """Check that a master that was killed is gone on with as if it had not been."""
+    """Check that a killed master resumes as if it had not been killed."""
     if not workdir.crashed():
         return  # how many outcomes are handled together is a matter of timing
     assert killed

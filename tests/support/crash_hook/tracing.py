@@ -1,7 +1,7 @@
-"""How a process of a batch asks to be traced before it goes on (see ``sweep/tracing.py``).
+"""How a process of a batch asks to be traced before it continues (see ``sweep/tracing.py``).
 
 PYBOINC_TEST_TRACER is the name of an abstract socket.  The process says which one it is and
-waits until it is let go on; by then ``strace`` is attached to it, or nobody wants to.  What
+waits until it is released; by then ``strace`` is attached to it, or nobody wants to.  What
 it would import later on it imports before: an import is not a step of the protocol, and a
 fault in one is not of interest.
 """
@@ -30,7 +30,7 @@ _ANY = ctypes.c_ulong(-1)
 
 
 def ask(role: str) -> None:
-    """Say that this process is *role*, and wait until it may go on."""
+    """Say that this process is *role*, and wait until it may continue."""
     import _socket
 
     for name in LATER[role].split():

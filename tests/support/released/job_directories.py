@@ -108,7 +108,7 @@ def cancelled(data: Path) -> None:
 
 
 def done_twice(data: Path, place: Path, script: str = "app_master.py") -> None:
-    """A program that was run twice, and what the second run printed: it computed nothing anew."""
+    """A program that was run twice, and what the second run printed: it recomputed nothing."""
     command = (PYTHON, script, "--workers=1", "--quiet")
     first, second = (run(*command, directory=place) for _ in range(2))
     if first != second:

@@ -5,7 +5,7 @@
 checks COMMIT out into a scratch directory, installs it in an environment of its own, runs
 programs with it, and writes ``tests/data/released/COMMIT/``.  The tests in
 ``test_released_*.py`` then hold every later version against that.  It needs git, a package
-index, and nothing else; data that is there already is written anew.
+index, and nothing else; data that is there already is rewritten.
 
 All is made below :data:`SCRATCH`, so that what is kept names no path of the developer's.
 """

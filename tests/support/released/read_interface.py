@@ -151,7 +151,7 @@ def describe_setting(setting: Any) -> dict[str, Any]:
 
 
 def describe_verb(verb: str) -> list[dict[str, Any]]:
-    """Return the parameters of a verb: how they are written, and whether a value follows."""
+    """Return the parameters of a command: how they are written, and whether a value follows."""
     command = import_module(f"pyboinc.cli.{verb}").command
     return [
         {
@@ -194,7 +194,7 @@ def policies() -> dict[str, str]:
 
 
 def printed(*command: str) -> Any:
-    """Return the keys of what a verb prints as JSON, with the types of their values."""
+    """Return the keys of what a command prints as JSON, with the types of their values."""
     return structure(json.loads(CliRunner().invoke(cli.main, command).stdout))
 
 

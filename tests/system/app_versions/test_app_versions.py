@@ -212,7 +212,7 @@ def test_project_directory_is_removed_from_library_path(
 ) -> None:
     """App versions: where a client lets shared libraries be looked for, a server can put files.
 
-    The volunteer's own directories stay.  On a Mac a program of the client's writes the path anew.
+    The volunteer's own directories stay.  On a Mac a program of the client's rewrites the path.
     """
     client = f"../../{where}:.:../.."
     path = f"{client}:{own}" if own else client
@@ -444,7 +444,7 @@ def test_build_is_reproducible(made: tuple[Path, rsa.RSAPrivateKey]) -> None:
 
 
 def test_app_version_contains_only_slave_side_modules(script: Form) -> None:
-    """Volunteers: the list of what travels is that of layering, and nothing else is in the file."""
+    """Volunteers: the list of what is sent is that of layering, and nothing else is in the file."""
     data = (script.directory / script.main).read_bytes()
     inside = set(zipfile.ZipFile(io.BytesIO(data)).namelist()) - {
         "pyboinc/",

@@ -186,7 +186,7 @@ def test_lost_outcome_is_recomputed(make: Make) -> None:
 
 def test_jobs_are_cancelled(make: Make) -> None:
     """Contract: cancelled jobs fail as such, those that are done stay done, nothing else is."""
-    side = make(3, 99, 99)  # the emulator's hosts are at work at once: 99 takes them for ever
+    side = make(3, 99, 99)  # the emulator's hosts are busy at once: 99 takes them for ever
     side.open()
     side.backend.submit(0, 1)
     side.backend.start()
@@ -202,7 +202,7 @@ def test_jobs_are_cancelled(make: Make) -> None:
 
 
 def test_batch_resumes_after_close(make: Make) -> None:
-    """Contract: what is closed is gone on with by whoever opens it, with nothing lost."""
+    """Contract: what is closed is resumed by whoever opens it, with nothing lost."""
     side = make(2, 13, 4)
     side.open()
     side.submit()

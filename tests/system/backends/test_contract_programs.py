@@ -106,7 +106,7 @@ class Program:
         return self.workdir.run(*flags)
 
     def cli(self, *words: str) -> Run:
-        """Run a verb of the command line in the program's directory."""
+        """Run a ``pyboinc`` command in the program's directory."""
         return self.workdir.run(command=[sys.executable, "-m", "pyboinc", *words])
 
     def close(self) -> None:
@@ -136,7 +136,7 @@ def test_search_with_failures_and_phases_runs_and_replays(program: Program) -> N
 
 @pytest.mark.parametrize("program", [swept("local"), swept("simulated"), "boinc"], indirect=True)
 def test_unhandled_failures_are_reported_once_and_can_be_rerun(program: Program) -> None:
-    """Contract: the rest is finished, then the cause is shown once; a rerun mends it."""
+    """Contract: the rest is finished, then the cause is shown once; a rerun fixes it."""
     run = program.run(FAILING)
     if program.name == "simulated":
         assert run.code == 1 and "ValueError: unlucky" in run.stdout, run
@@ -167,7 +167,7 @@ BROKEN = SLAVE.replace("if number == 13:", "if number < 100:").replace(
 # With the emulator tests/master/test_first_jobs.py does this.
 @pytest.mark.parametrize("program", ["boinc"], indirect=True)
 def test_identical_early_failures_stop_batch_until_fixed(program: Program) -> None:
-    """Contract: a slave that is broken is not tried nine times for each job; mended, it goes on."""
+    """Contract: a broken slave is not tried nine times for each job; once fixed, it runs."""
     (program.workdir / "app_slave.py").write_text(BROKEN)
     run = program.run(MANY)
     assert run.code == 1
@@ -202,7 +202,7 @@ def test_rerun_job_uses_new_limits(program: Program) -> None:
 # A simulation has no batch that outlives it.
 @pytest.mark.parametrize("program", [swept("local"), "boinc"], indirect=True)
 def test_a_batch_is_cancelled_and_removed(program: Program) -> None:
-    """Contract: cancelled jobs are failures of that name; clean leaves nothing at work."""
+    """Contract: cancelled jobs are failures of that name; clean leaves nothing running."""
     if program.world is not None:
         program.world.stop()
     (program.workdir / "app_master.py").write_text(FAILING)

@@ -86,7 +86,7 @@ def gated(slave: str, gate: Path) -> str:
 def test_stale_results_from_served_project_are_discarded(
     tmp_path: Path, slave: str, is_killed: bool
 ) -> None:
-    """They come after the master has looked, and before the server has heard of the change."""
+    """They come after the master has looked, and before the server has learned of the change."""
     gate = tmp_path / "gate"
     workdir = Workdir(tmp_path / "job", {**FILES, "app_slave.py": gated(slave, gate)})
     server, _ = serve(workdir, "--workers=1")
@@ -165,7 +165,7 @@ print(*outputs)
 
 @pytest.mark.parametrize("has_result", [False, True], ids=["no result", "accepted"])
 def test_checkpoint_is_discarded_after_data_file_edit(tmp_path: Path, has_result: bool) -> None:
-    """The job begins anew, or its output would be made of both versions of the file."""
+    """The job starts over, or its output would be made of both versions of the file."""
     (tmp_path / "data.txt").write_text("old")
     text = CALLS_WITH_PATHS.replace("SIGNAL_FILES", "False, True" if has_result else "[True]")
     workdir = Workdir(tmp_path / "job", {"app_master.py": text, "app_slave.py": ADDS_TWICE})

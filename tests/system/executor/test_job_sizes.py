@@ -119,7 +119,7 @@ if __name__ == "__main__":
 
 
 def test_signing_counts_as_consent_to_send(project: StandIn, tmp_path: Path) -> None:
-    """Who signs sees what travels; nothing is sent before, and nothing is asked again after."""
+    """Who signs sees what is sent; nothing is sent before, and nothing is asked again after."""
     workdir = BoincWorkdir(tmp_path / "job", project, {"fit.py": SIGNED})
     command = [sys.executable, "fit.py"]
     first = workdir.run(command=command, environ={"PYBOINC_SIGNING_KEY": ""})

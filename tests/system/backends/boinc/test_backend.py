@@ -133,7 +133,7 @@ def test_unprepared_project_error_suggests_setup(make: Make) -> None:
 def test_user_outside_project_group_is_shown_fix(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Permissions: neither owner nor in the group: the command that root types stands there."""
+    """Permissions: neither owner nor in the group: the command that root runs stands there."""
     side = make(1)
     monkeypatch.setattr(os, "geteuid", lambda: 54321)
     monkeypatch.setattr(os, "getegid", lambda: 54321)
@@ -443,7 +443,7 @@ def wait_for_ever(backend: BoincBackend) -> None:
 
 
 def test_wrong_password_fails_fast_and_is_not_shown(make: Make) -> None:
-    """Database: a wrong password ends the run with where to mend it; it is shown nowhere."""
+    """Database: a wrong password ends the run with where to fix it; it is shown nowhere."""
     side = make(2)
     config_xml = side.project.root / "config.xml"
     config_xml.write_text(config_xml.read_text().replace(PASSWORD, "wrong password"))
@@ -745,7 +745,7 @@ def test_web_retire_cancels_remaining_jobs(make: Make) -> None:
 
 
 def test_batch_retired_while_master_was_down_is_reported(make: Make) -> None:
-    """Batch: who comes back late hears what became of his jobs, and not only in ten days."""
+    """Batch: who comes back late learns what became of his jobs, and not only in ten days."""
     side = make(2, 3)
     side.open()
     side.submit()
@@ -928,7 +928,7 @@ def test_first_instance_failure_is_reported_during_retry(make: Make) -> None:
     ],
 )
 def test_a_limit_that_a_client_enforced_is_named(make: Make, status: int, said: str) -> None:
-    """Failures: a client tells a number alone; people hear which limit it was, and the cure."""
+    """Failures: a client tells a number alone; people learn which limit it was, and the cure."""
     side = make()
     side.call(2, disk=2e9)
     side.world.fate = lambda name: "error"
@@ -974,7 +974,7 @@ def test_unreported_failures_are_detected(make: Make) -> None:
 
 
 def test_missing_output_is_recovered_or_recomputed(make: Make) -> None:
-    """Outputs: one that the assimilator could not find is had again, from where it is or anew."""
+    """Outputs: one that the assimilator could not find is recovered or recomputed."""
     side = make(2)
     side.open()
     side.submit()
@@ -1046,7 +1046,7 @@ def test_kept_outputs_are_delivered_once(make: Make) -> None:
 
 
 def test_accept_changes_recreates_unfinished_jobs(make: Make) -> None:
-    """--accept-changes: jobs that are not done are made anew, and the old ones cancelled."""
+    """--accept-changes: jobs that are not done are made again, and the old ones cancelled."""
     side = make(2, 3)
     side.open()
     side.backend.submit(0, 1)
@@ -1099,7 +1099,7 @@ def test_late_output_of_old_slave_is_ignored(make: Make) -> None:
 
 
 def test_old_slave_output_is_ignored_while_awaiting_signature(make: Make) -> None:
-    """--accept-changes: the key is elsewhere, and volunteers go on meanwhile; that counts not."""
+    """--accept-changes: the key is elsewhere, and volunteers keep working; that is ignored."""
     side = make(2)
     side.world.fate = lambda name: "vanish" if name == "pyb_1_0_0" else "run"
     side.open()
@@ -1293,7 +1293,7 @@ def test_missing_project_setting_is_reported(make: Make) -> None:
 def test_full_project_disk_stops_run_and_next_run_resumes(
     make: Make, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Staging: a disk that takes no more ends the run with the cause; the next one goes on."""
+    """Staging: a disk that takes no more ends the run with the cause; the next one resumes."""
     side = make(2)
     side.open()
 

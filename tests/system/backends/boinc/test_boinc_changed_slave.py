@@ -1,4 +1,4 @@
-"""A slave that is mended in the middle of a batch at a real project: signed anew, and run."""
+"""A slave that is fixed in the middle of a batch at a real project: re-signed, and run."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Author(BoincWorkdir):
         return {n: v for n, v in super().environ.items() if n != "PYBOINC_SIGNING_KEY"}
 
     def cli(self, *words: object) -> str:
-        """Type a command of PyBOINC's, and return what it says."""
+        """Run a command of PyBOINC's, and return what it says."""
         run = self.run(command=[sys.executable, "-m", "pyboinc", *map(str, words)])
         assert run.code == 0, run
         return run.stdout

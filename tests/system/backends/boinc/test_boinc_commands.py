@@ -23,7 +23,7 @@ class Elsewhere(BoincWorkdir):
         return {}
 
     def cli(self, *words: str) -> Run:
-        """Type a command of PyBOINC's."""
+        """Run a command of PyBOINC's."""
         return self.run(command=[sys.executable, "-m", "pyboinc", *words])
 
 

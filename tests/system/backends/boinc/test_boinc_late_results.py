@@ -42,7 +42,7 @@ class Late(BoincSide):
         return sorted(name.partition("_")[2] for name in names if not name.startswith("."))
 
     def until_so(self, condition: Callable[[], bool]) -> None:
-        """Let backend and project go on until something is so."""
+        """Let backend and project continue until something is so."""
         deadline = time.monotonic() + TIMEOUT
         while not condition():
             self.world.step()
@@ -68,7 +68,7 @@ class Late(BoincSide):
             told.write(f"{name} {number} 0\n")
 
     def cancel(self, sequence: int) -> None:
-        """Cancel a job that a host is at work on."""
+        """Cancel a job that a host is running."""
         self.project.execute(
             "update workunit set error_mask=16, transition_time=1 where name=%s",
             self.workunit(sequence),

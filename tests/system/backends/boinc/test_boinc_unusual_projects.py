@@ -1,4 +1,4 @@
-"""A whole batch at projects that are not as one expects, and which nobody has to mend for it."""
+"""A whole batch at projects that are not as one expects, and which nobody has to fix for it."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ def test_package_missing_on_validator_is_reported_up_front(side: BoincSide) -> N
 def test_outdated_validator_rejects_only_new_batches(
     side: BoincSide, tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    """Quorum: a new batch is refused; one that was begun goes on, and a line says what to do."""
+    """Quorum: a new batch is refused; one that was begun resumes, and a line says what to do."""
     side.project.set_up(validator="script")
     side.call(2)
     side.open()

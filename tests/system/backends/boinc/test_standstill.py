@@ -96,7 +96,7 @@ def test_master_reports_why_no_job_is_sent(make: Make, capsys: pytest.CaptureFix
 def test_jobs_needing_another_host_are_reported(
     make: Make, capsys: pytest.CaptureFixture[str], fate: str, quorum: int
 ) -> None:
-    """Waiting: the only host has had the job, which no daemon is to blame for, nor doctor mends."""
+    """Waiting: the only host has had the job, which no daemon is to blame for, nor doctor fixes."""
     side = make()
     side.project.set_up(validator="bitwise")
     side.call(2, quorum=quorum)

@@ -115,7 +115,7 @@ def test_access_through_proxy_requires_key(tmp_path: Path) -> None:
 
 
 def test_proxy_requires_fixed_port(tmp_path: Path) -> None:
-    """Errors: a port that is chosen anew is no place for a proxy to lead to."""
+    """Errors: a proxy cannot point to a port that changes."""
     run = Workdir(tmp_path / "job").run("--public-url", "https://boinc.example.org")
     assert run.code == 2
     assert "give one, as in --serve 127.0.0.1:8080" in run.stderr

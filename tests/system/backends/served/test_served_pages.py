@@ -71,7 +71,7 @@ class Site:
         return json.loads(text)
 
     def now(self) -> Any:
-        """How the batch is, looked at anew."""
+        """The batch's current state."""
         self.overview._cache_expiry = 0.0
         return self.json("batch")
 
@@ -351,13 +351,13 @@ def until(browser: Any, condition: Callable[[Any], Any]) -> Any:
 
 
 def click(browser: Any, how: str, what: str) -> None:
-    """Click on an element, and on its successor if the page is made anew at that moment."""
+    """Click on an element, and on its successor if the page is redrawn at that moment."""
     until(browser, lambda page: page.find_element(how, what).click() or True)
 
 
 def text(browser: Any, selector: str) -> str:
     """What people read in the first element of that kind; empty if there is none."""
-    # In one step: the page may be made anew between two.
+    # In one step: the page may be redrawn between two.
     read = "const found = document.querySelector(arguments[0]); return found && found.innerText"
     return str(browser.execute_script(read, selector) or "").strip()
 
@@ -462,7 +462,7 @@ def test_page_asks_for_key_and_remembers_it(site: Site, browser: Any) -> None:
 
 
 def test_page_reports_outage_and_reconnects(site: Site, browser: Any) -> None:
-    """Pages: while the project is restarted the page says so, and goes on by itself."""
+    """Pages: while the project is restarted the page says so, and continues by itself."""
     browser.get(site.url)
     until(browser, lambda page: "jobs finished" in text(page, "#summary"))
     site.stop()
