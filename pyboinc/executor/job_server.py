@@ -22,7 +22,7 @@ from pyboinc.slave.posix import memory_used
 from pyboinc.worker import processes, restarts, slave_faults
 from pyboinc.worker.framing import pack
 from pyboinc.worker.run_request import RunRequest
-from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
+from pyboinc.worker.server_pipes import PipeEnds, SlaveExit, read_orders, send_exit, wait_for_slave
 from pyboinc.worker.slots import PRINTED_FILES, read_printed
 
 SCRATCH_DIRECTORY = "own"
@@ -78,8 +78,7 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
         pid = os.fork()
         if pid == 0:
             processes.exit_after(run_forked_job)
-        status, peak_memory = wait_for_slave(pipes, request, pid)
-        report_end(pipes, request.slot, status, peak_memory)
+        report_end(pipes, request.slot, wait_for_slave(pipes, request, pid))
         if view:
             view.reset()
 
@@ -100,13 +99,13 @@ def run_request(runner: JobRunner, request: RunRequest, view: PrivateView | None
     return slave_faults.run(run_job, request.fault, request.salt)
 
 
-def report_end(pipes: PipeEnds, slot: str, wait_status: int, peak_memory: int) -> None:
+def report_end(pipes: PipeEnds, slot: str, slave_exit: SlaveExit) -> None:
     """Tell the keeper how the job in *slot* has ended, and what it printed if it failed."""
-    if wait_status:
+    if wait_status := slave_exit.wait_status:
         os.write(pipes.stderr, read_printed(slot))
         if os.waitstatus_to_exitcode(wait_status) > 1:  # otherwise a traceback or signal says why
             os.write(pipes.stderr, _NO_RESULT)
-    os.write(pipes.statuses, pack((wait_status, peak_memory)))
+    send_exit(pipes, slave_exit)
 
 
 def run_multiprocessing_finalizers() -> None:

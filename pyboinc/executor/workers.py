@@ -26,7 +26,7 @@ from pyboinc.slave.posix import memory_used
 from pyboinc.worker import processes, slave_faults
 from pyboinc.worker.framing import Receiver, pack
 from pyboinc.worker.run_request import RunRequest
-from pyboinc.worker.server_pipes import PipeEnds
+from pyboinc.worker.server_pipes import PipeEnds, SlaveExit, send_exit
 
 _FAILED = 1 << 8
 """The wait status of a process that exits with 1."""
@@ -126,7 +126,7 @@ class Workers:
                 with suppress(BrokenPipeError):
                     os.write(order.keeper.pids, b"0\n")
                     os.write(order.keeper.stderr, traceback.format_exc(limit=-3).encode())
-                    os.write(order.keeper.statuses, pack((_FAILED, 0)))
+                    send_exit(order.keeper, SlaveExit(_FAILED))
 
     def stop(self, signal_number: int | None) -> None:
         """Wait for all workers to exit, after sending them a signal if one is given."""
@@ -188,7 +188,7 @@ class Workers:
         ):
             worker.retire()
         with suppress(BrokenPipeError):
-            job_server.report_end(order.keeper, order.request.slot, 0, peak_kilobytes)
+            job_server.report_end(order.keeper, order.request.slot, SlaveExit(0, peak_kilobytes))
 
     def _remove(self, worker: _Worker) -> None:
         self._workers.remove(worker)
@@ -204,7 +204,7 @@ class Workers:
             if not request.restart_point and self._runner.return_finished_calls(request):
                 status = 0
             with suppress(BrokenPipeError):
-                job_server.report_end(keeper, request.slot, status, 0)
+                job_server.report_end(keeper, request.slot, SlaveExit(status))
 
 
 def _reap_children_except(pids: set[int]) -> None:

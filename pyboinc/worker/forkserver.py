@@ -29,7 +29,7 @@ from pyboinc.worker.framing import pack
 from pyboinc.worker.processes import LIFELINE
 from pyboinc.worker.read_recorder import ReadRecorder
 from pyboinc.worker.run_request import RunRequest
-from pyboinc.worker.server_pipes import PipeEnds, read_orders, wait_for_slave
+from pyboinc.worker.server_pipes import PipeEnds, read_orders, send_exit, wait_for_slave
 
 MAX_SLOT_PATH_LENGTH = 70
 """Leaves ``multiprocessing`` room for its sockets, whose paths are limited to 107 characters."""
@@ -63,7 +63,7 @@ def main(pipes: PipeEnds, isolation: str, preload: list[str]) -> None:
     for request in read_orders(pipes):
         _enter_slot(request.slot)
         pid = start_slave(request)
-        os.write(pipes.statuses, pack(wait_for_slave(pipes, request, pid)))
+        send_exit(pipes, wait_for_slave(pipes, request, pid))
     processes.kill_children()
 
 

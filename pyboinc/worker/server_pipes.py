@@ -6,7 +6,7 @@ A *keeper* supervises one worker's jobs.  Its server is either its own fork serv
     orders    keeper -> server   a RunRequest
     pids      server -> keeper   the slave's process ID, as a line of text
     stderr    slave  -> keeper   whatever the slave writes there
-    statuses  server -> keeper   (wait status, peak memory), once the slave has exited
+    statuses  server -> keeper   a SlaveExit, once the slave has exited
 """
 
 from __future__ import annotations
@@ -16,11 +16,14 @@ from collections import namedtuple
 from collections.abc import Iterator
 
 from pyboinc.worker import processes, slave_faults
-from pyboinc.worker.framing import Receiver
+from pyboinc.worker.framing import Receiver, pack
 from pyboinc.worker.run_request import RunRequest
 
 PipeEnds = namedtuple("PipeEnds", ["orders", "pids", "statuses", "stderr"])
 """One side's descriptors of the four pipes."""
+
+SlaveExit = namedtuple("SlaveExit", ["wait_status", "max_rss"], defaults=[0, 0])
+"""How a slave ended, and its peak memory in the unit of ``ru_maxrss``."""
 
 
 class ServerHandle:
@@ -60,11 +63,15 @@ def read_orders(pipes: PipeEnds) -> Iterator[RunRequest]:
             yield RunRequest(**fields)
 
 
-def wait_for_slave(pipes: PipeEnds, request: RunRequest, pid: int) -> tuple[int, int]:
-    """In a server: announce the slave *pid*, and wait for it; return the message for *statuses*."""
+def wait_for_slave(pipes: PipeEnds, request: RunRequest, pid: int) -> SlaveExit:
+    """In a server: announce the slave *pid*, and wait for it to exit."""
     os.write(pipes.pids, b"%d\n" % pid)
     if request.suspended:
         slave_faults.suspend(pid)
     _, status, usage = os.wait4(pid, 0)
     processes.kill_leftovers()
-    return status, usage.ru_maxrss
+    return SlaveExit(status, usage.ru_maxrss)
+
+
+def send_exit(pipes: PipeEnds, slave_exit: SlaveExit) -> None:
+    os.write(pipes.statuses, pack(slave_exit._asdict()))

@@ -8,6 +8,7 @@ import time
 from pyboinc.slave.posix import memory_used
 from pyboinc.worker.processes import LINUX
 from pyboinc.worker.run_request import RunRequest
+from pyboinc.worker.server_pipes import SlaveExit
 from pyboinc.worker.slots import Slot
 
 _SAMPLE_SECONDS = 0.1
@@ -47,12 +48,12 @@ class SupervisedInstance:
         self._next_sample = end + max(_SAMPLE_SECONDS, _PAUSE_TO_SAMPLE_RATIO * (end - start))
         return exceeded
 
-    def report_exit(self, wait_status: int, max_rss: int, shared_memory: int) -> dict[str, object]:
+    def report_exit(self, slave_exit: SlaveExit, shared_memory: int) -> dict[str, object]:
         """Check the limits one last time, and report how the instance ended."""
-        elapsed = self.run_time()
+        elapsed, wait_status = self.run_time(), slave_exit.wait_status
         by_signal = os.WIFSIGNALED(wait_status)
         status = os.WTERMSIG(wait_status) if by_signal else os.WEXITSTATUS(wait_status)
-        peak = max_rss * _MAXRSS_UNIT - shared_memory
+        peak = slave_exit.max_rss * _MAXRSS_UNIT - shared_memory
         self.reason = self.reason or self._check_usage(peak)
         if self.reason is None:
             output_size = self.slot.output_size()
