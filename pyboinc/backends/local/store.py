@@ -34,7 +34,7 @@ IS_UNFINISHED = "w.canonical_instance is null and w.error_mask = 0"
 """The SQL condition for a workunit ``w`` that has neither succeeded nor failed."""
 
 # A workunit row is a Workunit followed by its WorkunitDetails, and a result row is a Result
-# followed by its Execution, with one column per field.
+# followed by its InstanceExecution, with one column per field.
 _WORKUNIT_COLUMNS = [field.name for field in fields(Workunit)]
 _DETAIL_COLUMNS = [field.name for field in fields(WorkunitDetails)]
 _RESULT_COLUMNS = [field.name for field in fields(Result) if field.name != "workunit_name"]
@@ -270,8 +270,8 @@ class Store:
     def _job_ids_with_result(self, batch: int, condition: str) -> list[int]:
         """Return the IDs of the workunits ``w`` with a result ``r`` that meets *condition*."""
         rows = self.execute(
-            "select distinct w.id from workunit w join result r on r.workunit = w.id "
-            f"where w.batch = ? and {condition} order by w.id",
+            "select distinct w.id from workunit w join result r on r.workunit = w.id where "
+            f"w.batch = ? and {condition} order by w.id",
             (batch,),
         )
         return [job_id for (job_id,) in rows]
@@ -279,24 +279,23 @@ class Store:
     def delivered_jobs(self, batch: int) -> list[tuple[int, bool]]:
         """Return (sequence, whether it succeeded) for each job whose outcome was delivered."""
         return self.execute(
-            "select sequence, canonical_instance is not null from workunit "
-            f"where batch = ? and assimilate_state = {AssimilateState.DONE:d} order by sequence",
+            "select sequence, canonical_instance is not null from workunit where batch = ? and "
+            f"assimilate_state = {AssimilateState.DONE:d} order by sequence",
             (batch,),
         )
 
     def tally(self, batch: int) -> Tally:
         """Count a batch's jobs and retries in SQL, because loading every job would be too slow."""
         ((total, done, failed),) = self.execute(
-            "select count(*), count(canonical_instance), "
-            "coalesce(sum(canonical_instance is null and error_mask != 0), 0) "
-            "from workunit where batch = ?",
+            "select count(*), count(canonical_instance), coalesce(sum(canonical_instance is null "
+            "and error_mask != 0), 0) from workunit where batch = ?",
             (batch,),
         )
         ((retries, backups),) = self.execute(  # as in StoredJob.count_retries()
-            "select coalesce(sum(max(0, instance_count - min_quorum)), 0), "
-            "coalesce(sum(backups), 0) from (select w.min_quorum, sum(r.is_backup) as backups, "
-            "sum(r.outcome != ? and r.exit_status != ? and not r.is_backup) as instance_count "
-            "from result r join workunit w on w.id = r.workunit where w.batch = ? group by w.id)",
+            "select coalesce(sum(max(0, instance_count - min_quorum)), 0), coalesce(sum(backups), "
+            "0) from (select w.min_quorum, sum(r.is_backup) as backups, sum(r.outcome != ? and "
+            "r.exit_status != ? and not r.is_backup) as instance_count from result r join "
+            "workunit w on w.id = r.workunit where w.batch = ? group by w.id)",
             (int(Outcome.DIDNT_NEED), EXIT_ABORTED_BY_PROJECT, batch),
         )
         ((capacity,),) = self.execute("select max(value) from served where name = 'capacity'")

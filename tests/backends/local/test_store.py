@@ -49,7 +49,12 @@ RECORDS = {
 }
 """The classes whose fields are the columns of each table."""
 
-DIGESTS = {2: "8ae143c9ce1134fb", 3: "5b92919731f5ea70"}
+DIGESTS = {
+    2: "8ae143c9ce1134fb",
+    3: "5b92919731f5ea70",
+    4: "44ace47c217d9339",
+    5: "c56354dd4b4faf0f",
+}
 """The digests of migrations that users may have run.  Never change one; newer ones may be added."""
 
 ADD_FIELD = ("alter table workunit add column colour default 'blue'",)

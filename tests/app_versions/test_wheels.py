@@ -1,0 +1,36 @@
+"""Which versions and files of packages go into an app version."""
+
+from __future__ import annotations
+
+import sys
+import zipfile
+from pathlib import Path
+
+import pytest
+
+from pyboinc.app_versions.bytecode import add_pycache
+from pyboinc.app_versions.wheels import _installed_versions, _unpacked
+
+
+def test_packages_keep_tests_stubs_and_sources(tmp_path: Path) -> None:
+    """Build: tests, stubs and sources travel, and modules are compiled all the same."""
+    with zipfile.ZipFile(tmp_path / "a.whl", "w") as wheel:
+        for name in ("a/__init__.py", "a/__init__.pyi", "a/tests/helper.py", "a/fast.c"):
+            wheel.writestr(name, "")
+    files = add_pycache(dict(_unpacked(tmp_path / "a.whl")))
+    assert {"a/__init__.py", "a/__init__.pyi", "a/tests/helper.py"} < files.keys()
+    assert "a/fast.c" not in files
+    assert f"a/__pycache__/__init__.{sys.implementation.cache_tag}.pyc" in files
+
+
+def test_a_shadowed_distribution_sets_no_version(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The user's code was tested with the first one on sys.path."""
+    for version in "1.0", "2.0":
+        info = tmp_path / version / f"twice-{version}.dist-info"
+        info.mkdir(parents=True)
+        (info / "METADATA").write_text(f"Name: twice\nVersion: {version}\n")
+    monkeypatch.setattr(sys, "path", [str(tmp_path / "2.0"), str(tmp_path / "1.0")])
+
+    assert _installed_versions() == {"twice": "2.0"}
