@@ -74,7 +74,7 @@ def _contents_of(
     if rebuilder is not None:
         return () if rebuilder.runs_setstate else rebuilder.children(item)
     if cls in COLLECTIONS:
-        return item if cls is list or cls is tuple else list(item)
+        return item
     if cls in MAPPINGS:
         return [*dict.keys(item), *dict.values(item)]
     # A value type gets here only if it is an array type, and another array of it holds objects.

@@ -833,7 +833,7 @@ def _text(text: str) -> bytes:
 def test_field_missing_from_old_object_gets_default(monkeypatch: pytest.MonkeyPatch) -> None:
     """Registry: the default stands in, and no function of the user's runs for it."""
     monkeypatch.setitem(sys.modules, "grown", types.ModuleType("grown"))  # dataclasses want one
-    more = "tags: list = field(default_factory=list); rate: float = 0.5; "
+    more = "tags: list = field(default_factory=list); rate: float = 0.5; shape: tuple = (2,); "
     more += "made: int = field(default_factory=lambda: 1 / 0)"
     for slots in ("", "(slots=True)"):
         before = module("grown", GROWN.format(more="pass", slots=slots))
@@ -849,6 +849,7 @@ def test_field_missing_from_old_object_gets_default(monkeypatch: pytest.MonkeyPa
             (3, [], 0.5),
         ]
         assert vars(read[0]) == {"value": 1, "tags": [], "rate": 0.5}
+        assert read[2].shape == (2,)
         assert read[0].tags is not read[1].tags
         assert not any(hasattr(each, "made") for each in read)
 

@@ -305,7 +305,9 @@ def test_cached_flag_combinations_are_bounded(monkeypatch: pytest.MonkeyPatch) -
     new = pickled(codec_hostile.call("codec_types", "IntFlags", codec_hostile.number(7 << 20)))
 
     assert len(decode(seen, CLASSES)) == 10_000
-    monkeypatch.setattr(shape, "new_flags", shape.MAX_NEW_FLAGS_IN_PROGRAM)
+    monkeypatch.setattr(shape, "new_flags", shape.MAX_NEW_FLAGS_IN_PROGRAM - 1)
+    last = pickled(codec_hostile.call("codec_types", "IntFlags", codec_hostile.number(5 << 20)))
+    assert decode(last, CLASSES) == 5 << 20
     assert len(decode(seen, CLASSES)) == 10_000
     with pytest.raises(RejectedResult, match="too many combinations"):
         decode(new, CLASSES)

@@ -13,6 +13,7 @@ import subprocess
 import sys
 import threading
 from itertools import pairwise
+from types import SimpleNamespace
 from typing import Any
 
 import codec_hostile
@@ -39,6 +40,7 @@ from pyboinc.codec import (
     encode,
     same_value,
     table_checks,
+    table_reducers,
     tables,
 )
 from pyboinc.reuse.known_jobs import key_of_value
@@ -366,3 +368,8 @@ def test_pandas_is_imported_only_for_pandas_values() -> None:
     written = subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout
 
     assert written == encode(codec_tables.values())
+
+
+def test_pytz_zone_is_sent_by_name() -> None:
+    """pandas 2 uses pytz, whose zones have their name in ``zone``."""
+    assert table_reducers._portable_zone(SimpleNamespace(zone="Europe/Berlin")) == "Europe/Berlin"
