@@ -15,6 +15,7 @@ import resource
 import select
 import shutil
 import signal
+import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable
@@ -25,6 +26,7 @@ import coverage
 import hypothesis
 import pytest
 from _pytest.runner import runtestprotocol
+from sweep.shared import memory
 
 from mutants import KILLED
 from mutants.swapping import Functions, only_functions_differ
@@ -174,9 +176,7 @@ class Runner:
 
     def _in_child(self, run: Callable[[], int], limit: float) -> int | None:
         """The code that *run* returns in a child process; None if that took too long."""
-        place = self.root.parent / f"{self.root.name}.tmp"
-        shutil.rmtree(place, ignore_errors=True)
-        place.mkdir()
+        place = Path(tempfile.mkdtemp(prefix="pyboinc-mutant-", dir=memory()))
         child = os.fork()
         if child == 0:
             _be_child(run, place)
