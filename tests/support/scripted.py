@@ -168,9 +168,12 @@ def _hide_other_tests(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _caller() -> Caller:
-    """Return a short program if the caller is a test module: each run looks through its text."""
+    """Return a short program if the caller is a test module: each run looks through its text.
+
+    Under ``make mutants``, the outermost caller is the plug-in that runs the tests.
+    """
     found = find_caller()
-    if found.program is None or not found.program.name.startswith("test_"):
+    if found.program is None or not any(map(found.program.match, ["test_*", "mutants/*"])):
         return found
     return found._replace(program=SUPPORT / "scripted_program.py")
 

@@ -104,14 +104,17 @@ class Runner:
         return Reach(tests, told["seconds"], told["imported"])
 
     def _measure(self) -> int:
-        seconds = {}
+        seconds, failed = {}, []
         for name, item in self.items.items():
             self.coverage.switch_context(name)
             self.told.write_text(name)
             started = time.process_time()
             if not _passes(item, None):
-                return FAILED
+                failed.append(name)
             seconds[name] = time.process_time() - started
+        if failed:
+            self.told.write_text(" ".join(failed))
+            return FAILED
         self.coverage.stop()
         data = self.coverage.get_data()
         tests: dict[str, dict[int, list[str]]] = {}
