@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+import textwrap
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -37,6 +38,8 @@ def mutants_of(root: Path, file: str) -> list[Mutant]:
         place = places.get(mutation.original_node)
         if isinstance(function, libcst.FunctionDef) and isinstance(place, CodeRange):
             new = module.code_for_node(mutation.mutated_node)
+            if isinstance(mutation.mutated_node, libcst.BaseCompoundStatement):
+                new = textwrap.indent(new, " " * place.start.column).strip()
             mutant = _mutant(file, lines, function.name.value, place, new)
             if mutant.text != source:
                 found.setdefault(mutant.text, mutant)
