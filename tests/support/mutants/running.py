@@ -149,6 +149,8 @@ class Runner:
             path.write_text(original)
             os.utime(path, (10**9 - 1,) * 2)
         alive = verdict["verdict"] not in KILLED
+        if not alive and self.kills[verdict["by"]] == 1:
+            self._check_passes_alone(verdict["by"])
         again = alive and any(line in reach.imported.get(mutant["file"], ()) for line in lines)
         seconds = round(time.monotonic() - started, 2)
         return {**verdict, "tests": len(order), "again": again, "seconds": seconds}
@@ -156,6 +158,8 @@ class Runner:
     def _verdict(
         self, path: Path, before: str, after: str, order: list[str], reach: Reach
     ) -> dict[str, Any]:
+        if not order:
+            return {"verdict": "unreached"}
         self.told.write_text("")
 
         def run() -> int:
@@ -170,10 +174,18 @@ class Runner:
         limit = sum(reach.seconds[name] for name in order)
         code = self._in_child(run, limit=120 + 20 * limit)
         if code == PASSED:
-            return {"verdict": "survived" if order else "unreached"}
+            return {"verdict": "survived"}
         by = self.told.read_text()
+        if not by:
+            pytest.exit(f"the code of {path} could not be swapped", returncode=1)
         self.kills[by] += 1
         return {"verdict": "killed" if code == FAILED else "timeout", "by": by}
+
+    def _check_passes_alone(self, name: str) -> None:
+        """A test that has killed runs first from now on; it must not fail merely for that."""
+        item = self.items[name]
+        if self._in_child(lambda: PASSED if _passes(item, None) else FAILED, limit=600) != PASSED:
+            pytest.exit(f"fails without any mutant, when it runs first: {name}", returncode=1)
 
     # Children.
 
