@@ -1098,6 +1098,6 @@ def test_disk_error_at_exit_is_reported_without_traceback(
     monkeypatch.setattr("atexit.register", lambda *call: at_exit.append(partial(*call)))
     monkeypatch.delattr(sys, "last_value", raising=False)  # pytest sets it after a failure
     run(directory, calls(1), print)
-    (directory / ".pyboinc" / previous.CHANGED_BY_HANDLERS_FILE).mkdir()
+    monkeypatch.setattr(disk, "before_step", lambda step, subject: os.close(-1))  # EBADF
     at_exit[-1]()
     assert "pyboinc: cannot " in capsys.readouterr().err
