@@ -466,6 +466,13 @@ def test_remove_deletes_files_and_trees_and_ignores_missing(tmp_path: Path) -> N
         disk.listing(tmp_path / "none")
 
 
+def test_syncfs_is_trusted_from_linux_5_8() -> None:
+    releases = ["4.19.0", "5.7.19", "5.8.0-generic", "5.10", "6.1", "unknown"]
+    trusted = [each for each in releases if disk.syncfs_reports_errors("linux", each)]
+    assert trusted == ["5.8.0-generic", "5.10", "6.1"]
+    assert not disk.syncfs_reports_errors("darwin", "23.1.0")
+
+
 def test_error_without_errno_is_explained() -> None:
     """Messages: an error that has only a text is told with it."""
     error = disk.job_directory_error("write", "file", OSError("strange"))
@@ -608,7 +615,7 @@ def test_lock_without_pid_reports_unknown_holder(tmp_path: Path) -> None:
         assert locks.lock_holder(path) == 0
         with pytest.raises(DirectoryBusy, match="process unknown is running"):
             locks.take_lock(path)
-        file.write(b"\xff\n")
+        file.write(b"\xff\n\xff")
         file.flush()
         assert locks.lock_holder(path) == 0
         with pytest.raises(DirectoryBusy, match="process unknown is running"):

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 import os
 import re
+import zlib
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -29,6 +31,7 @@ from pyboinc.jobdir import (
 )
 from pyboinc.jobdir.archive_store import read_signed
 from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.jobdir.spool import Spool
 
 
 @pytest.fixture
@@ -500,6 +503,7 @@ def test_retiring_and_restoring_outcomes_is_idempotent(directory: JobDirectory) 
         directory.reconcile_outcomes()
         assert names(directory.new) == {"1_0.out", "1_2.out"}
         assert names(directory.old) == {"mine.txt"}
+    (directory.new / "1_77.out").symlink_to(directory.checkpoint)  # PyBOINC makes no links
     assert sorted(cleaning.outcome_paths(directory)) == [
         directory.new / n for n in ("1_0.out", "1_2.out")
     ]
@@ -649,3 +653,15 @@ def test_archive_is_stored_once_per_content(
     directory.archives.add("ab" * 32, b"zip")
     assert steps == []
     assert directory.bundle_path("ab" * 32).read_bytes() == b"zip"
+
+
+def test_spool_takes_only_intact_records(directory: JobDirectory, tmp_path: Path) -> None:
+    source = directory.spool
+    with closing(Spool(tmp_path / "copy")) as copy:
+        copy.append_records(source.records(0, 1), 1)
+        with pytest.raises(DirectoryDamaged):
+            copy.append_records(source.records(1, 3) + b"x", 2)
+        copy.append_records(source.records(1, 3), 2)
+        data = source.path.read_bytes()
+        assert copy.records(0, 3) == data
+        assert copy.checksum(len(data)) == f"{zlib.crc32(data):08x}"

@@ -20,12 +20,14 @@ from pyboinc.project import (
     create_workunit,
     detach,
     expire,
+    is_withdrawn,
     may_send,
     reissue,
     report,
     send,
     transition,
     validate,
+    withdraw,
 )
 
 
@@ -288,6 +290,16 @@ def test_expire_only_shortens_deadlines_in_progress() -> None:
     assert (later is workunit, same_rows[1] is rows[1]) == (True, True)
     again, _ = expire(workunit, rows, [0], 5.0)
     assert again is workunit, "a caller writes back only what has changed"
+
+
+def test_withdraw_ends_only_the_named_instances() -> None:
+    job = Story(target_nresults=2, max_success_results=2).sends(0, 1)
+
+    workunit, rows = withdraw(job.workunit, job.results, [1], 9.0)
+
+    assert [is_withdrawn(row) for row in rows] == [False, True]
+    assert (rows[1].server_state.name, rows[1].received_time) == ("OVER", 9.0)
+    assert workunit.transition_time == 9.0
 
 
 def test_reissue_runs_a_failed_workunit_again() -> None:
