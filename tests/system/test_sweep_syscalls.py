@@ -100,6 +100,7 @@ FOUND = {
         "openat JOB /dev/null",
         "EIO, ever after",
     ),
+    "so did one that could not send its error": ("server", "sendto socket:", "EIO, ever after"),
 }
 """What the sweep has found: the role, the call and the fault that show it."""
 
