@@ -67,7 +67,13 @@ TARGETS = {
             "tests/master/test_master.py",
             "tests/master/test_calls.py",
         ),
-        slow=("tests/e2e/test_recovery.py",),
+        slow=(
+            "tests/jobdir/test_copies.py",
+            "tests/jobdir/test_ownership.py",
+            "tests/jobdir/test_quarantine.py",
+            "tests/compat/test_released_directories.py",
+            "tests/e2e/test_recovery.py",
+        ),
     ),
     "master": Target(
         files=(
@@ -88,7 +94,12 @@ TARGETS = {
             "tests/master/test_changed_slaves.py",
             "tests/master/test_outcome_handling.py",
         ),
-        slow=("tests/e2e/test_recovery.py",),
+        slow=(
+            "tests/reuse/test_decisions.py",
+            "tests/jobdir/test_copies.py",
+            "tests/e2e/test_changed_programs.py",
+            "tests/e2e/test_recovery.py",
+        ),
     ),
 }
 """What is mutated, by the name that ``make mutants ONLY=...`` takes."""
