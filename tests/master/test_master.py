@@ -1096,8 +1096,11 @@ def test_disk_error_at_exit_is_reported_without_traceback(
 ) -> None:
     at_exit: list[Callable[[], None]] = []
     monkeypatch.setattr("atexit.register", lambda *call: at_exit.append(partial(*call)))
-    monkeypatch.delattr(sys, "last_value", raising=False)  # pytest sets it after a failure
     run(directory, calls(1), print)
     monkeypatch.setattr(disk, "before_step", lambda step, subject: os.close(-1))  # EBADF
+    monkeypatch.setattr(sys, "last_value", ValueError(), raising=False)
+    at_exit[-1]()  # the end of a program that has failed is not recorded
+    assert "cannot" not in capsys.readouterr().err
+    monkeypatch.delattr(sys, "last_value")
     at_exit[-1]()
     assert "pyboinc: cannot " in capsys.readouterr().err
