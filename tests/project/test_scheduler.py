@@ -21,6 +21,7 @@ from pyboinc.project import (
     detach,
     expire,
     is_withdrawn,
+    limit,
     may_send,
     reissue,
     report,
@@ -300,6 +301,14 @@ def test_withdraw_ends_only_the_named_instances() -> None:
     assert [is_withdrawn(row) for row in rows] == [False, True]
     assert (rows[1].server_state.name, rows[1].received_time) == ("OVER", 9.0)
     assert workunit.transition_time == 9.0
+
+
+def test_lower_quorum_validates_existing_success() -> None:
+    job = Story(min_quorum=2, target_nresults=2, max_success_results=2).sends(0, 1).succeeds(0)
+    limits = {"priority": 0, "delay_bound": 1.0, "max_error_results": 1, "max_total_results": 9}
+
+    assert limit(job.workunit, job.results[:1], 9.0, quorum=1, **limits)[0].need_validate
+    assert not limit(job.workunit, job.results[1:], 9.0, quorum=1, **limits)[0].need_validate
 
 
 def test_reissue_runs_a_failed_workunit_again() -> None:
