@@ -72,9 +72,9 @@ class PhaseCalls:
             self._batch.tell(comparison.format_message(case.message))
         if case.decision is Decision.SKIP_MAKE_CALLS:
             self._is_accepted = comparison.program_facts.has_accepted_before
-            tracker = self._reuse_recorded_calls(make_calls)
+            self._reuse_recorded_calls(make_calls)
             if reason := comparison.why_later_calls_are_outdated:
-                self._renew_later_calls(reason, tracker, skipped_make_calls=True)
+                self._renew_later_calls(reason, tracker=None, skipped_make_calls=True)
         else:
             self._remake_and_choose(make_calls, comparison)
 
@@ -115,20 +115,19 @@ class PhaseCalls:
         else:
             self._save_dependencies(self._directory.journal.edition, tracker)
 
-    def _reuse_recorded_calls(self, make_calls: MakeCalls) -> MaybeTracker:
+    def _reuse_recorded_calls(self, make_calls: MakeCalls) -> None:
         """Restore the variables that *make_calls* set when it made the recorded calls.
 
         If some could not be recorded, such as an open file, it is run again just to set those.
         """
-        phase, tracker, repeated_its_calls = self._batch.phase, None, False
+        phase, repeated_its_calls = self._batch.phase, False
         if self._variables.is_incomplete(phase):
             with self._recorded_calls_set_aside() as recorded:
-                tracker = self._call_and_track(make_calls)
+                self._record_calls(make_calls)
                 first, end = recorded.count_up_to(phase - 1), self._directory.journal.phases[phase]
                 new_jobs = self._directory.journal.program.jobs(first)
                 repeated_its_calls = new_jobs == recorded.jobs(first, end)
         self._batch.tell(*self._variables.restore(make_calls, phase, repeated_its_calls))
-        return tracker
 
     def _call_and_track(self, make_calls: MakeCalls, may_undo: bool = False) -> MaybeTracker:
         is_users = belongs_to_user(make_calls)  # a library's function sets none of their variables
