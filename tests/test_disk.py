@@ -71,6 +71,7 @@ def test_every_operation_announces_its_step_once(
     log.sync()
     log.truncate(2)
     log.close()
+    disk.sync_file_system(tmp_path)
     disk.crash_point("alone")
     assert steps == [
         ("make directory", "tree"),
@@ -85,6 +86,7 @@ def test_every_operation_announces_its_step_once(
         ("append", "log"),
         ("fsync", "log"),
         ("truncate", "log"),
+        ("sync", tmp_path.name),
         ("alone", ""),
     ]
 
@@ -585,6 +587,40 @@ def test_a_pool_that_outlives_its_master_does_not_hold_the_lock(tmp_path: Path) 
     os.kill(int(worker), signal.SIGKILL)
 
 
+def test_forked_child_replaces_lock_with_null_device(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(locks, "_closed_in_forks", {})
+    held = locks.take_lock(tmp_path / "lock")
+    locks._close_after_fork()
+    assert locks.lock_holder(tmp_path / "lock") is None
+    assert os.path.samestat(os.fstat(held), os.stat(os.devnull))
+    os.close(held)
+
+
+def test_lock_replaces_closed_stderr_with_null_device(tmp_path: Path) -> None:
+    """Child processes must inherit it, or the first file that they open becomes their stderr."""
+    stderr = os.dup(2)
+    os.close(2)
+    try:
+        os.close(locks.take_lock(tmp_path / "lock"))
+        status, is_inherited = os.fstat(2), os.get_inheritable(2)
+    finally:
+        os.dup2(stderr, 2)
+        os.close(stderr)
+    assert os.path.samestat(status, os.stat(os.devnull))
+    assert is_inherited
+
+
+def test_unlock_error_names_lock_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lock = locks.MasterLock(tmp_path)
+    lock.acquire()
+    failing_at(monkeypatch, "unlock", errno.EIO)
+    with pytest.raises(JobDirectoryError, match=f"cannot unlock {tmp_path}/.pyboinc/lock: "):
+        lock.suspend()
+    lock.release()
+
+
 def test_lock_held_on_another_computer_names_that_computer(tmp_path: Path) -> None:
     """Lock: where many computers share a disk, the message says on which one to stop a master."""
     path = tmp_path / "lock"
@@ -794,5 +830,7 @@ def test_directory_access_error_is_explained(
         disk.make_directory(tmp_path / "tree")
     monkeypatch.undo()
     monkeypatch.setattr(os, "statvfs", fail)
-    with pytest.raises(JobDirectoryError, match=r"cannot check the free space at .*: Input/output"):
+    with pytest.raises(
+        JobDirectoryError, match=f"check the free space at {tmp_path}: Input/output"
+    ):
         disk.check_space(tmp_path)

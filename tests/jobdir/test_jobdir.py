@@ -31,6 +31,8 @@ from pyboinc.jobdir import (
 )
 from pyboinc.jobdir.archive_store import read_signed
 from pyboinc.jobdir.compact import CallJobMap
+from pyboinc.jobdir.invocation import Invocation, read_invocation
+from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.jobdir.spool import Spool
 
 
@@ -65,6 +67,12 @@ def test_run_record_is_private_unless_a_validator_reads_it(
     directory.save(record(batch="1", backend=backend))
     mode = directory.checkpoint.stat().st_mode & 0o777 if backend == "boinc" else 0o600
     assert path.stat().st_mode & 0o777 == mode
+
+
+def test_executor_arguments_move_out_of_run_record(directory: JobDirectory) -> None:
+    directory.save(record(batch="1", origins={EXECUTOR_ORIGIN: {"arguments": ["secret"]}}))
+    assert "secret" not in (directory.state / "run.json").read_text()
+    assert read_invocation(directory.state) == Invocation(("secret",))
 
 
 def put(directory: Path, *names: str) -> None:
@@ -111,6 +119,17 @@ def test_saved_state_round_trips(directory: JobDirectory) -> None:
     assert again.record == record(batch="1")
     assert (len(again.spool), [one.sequence for one in again.journal.handled]) == (3, [2])
     again.close()
+
+
+def test_read_only_directory_keeps_incomplete_tail(directory: JobDirectory) -> None:
+    path = directory.spool.path
+    directory.close()
+    data = path.read_bytes() + b"incomplete"
+    path.write_bytes(data)
+    with closing(JobDirectory(directory.path, read_only=True)) as reader:
+        reader.lock()
+        assert len(reader.spool) == 3
+    assert path.read_bytes() == data
 
 
 def test_checkpoint_is_human_readable(directory: JobDirectory) -> None:
@@ -665,3 +684,16 @@ def test_spool_takes_only_intact_records(directory: JobDirectory, tmp_path: Path
         data = source.path.read_bytes()
         assert copy.records(0, 3) == data
         assert copy.checksum(len(data)) == f"{zlib.crc32(data):08x}"
+
+
+def test_spool_header_with_invalid_json_is_damage(tmp_path: Path) -> None:
+    header = b'{"call":0,"bytes":0,"crc32":"00000000",oops}'
+    with closing(Spool(tmp_path / "spool")) as spool, pytest.raises(DirectoryDamaged):
+        spool.append_records(b"%s %08x\n\n" % (header, zlib.crc32(header)), 1)
+
+
+def test_clean_restores_quarantined_files_of_user(directory: JobDirectory) -> None:
+    (directory.state / "quarantine").mkdir()
+    put(directory.state / "quarantine", "1_0.out", "2024_1.out", "notes.txt")
+    cleaning.remove_all(directory)
+    assert names(directory.new) == {"2024_1.out", "notes.txt"}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import sys
+from contextlib import closing
 from dataclasses import make_dataclass
 from pathlib import Path
 from types import SimpleNamespace
@@ -22,7 +23,9 @@ from pyboinc.cli.stored_master import StoredMaster
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import JobDirectory, RunRecord, cleaning
 from pyboinc.master import master_faults
+from pyboinc.master.changed_slaves import find_slave_changes
 from pyboinc.master.next_command import path_from_here
+from pyboinc.slave.files import READ_BY_SLAVES
 
 
 @pytest.fixture
@@ -284,6 +287,33 @@ def test_changed_program_stops_master(project: Project, directory: Path) -> None
     run(directory, two_calls, ignore, accept_changes=True)
     run(directory, two_calls, ignore)
     assert project.log == [("use program", "app_slave.py")] * 2
+
+
+def test_upgraded_package_is_named_as_slave_change(project: Project, directory: Path) -> None:
+    (directory / "app_slave.py").write_text("import pyboinc, pytest\n")
+    run(directory, two_calls, ignore)
+    with closing(JobDirectory(directory, read_only=True)) as stored:
+        stored.load()
+        stored.run_record.packages = {"pytest": "0.1"}
+        (change,) = find_slave_changes(stored)
+    assert "pytest" in change and pytest.__version__ in change
+
+
+def test_changed_data_file_restarts_unfinished_jobs(
+    project: Project, directory: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Resuming: a job must not continue from a checkpoint that it wrote with the old data."""
+    project.at_once = 1
+    with pytest.raises(ZeroDivisionError):
+        run(directory, two_calls, lambda output: 1 / output)
+    data, entries = directory.with_name("data.csv"), directory / ".pyboinc" / READ_BY_SLAVES
+    data.write_text("new")
+    entries.mkdir(exist_ok=True)
+    (entries / "entry").write_text(f"{data}\0old hash\0")
+    reissued: list[int] = []
+    monkeypatch.setattr(scripted.Backend, "reissue", lambda _, jobs: reissued.extend(jobs))
+    run(directory, two_calls, ignore, accept_changes=True)
+    assert reissued == [1]
 
 
 def test_limits_are_recorded_despite_checkpoint_mismatch(project: Project, directory: Path) -> None:
