@@ -24,11 +24,12 @@ from types import ModuleType
 from typing import NamedTuple
 
 from pyboinc.analysis.syntax import module_level_nodes, names_bound
-from pyboinc.disk import job_directory_error
+from pyboinc.disk import job_directory_error, wrap_os_errors
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave_detection import IN_SLOT, master_only_stub
 
 _MAX_ERROR_CHARACTERS = 200
+_UNREADABLE = FileNotFoundError, NotADirectoryError, IsADirectoryError, PermissionError
 
 _imports_in_progress = 0  # while positive, check_master_may_start() refuses
 
@@ -131,7 +132,8 @@ class SlaveModules:
         for directory in self._search_directories:
             path = directory.joinpath(*module.split("."))
             for file in (path / "__init__.py", path.with_suffix(".py")):
-                with suppress(OSError, SyntaxError, ValueError):
+                # Any other error of the disk says nothing about the module, and must not be cached.
+                with wrap_os_errors("read", file), suppress(*_UNREADABLE, SyntaxError, ValueError):
                     return _bindings_in(ast.parse(file.read_bytes()))
         return None
 

@@ -367,8 +367,8 @@ IN_RANGE = "\ndef validate(output):\n    return 0 <= output.value <= 49\n"
 def rows(workdir: Workdir) -> dict[tuple[int, int], tuple[int, int]]:
     """Outcome and verdict of the instances that were sent, by job and instance."""
     found = workdir.select(
-        "select w.sequence, r.instance, r.outcome, r.validate_state from result r "
-        "join workunit w on w.id = r.workunit where r.host is not null"
+        "select w.sequence, r.instance, r.outcome, r.validate_state from result r join workunit w "
+        "on w.id = r.workunit where r.host is not null"
     )
     return {(one[0], one[1]): (one[2], one[3]) for one in found}  # type: ignore[misc]  # numbers
 
@@ -514,8 +514,9 @@ def test_outputs_of_moved_class_are_readable(
     assert type(classes.decode(data)).__module__ == "next_home"
 
 
+@pytest.mark.parametrize("failing", ["posix.listdir", "pathlib.Path.read_bytes"])
 def test_disk_error_during_import_does_not_invalidate_output(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    failing: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (tmp_path / "shapes.py").write_text("class Output:\n    pass\n")
     classes = UserClasses(tmp_path)
@@ -525,10 +526,14 @@ def test_disk_error_during_import_does_not_invalidate_output(
     del sys.modules["shapes"]
     importlib.invalidate_caches()
     with monkeypatch.context() as patch:
-        patch.setattr("posix.listdir", posix.readlink)  # fails with EINVAL, and adds no frame
+        # Both fail with EINVAL; the import system's must add no frame.
+        patch.setattr(
+            failing, posix.readlink if "posix" in failing else lambda path: os.readlink("/")
+        )
         with pytest.raises(JobDirectoryError, match="cannot read"):
             classes.decode(data)
     assert type(classes.decode(data)).__name__ == "Output"
+    del sys.modules["shapes"]
 
 
 def test_output_printed_around_validation_appears_once(
