@@ -102,7 +102,8 @@ def command(
     even while the lab is running.
     """
     check_installed()  # the optional packages that the next line imports
-    from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key, url_of
+    from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key
+    from pyboinc.lab.lab_urls import url_of
 
     directory = directory.absolute()
     is_about_keys = show_keys or new_office_password or new_admin_key

@@ -3,18 +3,23 @@
 The server runs on a computer that stays on and keeps its state in a directory, DIR.  Office
 computers run BOINC clients.  Masters submit batches of jobs over HTTP.
 
-    lab_server.py         the main process: its web server, and its proxy to the projects
-    account_manager.py    the protocol that tells BOINC clients which projects to work for
-    assignment.py         which projects to list for a computer, and in which role
-    fair_share.py         divides the computers equally among the people who have work
+    lab_server.py         the process and its web server
+    account_manager.py    the protocol that attaches BOINC clients to projects
+    attachments.py        which projects a computer is told to work for, and to leave
+    lab_project.py        the lab's one BOINC project, and the thread that owns its state
+    project_routes.py     its URLs, and those of each batch
+    scheduler.py          takes reports and sends jobs, for all batches
+    fair_share.py         chooses the program that gets the next job
+    computers.py          the list of computers
+    software.py           what computers download in order to run jobs
     door.py               the HTTP interface for masters: calls in, outcomes out
     master_session.py     carries out the requests of one batch's master
-    lab_batch.py          the lab's copy of one master's batch
     batch_manager.py      opens, polls and closes the batches
-    project_process.py    starts a BOINC project for each open batch, in a process of its own
-    project_server.py     what runs in those processes
+    lab_batch.py          the lab's copy of one master's batch
+    hosted_batch.py       its jobs in the lab's project
     output_comparison.py  compares outputs without running the author's code
-    real_project.py       a real BOINC project as an alternative to those projects
+    real_project.py       a real BOINC project as an alternative to the lab's own
+    lab_urls.py           the lab's present and earlier addresses
     standby.py            answers BOINC clients while a killed lab is down
     overview.py           the page with people, programs and computers
     withdrawal.py         revokes a person's keys and cancels their jobs
@@ -22,7 +27,9 @@ computers run BOINC clients.  Masters submit batches of jobs over HTTP.
 
     DIR/lab.json                    the office password and the administrator's key
     DIR/people.json                 the invited people and the hashes of their keys
-    DIR/people/NAME/TOKEN/          a job directory for each batch: its calls and outcomes
+    DIR/people/NAME/TOKEN/          a job directory for each batch: its calls, jobs and outcomes
+    DIR/project.sqlite              the project's name and its computers
     DIR/apps/                       the app versions that computers run, from ``pyboinc build``
-    DIR/keys/                       the keys that sign project URLs and users' code
+    DIR/keys/                       the keys that sign project URLs, app versions and users' code
+    DIR/log                         what has happened
 """

@@ -1,9 +1,7 @@
 """Parses requests and writes replies of BOINC's account manager protocol.
 
 An account manager tells BOINC clients which projects to work for.  Clients attached to the lab poll
-it every :data:`REPEAT_SECONDS`.  The reply lists projects, with URLs signed by the lab's key.  The
-client fetches new work from the chosen project, finishes the jobs it holds from the others, and
-detaches from projects whose batches have ended.
+it every :data:`REPEAT_SECONDS`.  The reply lists projects, with URLs signed by the lab's key.
 
 The protocol is defined by BOINC's ``client/acct_mgr.cpp``.  After a reply that it can't parse, a
 client backs off for at least ten minutes.
@@ -26,7 +24,7 @@ from pyboinc.backends.served.tag_scanner import (
 )
 
 REPEAT_SECONDS = 10
-"""The polling interval of clients, and so the longest wait for a new program's first computer."""
+"""The polling interval of clients, and so the time in which they return after an outage."""
 
 MAX_REQUEST_BYTES = 1_000_000
 
@@ -40,8 +38,8 @@ _BUSY_CPU_PERCENT = 25
 
 
 _LOGIN_TAGS = ("name", "password_hash")
-_COMPUTER_TAGS = ("host_cpid", "domain_name", "p_ncpus", "os_name", "mod_time")
-_PROJECT_TAGS = ("url", "attached_via_acct_mgr", "in_progress_dur", "not_started_dur")
+_COMPUTER_TAGS = ("host_cpid", "domain_name", "p_ncpus", "os_name", "mod_time", "run_mode")
+_PROJECT_TAGS = ("url", "attached_via_acct_mgr", "hostid", "suspended_via_gui")
 
 REFUSAL = (
     "<acct_mgr_reply>\n<error_num>-206</error_num>\n"  # BOINC's ERR_BAD_PASSWD
@@ -51,23 +49,38 @@ REFUSAL = (
 )
 """The reply to a client that sent a wrong login."""
 
+CONFIGURATION = (
+    '<?xml version="1.0" encoding="UTF-8" ?>\n<project_config>\n<name>PyBOINC lab</name>\n'
+    "<account_manager/>\n<uses_username/>\n<client_account_creation_disabled/>\n"
+    "<min_passwd_length>1</min_passwd_length>\n</project_config>\n"
+)
+"""What BOINC Manager's wizard reads before it asks for a name and a password."""
+
+
+class AttachedProject(NamedTuple):
+    """A project that a client has."""
+
+    url: str
+    host_id: int
+    is_managed: bool
+    """Whether the lab has listed it since the client was attached; only then can it detach it."""
+    is_suspended: bool
+
 
 class ComputerRequest(NamedTuple):
     """A client's request: its login, its computer, and the state of its projects."""
 
     login: str
     password_hash: str
-    identity: str
-    """BOINC's cross-project ID of the computer or, if that is missing, its domain name."""
+    cpid: str
+    """BOINC's cross-project ID of the computer."""
     domain_name: str
+    address: str
     cores: int
     system: str
-    projects: tuple[str, ...]
-    """The URLs of the projects to which the lab has attached the client."""
-    running: tuple[str, ...]
-    """The subset of ``projects`` with jobs in progress."""
-    with_jobs_left: tuple[str, ...]
-    """The subset of ``projects`` with jobs that the client has not started yet."""
+    run_mode: str
+    """The user's choice of "always", "auto" or "never"."""
+    projects: tuple[AttachedProject, ...]
     preferences_time: float
     """The modification time of the client's current preferences."""
 
@@ -75,15 +88,9 @@ class ComputerRequest(NamedTuple):
 class Role(Enum):
     """What a client is to do about a project."""
 
-    CHOSEN = auto()  # fetch work from it
-    FALLBACK = auto()  # fetch work from it if the chosen project has none
-    FINISH = auto()  # fetch nothing, but finish the jobs already fetched
-    FINISH_FIRST = auto()  # likewise, ahead of the chosen project's jobs
+    WORK = auto()
+    FINISH = auto()  # fetch nothing, and detach once all tasks are reported
     DETACH = auto()
-
-
-_RESOURCE_SHARES = {Role.FINISH_FIRST: 10_000, Role.CHOSEN: 100, Role.FALLBACK: 0, Role.FINISH: 0}
-"""A client divides its time by these weights; it turns to a share of 0 only if otherwise idle."""
 
 
 class ProjectAccount(NamedTuple):
@@ -91,35 +98,34 @@ class ProjectAccount(NamedTuple):
 
     url: str
     authenticator: str = ""
-    role: Role = Role.FINISH
+    role: Role = Role.WORK
     must_update: bool = False
     """Whether the client should contact the project immediately."""
 
 
-def parse_request(body: bytes) -> ComputerRequest:
-    """Parse a client's XML request.  Missing elements get empty or default values."""
+def parse_request(body: bytes, address: str = "") -> ComputerRequest:
+    """Parse the XML request of the client at *address*; missing elements get default values."""
     text = body.decode("utf-8", "replace")
     computer = first_contents(text, _LOGIN_TAGS + _COMPUTER_TAGS)
-    projects = {}
-    for _, content in elements(text, ["project"]):
-        project = first_contents(content, _PROJECT_TAGS)
-        if to_integer(project.get("attached_via_acct_mgr")):
-            projects[clean_line(project.get("url"))] = project
-
-    def urls_with_positive(tag: str) -> tuple[str, ...]:
-        return tuple(url for url in projects if to_number(projects[url].get(tag), 0.0) > 0)
-
-    domain_name = clean_line(computer.get("domain_name"))
+    projects = [first_contents(each, _PROJECT_TAGS) for _, each in elements(text, ["project"])]
     return ComputerRequest(
         login=clean_line(computer.get("name")),
         password_hash=clean_line(computer.get("password_hash"), 64),
-        identity=clean_line(computer.get("host_cpid"), 64) or domain_name,
-        domain_name=domain_name,
+        cpid=clean_line(computer.get("host_cpid"), 64),
+        domain_name=clean_line(computer.get("domain_name"), 64),
+        address=address,
         cores=min(max(1, to_integer(computer.get("p_ncpus"), 1)), _MAX_CORES),
         system=clean_line(computer.get("os_name")),
-        projects=tuple(projects),
-        running=urls_with_positive("in_progress_dur"),
-        with_jobs_left=urls_with_positive("not_started_dur"),
+        run_mode=clean_line(computer.get("run_mode"), 16),
+        projects=tuple(
+            AttachedProject(
+                url=clean_line(project.get("url")),
+                host_id=to_integer(project.get("hostid")),
+                is_managed=to_integer(project.get("attached_via_acct_mgr")) != 0,
+                is_suspended=to_integer(project.get("suspended_via_gui")) != 0,
+            )
+            for project in projects
+        ),
         preferences_time=to_number(computer.get("mod_time"), 0.0),
     )
 
@@ -140,13 +146,14 @@ def _account_xml(account: ProjectAccount, signing_key: Key) -> str:
     url = escape(account.url)
     if account.role is Role.DETACH:
         return f"<account>\n<url>{url}</url>\n<detach>1</detach>\n</account>\n"
-    fetches_work = account.role in (Role.CHOSEN, Role.FALLBACK)
+    finishes = int(account.role is Role.FINISH)
     return (
         f"<account>\n<url>{url}</url>\n"
         f"<url_signature>\n{signing_key.sign(account.url.encode())}</url_signature>\n"
         f"<authenticator>{escape(account.authenticator)}</authenticator>\n"
-        f"<resource_share>{_RESOURCE_SHARES[account.role]}</resource_share>\n"
-        f"<dont_request_more_work>{int(not fetches_work)}</dont_request_more_work>\n"
+        "<resource_share>100</resource_share>\n"
+        f"<dont_request_more_work>{finishes}</dont_request_more_work>\n"
+        f"<detach_when_done>{finishes}</detach_when_done>\n"
         f"{'<update>1</update>' if account.must_update else ''}\n</account>\n"
     )
 

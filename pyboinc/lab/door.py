@@ -147,6 +147,7 @@ class MasterApi:
                 metadata = {name: fields[name] for name in _METADATA_FIELDS}
                 metadata["max_backups"] = fields.get("max_backups")  # None for the default
                 stored = await call(session.begin, self._new_record(batch, fields), metadata)
+                await batch.make_jobs()
                 return pack(stored | self._capabilities() | {"makes_backups": True})
             case "archive":
                 await call(session.add_archive, fields["digest"], data)
@@ -154,6 +155,7 @@ class MasterApi:
                 limits = fields["limits"], fields["in_program"], fields["max_output"]
                 await call(session.set_limits, *limits)
                 await call(session.add_calls, fields["first"], fields["last"], fields["at"], data)
+                await batch.make_jobs()
             case "do":
                 command = fields["number"], fields["command"], fields["arguments"]
                 return pack({"answer": await call(session.execute, *command)})
@@ -177,7 +179,7 @@ class MasterApi:
     def _new_record(self, batch: LabBatch, fields: _Fields) -> RunRecord:
         return RunRecord(
             token=batch.token,
-            backend=self._batches.backend_for_new_batches,
+            backend="local" if batch.is_in_own_project else "boinc",
             seed=int(fields["seed"]),
             program=fields["program"],
             max_output=int(fields["max_output"]),

@@ -2,7 +2,7 @@
 
 The copy is an ordinary job directory, so the lab recovers from a crash the same way a master does.
 While the batch is *open*, the lab holds the directory's lock and a backend runs its jobs.  An idle
-batch is *retired*: it is closed, and stays so until its master comes back.
+batch is *retired*: it is closed, and stays so until its master or a browser comes back.
 
 Methods may block on I/O, so the event loop calls them through :meth:`LabBatch.in_thread`.
 """
@@ -14,19 +14,24 @@ import json
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TypeVar
 
 from pyboinc import disk
 from pyboinc.backends import Backend, Counts
 from pyboinc.backends.pace import RateEstimator, time_left
-from pyboinc.backends.served.attaching import ProjectAccess
 from pyboinc.errors import BackendError
+from pyboinc.formatting import printable_line
 from pyboinc.jobdir import JobDirectory, RunRecord
 from pyboinc.lab.fair_share import LabProgram
-from pyboinc.lab.project_process import ProjectBackend
+from pyboinc.lab.hosted_batch import HostedBatch
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.log import log
 
 _T = TypeVar("_T")
+
+_SECONDS_PER_TURN = 0.1
 
 
 def cancellation_file(path: Path) -> Path:
@@ -35,30 +40,52 @@ def cancellation_file(path: Path) -> Path:
 
 
 class LabBatch:
-    """The batch in the directory *path*, which ends in ``people/PERSON/TOKEN``."""
+    """The batch in the directory *path*, which ends in ``people/PERSON/TOKEN``.
 
-    def __init__(self, path: Path, make_backend: Callable[[JobDirectory, str], Backend]) -> None:
+    It runs in the lab's own *project*, or at a real one if that is None.
+    """
+
+    def __init__(
+        self, path: Path, make_backend: Callable[[LabBatch], Backend], project: LabProject | None
+    ) -> None:
+        self._project = project
         self.token = path.name
         self.person = path.parent.name
         self.program = LabProgram(f"{self.person}/{self.token}", self.person)
         self.directory = JobDirectory(path)
         self.backend: Backend | None = None
         """None unless the batch is open."""
-        self.counts = Counts()
+        self.problem = ""
+        """Why the batch is paused, if it is."""
         self._metadata_file = self.directory.state / "about.json"
         self.metadata: dict[str, Any] = {}
         """Who runs the batch, how outputs are compared, and whether it is started or retired."""
         if self._metadata_file.exists():
             self.metadata = json.loads(self._metadata_file.read_bytes())
+        self.counts = Counts(**self.metadata.get("counts", {}))
         self._make_backend = make_backend
         self._lock = asyncio.Lock()
         self._rate = RateEstimator()
         self._last_busy_time = time.monotonic()
 
+    def __str__(self) -> str:
+        return f"{self.person}'s {self.title}"
+
     async def in_thread(self, function: Callable[..., _T], *arguments: Any) -> _T:
-        """Call a *function* that uses this batch in a worker thread, one call at a time."""
+        """Call a *function* that uses this batch in its thread, one call at a time."""
+        if self._project is not None:
+            return await self._project.run(function, *arguments)
+        # A real project may keep a call waiting, which must not stop other batches.
         async with self._lock:
             return await asyncio.to_thread(function, *arguments)
+
+    async def make_jobs(self) -> None:
+        """Wait until all submitted calls have their jobs; computers are answered meanwhile."""
+        if hosted := self.hosted:
+            has_more = True
+            while has_more:
+                has_more = await self.in_thread(hosted.make_jobs, _SECONDS_PER_TURN)
+            await self.in_thread(self.poll)
 
     def begin(self, record: RunRecord, metadata: Mapping[str, Any]) -> None:
         """Store the batch with this *record* if it is new, update its *metadata*, and open it."""
@@ -94,11 +121,13 @@ class LabBatch:
     def _start_backend(self) -> Backend:
         """Start a backend and resubmit all calls, in case a crash left jobs unmade."""
         directory, record = self.directory, self.directory.run_record
-        backend = self._make_backend(directory, self.metadata["compare"])
+        backend = self._make_backend(self)
         if record.replacements:
             backend.use_archives(record.replacement_archives())
         batch_id = backend.begin_batch(self.token)
         self.backend = backend
+        if hosted := self.hosted:
+            self._update_metadata(name=hosted.name)
         if batch_id != record.batch:
             directory.name_batch(batch_id)
         if directory.spool:
@@ -111,7 +140,7 @@ class LabBatch:
     def _cancel_if_requested(self, backend: Backend) -> None:
         request = cancellation_file(self.directory.path)
         if request.exists():
-            backend.cancel()
+            log.info("%s: cancelled %d jobs", self, backend.cancel())
             disk.remove(request)
 
     def release_jobs(self) -> None:
@@ -120,7 +149,7 @@ class LabBatch:
         self._update_metadata(is_started=True)
 
     def poll(self) -> None:
-        """Update the job counts, and restart the project's process if it has died."""
+        """Let the backend do what is due, and update the job counts."""
         if self.backend is None:
             return
         self._cancel_if_requested(self.backend)
@@ -138,27 +167,33 @@ class LabBatch:
                 backend.close()
 
     def retire(self) -> None:
-        """Close the batch, and record that its project's clients are to detach."""
-        url = self.project.url if self.project else ""
+        """Close the batch, and record that it need not be opened at the lab's next start."""
         self.close()
-        self._update_metadata(is_over=True, url=url)
+        self._update_metadata(is_over=True, counts=asdict(self.counts))
 
     @property
-    def retired_url(self) -> str | None:
-        """The URL that the batch's project had; None unless the batch is retired."""
-        return self.metadata["url"] if self.metadata.get("is_over") else None
+    def is_retired(self) -> bool:
+        return bool(self.metadata.get("is_over"))
 
     @property
-    def project(self) -> ProjectAccess | None:
-        """The URLs and key of the batch's own project; None if it has none, or that is starting."""
+    def title(self) -> str:
+        return printable_line(f"{self.metadata.get('program')} in {self.metadata.get('folder')}")
+
+    @property
+    def name(self) -> str:
+        """The name in its page's URL and in its tasks; empty if it has none yet."""
+        earlier_url: str = self.metadata.get("url", "")  # all that earlier versions stored
+        return self.metadata.get("name") or earlier_url.rstrip("/").rpartition("/")[2]
+
+    @property
+    def is_in_own_project(self) -> bool:
+        return self._project is not None
+
+    @property
+    def hosted(self) -> HostedBatch | None:
+        """The backend, if the batch is open and working in the lab's own project."""
         backend = self.backend  # read once, because another thread may close the batch
-        return backend.access if isinstance(backend, ProjectBackend) else None
-
-    @property
-    def reader_key(self) -> str:
-        """The key that shows the batch at its own project; empty if it has none."""
-        backend = self.backend
-        return backend.reader_key if isinstance(backend, ProjectBackend) else ""
+        return backend if isinstance(backend, HostedBatch) and backend.failure is None else None
 
     @property
     def is_finished(self) -> bool:

@@ -91,6 +91,8 @@ class MasterSession:
             record.limits, record.limits_in_program = limits, in_program
             record.max_output = max_output
             self._directory.save(record)
+        if stored[2] != max_output:
+            self._batch.close()  # a backend reads this limit when it starts
 
     def add_calls(self, first: int, end: int, offset: int, data: bytes) -> None:
         """Make jobs of the calls in ``range(first, end)``; *data* is the spool from *offset* on."""

@@ -10,21 +10,19 @@ import time
 from collections.abc import Iterable, Sequence
 from html import escape
 from importlib.resources import files
-from urllib.parse import parse_qs, urlsplit
+from urllib.parse import parse_qs
 
 from aiohttp import web
 
 from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.access_control import key_of, set_key_cookie
+from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.pages import MAX_LOGIN_FORM_BYTES, SECURITY_HEADERS
 from pyboinc.backends.served.routes import Audience, Route
-from pyboinc.backends.served.transfers import Transfers
-from pyboinc.backends.served.wrong_passwords import WrongPasswords
-from pyboinc.formatting import pluralize, printable_line
+from pyboinc.formatting import pluralize
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
-from pyboinc.lab.assignment import ComputerAssigner
 from pyboinc.lab.batch_manager import BatchManager
-from pyboinc.lab.fair_share import LabComputer
+from pyboinc.lab.hosted_batch import Hosting
 from pyboinc.lab.lab_batch import LabBatch
 
 _COOKIE = "pyboinc_lab"
@@ -65,17 +63,13 @@ class StatusPage:
         self,
         keys: AccessKeys,
         batches: BatchManager,
-        assigner: ComputerAssigner,
+        hosting: Hosting,
         public_path: str,
-        transfers: Transfers,
-        wrong_passwords: WrongPasswords,
     ) -> None:
-        self._transfers = transfers
-        self._wrong_passwords = wrong_passwords
+        self._project, self._transfers, self._wrong_passwords = hosting
         self._public_path = public_path
         self._keys = keys
         self._batches = batches
-        self._assigner = assigner
         self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
 
     def routes(self, path: str) -> list[Route]:
@@ -109,7 +103,7 @@ class StatusPage:
         viewer = self.viewer(request)
         if viewer is None:
             return self._login_form("Enter your key to see what the lab is doing.")
-        return self._html(self._body(viewer), refresh=_REFRESH)
+        return self._html(await self._project.run(self._body, viewer), refresh=_REFRESH)
 
     def _login_form(self, message: str, status: int = 200) -> web.Response:
         form = _LOGIN.format(message=message, path=escape(self._public_path))
@@ -124,7 +118,7 @@ class StatusPage:
     def _body(self, viewer: KeyOwner) -> str:
         batches = [batch for batch in self._batches.open_batches() if batch.counts.total]
         batches.sort(key=lambda batch: (batch.is_finished, batch.person))
-        computers = [computer for computer in self._assigner.computers.values() if computer.name]
+        computers = self._project.computers.registry.all_hosts()
         computers.sort(key=lambda computer: computer.name)
         online = list(filter(_is_online, computers))
         unfinished = sum(not batch.is_finished for batch in batches)
@@ -146,16 +140,16 @@ class StatusPage:
         )
 
 
-def _is_online(computer: LabComputer) -> bool:
-    return time.time() - computer.last_request < _SILENT_SECONDS
+def _is_online(computer: Host) -> bool:
+    return time.time() - computer.last_rpc < _SILENT_SECONDS
 
 
-def _program_row(batch: LabBatch, computers: Iterable[LabComputer], viewer: KeyOwner) -> list[str]:
+def _program_row(batch: LabBatch, computers: Iterable[Host], viewer: KeyOwner) -> list[str]:
     """Return the cells for *batch*; its name is a link if the *viewer* may see its jobs."""
-    name, project, counts = escape(_program_name(batch)), batch.project, batch.counts
-    if project is not None and viewer.may_see_jobs_of(batch.person):
-        name = f'<a href="{escape(urlsplit(project.url).path)}">{name}</a>'
-    working = [computer.name for computer in computers if batch.program in computer.programs]
+    name, counts = escape(batch.title), batch.counts
+    if batch.name and viewer.may_see_jobs_of(batch.person):
+        name = f'<a href="{escape(batch.name)}/">{name}</a>'
+    working = [computer.name for computer in computers if _runs(computer, batch)]
     return [
         escape(batch.person),
         name,
@@ -165,18 +159,16 @@ def _program_row(batch: LabBatch, computers: Iterable[LabComputer], viewer: KeyO
     ]
 
 
-def _computer_row(computer: LabComputer, batches: Iterable[LabBatch]) -> list[str]:
+def _computer_row(computer: Host, batches: Iterable[LabBatch]) -> list[str]:
     programs = "; ".join(
-        f"{batch.person}: {_program_name(batch)}"
-        for batch in batches
-        if batch.program in computer.programs
+        f"{batch.person}: {batch.title}" for batch in batches if _runs(computer, batch)
     )
     works_for = (programs or "nobody") if _is_online(computer) else "off"
-    return [escape(computer.name), str(computer.cores), escape(computer.system), escape(works_for)]
+    return [escape(computer.name), str(computer.cpus), escape(computer.system), escape(works_for)]
 
 
-def _program_name(batch: LabBatch) -> str:
-    return printable_line(f"{batch.metadata.get('program')} in {batch.metadata.get('folder')}")
+def _runs(computer: Host, batch: LabBatch) -> bool:
+    return batch.hosted is not None and computer.name in batch.hosted.running.values()
 
 
 def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:

@@ -2,7 +2,7 @@
 
 A client that can't reach its account manager (the lab) retries after five to ten minutes, then
 doubles the delay each time, up to a day.  To avoid that, the standby inherits the lab's listening
-socket and tells clients to poll again soon.  It stalls file transfers instead of failing them,
+sockets and tells clients to poll again soon.  It stalls file transfers instead of failing them,
 because a failed transfer stops a client from requesting work for minutes.
 
 Two locks hand the port over to the next lab:
@@ -57,18 +57,20 @@ class Standby:
         self._channel, self._child_end = open_channel()
         self._process: subprocess.Popen[bytes] | None = None
 
-    def start(self, listener: socket, tls_files: Sequence[Path]) -> None:
+    def start(self, listeners: Sequence[socket], tls_files: Sequence[Path]) -> None:
         """Start the process; *tls_files* are the certificate and its key, or empty for HTTP."""
-        descriptors = listener.fileno(), self._port_lock.fileno()
+        ports, lock = [listener.fileno() for listener in listeners], self._port_lock.fileno()
         with self._child_end:
             self._process = processes.start_python(
                 "the lab's standby process",
                 *("-m", "pyboinc.lab.standby"),
-                *map(str, [self._directory, os.getpid(), *descriptors, *tls_files]),
+                *map(
+                    str, [self._directory, os.getpid(), ",".join(map(str, ports)), lock, *tls_files]
+                ),
                 stdin=self._child_end.fileno(),
                 stdout=subprocess.DEVNULL,  # so that readers of the lab's output see its EOF
                 stderr=subprocess.DEVNULL,
-                pass_fds=descriptors,
+                pass_fds=(*ports, lock),
             )
 
     def dismiss(self) -> None:
@@ -81,9 +83,11 @@ class Standby:
 class _StandbyServer:
     """Answers clients until the lab in *directory* restarts or the directory is deleted."""
 
-    def __init__(self, directory: Path, listener: socket, port_lock: int, killed_lab: int) -> None:
+    def __init__(
+        self, directory: Path, listeners: Sequence[socket], port_lock: int, killed_lab: int
+    ) -> None:
         self._lab_lock = directory / "keys" / "lock"
-        self._listener = listener
+        self._listeners = listeners
         self._port_lock = port_lock
         self._killed_lab = killed_lab
         self._reply = reply_xml("Lab", load_or_make_key(directory / "keys" / "account_manager"))
@@ -95,7 +99,7 @@ class _StandbyServer:
         for path in ("download", "file_upload_handler"):
             app.router.add_route("*", f"/{{project:.+}}/{path}{{rest:.*}}", self._stall_transfer)
         app.router.add_route("*", "/{path:.*}", self._refuse)
-        async with Connections(certificate).serve(app, self._listener):
+        async with Connections(certificate).serve(app, *self._listeners):
             # A killed process may close its end of the channel before it releases its lock.
             no_new_lab = None, self._killed_lab
             while self._lab_lock.exists() and locks.lock_holder(self._lab_lock) in no_new_lab:
@@ -103,8 +107,9 @@ class _StandbyServer:
             await self._hand_over()
 
     async def _hand_over(self) -> None:
-        host, port = self._listener.getsockname()[:2]
-        self._listener.shutdown(SHUT_RDWR)  # frees the port; accepted connections stay open
+        host, port = self._listeners[0].getsockname()[:2]
+        for listener in self._listeners:
+            listener.shutdown(SHUT_RDWR)  # frees the port; accepted connections stay open
         os.close(self._port_lock)
         # A transfer that was redirected before the new lab listens would fail.
         with suppress(TimeoutError):
@@ -135,12 +140,12 @@ async def _wait_until_listening(host: str, port: int) -> None:
         await asyncio.sleep(_POLL_SECONDS)
 
 
-def main(directory: str, lab_pid: str, listener: str, port_lock: str, *tls_files: str) -> None:
+def main(directory: str, lab_pid: str, listeners: str, port_lock: str, *tls_files: str) -> None:
     """Wait until the lab in *directory* ends; if it was killed, answer in its place."""
     certificate = Certificate(*map(Path, tls_files)) if tls_files else None
     was_dismissed = channel_to_parent().wait_for_message() is not None
     if not was_dismissed:
-        listening = socket(fileno=int(listener))
+        listening = [socket(fileno=int(number)) for number in listeners.split(",")]
         server = _StandbyServer(Path(directory), listening, int(port_lock), int(lab_pid))
         asyncio.run(server.serve(certificate))
 

@@ -84,7 +84,9 @@ class Backlog(NamedTuple):
     request_seconds: float = 0.0
 
 
-def holding_limit(cores: int, job_seconds: float, backlog: Backlog) -> int:
+def holding_limit(
+    cores: int, job_seconds: float, backlog: Backlog, max_queue_seconds: float = QUEUE_SECONDS
+) -> int:
     """Return how many instances a host may hold, if a job takes it *job_seconds*.
 
     A host gets only what it can finish at about the time when all hosts together would have emptied
@@ -96,7 +98,7 @@ def holding_limit(cores: int, job_seconds: float, backlog: Backlog) -> int:
     if job_seconds > seconds_to_empty + last_job_seconds:
         return 0
     until_next_request = min(seconds_to_empty, request_seconds)
-    queue_seconds = min(max(seconds_to_empty / 2, until_next_request), QUEUE_SECONDS)
+    queue_seconds = min(max(seconds_to_empty / 2, until_next_request), max_queue_seconds)
     return cores + int(cores * queue_seconds / job_seconds)
 
 

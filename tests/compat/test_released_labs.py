@@ -105,6 +105,19 @@ def test_unfinished_batch_finishes(lab: ReleasedLab) -> None:
     assert computer.done.total() == len(queued) > 0
 
 
+def test_computer_leaves_the_batchs_project_after_reporting(lab: ReleasedLab) -> None:
+    """Released: it moves to the lab's one project by itself, and loses no result."""
+    computer = OfficeComputer(lab.site.address, lab.office_password, 0)
+    computer.projects[lab.project_url] = lab.client
+    held = len(lab.client.tasks)
+    for _ in range(3):
+        computer.ask_lab()
+        computer.work()
+    assert list(computer.projects) == [computer.works_for] != [lab.project_url]
+    assert computer.done[lab.project_url] == held
+    assert len(list(lab.path.glob("lab/people/ada/*/new/*.out"))) >= 1 + held
+
+
 def test_keys_keep_their_rights(lab: ReleasedLab) -> None:
     """Released: people's and the administrator's keys, the office password; no withdrawn key."""
     assert [lab.join(name) for name in ("ada", "bob", "withdrawn")] == [0, 0, 2]

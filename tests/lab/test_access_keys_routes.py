@@ -21,7 +21,17 @@ from urllib.parse import urlsplit
 
 import pytest
 from fake_client import FakeClient
-from lab_site import MASTER_COMMAND, REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
+from lab_site import (
+    MASTER_COMMAND,
+    REQUEST,
+    LabSite,
+    OfficeComputer,
+    batch_url,
+    begin,
+    key_of,
+    kill,
+    program,
+)
 from served_masters import Address, address_of, make_workdir, pause
 from served_site import free_port
 from source import SUPPORT
@@ -58,7 +68,8 @@ class Row(NamedTuple):
     proof: str = ""  # in a granted response; without one, the status decides
 
 
-# In routes, P/ is a project's path.  A row for GET covers HEAD.
+# In routes, P/ is the path of a served project or of a lab's batch, and {L} that of a lab's
+# project.  A row for GET covers HEAD.
 TABLE = [
     Row("GET /", ALL, NOBODY),
     Row("GET /", MEMBERS, NOBODY, proof="app_master.py"),
@@ -71,12 +82,15 @@ TABLE = [
     ),
     # This batch does not exist, so an invited person is told that a field is missing.
     Row("POST /door/{token}/{action}", INVITED, None, NEW_CALLS, COMMAND, 1 << 30, "KeyError"),
-    Row("* /{project}/{rest}", NOBODY, None, "P/unknown"),
+    Row("GET /get_project_config.php", ALL, None),
+    Row("GET {L}", ALL, None),
+    Row("POST {L}cgi", ACCOUNT, None, body=SCHEDULER, limit=10**7, proof="<hostid>"),
     Row("GET P/", ALL, ALL),
     Row("GET P/get_project_config.php", ALL, ALL),
-    Row("GET P/lookup_account.php", NOBODY, ALL, f"P/lookup_account.php{PERSON}"),
-    Row("GET P/create_account.php", NOBODY, NOBODY, f"P/create_account.php{PERSON}", proof="<auth"),
-    Row("POST P/cgi", ACCOUNT, ACCOUNT, body=SCHEDULER, limit=10**7, proof="<hostid>"),
+    Row("GET P/lookup_account.php", None, ALL, f"P/lookup_account.php{PERSON}"),
+    Row("GET P/create_account.php", None, NOBODY, f"P/create_account.php{PERSON}", proof="<auth"),
+    # At a lab, this takes only the keys that an earlier version gave out for the batch.
+    Row("POST P/cgi", NOBODY, ACCOUNT, body=SCHEDULER, limit=10**7, proof="<hostid>"),
     # No key replaces the certificate of an upload, or the secret in the URL of a download.
     Row("POST P/file_upload_handler", NOBODY, NOBODY, "", UPLOAD, 64_016_391, "<status>0<"),
     Row("GET P/download/{name}", ALL, ALL, "{archive}"),
@@ -86,7 +100,7 @@ TABLE = [
     Row("GET P/page.js", READERS, ALL),
     Row("GET P/page.css", READERS, ALL),
     Row("GET P/jobs/{sequence}", READERS, ALL, "P/jobs/0"),
-    Row("POST P/login", NOBODY, ACCOUNT, body=FORM, limit=1000),
+    Row("POST P/login", None, ACCOUNT, body=FORM, limit=1000),
     Row("GET P/api/batch", READERS, ACCOUNT),
     Row("GET P/api/jobs", READERS, ACCOUNT),
     Row("GET P/api/jobs/{sequence}", READERS, ACCOUNT, "P/api/jobs/0"),
@@ -109,7 +123,7 @@ class Server:
         password = md5(f"{key}office".encode()).hexdigest() if key else ""
         login = REQUEST.format(name="office", password=password, cpid="1", domain="a", projects="")
         values = {**self.values, "key": key, "login": login}
-        method, route = row.route.replace("*", "GET").split()
+        method, route = row.route.split()
         path = re.sub("^P/", values["project"], row.path or route).format_map(values)
         return method, path, row.body.format_map(values).encode()
 
@@ -147,12 +161,7 @@ def _lab(path: Path, environ: dict[str, str]) -> Iterator[Server]:
     master = begin(program(path / "job", 4), people["owner"])
     try:
         computer = OfficeComputer(lab.address, lab.password, 1)
-        while not computer.works_for or not computer.projects[computer.works_for].tasks:
-            assert pause(master), master.communicate()
-            computer.ask_lab()
-            for client in computer.projects.values():
-                client.ask()
-        client = computer.projects[computer.works_for]
+        client = computer.client_with_tasks(master)
         keys = {name: key_of(person) for name, person in people.items()}
         keys |= {"none": "", "wrong": "0" * 32, "office": lab.password, "administrator": lab.key}
         (batch,) = (lab.workdir / "people/owner").iterdir()
@@ -160,7 +169,8 @@ def _lab(path: Path, environ: dict[str, str]) -> Iterator[Server]:
             [(row, row.at_lab) for row in TABLE if row.at_lab is not None],
             urlsplit(lab.address.url).port,
             keys | {"account": client.key},
-            _values(computer.works_for, client) | {"token": batch.name},
+            _values(batch_url(client), client)
+            | {"token": batch.name, "L": urlsplit(computer.works_for).path},
             path / "routes",
         )
     finally:
@@ -209,6 +219,7 @@ def server(
 @pytest.mark.slow
 def test_every_route_has_a_row(server: Server) -> None:
     recorded = server.routes_file.read_text().replace(server.values["project"], "P/")
+    recorded = recorded.replace("/{batch}/", "P/").replace(server.values.get("L", "{L}"), "{L}")
     routes = set(recorded.replace("HEAD ", "GET ").splitlines())
     assert routes == {row.route for row, _ in server.rows}
 

@@ -10,6 +10,7 @@ from lab_site import PROJECT, REQUEST
 from pyboinc.backends.served.keys import generate_key, verify_signature
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
 from pyboinc.lab.account_manager import (
+    AttachedProject,
     ProjectAccount,
     Role,
     parse_request,
@@ -19,30 +20,26 @@ from pyboinc.lab.account_manager import (
 
 
 def test_account_manager_request_is_parsed() -> None:
-    """A client names itself, and the projects to which the lab has attached it."""
-    projects = [
-        PROJECT.format(url=f"http://lab/{number}/", running=number - 1.0) for number in (1, 2)
-    ]
-    own = PROJECT.format(url="http://own/", running=1.0).replace("acct_mgr>1", "acct_mgr>0")
+    projects = PROJECT.format(url="http://lab/", hostid=7)
+    own = PROJECT.format(url="http://own/", hostid=0).replace("acct_mgr>1", "acct_mgr>0")
     fields = {"name": "office", "password": "f" * 32, "cpid": "c" * 32, "domain": "desk"}
-    found = parse_request(REQUEST.format(**fields, projects="".join([*projects, own])).encode())
+    found = parse_request(REQUEST.format(**fields, projects=projects + own).encode())
     assert (found.login, found.domain_name, found.cores, found.system) == (
         *("office", "desk", 2, "Linux Debian"),
     )
-    assert (found.projects, found.running) == (
-        *(("http://lab/1/", "http://lab/2/"), ("http://lab/2/",)),
+    assert found.projects == (
+        AttachedProject("http://lab/", host_id=7, is_managed=True, is_suspended=False),
+        AttachedProject("http://own/", host_id=0, is_managed=False, is_suspended=False),
     )
     assert parse_request(b"nonsense").projects == ()
 
 
 def test_reply_has_signed_project_urls() -> None:
-    """Each address has the lab's signature; one project is chosen, and one is left."""
     key = generate_key()
     projects = [
-        ProjectAccount("http://lab/1/", "one", Role.CHOSEN),
-        ProjectAccount("http://lab/2/", "two"),
+        ProjectAccount("http://lab/1/", "one"),
+        ProjectAccount("http://lab/2/", "two", Role.FINISH),
         ProjectAccount("http://lab/3/", role=Role.DETACH),
-        ProjectAccount("http://lab/4/", role=Role.FINISH_FIRST),
     ]
     reply = ElementTree.fromstring(
         reply_xml("Lab", key, projects, preferences_xml(None, True, 1.0, 1.0))
@@ -51,10 +48,9 @@ def test_reply_has_signed_project_urls() -> None:
     for account in accounts[:2]:
         signature = account.findtext("url_signature", "").removeprefix("\n")
         assert verify_signature(key.public, account.findtext("url", "").encode(), signature)
-    assert [each.findtext("dont_request_more_work") for each in accounts] == ["0", "1", None, "1"]
-    assert [each.findtext("detach") for each in accounts] == [None, None, "1", None]
-    shares = [int(each.findtext("resource_share", "-1")) for each in accounts]
-    assert shares[3] > shares[0] > shares[1] == 0, "what a computer has left is done first"
+    for flag in ("dont_request_more_work", "detach_when_done"):
+        assert [each.findtext(flag) for each in accounts] == ["0", "1", None]
+    assert [each.findtext("detach") for each in accounts] == [None, None, "1"]
 
 
 def test_preferences_set_working_hours_and_idle_use() -> None:

@@ -17,10 +17,11 @@ from http.client import HTTPConnection
 from pathlib import Path
 from urllib.error import URLError
 from urllib.parse import urljoin
+from xml.etree import ElementTree
 
 import pytest
 from cli_apps import run_cli
-from lab_site import LabSite, OfficeComputer, begin, key_of, kill, program
+from lab_site import LabSite, OfficeComputer, batch_url, begin, key_of, kill, program
 from masters import Run, Workdir, finish
 from reverse_proxy import Proxy
 from served_masters import Address, files, pause
@@ -67,8 +68,7 @@ def check(workdir: Workdir, run: Run, answer: str) -> None:
 def test_several_users_share_the_same_hosts(tmp_path: Path) -> None:
     """Together: nobody touches a computer again, and each program gets its results.
 
-    Clients ask new projects in any order, so at first a computer gets only the chosen one.  The lab
-    is behind a proxy with a path of its own.
+    The lab is behind a proxy with a path of its own.
     """
     proxy = Proxy("/science")
     proxy.port = free_port()
@@ -77,20 +77,13 @@ def test_several_users_share_the_same_hosts(tmp_path: Path) -> None:
         try:
             places = [program(tmp_path / name, 8) for name in ("ann", "bob")]
             masters = [begin(workdir, lab.invite(workdir.path.name)) for workdir in places]
-            other, new = (OfficeComputer(lab.address, lab.password, number) for number in (8, 9))
-            while other.ask_lab().count("<account>") < 2:
-                assert all(map(pause, masters)), masters
-            assert [new.ask_lab().count("<dont_request_more_work>0<") for _ in range(3)] == [
-                1,
-                2,
-                2,
-            ]
             with lab.office(2) as computers:
                 for workdir, master in zip(places, masters, strict=True):
                     check(workdir, finish(master, 60), ANSWER)
         finally:
             lab.kill(signal.SIGTERM)
     assert sum(computer.done.total() for computer in computers) == 16
+    assert [len(computer.projects) for computer in computers] == [1, 1]
 
 
 @pytest.mark.slow
@@ -185,6 +178,35 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
         other.ask_lab()
 
 
+@pytest.mark.slow
+def test_moved_lab_keeps_its_computers_and_masters(lab: LabSite, tmp_path: Path) -> None:
+    """It gets another folder and another port in mid-batch."""
+    workdir = program(tmp_path / "job", 8)
+    master = begin(workdir, lab.invite("ann"))
+    computer = OfficeComputer(lab.address, lab.password, 1)
+    computer.client_with_tasks(master)
+    lab.kill(signal.SIGTERM)
+    lab.workdir = Workdir(lab.workdir.path.rename(tmp_path / "moved"))
+    port = free_port()
+    lab.process = lab.start_command(f"--serve=127.0.0.1:{port}")
+    while str(port) not in (lab.workdir / "url").read_text():
+        assert pause(lab.process), lab.process.communicate()
+    while pause(master):
+        computer.ask_lab()
+        computer.work()
+    check(workdir, finish(master), ANSWER)
+    assert computer.done == {computer.works_for: 8}
+    newcomer = OfficeComputer(Address(f"http://127.0.0.1:{port}/", ()), lab.password, 2)
+    newcomer.ask_lab()
+    assert newcomer.works_for.startswith(newcomer.lab.url)
+
+
+def test_wizard_of_boinc_manager_finds_an_account_manager(shared_lab: LabSite) -> None:
+    status, body = shared_lab.address.get("get_project_config.php")
+    tags = {element.tag for element in ElementTree.fromstring(body)}
+    assert (status, {"name", "account_manager", "uses_username"} <= tags) == (200, True)
+
+
 def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
     """Killed: the standby may wake before the system has released the lock of the killed lab."""
     (tmp_path / "keys").mkdir()
@@ -192,7 +214,7 @@ def test_a_dying_lab_is_not_taken_for_the_next_one(tmp_path: Path) -> None:
     standby = Standby(tmp_path)
     with socket.create_server(("127.0.0.1", 0)) as listener, standby._port_lock:
         address = Address(f"http://127.0.0.1:{listener.getsockname()[1]}/", ())
-        standby.start(listener, ())
+        standby.start([listener], ())
     standby._channel.close()
     try:
         for _ in range(3):
@@ -209,11 +231,7 @@ def test_jobs_lost_by_host_are_recomputed(shared_lab: LabSite, tmp_path: Path) -
     workdir = program(tmp_path / "job", 2)
     master = begin(workdir, shared_lab.invite("bob"))
     computer = OfficeComputer(shared_lab.address, shared_lab.password, 7)
-    while not computer.works_for or not computer.projects[computer.works_for].tasks:
-        assert pause(master), master.communicate()
-        computer.ask_lab()
-        for client in computer.projects.values():
-            client.ask(seconds=1000.0)
+    computer.client_with_tasks(master)
     computer.projects.clear()
     while master.poll() is None and pause(master):
         computer.ask_lab()
@@ -226,10 +244,7 @@ def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
     ann, bob, workdir = lab.invite("ann"), lab.invite("bob"), program(tmp_path / "job", 4)
     master = begin(workdir, ann)
     computer = OfficeComputer(lab.address, lab.password, 1)
-    while not computer.works_for:
-        assert pause(master), master.communicate()
-        computer.ask_lab()
-    project = Address(computer.works_for, ())
+    project = Address(batch_url(computer.client_with_tasks(master)), ())
     keys = {
         "office": computer.projects[computer.works_for].key,
         "word": lab.password,
@@ -269,7 +284,7 @@ def test_users_see_only_their_own_results(lab: LabSite, tmp_path: Path) -> None:
 def _check_overview(lab: LabSite) -> None:
     """The page names people, programs and computers; nobody sees it without a key."""
     _, page = lab.address.get("", {"Cookie": f"pyboinc_lab={lab.key}"})
-    for text in (b"ann: app_master.py in job", b"office-1", b"Linux Debian"):
+    for text in (b"ann", b"app_master.py in job", b"office-1", b"Linux Debian"):
         assert text in page
     assert b"ann" not in lab.address.get("")[1]
     assert b"ann" not in lab.address.get("", {"Cookie": f"pyboinc_lab={lab.password}"})[1]

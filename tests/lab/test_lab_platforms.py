@@ -9,7 +9,7 @@ import pytest
 import pythons
 from lab_site import LabSite, OfficeComputer, begin, program
 from masters import Run, finish
-from served_masters import Address, pause
+from served_masters import Address
 
 from pyboinc.app_versions import WINDOWS, versions_in
 from pyboinc.app_versions.runtimes import TARGETS
@@ -34,17 +34,13 @@ def check_downloads(lab: LabSite, job: Path, version: str) -> None:
     try:
         for number, platform in enumerate(TARGETS):
             computer = OfficeComputer(lab.address, lab.password, number, platform=platform)
-            while not computer.works_for:
-                assert pause(master), master.communicate()
-                computer.ask_lab()
-            client = computer.projects[computer.works_for]
-            client.ask()
+            client = computer.client_with_tasks(master)
             folder = lab.workdir / "apps" / "pyboinc" / version / platform
             url = next(iter(client.tasks.values())).files[""]
             original = folder / url.rpartition("/")[2]
             assert Address(url, ()).get("") == (200, original.read_bytes())
-            (served,) = (lab.workdir / "people").glob(f"*/*/.pyboinc/**/{original.name}")
-            assert served.samefile(original), "each program would keep a copy of every Python"
+            (served,) = (lab.workdir / "downloads").rglob(original.name)
+            assert served.samefile(original), "a copy of every Python takes too much room"
     finally:
         master.kill()
         master.communicate()

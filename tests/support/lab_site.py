@@ -45,8 +45,7 @@ REQUEST = """<?xml version="1.0" encoding="UTF-8" ?>
 
 PROJECT = """   <project>
       <url>{url}</url>
-      <hostid>1</hostid>
-      <in_progress_dur>{running}</in_progress_dur>
+      <hostid>{hostid}</hostid>
       <attached_via_acct_mgr>1</attached_via_acct_mgr>
    </project>
 """
@@ -66,32 +65,50 @@ class OfficeComputer:
     platform: str = "x86_64-pc-linux-gnu"
 
     def ask_lab(self) -> str:
-        """Ask for which projects to work, and take the answer to heart."""
+        """Ask for which projects to work, and act on the answer."""
         request = REQUEST.format(
             name="office",
             password=md5(f"{self.password}office".encode()).hexdigest(),
             cpid=f"{self.number:032x}",
             domain=f"office-{self.number}",
-            projects="".join(PROJECT.format(url=url, running=1.0) for url in self.projects),
+            projects="".join(
+                PROJECT.format(url=url, hostid=client.hostid)
+                for url, client in self.projects.items()
+            ),
         )
         answer = self.lab.post("rpc.php", request.encode()).decode()
         self.works_for = ""
         for account in re.findall("<account>.*?</account>", answer, re.DOTALL):
             url = one(account, "url")
-            if "<detach>" in account:
-                del self.projects[url]
+            finishes = "<detach_when_done>1<" in account
+            if "<detach>" in account or finishes:
+                if url in self.projects and not (finishes and self.projects[url].tasks):
+                    del self.projects[url]
                 continue
             if url not in self.projects:
                 post = Address(url, ()).post
                 key = one(account, "authenticator")
                 self.projects[url] = FakeClient(
-                    key, post, f"{self.number:032x}", cpus=2, platforms=(self.platform,)
+                    key,
+                    post,
+                    f"{self.number:032x}",
+                    cpus=2,
+                    platforms=(self.platform,),
+                    domain_name=f"office-{self.number}",
                 )
                 with suppress(URLError):  # nobody answers for a stand-in of a BOINC project
                     self.projects[url].ask(seconds=0.0)  # as each client does with a new project
-            if "<resource_share>100<" in account:
-                self.works_for = url
+            self.projects[url].key = one(account, "authenticator")
+            self.works_for = url
         return answer
+
+    def client_with_tasks(self, master: Process) -> FakeClient:
+        """Ask for jobs until there are some; fail if *master* ends first."""
+        self.ask_lab()
+        client = self.projects[self.works_for]
+        while client.ask() and not client.tasks:
+            assert pause(master), master.communicate()
+        return client
 
     def work(self) -> None:
         """Report what is done, ask the chosen project for jobs, and do all that there are."""
@@ -100,7 +117,7 @@ class OfficeComputer:
                 client.ask(seconds=float(url == self.works_for))
             reported = {report.name for report in client.reports}
             for name in client.tasks.keys() - reported:
-                client.finish(name, self.answer(int(name.split("_")[1])))
+                client.finish(name, self.answer(client.tasks[name].sequence))
                 self.done[url] += 1
 
 
@@ -198,6 +215,11 @@ def key_of(person: Mapping[str, str]) -> str:
     """The key with which a person has joined."""
     text = Path(person["XDG_CONFIG_HOME"], "pyboinc", "lab.json").read_text()
     return str(json.loads(text)["key"])
+
+
+def batch_url(client: FakeClient) -> str:
+    """The URL of the batch to which the first task of a lab's *client* belongs."""
+    return next(iter(client.tasks.values())).upload_url.removesuffix("file_upload_handler")
 
 
 def kill(master: Process) -> None:

@@ -19,6 +19,7 @@ from dataclasses import dataclass, field
 from functools import cache
 from http.client import HTTPException
 from pathlib import Path
+from urllib.parse import urljoin
 
 from fake_client import FakeClient
 from masters import MASTER, SLAVE, Run, Workdir, finish
@@ -99,7 +100,7 @@ class Address:
     def post(self, path: str, body: bytes) -> bytes:
         """Post *body*, as a client does."""
         kind = {"Content-Type": "application/x-www-form-urlencoded"}
-        request = urllib.request.Request(self.url + path, body, kind)
+        request = urllib.request.Request(urljoin(self.url, path), body, kind)
         with urllib.request.urlopen(request, timeout=60) as answer:
             data: bytes = answer.read()
             return data

@@ -59,7 +59,7 @@ def check_quorum(quorum: int, hosts: int) -> None:
 
 def is_emulated(name: str | None) -> bool:
     """Whether the host *name* is an emulated one, and not a real client's computer."""
-    return name is not None and name.startswith(_HOST_PREFIX)
+    return name is not None and name.startswith(_HOST_PREFIX) and "#" not in name  # a lab's
 
 
 class EmulatedHosts:

@@ -13,7 +13,6 @@ from itertools import islice
 
 from pyboinc import project as rules
 from pyboinc.backends.local.emulator import Emulator
-from pyboinc.backends.local.instances import InstanceRunner
 from pyboinc.backends.local.records import WorkunitDetails, workunit_id
 from pyboinc.backends.local.store import IS_UNFINISHED, Store
 from pyboinc.config.limits import Limits, max_instances
@@ -39,14 +38,18 @@ _SQL_OF_LIMITS = {
 class JobMaker:
     """Creates the jobs of one batch, a chunk at a time.
 
-    *check_quorum* must raise if it is given an unreachable quorum.
+    *on_new_limits* gets the ID of each job whose limits have changed.  *check_quorum* must raise if
+    it is given an unreachable quorum.
     """
 
     def __init__(
-        self, emulator: Emulator, runner: InstanceRunner, check_quorum: Callable[[int], None]
+        self,
+        emulator: Emulator,
+        on_new_limits: Callable[[int], None] = lambda job_id: None,
+        check_quorum: Callable[[int], None] = lambda quorum: None,
     ) -> None:
         self._emulator = emulator
-        self._runner = runner
+        self._on_new_limits = on_new_limits
         self._check_quorum = check_quorum
         self._submissions: deque[tuple[Iterator[SpooledCall], Limits]] = deque()
 
@@ -87,7 +90,7 @@ class JobMaker:
             if job_id in stored_limits and stored_limits[job_id] != limits.asdict():
                 self._check_quorum(limits.quorum)
                 change_limits(emulator, job_id, limits)
-                self._runner.apply_new_limits(job_id)
+                self._on_new_limits(job_id)
 
 
 def reconcile_job(emulator: Emulator, call: SpooledCall, stored: WorkunitDetails) -> None:

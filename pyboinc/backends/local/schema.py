@@ -71,6 +71,12 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         "alter table result add column is_backup default 0",
         "alter table result add column estimate default 0",
     ),
+    6: (
+        "alter table host add column domain_name default ''",
+        "alter table host add column address default ''",
+        "alter table host add column label default ''",
+        "alter table host add column is_removed default 0",
+    ),
 }
 """The statements that bring a database to each version, from the version before it."""
 

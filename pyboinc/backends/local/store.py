@@ -173,7 +173,9 @@ class Store:
                 self._database.execute(sql, values)
             self._database.execute("update project set clock = ?", (now,))
             self._database.execute("commit")
-        except sqlite3.Error as error:  # fatal for the server, whose exit rolls the rest back
+        except sqlite3.Error as error:
+            with suppress(sqlite3.Error):
+                self._database.rollback()  # the changes stay staged
             raise self._wrap_error(error) from error
         self.staged_jobs, self._staged_results, self._staged_statements = {}, {}, {}
 
@@ -247,6 +249,12 @@ class Store:
     def unfinished_job_ids(self, batch: int) -> list[int]:
         query = f"select id from workunit w where batch = ? and {IS_UNFINISHED} order by id"
         return [job_id for (job_id,) in self.execute(query, (batch,))]
+
+    def due_job_ids(self, batch: int, now: float) -> list[int]:
+        """Return the unfinished jobs that BOINC's transitioner would look at *now*."""
+        is_due = f"{IS_UNFINISHED} and transition_time <= ?"
+        query = f"select id from workunit w where batch = ? and {is_due}"
+        return [job_id for (job_id,) in self.execute(query, (batch, now))]
 
     def in_progress_job_ids(self, batch: int) -> list[int]:
         return self._job_ids_with_result(batch, f"r.server_state = {ServerState.IN_PROGRESS:d}")

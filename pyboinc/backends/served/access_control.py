@@ -9,9 +9,6 @@ still reject requests made by foreign web pages open in a local browser.  Three 
 
 If other computers can reach the project, people and BOINC clients need an account key.  Clients
 also need a certificate for each upload, and the secret URL of each input.
-
-A lab's project has a *reader key*.  There, an account key only computes: everything that BOINC
-clients don't need takes the reader key, on this computer too.
 """
 
 from __future__ import annotations
@@ -21,7 +18,6 @@ from urllib.parse import urlsplit
 from aiohttp import web
 
 from pyboinc.backends.served.addresses import is_loopback
-from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.routes import Audience
 from pyboinc.backends.served.served_project import ServedProject
 
@@ -33,30 +29,9 @@ async def guard(project: ServedProject, request: web.Request, audience: Audience
     """Raise 401 or 403 unless the sender of *request* belongs to *audience*."""
     if project.is_private:
         _refuse_cross_site_request(request, audience, project.url)
-    if not _is_allowed(project, key_of(request, COOKIE), audience):
-        needed = "the key of the program's owner" if project.reader_key else "an account key"
-        raise web.HTTPUnauthorized(text=f"{needed} is required\n")
-
-
-def _is_allowed(project: ServedProject, key: str, audience: Audience) -> bool:
-    match audience:
-        case Audience.ANYBODY | Audience.CLIENTS:
-            return True
-        case Audience.VOLUNTEERS:
-            return not project.reader_key  # a lab gives its computers their account
-        case Audience.VISITORS:
-            return not project.reader_key or may_read(project, key)
-        case Audience.READERS:
-            return (project.is_private and not project.reader_key) or may_read(project, key)
-        case _:
-            return False
-
-
-def may_read(project: ServedProject, key: str) -> bool:
-    """Return whether *key* shows the batch, with its inputs and outputs."""
-    if project.reader_key:
-        return same_secret(key, project.reader_key)
-    return project.registry.is_valid_key(key)
+    is_restricted = audience is Audience.READERS and not project.is_private
+    if is_restricted and not project.registry.is_valid_key(key_of(request, COOKIE)):
+        raise web.HTTPUnauthorized(text="an account key is required\n")
 
 
 def key_of(request: web.Request, cookie: str) -> str:

@@ -16,6 +16,7 @@ from __future__ import annotations
 import secrets
 from collections.abc import Callable
 from dataclasses import astuple, dataclass, fields
+from operator import attrgetter
 from typing import Any
 
 from pyboinc.backends.local.store import Store, upsert
@@ -60,10 +61,22 @@ class Host:
     system: str = ""
     platform: str = ""
     version: str = ""  # of the client
+    domain_name: str = ""
+    address: str = ""  # from which its latest request came
+    label: str = ""  # in a lab, its permanent name: DOMAIN_NAME#ID
+    is_removed: bool = False  # by a lab's administrator
 
     @property
     def name(self) -> str:
-        return f"{HOST_PREFIX}{self.id}"
+        return self.label or f"{HOST_PREFIX}{self.id}"
+
+    def resembles(self, request: Request) -> bool:
+        """Whether nothing in *request* tells its sender from this computer.
+
+        The CPID is not enough, because computers that were cloned from a disk image share theirs.
+        """
+        details = (self.domain_name, request.domain_name), (self.address, request.address)
+        return self.cpid == request.cpid and all(a == b for a, b in details if a and b)
 
     @property
     def description(self) -> str:
@@ -72,14 +85,21 @@ class Host:
 
 _ACCOUNT_COLUMNS = [field.name for field in fields(Account)]
 _HOST_COLUMNS = [field.name for field in fields(Host)]
+_host_values = attrgetter(*_HOST_COLUMNS)
 _UPSERT_ACCOUNT = upsert("account", _ACCOUNT_COLUMNS)
 _UPSERT_HOST = upsert("host", _HOST_COLUMNS)
 
 
 class Registry:
-    """The accounts and hosts in *store*; changes are written by its next commit."""
+    """The accounts and hosts in *store*; changes are written by its next commit.
 
-    def __init__(self, store: Store, clock: Callable[[], float]) -> None:
+    The registry of a lab's batch also finds the hosts of the lab's own registry, its *parent*.
+    """
+
+    def __init__(
+        self, store: Store, clock: Callable[[], float], parent: Registry | None = None
+    ) -> None:
+        self._parent = parent
         self._store = store
         self._clock = clock
         self.accounts = {row[0]: Account(*row) for row in self._load("account", _ACCOUNT_COLUMNS)}
@@ -152,35 +172,50 @@ class Registry:
 
         Return None if the host is new, the table is full, and no idle host can be evicted.
         """
-        host = self._find_known_host(account, request)
+        host = self._find_known_host(account, request) or self.add_host(account, has_work)
         if host is None:
-            if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
-                return None
-            host = Host(max(self.hosts, default=0) + 1, account.id)
-            self.hosts[host.id] = host
-        host.cpid, host.rpc_seqno = request.cpid, request.rpc_seqno
+            return None
+        host.cpid = request.cpid
+        # A client that is told its ID starts counting again.
+        host.rpc_seqno = request.rpc_seqno if host.id == request.hostid else -1
+        host.domain_name, host.address = request.domain_name or host.domain_name, request.address
         host.last_rpc = self._clock()
         host.cpus, host.system = request.cpus, request.system
         host.platform = request.platforms[0] if request.platforms else ""
         host.version = request.version
-        self._store.stage_statement(("host", host.id), _UPSERT_HOST, astuple(host))
+        self.save_host(host)
         return host
+
+    def add_host(self, account: Account, has_work: Callable[[Host], object]) -> Host | None:
+        """Add a host that is yet to be described and saved; return None if there is no room."""
+        if len(self.hosts) >= MAX_HOSTS and not self._evict_host(has_work):
+            return None
+        host = Host(max(self.hosts, default=0) + 1, account.id)
+        self.hosts[host.id] = host
+        return host
+
+    def save_host(self, host: Host) -> None:
+        self._store.stage_statement(("host", host.id), _UPSERT_HOST, _host_values(host))
+
+    def delete_host(self, host: Host) -> None:
+        del self.hosts[host.id]
+        self._delete_row("host", host.id)
 
     def _find_known_host(self, account: Account, request: Request) -> Host | None:
         """Return the host that sent *request*, or None if it is new.
 
-        A request counter that went backwards has two possible causes.  Either the client's files
+        A request counter that has not advanced has two possible causes.  Either the client's files
         were copied to another computer, which is a new host, or the client was killed before saving
-        them.  A killed client keeps its CPID, so it is recognised and keeps its results (unlike on
-        BOINC's own server).
+        them.  A killed client resembles its host, so it keeps its results (unlike on BOINC's own
+        server).
         """
         host = self.hosts.get(request.hostid)
         if host is not None and host.account == account.id:
-            is_copy = request.rpc_seqno < host.rpc_seqno and request.cpid != host.cpid
+            is_copy = request.rpc_seqno <= host.rpc_seqno and not host.resembles(request)
             return None if is_copy else host
         if request.cpid:
             for host in reversed(self.hosts_of_account(account)):
-                if host.cpid == request.cpid:
+                if host.resembles(request):
                     return host
         return None
 
@@ -190,17 +225,18 @@ class Registry:
         idle = [host for host in self.hosts.values() if host.id != newest_id and not has_work(host)]
         if not idle:
             return False
-        host = min(idle, key=lambda host: host.last_rpc)
-        del self.hosts[host.id]
-        self._delete_row("host", host.id)
+        self.delete_host(min(idle, key=lambda host: host.last_rpc))
         return True
 
     def hosts_of_account(self, account: Account) -> list[Host]:
         return [host for host in self.hosts.values() if host.account == account.id]
 
+    def all_hosts(self) -> list[Host]:
+        return [*self.hosts.values(), *(self._parent.all_hosts() if self._parent else ())]
+
     def host_named(self, name: str | None) -> Host | None:
-        number = (name or "").removeprefix(HOST_PREFIX)
-        if not (number.isascii() and number.isdecimal()):
-            return None
-        host = self.hosts.get(int(number))
-        return host if host is not None and host.name == name else None
+        number = (name or "").rpartition("#")[2].removeprefix(HOST_PREFIX)
+        host = self.hosts.get(int(number)) if number.isascii() and number.isdecimal() else None
+        if host is not None and host.name == name:
+            return host
+        return self._parent.host_named(name) if self._parent else None

@@ -125,6 +125,7 @@ class HostActivity:
     wants_work: bool = False
     is_starved: bool = False
     """Whether its last request found too few unsent jobs that suited it."""
+    other_tasks: int = 0  # of a lab's other batches
     suspended_since: float = math.inf
     uptime: Uptime = field(default_factory=Uptime)
     tasks: dict[str, TaskActivity] = field(default_factory=dict)  # by name, in the order sent

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import os
 import re
+import sys
 from contextlib import suppress
 from dataclasses import replace
 from hashlib import md5, sha256
@@ -43,16 +44,23 @@ _GENERATED_NAME_PATTERN = re.compile(
 class Catalogue:
     """The names, URLs (relative to the project's), sizes and signatures of the downloads.
 
-    *signing_key* is the path of the user's key for code archives, if any.
+    *signing_key* is the path of the user's key for code archives, if any.  The *keys* and the
+    *downloads* are kept in the job *directory*, unless other directories are given.
     """
 
-    def __init__(self, directory: Path, signing_key: Path | None) -> None:
+    def __init__(
+        self,
+        directory: Path,
+        signing_key: Path | None,
+        keys: Path | None = None,
+        downloads: Path | None = None,
+    ) -> None:
         state = directory / ".pyboinc"
-        keys = state / "local" / "keys"
+        keys = keys or state / "local" / "keys"
         self.code_sign_key = load_or_make_key(keys / "code_sign")  # signs app versions
         self._archive_signer = ArchiveSigner(state / "bundles", keys, signing_key)
         self._job_directory = directory
-        self._apps_directory = state / "local" / "apps"
+        self._apps_directory = downloads or state / "local" / "apps"
         self._built_versions: dict[str, AppVersion] = {}  # by platform
         self._script_version: AppVersion | None = None
         self._archive_files: dict[tuple[str, str, str], DownloadFile] = {}
@@ -64,15 +72,19 @@ class Catalogue:
 
     # Adding files.
 
-    def add_app_versions(self, app: str, python: str | None, store: Store) -> None:
-        """Offer the built versions of *app*, or else a script that prefers this *python*."""
+    def add_app_versions(self, app: str, is_private: bool, store: Store) -> None:
+        """Offer the built versions of *app*, or else a script.
+
+        If the project *is_private*, its clients are on this computer, and the script prefers this
+        Python with its packages.
+        """
         for directory, version in built_versions(self._job_directory, app):
             files = tuple(self._add_built_file(directory, file) for file in version.files)
             self._built_versions[version.platform] = replace(version, files=files)
         if self._built_versions:
             return
         public_key = self._archive_signer.public_key
-        script = make_script(public_key, python)
+        script = make_script(public_key, sys.executable if is_private else None)
         file = self._store_file(f"pyboinc_{_short_digest(script)}", script)
         signature = self.code_sign_key.sign(script)  # which clients check in place of the MD5
         program = replace(file, md5="", signature=signature, executable=True)
@@ -93,11 +105,19 @@ class Catalogue:
             )
         return replace(file, signature=self.code_sign_key.sign(data))
 
-    def archive_file(self, digest: str, program: str, trusted_key_id: str) -> DownloadFile:
-        """Return the code archive with this *digest*, signed for running its *program*.
+    def job_files(self, digest: str, program: str, version: AppVersion) -> tuple[DownloadFile, ...]:
+        """Return what a job of the archive *digest* needs besides its input and *version*.
 
-        Raises :class:`~pyboinc.errors.RejectedArchive` if it can't be signed with that key.
+        Raises :class:`~pyboinc.errors.RejectedArchive` if that version could not run it.
         """
+        return (self._archive_file(digest, program, version.trusted_key),)
+
+    def archive_names(self) -> set[str]:
+        """Return the names of the code archives that :meth:`job_files` has returned."""
+        return {file.name for file in self._archive_files.values()}
+
+    def _archive_file(self, digest: str, program: str, trusted_key_id: str) -> DownloadFile:
+        """Return the code archive with this *digest*, signed for running its *program*."""
         archive = digest, program, trusted_key_id
         if archive not in self._archive_files:
             data = self._archive_signer.signed_archive(*archive)
@@ -142,12 +162,12 @@ class Catalogue:
         return path if _GENERATED_NAME_PATTERN.fullmatch(name) and path.is_file() else None
 
 
-def link_built_files(directory: Path, app: str) -> None:
+def link_built_files(directory: Path, app: str, downloads: Path) -> None:
     """Save disk space by hard-linking built files before :class:`Catalogue` would copy them.
 
-    This is safe only if the originals in the job *directory* are never modified.
+    This is safe only if the originals in *directory* are never modified.
     """
-    copies = directory / ".pyboinc" / "local" / "apps" / _BUILT_DIRECTORY
+    copies = downloads / _BUILT_DIRECTORY
     for version_directory, version in built_versions(directory, app):
         disk.make_directory(copies)
         for file in version.files:

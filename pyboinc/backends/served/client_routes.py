@@ -14,7 +14,8 @@ The last three report errors with HTTP status 200 and a BOINC error number in th
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import replace
 from functools import partial
 
 from aiohttp import web
@@ -22,10 +23,10 @@ from aiohttp import web
 from pyboinc.backends.served.accounts_and_hosts import Registry
 from pyboinc.backends.served.dispatcher import Dispatcher
 from pyboinc.backends.served.keys import same_secret
-from pyboinc.backends.served.project_thread import ProjectThreadCalls
+from pyboinc.backends.served.project_thread import ProjectCalls
 from pyboinc.backends.served.routes import Audience, Route
 from pyboinc.backends.served.scheduler_reply import Reply, block, tag, write_reply
-from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, parse_request
+from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, Request, parse_request
 from pyboinc.backends.served.scheduler_rpc import Scheduler
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.tag_scanner import clean_line, first_contents
@@ -52,22 +53,23 @@ _PASSWORD_HASH_PATTERN = re.compile("[0-9a-f]{32}", re.ASCII)
 
 
 class ClientRoutes:
-    """The request handlers for BOINC clients."""
+    """The request handlers for BOINC clients; without *sends_work*, they can only report."""
 
     def __init__(
         self,
         project: ServedProject,
         dispatcher: Dispatcher,
-        calls: ProjectThreadCalls,
+        calls: ProjectCalls,
         transfers: Transfers,
         wrong_passwords: WrongPasswords,
+        sends_work: bool = True,
     ) -> None:
         self._project = project
         self._run_in_project = calls.run
         self._transfers = transfers
         self._wrong_passwords = wrong_passwords
         self._uploads = UploadHandler(project, calls)
-        self._scheduler = Scheduler(project, self._uploads.incoming, dispatcher)
+        self.scheduler = Scheduler(project, self._uploads.incoming, dispatcher, sends_work)
 
     def routes(self, path: str) -> list[Route]:
         get, post, clients = ("GET",), ("POST",), Audience.CLIENTS
@@ -83,19 +85,14 @@ class ClientRoutes:
         ]
 
     async def _answer_scheduler_request(self, request: web.Request) -> web.StreamResponse:
-        async with self._transfers.read_body(request, self._has_account_key) as body:
-            try:
-                parsed = parse_request(body)
-            except RejectedRequest as refusal:
-                reply = Reply(self._project.url, self._project.name, min_delay=60.0)
-                reply.messages = [("low", str(refusal))]
-            else:
-                reply = await self._run_in_project(lambda: self._scheduler.answer(parsed))
-        return web.Response(body=write_reply(reply), content_type="text/xml")
-
-    def _has_account_key(self, beginning: bytes) -> bool:
-        fields = first_contents(beginning.decode("utf-8", "replace"), ("authenticator",))
-        return self._project.registry.is_valid_key(clean_line(fields.get("authenticator")))
+        project = self._project
+        return await answer_scheduler_request(
+            request,
+            self._transfers,
+            project.registry.is_valid_key,
+            lambda parsed: self._run_in_project(partial(self.scheduler.answer, parsed)),
+            Reply(project.url, project.name),
+        )
 
     async def _take_upload(self, request: web.Request) -> web.StreamResponse:
         answer = await self._uploads.receive(self._transfers.read_chunks(request))
@@ -131,6 +128,29 @@ class ClientRoutes:
         if first_contents(reply, ("error_num",)).get("error_num") == str(_BAD_PASSWORD):
             await self._wrong_passwords.log_and_delay(request, "account password")
         return _xml_response(reply)
+
+
+async def answer_scheduler_request(
+    request: web.Request,
+    transfers: Transfers,
+    is_account_key: Callable[[str], bool],
+    answer: Callable[[Request], Awaitable[Reply]],
+    empty_reply: Reply,
+) -> web.Response:
+    """Read a scheduler *request*, and *answer* it; *empty_reply* is for a malformed one."""
+
+    def has_account_key(beginning: bytes) -> bool:
+        fields = first_contents(beginning.decode("utf-8", "replace"), ("authenticator",))
+        return is_account_key(clean_line(fields.get("authenticator")))
+
+    async with transfers.read_body(request, has_account_key) as body:
+        try:
+            parsed = parse_request(body)
+        except RejectedRequest as refusal:
+            reply = replace(empty_reply, min_delay=60.0, messages=[("low", str(refusal))])
+        else:
+            reply = await answer(replace(parsed, address=request.remote or ""))
+    return web.Response(body=write_reply(reply), content_type="text/xml")
 
 
 def _xml_response(text: str) -> web.Response:

@@ -89,8 +89,8 @@ class Connections:
         self._logged_error_lines: set[tuple[str, int | None]] = set()
 
     @asynccontextmanager
-    async def serve(self, app: web.Application, listener: socket) -> AsyncIterator[None]:
-        """Serve *app* on *listener* for the duration of the context, then close *listener*."""
+    async def serve(self, app: web.Application, *listeners: socket) -> AsyncIterator[None]:
+        """Serve *app* on the *listeners* for the duration of the context, then close them."""
         app.middlewares.append(self._handle_request)
         # No BOINC client compresses requests, and decompressing would invite zip bombs.
         runner = web.AppRunner(
@@ -102,18 +102,18 @@ class Connections:
         )
         await runner.setup()
         assert runner.server is not None
-        listener.setblocking(False)
-        tasks = [
-            asyncio.create_task(self._accept(listener, runner.server)),
-            asyncio.create_task(self._close_timed_out()),
-        ]
+        tasks = [asyncio.create_task(self._close_timed_out())]
+        for listener in listeners:
+            listener.setblocking(False)
+            tasks.append(asyncio.create_task(self._accept(listener, runner.server)))
         try:
             yield
         finally:
             for task in tasks:
                 task.cancel()
             await asyncio.gather(*tasks, return_exceptions=True)
-            listener.close()  # leave new clients to the next server, if any
+            for listener in listeners:
+                listener.close()  # leave new clients to the next server, if any
             await asyncio.sleep(_LAST_REQUESTS_SECONDS)
             with suppress(TimeoutError):
                 async with asyncio.timeout(_SHUTDOWN_SECONDS):

@@ -6,7 +6,7 @@ As in BOINC, an instance is called a *result* here.  The amounts come from
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from pyboinc.app_versions import operating_system_of
@@ -25,7 +25,7 @@ from pyboinc.backends.served.served_project import ServedProject, estimated_seco
 from pyboinc.backends.served.stragglers import BackupPlan, Stragglers
 from pyboinc.errors import RejectedArchive
 from pyboinc.project import Outcome, Result, ServerState, may_send, policy, quorum_hosts
-from pyboinc.project.policy import Backlog, HostLoad
+from pyboinc.project.policy import Backlog, HostLoad, Running
 
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's feeder has a similar limit."""
@@ -40,11 +40,32 @@ _REQUEST_SECONDS = 5.0  # if it works only for this project
 _REQUEST_SECONDS_OF_SHARED_HOST = 10.0  # otherwise, divided by our resource share
 _MAX_REQUEST_SECONDS = 600.0
 
+_START_SECONDS = _REQUEST_SECONDS + GRACE_SECONDS
+"""A backup has to be fetched and reported, which takes longer than one interval."""
+
 
 class DispatchOptions(NamedTuple):
     max_backups: int = policy.DEFAULT_MAX_BACKUPS
-    request_seconds: float | None = None  # None to adapt it to each host
     workers: int = 0  # that run emulated hosts beside the clients
+    queue_seconds: float = policy.QUEUE_SECONDS
+
+
+class Usage(NamedTuple):
+    """The core seconds that a batch has *used*, and that its tasks are *expected* to add."""
+
+    used: float
+    expected: float
+
+
+def request_interval(resource_share: float) -> float:
+    """Return the seconds between a client's requests, given this project's share of its time.
+
+    A client waits five seconds between any two requests, across all its projects, and gives
+    priority to requests that a project scheduled.  Scheduling too many would starve the others.
+    """
+    if resource_share == 1:
+        return _REQUEST_SECONDS
+    return min(_REQUEST_SECONDS_OF_SHARED_HOST / max(resource_share, 0.001), _MAX_REQUEST_SECONDS)
 
 
 class Dispatcher:
@@ -65,9 +86,7 @@ class Dispatcher:
         self._registry = project.registry
         self._held_results = project.held_results
         self._options = options
-        self._request_seconds = options.request_seconds or _REQUEST_SECONDS
-        # A backup has to be fetched and reported, which takes longer than one interval.
-        self._start_seconds = self._request_seconds + GRACE_SECONDS
+        self._reported_seconds = 0.0
         self._times = JobTimes()
         self._times.restore(emulator.store, emulator.batch)
         self._hosts: dict[str, HostActivity] = {}  # by name
@@ -75,7 +94,7 @@ class Dispatcher:
         self._plan, self._plan_expiry = BackupPlan({}, set()), 0.0
         self._idle_workers = 0
         self._last_sent_at = emulator.now()
-        for host in self._registry.hosts.values():
+        for host in self._registry.all_hosts():
             if self._held_results.at(host):  # it could not ask while no server was running
                 self._update_tasks(host)
 
@@ -87,7 +106,7 @@ class Dispatcher:
         activity.observe_uptime(request.uptime, now)
         activity.cores = min(request.usable_cpus, _MAX_COUNTED_CORES)
         activity.wants_work, activity.is_starved = request.work_seconds > 0, False
-        activity.due_at = now + self.request_interval(request.resource_share)
+        activity.due_at = now + request_interval(request.resource_share)
         for trickle in request.trickles:
             if task := activity.tasks.get(trickle.task):
                 task.advanced_at = now
@@ -107,16 +126,9 @@ class Dispatcher:
                 self._held_results.remove(result)
                 del activity.tasks[result.name]
 
-    def request_interval(self, resource_share: float) -> float:
-        """Return the seconds between a client's requests, given this project's share of its time.
-
-        A client waits five seconds between any two requests, across all its projects, and gives
-        priority to requests that a project scheduled.  Scheduling too many would starve the others.
-        """
-        if self._options.request_seconds or resource_share == 1:
-            return self._request_seconds
-        seconds = _REQUEST_SECONDS_OF_SHARED_HOST / max(resource_share, 0.001)
-        return min(seconds, _MAX_REQUEST_SECONDS)
+    def record_time(self, result: Result, elapsed: float) -> None:
+        """Add the time of a task that has ended.  It is the host's claim, so it is capped."""
+        self._reported_seconds += min(elapsed, self._emulator.now() - (result.sent_time or 0.0))
 
     def record_success(self, host: Host, result: Result, elapsed: float) -> None:
         self._times.record(host.name, elapsed, self._emulator.now() - (result.sent_time or 0.0))
@@ -133,7 +145,7 @@ class Dispatcher:
     def _update_tasks(self, host: Host) -> HostActivity:
         """Return the activity of *host*, with exactly the tasks that it is needed for."""
         if host.name not in self._hosts:
-            due_at = self._emulator.now() + self._request_seconds
+            due_at = self._emulator.now() + _REQUEST_SECONDS
             self._hosts[host.name] = HostActivity(min(host.cpus, _MAX_COUNTED_CORES), due_at)
         activity = self._hosts[host.name]
         known, activity.tasks = activity.tasks, {}
@@ -152,29 +164,88 @@ class Dispatcher:
     def _queue_seconds(self, host: Host, position: int) -> float:
         return position // self._hosts[host.name].cores * self._times.seconds_on(host.name)
 
+    def _tasks(self) -> Iterator[tuple[str, str, Running]]:
+        """Yield the name of each needed task, that of its host, and how far it has come."""
+        now = self._emulator.now()
+        for host_name, host in self._hosts.items():
+            for name, task in host.tasks.items():
+                seconds = self._times.seconds_on(host_name)
+                yield name, host_name, task.as_running(seconds, host.silent_since(now), now)
+
+    def running_tasks(self) -> dict[str, str]:
+        """Return the hosts of the tasks that have a core now, by the task's name."""
+        now = self._emulator.now()
+        return {
+            name: host_name
+            for name, host_name, task in self._tasks()
+            if task.started_at <= now < task.silent_since
+        }
+
+    def usage(self) -> Usage:
+        """Count the time since this dispatcher was created; tasks that wait add none."""
+        now, used, expected = self._emulator.now(), self._reported_seconds, 0.0
+        for _, _, task in self._tasks():
+            seconds_run = max(0.0, task.seconds_run(now))
+            used += seconds_run
+            if task.silent_since > now:
+                expected += self.expected_seconds(seconds_run)
+        return Usage(used, expected)
+
+    def expected_seconds(self, seconds_run: float = 0.0) -> float:
+        """Return how long a task will run on; until a job is measured, as long as it has."""
+        if self._times.is_measured:
+            return max(0.0, self._times.seconds_on("") - seconds_run)
+        return max(_START_SECONDS, seconds_run)
+
     # How much work a host gets.
 
     def send(self, host: Host, version: AppVersion, limit: int) -> list[JobResult]:
         """Send *host* as many results as it may get, but at most *limit*; return them."""
-        activity = self._update_tasks(host)
-        if not activity.is_working(self._emulator.now()):
+        if not self._update_tasks(host).is_working(self._emulator.now()):
             return []
-        job_seconds = self._times.seconds_on(host.name)
-        may_hold = policy.holding_limit(activity.cores, job_seconds, self._backlog())
+        may_hold = self.holding_limit(host)
+        sent = self.send_unsent(host, version, min(limit, may_hold - self.task_count(host)))
+        found_too_few = self.task_count(host) < may_hold or not self._emulator.unsent
+        if found_too_few and len(sent) < limit:
+            sent += self.send_backups(host, version, limit - len(sent))
+        return sent
+
+    def task_count(self, host: Host) -> int:
+        """Return how many needed tasks *host* has."""
+        return len(self._hosts[host.name].tasks) if host.name in self._hosts else 0
+
+    def holding_limit(self, host: Host) -> int:
+        """Return how many tasks *host* may have, which must have been observed to be working."""
+        cores = self._hosts[host.name].cores
         if not self._times.is_measured:  # no queue on the strength of a guess
-            may_hold = activity.cores
-        sent = self._send_unsent(host, version, min(limit, may_hold - len(activity.tasks)))
-        self._update_tasks(host)
-        found_too_few = len(activity.tasks) < may_hold or not self._emulator.unsent
-        activity.is_starved = found_too_few and len(sent) < limit
-        if activity.is_starved and self._load(host.name).held < activity.cores:
-            for job in self._planned_backups(host.name)[: limit - len(sent)]:
+            return cores
+        job_seconds = self._times.seconds_on(host.name)
+        return policy.holding_limit(
+            cores, job_seconds, self._backlog(), self._options.queue_seconds
+        )
+
+    def is_working(self, host: Host) -> bool:
+        activity = self._hosts.get(host.name)
+        return activity is not None and activity.is_working(self._emulator.now())
+
+    def send_backups(
+        self, host: Host, version: AppVersion, limit: int, other_tasks: int = 0
+    ) -> list[JobResult]:
+        """Give backups to the idle cores of a *host* that has found too few unsent results.
+
+        In a lab, it may also have *other_tasks*, of other batches.
+        """
+        activity, sent = self._update_tasks(host), []
+        activity.is_starved, activity.other_tasks = True, other_tasks
+        if self._load(host.name).held < activity.cores:
+            for job in self._planned_backups(host.name)[:limit]:
                 if self.check_sendable(JobResult(job, job.results[-1]), version):
                     sent.append(self._send(host, *self._stragglers.add_backup(job)))
             self._update_tasks(host)
         return sent
 
-    def _send_unsent(self, host: Host, version: AppVersion, limit: int) -> list[JobResult]:
+    def send_unsent(self, host: Host, version: AppVersion, limit: int) -> list[JobResult]:
+        """Send *host* up to *limit* unsent results that suit it, and return them."""
         sent: list[JobResult] = []
         skipped: list[JobResult] = []
         while len(sent) < limit and len(skipped) < _MAX_SKIPPED:
@@ -187,6 +258,7 @@ class Dispatcher:
                 skipped.append(unsent)
         for job, result in skipped:
             self._emulator.unsent.add(job, result)
+        self._update_tasks(host)
         return sent
 
     def _send(self, host: Host, job: StoredJob, result: Result) -> JobResult:
@@ -212,8 +284,9 @@ class Dispatcher:
         if not host.is_starved:
             return HostLoad(name, host.cores, host.cores, job_seconds)
         # Short jobs end before the host can fetch more, so they don't count as held.
-        ending = int(self._start_seconds / job_seconds) if self._times.is_measured else 0
-        return HostLoad(name, host.cores, len(host.tasks) - ending * host.cores, job_seconds)
+        ending = int(_START_SECONDS / job_seconds) if self._times.is_measured else 0
+        held = len(host.tasks) + host.other_tasks
+        return HostLoad(name, host.cores, held - ending * host.cores, job_seconds)
 
     def _backlog(self) -> Backlog:
         loads = self._loads()
@@ -223,7 +296,7 @@ class Dispatcher:
             cores=cores,
             job_seconds=cores / _jobs_per_second(loads),
             stalled_seconds=self._emulator.now() - self._last_sent_at,
-            request_seconds=self._request_seconds,
+            request_seconds=_REQUEST_SECONDS,
         )
 
     # Stragglers.
@@ -256,7 +329,7 @@ class Dispatcher:
         idle = [str(load.key) for load in loads if load.held < load.cores]
         jobs = list(map(self._emulator.job, self._held_results.job_ids())) if idle else []
         self._plan = self._stragglers.plan(
-            jobs, loads, lambda job: self._unsuitable(job, idle), self._start_seconds
+            jobs, loads, lambda job: self._unsuitable(job, idle), _START_SECONDS
         )
         self._plan_expiry = now + (len(jobs) + len(loads)) // 100 * _PLAN_SECONDS_PER_100
         return self._plan
@@ -283,7 +356,7 @@ class Dispatcher:
             )
         else:
             try:
-                self._project.archive_file(job, version.trusted_key)
+                self._project.job_files(job, version)
                 return True
             except RejectedArchive as error:
                 obstacle = str(error)
@@ -334,7 +407,7 @@ class Dispatcher:
             and self._hosts[host.name].is_working(now)
             and host.name not in tried
             and self._can_agree_with_quorum(host.platform, job)
-            for host in self._registry.hosts.values()
+            for host in self._registry.all_hosts()
         )
 
 

@@ -7,7 +7,7 @@ workunit), and ``r`` one of its instances (BOINC's result).
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 from pyboinc.backends.causes import ErrorKinds, cause_of_end
 from pyboinc.backends.local import running_progress
@@ -15,7 +15,7 @@ from pyboinc.backends.local.hosts import is_emulated
 from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.pace import RECENT_SECONDS, recent_rate, time_left
-from pyboinc.backends.served.accounts_and_hosts import HOST_PREFIX
+from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.backends.served.page_jobs import JobQueries, JobState, Json
 from pyboinc.credentials import redact
 from pyboinc.project import Outcome, ServerState
@@ -40,10 +40,11 @@ _HAS_FAILED = (
 
 
 class Overview:
-    """The overview of the batch that *jobs* reads."""
+    """The overview of the batch that *jobs* reads; *host_named* looks up a client's computer."""
 
-    def __init__(self, jobs: JobQueries) -> None:
+    def __init__(self, jobs: JobQueries, host_named: Callable[[str], Host | None]) -> None:
         self._jobs = jobs
+        self._host_named = host_named
         self._cached: Json = {}
         self._cache_expiry = 0.0
 
@@ -82,7 +83,7 @@ class Overview:
                 "fraction_done": work_done / max(1, counts.total),
                 "at_work": self._running_jobs(store, running),
                 "results": _histogram(store, batch, now, is_finished=not tally.unfinished),
-                "hosts": _busiest_hosts(store, batch),
+                "hosts": _busiest_hosts(store, batch, self._host_named),
                 "errors": _errors_by_cause(store, batch),
             }
 
@@ -134,7 +135,9 @@ def _histogram(store: Store, batch: int, now: float, is_finished: bool) -> Json:
     return {"since": first, "until": end, "seconds": seconds, "counts": counts}
 
 
-def _busiest_hosts(store: Store, batch: int) -> list[Json]:
+def _busiest_hosts(
+    store: Store, batch: int, host_named: Callable[[str], Host | None]
+) -> list[Json]:
     """Return the hosts with the most instances, and what became of those."""
     rows = store.execute(
         f"select r.host, count(*), sum(r.outcome = {Outcome.SUCCESS:d}), sum({_HAS_FAILED}), "
@@ -145,15 +148,11 @@ def _busiest_hosts(store: Store, batch: int) -> list[Json]:
     )
     columns = ("name", "instances", "successes", "errors", "running", "last_report")
     hosts = [dict(zip(columns, row, strict=True)) for row in rows]
-    descriptions = store.execute("select ? || id, cpus, system, version from host", (HOST_PREFIX,))
-    registered = {
-        name: {"kind": "client", "cpus": cpus, "system": system, "client": version}
-        for name, cpus, system, version in descriptions
-    }
     for host in hosts:
-        # A real host is "forgotten" once it was evicted from a full table.
-        fallback = {"kind": "emulated" if is_emulated(host["name"]) else "forgotten"}
-        host.update(registered.get(host["name"], fallback))
+        if known := host_named(host["name"]):
+            host.update(kind="client", cpus=known.cpus, system=known.system, client=known.version)
+        else:  # a real host is "forgotten" once it was evicted from a full table
+            host["kind"] = "emulated" if is_emulated(host["name"]) else "forgotten"
     return hosts
 
 

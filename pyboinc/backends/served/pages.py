@@ -23,7 +23,7 @@ from urllib.parse import parse_qs
 
 from aiohttp import web
 
-from pyboinc.backends.served.access_control import COOKIE, guard, may_read, set_key_cookie
+from pyboinc.backends.served.access_control import COOKIE, set_key_cookie
 from pyboinc.backends.served.page_jobs import JobQueries, JobState
 from pyboinc.backends.served.page_overview import Overview
 from pyboinc.backends.served.routes import Audience, Route
@@ -51,10 +51,14 @@ class Pages:
     """The request handlers for browsers."""
 
     def __init__(
-        self, project: ServedProject, transfers: Transfers, wrong_passwords: WrongPasswords
+        self,
+        project: ServedProject,
+        transfers: Transfers,
+        wrong_passwords: WrongPasswords,
+        jobs: JobQueries | None = None,
     ) -> None:
-        self.jobs = JobQueries(project.directory, project.emulator.batch)
-        self.overview = Overview(self.jobs)
+        self.jobs = jobs or JobQueries(project.directory, project.emulator.batch)
+        self.overview = Overview(self.jobs, project.registry.host_named)
         self._project = project
         self._transfers = transfers
         self._wrong_passwords = wrong_passwords
@@ -67,7 +71,7 @@ class Pages:
         methods, visitors, readers = ("GET", "HEAD"), Audience.VISITORS, Audience.READERS
         sequence = "{sequence:[0-9]{1,12}}"
         return [
-            Route(methods, path, self._get_front_page, Audience.ANYBODY),
+            Route(methods, path, self._get_page, Audience.ANYBODY),
             Route(methods, f"{path}jobs/{sequence}", self._get_page, visitors),
             *(Route(methods, f"{path}{name}", self._get_file, visitors) for name in _CONTENT_TYPES),
             Route(("POST",), f"{path}login", self._log_in, visitors, MAX_LOGIN_FORM_BYTES),
@@ -77,11 +81,6 @@ class Pages:
         ]
 
     # The HTML holds no secrets.  BOINC clients read it too, to find the scheduler's URL.
-
-    async def _get_front_page(self, request: web.Request) -> web.Response:
-        if "text/html" in request.headers.get("Accept", ""):  # a browser, which needs the assets
-            await guard(self._project, request, Audience.VISITORS)
-        return await self._get_page(request)
 
     async def _get_page(self, request: web.Request) -> web.Response:
         path = escape(self._project.public_path)
@@ -125,7 +124,7 @@ class Pages:
         async with self._transfers.read_body(request) as body:
             form = parse_qs(body.decode(errors="replace"))
         key = form.get("key", [""])[0]
-        if not may_read(self._project, key):
+        if not self._project.registry.is_valid_key(key):
             if key:
                 await self._wrong_passwords.log_and_delay(request, "account key")
             raise web.HTTPForbidden(text="this is not an account key of the project\n")

@@ -15,7 +15,7 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
 from pyboinc.errors import PyboincError
 from pyboinc.worker import processes
@@ -26,7 +26,12 @@ _POLL_SECONDS = 0.05
 _MAX_CALLS_PER_TURN = 500  # before the main loop attends to its other work
 
 
-class ProjectThreadCalls:
+class ProjectCalls(Protocol):
+    async def run(self, action: Callable[[], _T]) -> _T:
+        """Run *action* in the project's thread; return its result when its changes are durable."""
+
+
+class ProjectThreadCalls(ProjectCalls):
     """A queue of calls from the web server's event loop to the project's thread."""
 
     def __init__(self) -> None:
@@ -37,7 +42,6 @@ class ProjectThreadCalls:
     # These methods run in the web server's thread.
 
     async def run(self, action: Callable[[], _T]) -> _T:
-        """Run *action* in the project's thread; return its result when its changes are durable."""
         future: Future[_T] = Future()
         self._waiting.append((action, future))
         self._wake()

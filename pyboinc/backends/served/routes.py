@@ -35,7 +35,17 @@ class Route:
     handler: Handler
     audience: Audience
     max_body: int | None = 0
-    """The limit in bytes; None if the body is streamed to a server that has its own limits."""
+    """The limit in bytes; None if the handler passes the request on to another route."""
+
+    async def handle(self, request: web.Request) -> web.StreamResponse:
+        """Answer a *request* from the route's audience, unless its body is too large."""
+        limit = self.max_body
+        if limit is not None and request.body_exists:
+            # A chunked body declares no length, so Transfers counts it against the same limit.
+            if limit == 0 or (request.content_length or 0) > limit:
+                raise too_large(limit)
+            request = request.clone(client_max_size=limit)
+        return await self.handler(request)
 
 
 Guard = Callable[[web.Request, Audience], Awaitable[None]]
@@ -49,16 +59,9 @@ def add_routes(app: web.Application, routes: Iterable[Route], guard: Guard) -> N
 
 
 def _guarded_handler(route: Route, guard: Guard) -> Handler:
-    limit = route.max_body
-
     async def handle(request: web.Request) -> web.StreamResponse:
         await guard(request, route.audience)
-        if limit is not None and request.body_exists:
-            # A chunked body declares no length, so Transfers counts it against the same limit.
-            if limit == 0 or (request.content_length or 0) > limit:
-                raise too_large(limit)
-            request = request.clone(client_max_size=limit)
-        return await route.handler(request)
+        return await route.handle(request)
 
     return handle
 

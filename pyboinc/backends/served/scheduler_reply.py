@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
+from urllib.parse import urljoin
 from xml.sax.saxutils import escape
 
 from pyboinc.config.limits import Limits
@@ -27,7 +28,7 @@ _ABORT_ELEMENTS = {
 
 @dataclass(frozen=True, slots=True)
 class DownloadFile:
-    """A file of *size* bytes that a client downloads; *url* is relative to the project's URL.
+    """A file of *size* bytes that a client downloads; *url* is relative to its batch's URL.
 
     *signature* is in the text form of :mod:`.keys`.  A *sticky* file stays on the client when no
     task needs it any more.  *open_name*, if set, is the name under which the task opens the file.
@@ -73,6 +74,9 @@ class Assignment:
     max_output_size: int
     upload_certificate: str
     limits: Limits
+    app_version: AppVersion
+    batch_url: str = ""
+    """Where its files are transferred, relative to the project's URL."""
 
 
 @dataclass(slots=True)
@@ -88,13 +92,14 @@ class Reply:
     host_id: int = 0
     account_name: str = ""
     account_created: float = 0.0
-    app_version: AppVersion | None = None
     assignments: list[Assignment] = field(default_factory=list)
     received_results: list[str] = field(default_factory=list)
     """Acknowledges reported results by name, so that the client can forget them."""
     aborts: dict[str, AbortRequest] = field(default_factory=dict)  # by the result's name
     messages: list[tuple[str, str]] = field(default_factory=list)
     """Messages for the client to display, as (priority, text); priority is "low" or "notice"."""
+    unneeded_files: list[str] = field(default_factory=list)
+    """The names of sticky files that the client is to delete once no task uses them."""
     has_received_trickles: bool = False
     code_sign_key: str = ""
     min_delay: float = 0.0
@@ -132,8 +137,9 @@ def _reply_lines(reply: Reply) -> Iterator[str]:
         yield tag("hostid", reply.host_id)
     if reply.account_name:
         yield from _account_lines(reply)
-    if reply.assignments and reply.app_version:
-        yield from _work_lines(reply.assignments, reply.app_version, reply.project_url)
+    yield from _work_lines(reply.assignments, reply.project_url)
+    for name in reply.unneeded_files:
+        yield tag("delete_file_info", name)
     for name in reply.received_results:
         yield block("result_ack", tag("name", name))
     for name, abort in reply.aborts.items():
@@ -158,29 +164,36 @@ def _account_lines(reply: Reply) -> Iterator[str]:
     yield "<send_full_workload/>"  # it is to say how much time its tasks still need
 
 
-def _work_lines(assignments: list[Assignment], version: AppVersion, url: str) -> Iterator[str]:
-    """Describe the app and the work; each file must be described before it is referred to."""
-    yield block(
-        "app",
-        tag("name", version.app),
-        tag("user_friendly_name", "Python on BOINC"),
-        tag("non_cpu_intensive", 0),
-    )
-    inputs = {file.name: file for assignment in assignments for file in assignment.inputs}
-    for file in (*version.files, *inputs.values()):
-        yield _download_file(file, url)
-    yield _app_version(version)
-    for assignment in assignments:
-        yield _output_file(assignment, url)
-        yield _workunit(assignment, version.app)
-        yield _result(assignment, version)
+def _work_lines(assignments: list[Assignment], project_url: str) -> Iterator[str]:
+    """Describe the apps and the work; each file must be described before it is referred to."""
+    versions = dict.fromkeys(assignment.app_version for assignment in assignments)
+    for app in dict.fromkeys(version.app for version in versions):
+        yield block(
+            "app",
+            tag("name", app),
+            tag("user_friendly_name", "Python on BOINC"),
+            tag("non_cpu_intensive", 0),
+        )
+    batch_urls = [urljoin(project_url, assignment.batch_url) for assignment in assignments]
+    files = {
+        file.name: (file, batch_url)
+        for assignment, batch_url in zip(assignments, batch_urls, strict=True)
+        for file in (*assignment.app_version.files, *assignment.inputs)
+    }
+    for file, batch_url in files.values():
+        yield _download_file(file, batch_url)
+    yield from map(_app_version, versions)
+    for assignment, batch_url in zip(assignments, batch_urls, strict=True):
+        yield _output_file(assignment, batch_url)
+        yield _workunit(assignment)
+        yield _result(assignment)
 
 
-def _download_file(file: DownloadFile, project_url: str) -> str:
+def _download_file(file: DownloadFile, batch_url: str) -> str:
     return block(
         "file_info",
         tag("name", file.name),
-        tag("url", project_url + file.url),
+        tag("url", urljoin(batch_url, file.url)),
         "<executable/>" if file.executable else None,
         block("file_signature", file.signature.rstrip()) if file.signature else None,
         "<sticky/>" if file.sticky else None,
@@ -189,11 +202,11 @@ def _download_file(file: DownloadFile, project_url: str) -> str:
     )
 
 
-def _output_file(assignment: Assignment, project_url: str) -> str:
+def _output_file(assignment: Assignment, batch_url: str) -> str:
     return block(
         "file_info",
         tag("name", assignment.output_name),
-        tag("url", f"{project_url}file_upload_handler"),
+        tag("url", f"{batch_url}file_upload_handler"),
         "<generated_locally/>",
         "<upload_when_present/>",
         tag("max_nbytes", assignment.max_output_size),
@@ -216,19 +229,20 @@ def _app_version(version: AppVersion) -> str:
     )
 
 
-def _workunit(assignment: Assignment, app: str) -> str:
+def _workunit(assignment: Assignment) -> str:
     columns = assignment.limits.workunit()
     resource_limits = [name for name in columns if name.startswith("rsc_")]  # memory, disk, fpops
     return block(
         "workunit",
         tag("name", assignment.result_name),
-        tag("app_name", app),
+        tag("app_name", assignment.app_version.app),
         *(tag(name, f"{columns[name]:.1f}") for name in resource_limits),
         *(_file_reference(file.name, file.open_name) for file in assignment.inputs),
     )
 
 
-def _result(assignment: Assignment, version: AppVersion) -> str:
+def _result(assignment: Assignment) -> str:
+    version = assignment.app_version
     return block(
         "result",
         tag("name", assignment.result_name),

@@ -46,8 +46,9 @@ _VERSION_ELEMENTS = (
     "core_client_minor_version",
     "core_client_release",
 )
+_HOST_ELEMENTS = ("host_cpid", "domain_name", "p_ncpus", "os_name")
 _UPTIME_ELEMENTS = ("total_duration", "total_active_duration")
-_REPEATED_ELEMENTS = ("result", "msg_from_host", "alt_platform")
+_REPEATED_ELEMENTS = ("result", "msg_from_host", "alt_platform", "file_info")
 _REQUEST_ELEMENTS = (
     *("authenticator", "hostid", "rpc_seqno", "platform_name", "host_info", "code_sign_key"),
     *("work_req_seconds", "dont_send_work", "resource_share_fraction"),
@@ -105,6 +106,8 @@ class Request:
     work_seconds: float = 0.0  # how much work the client wants
     has_code_sign_key: bool = False
     cpid: str = ""  # BOINC's cross-project ID of the host
+    domain_name: str = ""  # empty if the client's owner has suppressed it
+    address: str = ""  # of the connection; the web server adds it
     cpus: int = 1
     usable_cpus: int = 1  # those that the volunteer's preferences allow
     uptime: Uptime = field(default_factory=Uptime)
@@ -113,6 +116,7 @@ class Request:
     finished_tasks: tuple[FinishedTask, ...] = ()
     unfinished_tasks: tuple[str, ...] | None = None  # their names; None if the client omits them
     trickles: tuple[Trickle, ...] = ()
+    sticky_files: tuple[str, ...] = ()  # the names of those that the client keeps
     seconds_remaining: Mapping[tuple[str, int], float] = field(default_factory=dict)
     """The client's estimate for its tasks of all projects, by name and deadline."""
 
@@ -143,12 +147,12 @@ def _make_request(
     fields: dict[str, str], lists: dict[str, list[str]], stderr_texts: dict[str, str]
 ) -> Request:
     """Build a request from its single elements (*fields*) and repeatable ones (*lists*)."""
-    host = first_contents(fields.get("host_info", ""), ("host_cpid", "p_ncpus", "os_name"))
+    host = first_contents(fields.get("host_info", ""), _HOST_ELEMENTS)
     wanted_seconds = max(0.0, to_number(fields.get("work_req_seconds"), 0.0))
     takes_no_work = to_integer(fields.get("dont_send_work")) != 0
     resource_share = to_number(fields.get("resource_share_fraction"), 1.0)
     unfinished = fields.get("other_results", fields.get("in_progress_results"))
-    alternatives = [first_contents(text, ("name",)).get("name") for text in lists["alt_platform"]]
+    alternatives = [_name_in(text) for text in lists["alt_platform"]]
     platforms = [fields.get("platform_name"), *alternatives[:_MAX_ALTERNATIVE_PLATFORMS]]
     cpus = min(max(1, to_integer(host.get("p_ncpus"), 1)), _MAX_CPUS)
     preferences = first_contents(fields.get("working_global_preferences", ""), ("max_ncpus_pct",))
@@ -163,6 +167,7 @@ def _make_request(
         work_seconds=0.0 if takes_no_work else wanted_seconds,
         has_code_sign_key="1024" in fields.get("code_sign_key", ""),  # a key states its bit length
         cpid=clean_line(host.get("host_cpid"), 64),
+        domain_name=clean_line(host.get("domain_name"), 64),
         cpus=cpus,
         usable_cpus=max(1, int(cpus * cpu_percent / 100)) if 0 < cpu_percent < 100 else cpus,
         uptime=Uptime(*(to_number(times.get(name), 0.0) for name in _UPTIME_ELEMENTS)),
@@ -171,8 +176,13 @@ def _make_request(
         finished_tasks=tuple(_parse_task(text, stderr_texts) for text in lists["result"]),
         unfinished_tasks=None if unfinished is None else tuple(_task_names(unfinished)),
         trickles=tuple(_parse_trickle(text) for text in lists["msg_from_host"]),
+        sticky_files=tuple(clean_line(_name_in(text)) for text in lists["file_info"]),
         seconds_remaining=dict(_seconds_remaining(fields.get("in_progress_results", ""))),
     )
+
+
+def _name_in(text: str) -> str | None:
+    return first_contents(text, ("name",)).get("name")
 
 
 def _extract_stderr(text: str) -> tuple[str, dict[str, str]]:

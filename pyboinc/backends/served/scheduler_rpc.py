@@ -16,7 +16,7 @@ from pyboinc.backends.local import trickles
 from pyboinc.backends.local.records import JobResult, StoredJob
 from pyboinc.backends.local.uploads import has_md5
 from pyboinc.backends.served.accounts_and_hosts import Account, Host
-from pyboinc.backends.served.dispatcher import Dispatcher
+from pyboinc.backends.served.dispatcher import Dispatcher, request_interval
 from pyboinc.backends.served.scheduler_reply import AppVersion, Reply
 from pyboinc.backends.served.scheduler_request import FinishedTask, Request
 from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
@@ -24,18 +24,26 @@ from pyboinc.backends.served.upload_handler import IncomingUploads
 from pyboinc.project import AbortRequest, ClientState, Outcome, Report, ServerState, abort_request
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
 
-_MAX_RESULTS_PER_REPLY = 50
+MAX_RESULTS_PER_REPLY = 50
 
-_DELAY_AFTER_REFUSAL = 3600.0
+DELAY_AFTER_REFUSAL = 3600.0
 _DELAY_FOR_UNSUPPORTED_PLATFORM = 86400.0
 
 
 class Scheduler:
-    """Answers scheduler requests, updating the state of *project*."""
+    """Answers scheduler requests, updating the state of *project*.
+
+    Without *sends_work*, :meth:`answer` only takes reports.
+    """
 
     def __init__(
-        self, project: ServedProject, incoming: IncomingUploads, dispatcher: Dispatcher
+        self,
+        project: ServedProject,
+        incoming: IncomingUploads,
+        dispatcher: Dispatcher,
+        sends_work: bool = True,
     ) -> None:
+        self._sends_work = sends_work
         self._project = project
         self._emulator = project.emulator
         self._registry = project.registry
@@ -52,19 +60,32 @@ class Scheduler:
             reply.refuse(
                 "Invalid or missing account key. Detach this project, and attach it with the "
                 "command that pyboinc serve prints",
-                _DELAY_AFTER_REFUSAL,
+                DELAY_AFTER_REFUSAL,
             )
         elif host := self._registry.find_or_add_host(account, request, self._held_results.at):
             reply.account_name, reply.account_created = account.name, account.created
             if host.id != request.hostid:
                 reply.host_id = host.id
                 self._detach_lost_tasks(account, host, request)
-            self._record_reports(host, request, reply)
-            self._dispatcher.observe(host, request)
-            self._update_tasks(host, request, reply)
+            lost = self.synchronize(host, request, reply)
+            if self._sends_work:
+                self._offer_work(host, request, lost, reply)
+            elif lost and not request.unfinished_tasks:
+                self._held_results.detach(host)
+            reply.max_delay = request_interval(request.resource_share)
         else:
-            reply.refuse("There are too many hosts now; try again later", _DELAY_AFTER_REFUSAL)
+            reply.refuse("There are too many hosts now; try again later", DELAY_AFTER_REFUSAL)
         return reply
+
+    def synchronize(self, host: Host, request: Request, reply: Reply) -> list[JobResult]:
+        """Record what *host* reports, and tell it what to abort; return the results it has lost."""
+        self._record_reports(host, request, reply)
+        self._dispatcher.observe(host, request)
+        if request.unfinished_tasks is None:
+            return []
+        for name in request.unfinished_tasks:
+            reply.aborts[name] = self._abort_request(host, name)
+        return self._lost_results(host, {*request.unfinished_tasks, *reply.received_results})
 
     def _detach_lost_tasks(self, account: Account, host: Host, request: Request) -> None:
         """Give up the earlier tasks of a client that does not know its host ID."""
@@ -94,6 +115,7 @@ class Scheduler:
         self._held_results.remove(result)
         job = self._emulator.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
+        self._dispatcher.record_time(result, task.elapsed)
         if task.client_state == ClientState.FILES_UPLOADED and task.exit_status == 0:
             self._dispatcher.record_success(host, result, task.elapsed)
             digest = self._take_output(result.name, task)
@@ -135,16 +157,11 @@ class Scheduler:
 
     # Unfinished and new tasks.
 
-    def _update_tasks(self, host: Host, request: Request, reply: Reply) -> None:
-        """Put into *reply* which tasks the host should abort, start, and when to ask again."""
-        version = reply.app_version = self._project.catalogue.version_for(request.platforms)
+    def _offer_work(
+        self, host: Host, request: Request, lost: list[JobResult], reply: Reply
+    ) -> None:
+        version = self._project.catalogue.version_for(request.platforms)
         wants_work = request.work_seconds > 0
-        lost: list[JobResult] = []
-        if request.unfinished_tasks is not None:
-            for name in request.unfinished_tasks:
-                reply.aborts[name] = self._abort_request(host, name)
-            present = {*request.unfinished_tasks, *reply.received_results}
-            lost = self._lost_results(host, present)
         if version is not None:
             self._assign_work(host, version, lost, wants_work, reply)
         elif wants_work:
@@ -155,21 +172,19 @@ class Scheduler:
             )
         if not request.has_code_sign_key:
             reply.code_sign_key = self._project.catalogue.code_sign_key.public
-        reply.max_delay = self._dispatcher.request_interval(request.resource_share)
 
     def _assign_work(
         self, host: Host, version: AppVersion, lost: list[JobResult], wants_work: bool, reply: Reply
     ) -> None:
         """Add to *reply* the *lost* results, and as many new ones as the host may get."""
         sendable = [entry for entry in lost if self._dispatcher.check_sendable(entry, version)]
-        resent = sendable[:_MAX_RESULTS_PER_REPLY]
-        room = _MAX_RESULTS_PER_REPLY - len(resent)
+        resent = sendable[:MAX_RESULTS_PER_REPLY]
+        room = MAX_RESULTS_PER_REPLY - len(resent)
         new = self._dispatcher.send(host, version, room) if wants_work else []
         if wants_work and not new:
             reply.messages.append(("low", "No work available"))
         reply.assignments = [
-            self._project.make_assignment(job, result, version.trusted_key)
-            for job, result in resent + new
+            self._project.make_assignment(job, result, version) for job, result in resent + new
         ]
 
     def _abort_request(self, host: Host, task_name: str) -> AbortRequest:

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import re
 import secrets
-import sys
 from collections import Counter, defaultdict
 from hashlib import md5
 from pathlib import Path
@@ -24,7 +23,7 @@ from pyboinc.backends.served import keys
 from pyboinc.backends.served.accounts_and_hosts import Host, Registry
 from pyboinc.backends.served.addresses import Address
 from pyboinc.backends.served.catalogue import Catalogue
-from pyboinc.backends.served.scheduler_reply import FLOPS, Assignment, DownloadFile
+from pyboinc.backends.served.scheduler_reply import FLOPS, AppVersion, Assignment, DownloadFile
 from pyboinc.backends.served.transfers import FilePart
 from pyboinc.config.limits import Limits
 from pyboinc.disk import AppendLog
@@ -95,7 +94,10 @@ class HeldResults:
 
 
 class ServedProject:
-    """The project in the job *directory*; opening it creates any missing keys and app files."""
+    """The project in the job *directory*; opening it creates any missing keys and app files.
+
+    A lab has one for each batch, and gives it a *catalogue* and its registry of *lab_hosts*.
+    """
 
     def __init__(
         self,
@@ -105,16 +107,16 @@ class ServedProject:
         address: Address,
         app: str = "pyboinc",
         signing_key: Path | None = None,
-        reader_key: str = "",
+        catalogue: Catalogue | None = None,
+        lab_hosts: Registry | None = None,
     ) -> None:
         self.emulator = emulator
-        self.reader_key = reader_key  # if there is one, account keys don't show the batch
         self.directory = directory
         self._spool = spool  # holds the inputs
         local = directory / ".pyboinc" / "local"
         for subdirectory in ("", "apps", "apps/built", "keys"):
             disk.remove_temporaries(local / subdirectory)  # left behind by killed servers
-        self.registry = Registry(emulator.store, emulator.now)
+        self.registry = Registry(emulator.store, emulator.now, lab_hosts)
         self.held_results = HeldResults(emulator)
         self.transfer_secret = keys.TransferSecret(local / "keys" / "upload")
 
@@ -124,6 +126,7 @@ class ServedProject:
         self.url = urljoin(address.url, f"{url_name}/")
         self.local_url = urljoin(address.local_url, f"{url_name}/")
         self.path = f"/{url_name}/"
+        self.task_prefix = f"{url_name}_"  # a lab adds it to names, which its batches may share
         self.public_path = urlsplit(self.url).path  # with any prefix that a proxy adds
         self.is_private = address.is_private
         since = emulator.store.served_value("secrets_since", repr(emulator.now()))
@@ -134,10 +137,9 @@ class ServedProject:
         sql = "replace into served values ('max_upload', ?)"
         emulator.store.execute(sql, (str(self.max_upload),))
 
-        # If all clients are on this computer, they can use this Python with its packages.
-        python = sys.executable if self.is_private else None
-        self.catalogue = Catalogue(directory, signing_key)
-        self.catalogue.add_app_versions(app, python, emulator.store)
+        self.catalogue = catalogue or Catalogue(directory, signing_key)
+        if catalogue is None:
+            self.catalogue.add_app_versions(app, address.is_private, emulator.store)
 
     # Looking up the names that clients send.
 
@@ -186,14 +188,14 @@ class ServedProject:
 
     # Describing a job to a client.
 
-    def make_assignment(self, job: StoredJob, result: Result, key_id: str) -> Assignment:
-        """Describe *result* for a client whose app version trusts the signing key *key_id*."""
+    def make_assignment(self, job: StoredJob, result: Result, version: AppVersion) -> Assignment:
+        """Describe *result* for a client that runs the app *version*."""
         output_name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
         seconds = job.executions[result.instance].estimate or estimated_seconds(job)
         return Assignment(
             result_name=result.name,
             deadline=result.report_deadline,
-            inputs=(self.archive_file(job, key_id), self._input_file(job)),
+            inputs=(*self.job_files(job, version), self._input_file(job)),
             output_name=output_name,
             max_output_size=max_size,
             upload_certificate=self.transfer_secret.upload_certificate(output_name, max_size),
@@ -203,12 +205,13 @@ class ServedProject:
                 disk=job.details.disk,
                 fpops=max(1.0, seconds * FLOPS),
             ),
+            app_version=version,
         )
 
-    def archive_file(self, job: StoredJob, key_id: str) -> DownloadFile:
-        """Return a job's signed code archive; raises ``RejectedArchive`` if it can't be signed."""
+    def job_files(self, job: StoredJob, version: AppVersion) -> tuple[DownloadFile, ...]:
+        """Return the files with a job's code; may raise ``RejectedArchive``."""
         digest = self.emulator.archive_digest(job)
-        return self.catalogue.archive_file(digest, job.details.slave, key_id)
+        return self.catalogue.job_files(digest, job.details.slave, version)
 
     def _input_file(self, job: StoredJob) -> DownloadFile:
         data = job.details.read_input(self._spool)

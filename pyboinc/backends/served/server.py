@@ -33,8 +33,6 @@ from pyboinc.worker.channel import Channel
 class ServedServer(EmulatorServer):
     """A server that belongs to one master, and also answers BOINC clients."""
 
-    _request_seconds: float | None = None  # between a client's requests; None to adapt it
-
     _options: ServedOptions
     # Created by _start_services(), once the project has recovered from any earlier crash.
     _project: ServedProject
@@ -63,13 +61,12 @@ class ServedServer(EmulatorServer):
             address,
             options.app,
             signing_key,
-            self._reader_key(),
         )
         access = self._open_accounts()
         self._dispatcher = Dispatcher(
             project,
             self._validator.tolerates_rounding,
-            DispatchOptions(options.max_backups, self._request_seconds, options.workers),
+            DispatchOptions(options.max_backups, options.workers),
         )
         self._review()
         self._commit()
@@ -78,10 +75,6 @@ class ServedServer(EmulatorServer):
         log.info("serving BOINC clients at %s", project.url)
         if self._master is not None:
             self._master.send({"serving": access.to_message()})
-
-    def _reader_key(self) -> str:
-        """Return the only key that shows the batch; empty if account keys do."""
-        return ""
 
     def _listen(self) -> socket.socket:
         port_file = self._directory / ".pyboinc" / "local" / "address"

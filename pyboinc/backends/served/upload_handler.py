@@ -26,7 +26,7 @@ from threading import Lock
 
 from pyboinc import disk
 from pyboinc.backends.local.uploads import Uploads, has_md5
-from pyboinc.backends.served.project_thread import ProjectThreadCalls
+from pyboinc.backends.served.project_thread import ProjectCalls
 from pyboinc.backends.served.scheduler_reply import block, tag
 from pyboinc.backends.served.served_project import OUTPUT_SUFFIX, ServedProject, may_be_reported
 from pyboinc.backends.served.tag_scanner import clean_line, first_contents, to_integer
@@ -56,10 +56,10 @@ class _Upload:
     offset: int
 
     @classmethod
-    def parse(cls, header: str) -> _Upload:
+    def parse(cls, header: str, name_prefix: str) -> _Upload:
         fields = first_contents(header, _HEADER_ELEMENTS)
         return cls(
-            name=clean_line(fields.get("name")),
+            name=clean_line(fields.get("name")).removeprefix(name_prefix),
             certificate=fields.get("xml_signature", ""),
             max_size=to_integer(fields.get("max_nbytes"), -1),
             size=to_integer(fields.get("nbytes"), -1),
@@ -146,7 +146,7 @@ def has_room(directory: str, total_size: int) -> bool:
 class UploadHandler:
     """Checks upload requests, and stores their files in :attr:`incoming`."""
 
-    def __init__(self, project: ServedProject, calls: ProjectThreadCalls) -> None:
+    def __init__(self, project: ServedProject, calls: ProjectCalls) -> None:
         self.incoming = IncomingUploads(project.directory / ".pyboinc" / "local" / "incoming")
         self._project = project
         self._emulator = project.emulator
@@ -166,14 +166,14 @@ class UploadHandler:
         header_bytes, data_tag, first_chunk = received.partition(_DATA_TAG)
         if len(header_bytes) > MAX_HEADER_SIZE:
             return _reply(_PERMANENT_ERROR, "the header is too long")
-        header = header_bytes.decode("utf-8", "replace")
+        header, prefix = header_bytes.decode("utf-8", "replace"), self._project.task_prefix
         if query := first_contents(header, ("get_file_size",)):
-            name = clean_line(query["get_file_size"])
+            name = clean_line(query["get_file_size"]).removeprefix(prefix)
             size = self.incoming.size(name) if _OUTPUT_NAME_PATTERN.fullmatch(name) else 0
             return _reply(_SUCCESS, size=size)
         if "<file_upload>" not in header or not data_tag:
             return _reply(_PERMANENT_ERROR, "not an upload request")
-        return await self._upload(_Upload.parse(header), first_chunk, chunks)
+        return await self._upload(_Upload.parse(header, prefix), first_chunk, chunks)
 
     async def _upload(self, upload: _Upload, chunk: bytes, chunks: AsyncIterator[bytes]) -> bytes:
         """Check and store an upload that consists of *chunk* and *chunks*; return the reply."""

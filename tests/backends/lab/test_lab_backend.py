@@ -105,7 +105,7 @@ def test_lab_forwards_errors_added_later(tmp_path: Path) -> None:
     """Errors: the backend of a real project goes on adding to the list that it began with."""
     errors = ["1_0_0: first"]
     backend: Any = SimpleNamespace(first_errors=errors, wait=lambda timeout: None, counts=Counts)
-    batch = LabBatch(tmp_path, lambda *_: backend)
+    batch = LabBatch(tmp_path, lambda *_: backend, None)
     batch.backend = backend
     session = MasterSession(batch)
     assert session.updates()[0]["errors"] == ["1_0_0: first"]

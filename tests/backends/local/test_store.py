@@ -54,6 +54,7 @@ DIGESTS = {
     3: "5b92919731f5ea70",
     4: "44ace47c217d9339",
     5: "c56354dd4b4faf0f",
+    6: "6ae160f13f958cd9",
 }
 """The digests of migrations that users may have run.  Never change one; newer ones may be added."""
 

@@ -128,7 +128,9 @@ class Pool:
         return self.bench.emulator.peek_job(workunit_id(1, sequence))
 
     def overview(self) -> dict:
-        return Overview(JobQueries(self.bench.path, 1)).compute()
+        return Overview(
+            JobQueries(self.bench.path, 1), self.bench.project.registry.host_named
+        ).compute()
 
     @property
     def backups(self) -> int:

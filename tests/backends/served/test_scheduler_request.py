@@ -242,10 +242,10 @@ def test_file_is_listed_once_before_its_references() -> None:
     """Protocol: files stand before what refers to them; one that two results share, once."""
     shared = DownloadFile("slave.zip", "http://h/x", 10, "ab", sticky=True)
     version = AppVersion("pyboinc", 100, "x86_64-pc-linux-gnu", (DownloadFile("m", "u", 1),), "")
-    reply = Reply("http://127.0.0.1:1/p/", "P", app_version=version)
+    reply = Reply("http://127.0.0.1:1/p/", "P")
     for name in ("w_0", "w_1"):
         reply.assignments.append(
-            Assignment(name, 9.0, (shared,), f"{name}_r0", 5, "ab\n.", Limits())
+            Assignment(name, 9.0, (shared,), f"{name}_r0", 5, "ab\n.", Limits(), version)
         )
     text = write_reply(reply).decode()
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -19,7 +18,7 @@ from boinc_project import mariadb
 from boinc_project.place import StandIn
 from cli_apps import run_cli
 from fake_client import FakeClient
-from lab_site import REQUEST, LabSite, OfficeComputer, begin, key_of, kill, program
+from lab_site import REQUEST, LabSite, OfficeComputer, begin, kill, program
 from served_masters import pause, square
 
 from pyboinc.backends.served import wrong_passwords
@@ -43,23 +42,12 @@ def stop(lab: LabSite) -> str:
 
 
 def client_with_tasks(lab: LabSite, path: Path, person: str) -> FakeClient:
-    """Submit 40 jobs for *person*; return a client that holds some of them."""
-    environ = lab.invite(person)
-    master = begin(program(path / person, 40), environ)
-    key = {"Authorization": f"Bearer {key_of(environ)}"}
-    computer = OfficeComputer(lab.address, lab.password, 1)
-    while not (
-        links := re.findall('href="/(pyboinc_\\w+/)"', lab.address.get("", key)[1].decode())
-    ):
-        assert pause(master), master.communicate()
-    url = lab.address.url + links[0]
-    while url not in computer.projects or not computer.projects[url].tasks:
-        assert pause(master), master.communicate()
-        computer.ask_lab()
-        if url in computer.projects:
-            computer.projects[url].ask()
+    """Submit 2 jobs for *person*; return a new computer's client that holds them."""
+    master = begin(program(path / person, 2), lab.invite(person))
+    computer = OfficeComputer(lab.address, lab.password, len(list(lab.homes.iterdir())))
+    client = computer.client_with_tasks(master)
     kill(master)
-    return computer.projects[url]
+    return client
 
 
 def is_administrator(lab: LabSite, key: str) -> bool:

@@ -1,0 +1,74 @@
+"""Decides which projects an office computer is told to work for, and which to leave.
+
+A computer works for the lab's project or, with ``--project``, for a real one.  It may still have
+others that a lab gave it: the lab's project at an earlier address, or one for each batch, as
+earlier versions of PyBOINC made.  It leaves those as soon as that loses no result.
+"""
+
+from __future__ import annotations
+
+import re
+import time
+
+from pyboinc.backends.served.accounts_and_hosts import Host
+from pyboinc.lab.account_manager import ComputerRequest, ProjectAccount, Role
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.lab.lab_urls import LabUrls
+
+_PROJECT_URL = re.compile("(?P<lab>.*/)(?P<name>pyboinc_(lab_)?[0-9a-f]+)/")
+
+_UPDATE_SECONDS = 30.0
+"""A client is told to contact the scheduler if it has not for this long.
+
+After an outage it would otherwise back off for minutes.
+"""
+
+
+class Attachments:
+    """Lists the accounts in the account manager's replies; runs in the project's thread."""
+
+    def __init__(
+        self,
+        project: LabProject,
+        batches: BatchManager,
+        urls: LabUrls,
+        real_project: ProjectAccount | None,
+    ) -> None:
+        self._project = project
+        self._batches = batches
+        self._urls = urls
+        self._real_project = real_project
+
+    def accounts_for(self, request: ComputerRequest, lab_url: str) -> list[ProjectAccount]:
+        """Record the *request* of a computer that knows the lab as *lab_url*; list its accounts."""
+        own_url = f"{lab_url}{self._project.name}/"
+        host_id = next((each.host_id for each in request.projects if each.url == own_url), 0)
+        host = self._project.computers.record_manager_request(request, host_id)
+        self._project.computers.save()
+        if host is None:
+            return []
+        accounts = [self._own_account(host, own_url)]
+        if self._real_project is not None:
+            accounts.append(self._real_project)
+        if host.is_removed:
+            accounts = [account._replace(role=Role.DETACH) for account in accounts]
+        for project in request.projects:
+            match = _PROJECT_URL.fullmatch(project.url)
+            if match is None or project.url == own_url:
+                continue
+            if match["lab"] == lab_url and self._batches.may_take_reports(match["name"]):
+                accounts.append(ProjectAccount(project.url, role=Role.FINISH, must_update=True))
+            elif project.is_managed:
+                accounts.append(ProjectAccount(project.url, role=Role.DETACH))
+            elif match["lab"] in self._urls.all:
+                # It was attached to the lab again.  Once listed, the project can be detached.
+                accounts.append(ProjectAccount(project.url, role=Role.FINISH))
+        return accounts
+
+    def _own_account(self, host: Host, url: str) -> ProjectAccount:
+        has_work = any(batch.is_unfinished for batch in self._batches.hosted().values())
+        role = Role.WORK if self._real_project is None or has_work else Role.FINISH
+        silence = time.time() - self._project.computers.presence(host).scheduler_contact
+        key = self._project.account_keys.current()
+        return ProjectAccount(url, key, role, must_update=silence > _UPDATE_SECONDS)

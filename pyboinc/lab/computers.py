@@ -1,0 +1,130 @@
+"""The lab's list of office computers, and what it knows about each one's state.
+
+A client contacts the lab in two roles, as its account manager and as its project's scheduler.  Both
+kinds of request lead to the same :class:`Host`.  All methods run in the project's thread.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from enum import StrEnum, auto
+
+from pyboinc.backends.local.store import Store
+from pyboinc.backends.served.accounts_and_hosts import Host, Registry
+from pyboinc.backends.served.activity import HostActivity
+from pyboinc.backends.served.scheduler_request import Request
+from pyboinc.errors import PyboincError
+from pyboinc.lab.account_manager import ComputerRequest
+from pyboinc.log import log, say
+
+_SAVE_SECONDS = 60.0
+"""How often the times of contact are written to disk.  A new computer is written at once."""
+
+
+class NoWork(StrEnum):
+    """Why the scheduler's last reply to a computer had no new job."""
+
+    REMOVED = auto()
+    OLD_PASSWORD = auto()
+    SUSPENDED = auto()  # the client does not compute: in use, outside its hours, or paused
+    NOT_ASKING = auto()  # the client asked for none
+    UNSUPPORTED_PLATFORM = auto()
+    FULL = auto()  # it has all the jobs that it may hold
+    NO_JOBS = auto()
+    NO_SUITABLE_JOBS = auto()
+
+
+@dataclass(slots=True)
+class Presence:
+    """What the requests of a computer have shown since the lab was started."""
+
+    activity: HostActivity = field(default_factory=lambda: HostActivity(1, math.inf))
+    scheduler_contact: float = 0.0
+    manager_request: ComputerRequest | None = None
+    no_work: NoWork | None = None
+
+    @property
+    def is_suspended(self) -> bool:
+        return self.activity.suspended_since < math.inf
+
+
+class Computers:
+    """The computers in the lab's *store*.  *has_work* tells whether one holds any task."""
+
+    def __init__(self, store: Store, has_work: Callable[[Host], object]) -> None:
+        self._store = store
+        self._has_work = has_work
+        self.registry = Registry(store, time.time)
+        self._account = self.registry.volunteer_account()
+        self._presences: dict[str, Presence] = {}  # by the host's name
+        self._next_save = 0.0
+        self._is_saving_failed = False
+
+    def presence(self, host: Host) -> Presence:
+        if host.name not in self._presences:
+            self._presences[host.name] = Presence()
+        return self._presences[host.name]
+
+    def record_scheduler_request(self, request: Request) -> Host | None:
+        """Return the sender of *request*; None if it is new and there is no room for it."""
+        host = self.registry.find_or_add_host(self._account, request, self._has_work)
+        if host is not None:
+            self._name(host)
+            presence = self.presence(host)
+            presence.scheduler_contact = host.last_rpc
+            presence.activity.cores = request.usable_cpus
+            presence.activity.observe_uptime(request.uptime, host.last_rpc)
+        return host
+
+    def record_manager_request(self, request: ComputerRequest, host_id: int) -> Host | None:
+        """Likewise for the account manager; *host_id* is 0 unless the client has one."""
+        host = self.registry.hosts.get(host_id)
+        if host is None or host.cpid != request.cpid:
+            host = self._find_without_id(request)
+        if host is None:
+            host = self.registry.add_host(self._account, self._has_work)
+            if host is None:
+                return None
+            host.cpid, host.domain_name = request.cpid, request.domain_name
+            host.address, host.cpus, host.system = request.address, request.cores, request.system
+            self._name(host)
+        host.last_rpc = time.time()
+        self.registry.save_host(host)
+        self.presence(host).manager_request = request
+        return host
+
+    def _find_without_id(self, request: ComputerRequest) -> Host | None:
+        alike = [
+            host
+            for host in self.registry.hosts.values()
+            if (host.cpid, host.domain_name) == (request.cpid, request.domain_name)
+        ]
+        return max(alike, key=lambda host: (host.address == request.address, host.id), default=None)
+
+    def _name(self, host: Host) -> None:
+        if not host.label:
+            host.label = f"{host.domain_name or 'computer'}#{host.id}"
+            log.info("computer %s has attached from %s", host.name, host.address)
+            self.change(host)
+
+    def change(self, host: Host) -> None:
+        """Have the changed fields of *host* written by the next :meth:`save`."""
+        self.registry.save_host(host)
+        self._next_save = 0.0
+
+    def save(self, is_forced: bool = False) -> None:
+        """Write the list if that is due.  The lab works on if it fails, as with a full disk."""
+        if not self._store.has_staged_changes or (time.time() < self._next_save and not is_forced):
+            return
+        self._next_save = time.time() + _SAVE_SECONDS
+        try:
+            self._store.commit(time.time())
+        except PyboincError as error:
+            if not self._is_saving_failed:
+                say(f"pyboinc: the list of computers is not saved: {error}")
+            self._is_saving_failed = True
+        else:
+            self._is_saving_failed = False

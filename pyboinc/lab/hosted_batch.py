@@ -1,0 +1,273 @@
+"""A batch in the lab's own project: its jobs, and the backend through which its master runs them.
+
+Each batch keeps a database of its own, with the same parts as a served project.  Trouble with one
+batch's files therefore stops no other.  Everything here runs in the project's thread.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from typing import NamedTuple, TypeVar
+
+from pyboinc import disk
+from pyboinc.backends import Attempt, Backend, Counts
+from pyboinc.backends.local import reruns
+from pyboinc.backends.local.attempts_from_rows import attempts_of, live_attempts_of
+from pyboinc.backends.local.emulator import Emulator
+from pyboinc.backends.local.end_report import BatchLimits
+from pyboinc.backends.local.job_maker import JobMaker
+from pyboinc.backends.local.running_progress import SentInstance, counts_of
+from pyboinc.backends.local.server import wait_for_lock
+from pyboinc.backends.local.store import Store
+from pyboinc.backends.local.uploads import Uploads
+from pyboinc.backends.served.client_routes import ClientRoutes
+from pyboinc.backends.served.connections import service_unavailable
+from pyboinc.backends.served.dispatcher import Dispatcher, DispatchOptions, Usage
+from pyboinc.backends.served.page_jobs import JobQueries
+from pyboinc.backends.served.pages import Pages
+from pyboinc.backends.served.served_project import ServedProject
+from pyboinc.backends.served.transfers import Transfers
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
+from pyboinc.config.limits import Limits
+from pyboinc.disk import AppendLog
+from pyboinc.errors import BackendError, JobDirectoryError, PyboincError
+from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.spool import read_calls
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.lab.output_comparison import OutputComparer, Verdicts
+from pyboinc.lab.software import BatchCatalogue
+from pyboinc.project.policy import DEFAULT_MAX_BACKUPS
+
+_T = TypeVar("_T")
+
+_QUEUE_SECONDS = 20.0
+"""The work that a core may have waiting.  A new program's first job waits behind it."""
+
+
+class Hosting(NamedTuple):
+    """The parts of the lab that a :class:`HostedBatch` uses."""
+
+    project: LabProject
+    transfers: Transfers
+    wrong_passwords: WrongPasswords
+
+
+class HostedBatch(Backend):
+    """The open batch in *directory*; *comparison* is the rule for :class:`OutputComparer`.
+
+    After an error, its memory may be ahead of its disk.  It then has a :attr:`failure`, and refuses
+    everything until it is closed and opened again.
+    """
+
+    def __init__(
+        self, directory: JobDirectory, hosting: Hosting, comparison: str, max_backups: int | None
+    ) -> None:
+        self._directory = directory
+        self._lab = hosting.project
+        self.failure: PyboincError | None = None
+        self.running: dict[SentInstance, str] = {}
+        """The tasks that had a core at the last poll, each with the name of its computer."""
+        self._charged_seconds = 0.0
+        with ExitStack() as resources, self.recording_failure():
+            self._open_jobs(resources, comparison)
+            self._open_project(hosting, DEFAULT_MAX_BACKUPS if max_backups is None else max_backups)
+            self._emulator.commit()
+            self._resources = resources.pop_all()
+        self._lab.held_results.add(self.project.held_results)
+
+    def _open_jobs(self, resources: ExitStack, comparison: str) -> None:
+        directory, record = self._directory, self._directory.run_record
+        local = directory.state / "local"
+        # After an upgrade, the earlier lab's process for this batch may still be ending.
+        resources.callback(disk.close, wait_for_lock(local / "lock"))
+        store = resources.enter_context(closing(Store(local / "project.sqlite")))
+        self._spool = resources.enter_context(closing(AppendLog(directory.state / "spool")))
+        number = store.begin_batch(record.token, directory.batch_number or None)
+        self._comparer = OutputComparer(comparison, record.max_output, Verdicts(directory.path))
+        uploads = Uploads(local / "upload", directory.new, directory.old)
+        self._emulator = emulator = Emulator(
+            number, store, uploads, self._comparer, record.max_output
+        )
+        self._job_maker = JobMaker(emulator)
+        self.first_errors = emulator.first_errors
+        reruns.recover(emulator)
+        reruns.replace_archives(emulator, record.replacement_archives())
+        for job_id in store.due_job_ids(number, emulator.now()):  # undecided, or overdue
+            emulator.settle(emulator.job(job_id))
+        emulator.commit()
+
+    def _open_project(self, hosting: Hosting, max_backups: int) -> None:
+        lab, transfers, wrong_passwords = hosting
+        path = self._directory.path
+        self.project = project = ServedProject(
+            self._emulator,
+            path,
+            self._spool,
+            lab.address,
+            catalogue=BatchCatalogue(path, lab.software),
+            lab_hosts=lab.computers.registry,
+        )
+        self.name = project.path.strip("/")
+        options = DispatchOptions(max_backups, queue_seconds=_QUEUE_SECONDS)
+        self.dispatcher = Dispatcher(project, self._comparer.tolerates_rounding, options)
+        # The batch's own scheduler URL remains for computers that an earlier lab attached to it.
+        clients = ClientRoutes(
+            project, self.dispatcher, self, transfers, wrong_passwords, sends_work=False
+        )
+        self.scheduler = clients.scheduler
+        pages = Pages(project, transfers, wrong_passwords, _RunningJobQueries(self))
+        self.routes = {route.path: route for route in clients.routes("") + pages.routes("")}
+
+    def close(self) -> None:
+        self.failure = self.failure or JobDirectoryError("the batch is closed; try again")
+        self._lab.held_results.discard(self.project.held_results)
+        self._resources.close()
+
+    # Changes and failures.
+
+    @contextmanager
+    def transaction(self) -> Iterator[None]:
+        """Make the changes of the block durable; raise :attr:`failure` if there is or was one."""
+        if self.failure is not None:
+            raise self.failure.with_traceback(None)
+        with self.recording_failure():
+            yield
+            self._emulator.commit()
+
+    def commit(self) -> None:
+        with self.transaction():
+            pass
+
+    @contextmanager
+    def recording_failure(self) -> Iterator[None]:
+        """Make any error of the block the batch's :attr:`failure`, and raise that."""
+        try:
+            yield
+        except BackendError as error:  # of the database, so masters should wait for its disk
+            self.failure = JobDirectoryError(str(error))
+            raise self.failure from error
+        except PyboincError as error:
+            self.failure = error
+            raise
+        except OSError as error:
+            path = error.filename or self._directory.path
+            self.failure = disk.job_directory_error("use", path, error)
+            raise self.failure from error
+
+    async def run(self, action: Callable[[], _T]) -> _T:
+        """From the web server: run *action* in a transaction, or respond with 503."""
+        try:
+            return await self._lab.run(self.transaction()(action))
+        except PyboincError:
+            raise service_unavailable() from None
+
+    # What the lab's scheduler asks.
+
+    @property
+    def is_unfinished(self) -> bool:
+        return self._emulator.tally.unfinished > 0
+
+    @property
+    def has_unsent(self) -> bool:
+        return self.is_unfinished and bool(self._emulator.unsent)
+
+    def take_usage(self) -> Usage:
+        """Return the core seconds used since the last call, and those that are expected."""
+        used, expected = self.dispatcher.usage()
+        added, self._charged_seconds = used - self._charged_seconds, used
+        return Usage(added, expected)
+
+    # The master's commands.
+
+    def begin_batch(self, token: str) -> str:
+        return str(self._emulator.batch)
+
+    def submit(self, first: int, last: int) -> None:
+        """Queue the calls.  Their jobs exist once :meth:`make_jobs` has returned False."""
+        directory = self._directory
+        limits = Limits(**directory.job_limits)
+        in_program = directory.run_record.limits_in_program
+        self._emulator.batch_limits = BatchLimits(limits.asdict(), in_program)
+        calls = read_calls(self._spool, directory.spool.start_of(first), first, last)
+        self._job_maker.submit(calls, limits)
+
+    def make_jobs(self, seconds: float) -> bool:
+        """Make queued jobs for about so many *seconds*; return whether any are left."""
+        end = self._emulator.now() + seconds
+        with self.transaction():
+            while self._job_maker.has_more and self._emulator.now() < end:
+                self._job_maker.process_chunk()
+        return self._job_maker.has_more
+
+    def use_archives(self, archives: Mapping[str, str]) -> None:
+        with self.transaction():
+            reruns.replace_archives(self._emulator, archives)
+
+    def start(self) -> None:
+        """Do nothing: computers get jobs as soon as those exist."""
+
+    def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
+        self.make_jobs(float("inf"))
+        with self.transaction():
+            reruns.reissue(self._emulator, sequences, unless_there)
+
+    def withdraw(self, sequences: Sequence[int]) -> None:
+        self._cancel(sequences)
+
+    def cancel(self) -> int:
+        return self._cancel(None)
+
+    def _cancel(self, sequences: Sequence[int] | None) -> int:
+        self.make_jobs(float("inf"))
+        with self.transaction():
+            return len(self._emulator.cancel(sequences))
+
+    def wait(self, timeout: float) -> None:
+        """Look after deadlines, stragglers and answered questions; never blocks."""
+        emulator = self._emulator
+        with self.transaction():
+            self.project.held_results.expire_overdue()
+            for job_id, undecided in list(emulator.undecided.items()):
+                if not undecided.question.exists():  # the master has compared the outputs
+                    emulator.settle(emulator.job(job_id))
+            self.dispatcher.review()
+            self.running = dict(self._running_instances())
+
+    def _running_instances(self) -> Iterator[tuple[SentInstance, str]]:
+        for name, host in self.dispatcher.running_tasks().items():
+            result = self.project.find_result(name)
+            if result is not None and not self._emulator.job(result.workunit).workunit.finished:
+                yield SentInstance(result.workunit, result.sent_time or 0.0, None), host
+
+    # Queries.
+
+    def counts(self) -> Counts:
+        return counts_of(self._emulator.tally, self.running, len(self._emulator.undecided))
+
+    def describe(self, name: str) -> tuple[Attempt, ...]:
+        job = self._emulator.store.find_job(name)
+        return live_attempts_of(job, "") if job else ()
+
+    def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
+        store = self._emulator.store
+        for job_id in store.retried_job_ids(self._emulator.batch):
+            for job in store.load_jobs([job_id]):
+                yield job.workunit.name, attempts_of(job)
+
+    def host_cores(self, since: float) -> dict[str, int]:
+        hosts = self.project.registry.all_hosts()
+        return {host.name: host.cpus for host in hosts if host.last_rpc >= since}
+
+
+class _RunningJobQueries(JobQueries):
+    """For a batch's page, on which a job that waits at a computer counts as queued."""
+
+    def __init__(self, batch: HostedBatch) -> None:
+        super().__init__(batch.project.directory, batch.project.emulator.batch)
+        self._batch = batch
+
+    def running_instances(self, store: Store) -> list[SentInstance]:
+        sent = super().running_instances(store)
+        running = {instance.job_id for instance in self._batch.running}
+        return [instance for instance in sent if instance.job_id in running]

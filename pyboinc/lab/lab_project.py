@@ -1,0 +1,79 @@
+"""The lab's one BOINC project: what all of its batches share, and the thread that owns them.
+
+The web server's event loop never touches a job or a database.  It hands such work to the *project's
+thread*, which does one thing at a time, so that nothing there needs a lock.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import secrets
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any, TypeVar
+
+from pyboinc.backends.local.store import Store
+from pyboinc.backends.served.accounts_and_hosts import Host
+from pyboinc.backends.served.addresses import Address
+from pyboinc.backends.served.keys import TransferSecret, same_secret
+from pyboinc.backends.served.served_project import HeldResults
+from pyboinc.lab.computers import Computers
+from pyboinc.lab.software import Software
+
+_T = TypeVar("_T")
+
+
+class AccountKeys:
+    """The account keys that the lab gives to computers, derived from the office password.
+
+    A key for an earlier password is still *valid*, so that its computer can report, but not
+    *current*.  Keys contain ``_`` like BOINC's weak keys, the only ones that a client will replace.
+    """
+
+    def __init__(self, secret_file: Path, office_password: Callable[[], str]) -> None:
+        self._sign = TransferSecret(secret_file).input_token
+        self._office_password = office_password
+
+    def current(self) -> str:
+        return self._key(self._sign(f"password {self._office_password()}")[:8])
+
+    def is_current(self, key: str) -> bool:
+        return same_secret(key, self.current())
+
+    def is_valid(self, key: str) -> bool:
+        return same_secret(key, self._key(key.partition("_")[0]))
+
+    def _key(self, generation: str) -> str:
+        return f"{generation}_{self._sign(f'account {generation}')}"
+
+
+class LabProject:
+    """The project of the lab in the directory *path*, which is served at *address*."""
+
+    def __init__(self, path: Path, address: Address, office_password: Callable[[], str]) -> None:
+        self.address = address
+        self.account_keys = AccountKeys(path / "keys" / "accounts", office_password)
+        self.held_results: set[HeldResults] = set()
+        """Those of each open batch."""
+        self.thread = ThreadPoolExecutor(1, "project")
+        self.thread.submit(self._open, path).result()  # SQLite keeps to its thread
+
+    def _open(self, path: Path) -> None:
+        self._store = store = Store(path / "project.sqlite")
+        # A random name keeps clients from confusing this lab with an earlier one on its port.
+        self.name = store.served_value("word", f"pyboinc_lab_{secrets.token_hex(4)}")
+        self.computers = Computers(store, self._has_work)
+        self.software = Software(path, store, self.address.is_private)
+
+    def _has_work(self, host: Host) -> bool:
+        return any(held.at(host) for held in self.held_results)
+
+    async def run(self, function: Callable[..., _T], *arguments: Any) -> _T:
+        """Call *function* in the project's thread."""
+        return await asyncio.wrap_future(self.thread.submit(function, *arguments))
+
+    def close(self) -> None:
+        self.thread.submit(self.computers.save, is_forced=True).result()
+        self.thread.submit(self._store.close).result()
+        self.thread.shutdown()

@@ -1,0 +1,82 @@
+"""The addresses at which computers and masters know a lab.
+
+A client keeps the account manager's URL until somebody changes it at that computer.  So a lab that
+is moved to another port listens on its earlier ports too, and answers each client with the URLs
+that this client knows.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from socket import socket
+from urllib.parse import urlsplit
+
+from aiohttp import web
+
+from pyboinc import disk
+from pyboinc.backends.served.addresses import Address, listen_at
+from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.formatting import shell_quote
+from pyboinc.log import say
+
+
+def url_of(path: Path) -> str:
+    """Return the URL at which the lab in the directory *path* was last served."""
+    try:
+        return (path / "url").read_text().strip()
+    except FileNotFoundError:
+        raise ConfigurationError(
+            f"the lab in {path} has no address yet; first start it: "
+            f"{shell_quote('pyboinc', 'lab', path)} --serve HOST:PORT"
+        ) from None
+
+
+class LabUrls:
+    """The URLs of the lab in the directory *path*, which is now served at *address*."""
+
+    def __init__(self, path: Path, address: Address) -> None:
+        self._address = address
+        self._current_file, self._former_file = path / "url", path / "former_urls"
+        files = [file for file in (self._former_file, self._current_file) if file.exists()]
+        known = dict.fromkeys(url for file in files for url in file.read_text().split())
+        self._former = [url for url in known if url != address.url]
+        self.all = {address.url, *self._former}
+
+    def listen_at_former_ports(self) -> list[socket]:
+        """Listen at the earlier URLs that differ in their port alone; say what the others need."""
+        listeners = []
+        for url in self._former:
+            port = urlsplit(url).port or 0
+            try:
+                if replace(self._address, port=port).url == url:
+                    listeners.append(listen_at(self._address.host, port))
+                    advice = "it answers there too, for the computers that were attached then"
+                else:
+                    advice = _ATTACH_AGAIN
+            except BackendError:
+                advice = f"that port is taken, so {_ATTACH_AGAIN}"
+            say(
+                f"pyboinc: the lab was at {url} before; {advice}. Once nobody uses that address, "
+                f"delete its line in {self._former_file}"
+            )
+        return listeners
+
+    def save(self) -> None:
+        """Record the URLs.  Files that are up to date stay, so a full disk stops no restart."""
+        for file, urls in (
+            (self._former_file, self._former),
+            (self._current_file, [self._address.url]),
+        ):
+            if urls != (file.read_text().split() if file.exists() else []):
+                disk.publish(file, "".join(f"{url}\n" for url in urls).encode())
+
+    def used_by(self, request: web.Request) -> str:
+        """Return the lab's URL as the sender of *request* knows it."""
+        _, port, *_ = request.get_extra_info("sockname", ("", self._address.port))
+        return replace(self._address, port=port).url
+
+
+_ATTACH_AGAIN = (
+    "computers that can't reach it there must run `boinccmd --acct_mgr detach` and attach again"
+)

@@ -1,0 +1,124 @@
+"""The web routes of the lab's project, and those below each batch's own path.
+
+    pyboinc_lab_5e6f7a8b/       the project: its scheduler is at cgi
+    pyboinc_1a2b3c4d/           a batch: its page, and the transfers of its jobs' files
+
+A batch has the routes of a served project, but for accounts.  The table here says who may use them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from html import escape
+
+from aiohttp import web
+
+from pyboinc.backends.served.client_routes import answer_scheduler_request
+from pyboinc.backends.served.connections import service_unavailable
+from pyboinc.backends.served.routes import Audience, Route
+from pyboinc.backends.served.scheduler_reply import Reply
+from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, Request
+from pyboinc.errors import PyboincError
+from pyboinc.lab.access_keys import KeyOwner
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.hosted_batch import Hosting
+from pyboinc.lab.lab_urls import LabUrls
+from pyboinc.lab.scheduler import LabScheduler
+
+_PROJECT_NAME = "PyBOINC lab"
+
+_READ, _GET, _POST = ("GET", "HEAD"), ("GET",), ("POST",)
+_BATCH_ROUTES = {
+    "": (_READ, Audience.ANYBODY),  # clients read it too; a browser needs a key
+    "cgi": (_POST, Audience.CLIENTS),
+    "file_upload_handler": (_POST, Audience.CLIENTS),
+    "download/{name}": (_GET, Audience.CLIENTS),
+    "download/{secret}/{name}": (_GET, Audience.CLIENTS),
+    "get_project_config.php": (_GET, Audience.CLIENTS),
+    "page.js": (_READ, Audience.READERS),
+    "page.css": (_READ, Audience.READERS),
+    "jobs/{sequence:[0-9]{1,12}}": (_READ, Audience.READERS),
+    "api/batch": (_READ, Audience.READERS),
+    "api/jobs": (_READ, Audience.READERS),
+    "api/jobs/{sequence:[0-9]{1,12}}": (_READ, Audience.READERS),
+}
+
+
+class ProjectRoutes:
+    """Handles these routes; *viewer* returns whose key a request carries."""
+
+    def __init__(
+        self,
+        hosting: Hosting,
+        batches: BatchManager,
+        scheduler: LabScheduler,
+        urls: LabUrls,
+        viewer: Callable[[web.Request], KeyOwner | None],
+    ) -> None:
+        self._project = hosting.project
+        self._transfers = hosting.transfers
+        self._batches = batches
+        self._scheduler = scheduler
+        self._urls = urls
+        self._viewer = viewer
+
+    def routes(self, path: str) -> list[Route]:
+        project, batch = f"{path}{self._project.name}/", path + "{batch:pyboinc_[0-9a-f]+}/"
+        return [
+            Route(_READ, project, self._send_master_page, Audience.ANYBODY),
+            Route(_POST, f"{project}cgi", self._schedule, Audience.CLIENTS, MAX_REQUEST_SIZE),
+            *(
+                Route(methods, batch + name, partial(self._pass_to_batch, name), audience, None)
+                for name, (methods, audience) in _BATCH_ROUTES.items()
+            ),
+        ]
+
+    def _project_url(self, request: web.Request) -> str:
+        return f"{self._urls.used_by(request)}{self._project.name}/"
+
+    async def _send_master_page(self, request: web.Request) -> web.Response:
+        """Send the page in which a client finds the scheduler."""
+        lab, project = escape(self._urls.used_by(request)), escape(self._project_url(request))
+        text = (
+            f"<!DOCTYPE html>\n<title>{_PROJECT_NAME}</title>\n"
+            f"<!--\n<scheduler>{project}cgi</scheduler>\n-->\n"
+            f'<p>This is the BOINC project of <a href="{lab}">a PyBOINC lab</a>.</p>\n'
+        )
+        return web.Response(text=text, content_type="text/html")
+
+    async def _schedule(self, request: web.Request) -> web.Response:
+        reply = Reply(self._project_url(request), _PROJECT_NAME)
+
+        async def answer(parsed: Request) -> Reply:
+            await self._batches.ready.wait()
+            return await self._project.run(self._scheduler.answer, parsed, reply)
+
+        is_key = self._project.account_keys.is_valid
+        return await answer_scheduler_request(request, self._transfers, is_key, answer, reply)
+
+    async def check_reader(self, request: web.Request) -> None:
+        """Respond with 401 unless *request* comes from the batch's owner or the administrator."""
+        await self._batches.ready.wait()
+        viewer, batch = self._viewer(request), self._batches.find(request.match_info["batch"])
+        if viewer is None or (batch is not None and not viewer.may_see_jobs_of(batch.person)):
+            text = f"log in at {self._urls.used_by(request)} with the key of the program's owner\n"
+            raise web.HTTPUnauthorized(text=text)
+
+    async def _pass_to_batch(self, name: str, request: web.Request) -> web.StreamResponse:
+        is_browser = not name and "text/html" in request.headers.get("Accept", "")
+        if is_browser:
+            await self.check_reader(request)
+        await self._batches.ready.wait()
+        batch = self._batches.find(request.match_info["batch"])
+        if batch is not None and (is_browser or _BATCH_ROUTES[name][1] is Audience.READERS):
+            try:
+                await batch.in_thread(batch.open)  # a finished batch is closed after a while
+            except PyboincError as error:
+                raise web.HTTPServiceUnavailable(text=f"the program is paused: {error}\n") from None
+        if batch is not None and (hosted := batch.hosted):
+            return await hosted.routes[name].handle(request)
+        if self._batches.is_paused(request.match_info["batch"]):
+            raise service_unavailable()
+        lab_url = self._urls.used_by(request)
+        raise web.HTTPNotFound(text=f"the lab has no such program any more; see {lab_url}\n")

@@ -1,0 +1,285 @@
+"""The lab's scheduler: one request reports the tasks of any batch, and fetches jobs of any other.
+
+Batches number their jobs alike, so a task's name begins with its batch's, as in
+``pyboinc_1a2b3c4d_1_17_0``.  Each batch takes its part of a request under the names that it knows.
+:class:`FairShare` then picks the batch for each new job, and that batch's dispatcher picks the job.
+
+Everything here runs in the project's thread.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import cached_property
+
+from pyboinc.backends.local.records import JobResult
+from pyboinc.backends.served.accounts_and_hosts import Host
+from pyboinc.backends.served.dispatcher import request_interval
+from pyboinc.backends.served.scheduler_reply import AppVersion, Assignment, Reply
+from pyboinc.backends.served.scheduler_request import Request
+from pyboinc.backends.served.scheduler_rpc import DELAY_AFTER_REFUSAL, MAX_RESULTS_PER_REPLY
+from pyboinc.errors import PyboincError
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.computers import NoWork
+from pyboinc.lab.fair_share import FairShare, LabProgram
+from pyboinc.lab.hosted_batch import HostedBatch
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.project import AbortRequest
+
+_BATCH_PREFIX = re.compile("pyboinc_[0-9a-f]+_")
+
+_MIN_RESOURCE_SHARE = 0.5
+"""A computer asks at least as often as if it had one other project, however small our share is."""
+
+_ROUNDING = 1e-9
+
+
+class LabScheduler:
+    """Answers the scheduler requests of all computers, for all of the lab's *batches*."""
+
+    def __init__(self, project: LabProject, batches: BatchManager) -> None:
+        self._project = project
+        self._batches = batches
+        self._shares = FairShare()
+
+    def review(self) -> None:
+        """Charge the time that jobs have run since the last call, which is due every second."""
+        batches = self._batches.hosted()
+        usage = {program: batch.take_usage() for program, batch in batches.items()}
+        self._shares.update(usage, [program for program in batches if batches[program].has_unsent])
+        self._project.computers.save()
+
+    def answer(self, request: Request, reply: Reply) -> Reply:
+        """Fill in the empty *reply*.  Whatever it says about a job is durable by then."""
+        project = self._project
+        if not project.account_keys.is_valid(request.authenticator):
+            reason = "Invalid account key. Attach this computer with the lab's account manager"
+            reply.refuse(reason, DELAY_AFTER_REFUSAL)
+        elif host := project.computers.record_scheduler_request(request):
+            share = max(request.resource_share, _MIN_RESOURCE_SHARE)
+            self._answer_host(host, replace(request, resource_share=share), reply)
+            project.computers.save()
+        else:
+            reply.refuse("There are too many hosts now; try again later", DELAY_AFTER_REFUSAL)
+        return reply
+
+    def _answer_host(self, host: Host, request: Request, reply: Reply) -> None:
+        reply.account_name, reply.max_delay = "office", request_interval(request.resource_share)
+        if host.id != request.hostid:
+            reply.host_id = host.id
+        if not request.has_code_sign_key:
+            reply.code_sign_key = self._project.software.code_sign_key.public
+        no_work = self._obstacle(host, request)
+        if no_work is not None:
+            request = replace(request, work_seconds=0.0)
+        batches, by_prefix = self._batches.hosted(), _split_by_batch(request)
+        without_tasks = _without_tasks(request)
+        parts: dict[LabProgram, _Part] = {}
+        for program, batch in batches.items():
+            own = by_prefix.pop(batch.project.task_prefix, None)
+            if own or batch.is_unfinished or batch.project.held_results.at(host):
+                parts[program] = part = _Part(batch, host, own or without_tasks)
+                part.synchronize(may_resend=no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD))
+        self._project.computers.presence(host).no_work = no_work or self._fill(parts)
+        for part in parts.values():
+            part.commit_into(reply)
+        for prefix, rest in by_prefix.items():
+            if not self._batches.is_paused(prefix.removesuffix("_")):
+                _drop_tasks(prefix, rest, reply)
+        reply.has_received_trickles = bool(request.trickles)
+        reply.unneeded_files = self._unneeded_files(request, batches)
+
+    def _obstacle(self, host: Host, request: Request) -> NoWork | None:
+        """Return why *host* can't have any job, if there is a reason."""
+        project = self._project
+        obstacles = {
+            NoWork.REMOVED: host.is_removed,
+            NoWork.OLD_PASSWORD: not project.account_keys.is_current(request.authenticator),
+            NoWork.UNSUPPORTED_PLATFORM: project.software.version_for(request.platforms) is None,
+            NoWork.SUSPENDED: project.computers.presence(host).is_suspended,
+            NoWork.NOT_ASKING: request.work_seconds <= 0,
+        }
+        return next((reason for reason, applies in obstacles.items() if applies), None)
+
+    def _fill(self, parts: dict[LabProgram, _Part]) -> NoWork | None:
+        """Give one computer the jobs that it has room for; return the reason if it gets none.
+
+        A task takes up the share of the computer that its batch alone would be allowed for it, so a
+        computer holds many short jobs or few long ones.
+        """
+        load = sum(part.load for part in parts.values())
+        room = MAX_RESULTS_PER_REPLY - sum(len(part.assignments) for part in parts.values())
+        waiting = {program for program, part in parts.items() if part.batch.has_unsent}
+        reason = NoWork.NO_SUITABLE_JOBS if waiting else NoWork.NO_JOBS
+        while waiting and room > 0 and load < 1 - _ROUNDING:
+            program = min(waiting, key=self._shares.rank)
+            part = parts[program]
+            if part.send_job():
+                self._shares.record_job(program, part.batch.dispatcher.expected_seconds(), waiting)
+                load, room = load + part.load_per_task, room - 1
+            else:
+                waiting.remove(program)
+        if load >= 1 - _ROUNDING:
+            reason = NoWork.FULL
+        elif room > 0:  # only a core that no unsent job wants may repeat one
+            held = sum(part.task_count for part in parts.values())
+            for program in sorted(parts, key=self._shares.rank):
+                count = parts[program].send_backups(room, held)
+                held, room = held + count, room - count
+        return None if any(part.assignments for part in parts.values()) else reason
+
+    def _unneeded_files(
+        self, request: Request, batches: dict[LabProgram, HostedBatch]
+    ) -> list[str]:
+        """Return the files that the client keeps although no open batch may use them again."""
+        names = set(request.sticky_files)
+        for batch in batches.values() if names else ():
+            names -= batch.project.catalogue.archive_names()
+        return [name for name in sorted(names) if self._project.software.find_file(name) is None]
+
+
+class _Part:
+    """One batch's part of the exchange with *host*, whose *request* has that batch's tasks only.
+
+    If the batch fails meanwhile, its part is left out of the reply, and the client repeats it.
+    """
+
+    def __init__(self, batch: HostedBatch, host: Host, request: Request) -> None:
+        self.batch = batch
+        self._dispatcher = batch.dispatcher
+        self._host = host
+        self._request = request
+        self._reply = Reply("", "")
+        self.assignments = self._reply.assignments
+
+    @contextmanager
+    def _unless_failing(self) -> Iterator[None]:
+        with suppress(PyboincError), self.batch.recording_failure():
+            yield
+
+    def synchronize(self, may_resend: bool) -> None:
+        """Record the host's reports, and resend the tasks that it has lost."""
+        with self._unless_failing():
+            if self._request.hostid == 0 and not self._request.unfinished_tasks:
+                self.batch.project.held_results.detach(self._host)  # it has lost its state file
+            lost = self.batch.scheduler.synchronize(self._host, self._request, self._reply)
+            if lost and may_resend:
+                sendable = self._dispatcher.check_sendable
+                lost = lost[:MAX_RESULTS_PER_REPLY]
+                self._send(lambda version: [each for each in lost if sendable(each, version)])
+
+    @property
+    def task_count(self) -> int:
+        return self._dispatcher.task_count(self._host)
+
+    @cached_property
+    def _holding_limit(self) -> int:
+        is_working = self._dispatcher.is_working(self._host)
+        return self._dispatcher.holding_limit(self._host) if is_working else 0
+
+    @property
+    def load_per_task(self) -> float:
+        return 1 / (self._holding_limit or self._request.usable_cpus)
+
+    @property
+    def load(self) -> float:
+        """The share of the computer that this batch's tasks take up."""
+        return self.task_count * self.load_per_task if self.task_count else 0.0
+
+    def send_job(self) -> bool:
+        """Send one unsent job; return False if the batch has none for this computer."""
+        send = self._dispatcher.send_unsent
+        return bool(self._holding_limit and self._send(lambda v: send(self._host, v, 1)))
+
+    def send_backups(self, limit: int, all_tasks: int) -> int:
+        """Send up to *limit* backups to a computer that has *all_tasks*; return how many."""
+        if not self._dispatcher.is_working(self._host):
+            return 0
+        send, others = self._dispatcher.send_backups, all_tasks - self.task_count
+        return self._send(lambda version: send(self._host, version, limit, others))
+
+    @cached_property
+    def _version(self) -> AppVersion | None:
+        return self.batch.project.catalogue.version_for(self._request.platforms)
+
+    def _send(self, choose: Callable[[AppVersion], list[JobResult]]) -> int:
+        before = len(self.assignments)
+        if self._version is not None and self.batch.failure is None:
+            with self._unless_failing():
+                for job, result in choose(self._version):
+                    assignment = self.batch.project.make_assignment(job, result, self._version)
+                    self.assignments.append(assignment)
+        return len(self.assignments) - before
+
+    def commit_into(self, reply: Reply) -> None:
+        """Make the batch's changes durable, and only then add its part to the *reply*."""
+        try:
+            self.batch.commit()
+        except PyboincError:
+            return
+        prefix, own = self.batch.project.task_prefix, self._reply
+        reply.received_results += [prefix + name for name in own.received_results]
+        reply.aborts |= {prefix + name: abort for name, abort in own.aborts.items()}
+        reply.assignments += map(self._with_prefix, self.assignments)
+
+    def _with_prefix(self, assignment: Assignment) -> Assignment:
+        prefix = self.batch.project.task_prefix
+        *shared_files, job_input = assignment.inputs
+        return replace(
+            assignment,
+            result_name=prefix + assignment.result_name,
+            output_name=prefix + assignment.output_name,
+            inputs=(*shared_files, replace(job_input, name=prefix + job_input.name)),
+            batch_url=f"../{self.batch.name}/",
+        )
+
+
+def _split_name(name: str) -> tuple[str, str]:
+    """Return the prefix of a task's or file's name, which may be empty, and the rest."""
+    end = match.end() if (match := _BATCH_PREFIX.match(name)) else 0
+    return name[:end], name[end:]
+
+
+def _without_tasks(request: Request) -> Request:
+    unfinished = None if request.unfinished_tasks is None else ()
+    return replace(
+        request, finished_tasks=(), unfinished_tasks=unfinished, trickles=(), seconds_remaining={}
+    )
+
+
+def _split_by_batch(request: Request) -> dict[str, Request]:
+    """Return, by prefix, copies of *request* that have only those tasks, without the prefix."""
+    finished, unfinished, trickles = defaultdict(list), defaultdict(list), defaultdict(list)
+    remaining: defaultdict[str, dict[tuple[str, int], float]] = defaultdict(dict)
+    for task in request.finished_tasks:
+        prefix, name = _split_name(task.name)
+        files = {file.removeprefix(prefix): md5 for file, md5 in task.files.items()}
+        finished[prefix].append(replace(task, name=name, files=files))
+    for prefix, name in map(_split_name, request.unfinished_tasks or ()):
+        unfinished[prefix].append(name)
+    for trickle in request.trickles:
+        prefix, name = _split_name(trickle.task)
+        trickles[prefix].append(replace(trickle, task=name))
+    for (full_name, deadline), seconds in request.seconds_remaining.items():
+        prefix, name = _split_name(full_name)
+        remaining[prefix][name, deadline] = seconds
+    return {
+        prefix: replace(
+            request,
+            finished_tasks=tuple(finished[prefix]),
+            unfinished_tasks=request.unfinished_tasks and tuple(unfinished[prefix]),
+            trickles=tuple(trickles[prefix]),
+            seconds_remaining=remaining[prefix],
+        )
+        for prefix in {*finished, *unfinished, *trickles}
+    }
+
+
+def _drop_tasks(prefix: str, request: Request, reply: Reply) -> None:
+    """Make the client forget the tasks of a batch that has ended, or that the lab doesn't know."""
+    reply.received_results += [prefix + task.name for task in request.finished_tasks]
+    reply.aborts |= {prefix + name: AbortRequest.NOW for name in request.unfinished_tasks or ()}

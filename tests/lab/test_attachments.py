@@ -1,0 +1,63 @@
+"""A computer is attached to the lab's one project, and leaves those that it no longer needs."""
+
+from __future__ import annotations
+
+import pytest
+from lab_bench import URL, LabBench
+
+from pyboinc.lab.account_manager import AttachedProject, ComputerRequest, ProjectAccount, Role
+from pyboinc.lab.attachments import Attachments
+from pyboinc.lab.lab_urls import LabUrls
+
+FORMER = "http://192.0.2.1:8080/"
+REAL = ProjectAccount("http://127.0.0.1/real/", "1_key")
+
+
+def accounts(
+    bench: LabBench, *projects: AttachedProject, real: ProjectAccount | None = None
+) -> list[ProjectAccount]:
+    (bench.path / "url").write_text(FORMER)
+    urls = LabUrls(bench.path, bench.project.address)
+    request = ComputerRequest("", "", "c" * 32, "pc", "127.0.0.1", 2, "", "auto", projects, 0.0)
+    return bench.call(
+        Attachments(bench.project, bench.batches, urls, real).accounts_for, request, URL
+    )
+
+
+@pytest.mark.parametrize(
+    ("url", "is_managed", "roles"),
+    [
+        (URL + "{open}/", True, [Role.FINISH]),
+        (URL + "{retired}/", True, [Role.DETACH]),
+        (URL + "pyboinc_0123abcd/", True, [Role.DETACH]),
+        (FORMER + "{lab}/", True, [Role.DETACH]),
+        (FORMER + "{lab}/", False, [Role.FINISH]),
+        ("http://192.0.2.2/pyboinc_0123abcd/", False, []),  # the lab must not sign this
+        ("http://192.0.2.2/other/", True, []),
+    ],
+)
+def test_other_projects_are_left(bench: LabBench, url: str, is_managed: bool, roles: list) -> None:
+    unfinished, retired = bench.submit("ann", 1), bench.submit("ann", 0)
+    bench.call(retired.retire)
+    url = url.format(open=unfinished.name, retired=retired.name, lab=bench.project.name)
+    own, *others = accounts(bench, AttachedProject(url, 1, is_managed, False))
+    assert (own.url, own.role) == (f"{URL}{bench.project.name}/", Role.WORK)
+    assert [(other.url, other.role) for other in others] == [(url, role) for role in roles]
+
+
+def test_computers_move_to_a_real_project_after_the_labs_own_jobs(bench: LabBench) -> None:
+    batch = bench.submit("ann", 1)
+    assert [each.role for each in accounts(bench, real=REAL)] == [Role.WORK, Role.WORK]
+    bench.call(batch.backend.cancel)
+    own, real = accounts(bench, real=REAL)
+    assert (own.role, real) == (Role.FINISH, REAL)
+
+
+def test_both_kinds_of_request_find_one_computer(bench: LabBench) -> None:
+    accounts(bench)
+    bench.client(cpid="c" * 32, domain_name="").ask()  # its owner suppresses the name there
+    accounts(bench)
+    (host,) = bench.project.computers.registry.all_hosts()
+    assert host.name == "pc#1"
+    host.is_removed = True
+    assert [each.role for each in accounts(bench, real=REAL)] == [Role.DETACH, Role.DETACH]

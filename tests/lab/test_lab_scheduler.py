@@ -1,0 +1,208 @@
+"""One scheduler serves all batches of a lab."""
+
+from __future__ import annotations
+
+import errno
+import os
+import shutil
+from collections import Counter
+from dataclasses import replace
+from unittest.mock import Mock
+
+import pytest
+from fake_client import FakeClient
+from lab_bench import LabBench, tasks_of
+from served_masters import square
+
+from pyboinc.backends.local.uploads import Uploads
+from pyboinc.lab import batch_manager
+from pyboinc.lab.computers import NoWork
+
+UPTIME = (
+    "<time_stats><total_duration>{}</total_duration>"
+    "<total_active_duration>{}</total_active_duration></time_stats>"
+)
+
+
+def no_work(bench: LabBench, client: FakeClient) -> NoWork | None:
+    client.ask()
+    return bench.project.computers.presence(bench.host(client)).no_work
+
+
+def finish_all(client: FakeClient, elapsed: float = 0.2) -> None:
+    for name, task in client.tasks.items():
+        client.finish(name, square(task.sequence), elapsed)
+
+
+def test_one_reply_has_jobs_of_several_people(bench: LabBench) -> None:
+    batches, client = [bench.submit("ann", 2), bench.submit("bob", 9)], bench.client(cpus=4)
+    client.ask()
+    assert [len(tasks_of(batch, client)) for batch in batches] == [2, 2]
+    assert len({task.files["in"] for task in client.tasks.values()}) == 4
+    finish_all(client)
+    client.ask(seconds=0.0)
+    assert client.tasks == {}
+    for batch in batches:
+        assert sorted(os.listdir(batch.directory.new)) == ["1_0.out", "1_1.out"]
+
+
+@pytest.mark.parametrize("has_night", [False, True])
+def test_people_get_equal_processor_time(bench: LabBench, has_night: bool) -> None:
+    """Ann's jobs are six times as long.  She has all cores when computers are suspended."""
+    seconds = {bench.submit("ann", 40).name: 60.0}
+    clients = [bench.client(cpus=2) for _ in range(2)]
+    progress: Counter[str] = Counter()
+    uptime = Counter(total=0.0, active=0.0)
+
+    def run(duration: int, is_active: bool = True) -> Counter[str]:
+        used: Counter[str] = Counter()
+        for _ in range(duration // 10):
+            uptime.update(total=10, active=10 * is_active)
+            for client in clients:
+                for name in list(client.tasks)[: 2 * is_active]:
+                    batch = name.rsplit("_", 3)[0]
+                    progress[name] += 10
+                    used[batch] += 10
+                    if progress[name] == seconds[batch]:
+                        client.finish(name, square(0), elapsed=seconds[batch])
+                client.more = UPTIME.format(uptime["total"], uptime["active"])
+                client.ask()
+            bench.wait(10.0)
+        return used
+
+    run(30)
+    seconds[bench.submit("bob", 200).name] = 10.0
+    run(600 * has_night, is_active=False)
+    ann, bob = run(900).values()
+    assert ann == pytest.approx(bob, rel=0.1)
+
+
+def test_a_job_that_waits_at_a_computer_is_not_running(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 200), bench.client(cpus=2)
+    client.ask()
+    bench.wait(5.0)
+    finish_all(client, elapsed=5.0)
+    client.ask()
+    bench.wait()
+    assert (len(client.tasks), batch.counts.running, batch.counts.queued) == (10, 2, 196)
+    assert set(batch.hosted.running.values()) == {"pc1#1"}
+
+
+def test_unsent_jobs_of_any_batch_come_before_backups(bench: LabBench) -> None:
+    ann, absent, client = bench.submit("ann", 1), bench.client(), bench.client()
+    absent.ask()
+    bench.wait(3000.0)
+    bob = bench.submit("bob", 1)
+    client.ask()
+    assert list(client.tasks) == tasks_of(bob, client) != []
+    finish_all(client)
+    client.ask()
+    assert list(client.tasks) == tasks_of(ann, client) != []
+
+
+def test_tasks_of_a_deleted_batch_are_aborted(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 2), bench.client(cpus=2)
+    client.ask()
+    client.finish(min(client.tasks), square(0))
+    shutil.rmtree(batch.directory.path.parent)
+    bench.restart()
+    reply = client.ask()
+    assert (reply.count("<result_ack>"), reply.count("<result_abort>")) == (1, 1)
+    client.ask()
+    assert client.tasks == {}
+
+
+def test_a_failing_batch_keeps_its_results_and_stops_no_other(
+    bench: LabBench, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    ann, bob, client = bench.submit("ann", 1), bench.submit("bob", 1), bench.client(cpus=2)
+    client.ask()
+    finish_all(client)
+    sync = Uploads.sync
+
+    def sync_unless_anns(uploads: Uploads) -> None:
+        if "/ann/" in uploads.path(""):
+            raise OSError(errno.ENOSPC, "full")
+        sync(uploads)
+
+    with monkeypatch.context() as full_disk:
+        full_disk.setattr(Uploads, "sync", sync_unless_anns)
+        for _ in range(2):
+            client.ask()
+            bench.wait()
+            assert list(client.tasks) == tasks_of(ann, client) != []
+    assert (os.listdir(bob.directory.new), bool(ann.problem)) == (["1_0.out"], True)
+    assert capsys.readouterr().err.count("No space left on device") == 1
+    monkeypatch.setattr(batch_manager, "time", Mock(monotonic=lambda: float("inf")))
+    bench.wait()
+    client.ask()
+    assert (os.listdir(ann.directory.new), ann.problem, client.tasks) == (["1_0.out"], "", {})
+
+
+def test_a_computer_with_the_old_password_reports_but_gets_no_job(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 5), bench.client()
+    client.ask()
+    finish_all(client)
+    bench.password = "new"
+    assert no_work(bench, client) is NoWork.OLD_PASSWORD
+    assert (client.tasks, os.listdir(batch.directory.new)) == ({}, ["1_0.out"])
+    client.key = bench.project.account_keys.current()
+    assert no_work(bench, client) is None
+
+
+def test_an_unknown_key_is_refused(bench: LabBench) -> None:
+    bench.submit("ann", 1)
+    client = bench.client()
+    client.key = "00000000" + client.key[8:]
+    client.ask()
+    assert (client.hostid, client.tasks) == (0, {})
+
+
+@pytest.mark.parametrize("was_attached", [False, True])
+def test_cloned_computers_get_different_jobs(bench: LabBench, was_attached: bool) -> None:
+    original = bench.client()
+    if was_attached:
+        original.ask()
+    clone = replace(original, domain_name="clone", tasks={}, reports=[])
+    bench.submit("ann", 2)
+    for client in (original, clone, original, clone):
+        client.ask()
+    assert [bench.host(client).name for client in (original, clone)] == ["pc1#1", "clone#2"]
+    assert [[task.sequence for task in each.tasks.values()] for each in (original, clone)] == [
+        [0],
+        [1],
+    ]
+
+
+def test_a_computer_keeps_its_name_and_tasks_across_a_restart(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 1), bench.client(domain_name="host-1")
+    client.ask()
+    bench.restart()
+    client.tasks.clear()  # the reply was lost
+    client.ask()
+    (attempt,) = bench.call(bench.batches.find(batch.name).backend.describe, "1_0")
+    assert (attempt.host, len(client.tasks)) == ("host-1#1", 1)
+
+
+def test_the_reason_for_no_work_is_recorded(bench: LabBench) -> None:
+    client = bench.client()
+    assert no_work(bench, client) is NoWork.NO_JOBS
+    bench.submit("ann", 1, quorum=2)
+    assert [no_work(bench, client) for _ in range(2)] == [None, NoWork.FULL]
+    finish_all(client)
+    assert no_work(bench, client) is NoWork.NO_SUITABLE_JOBS
+    assert (
+        no_work(bench, bench.client(platforms=("windows_x86_64",))) is NoWork.UNSUPPORTED_PLATFORM
+    )
+    assert no_work(bench, bench.client(more=UPTIME.format(60, 0))) is NoWork.SUSPENDED
+
+
+def test_the_code_of_ended_programs_is_deleted_from_computers(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 1), bench.client()
+    client.ask()
+    (task,) = client.tasks.values()
+    name = task.files["slave.zip"].rpartition("/")[2]
+    client.more = f"<file_info><name>{name}</name></file_info>"
+    assert "<delete_file_info>" not in client.ask()
+    bench.call(batch.retire)
+    assert f"<delete_file_info>{name}<" in client.ask()

@@ -1,0 +1,123 @@
+"""A lab's scheduler and batches without its process and web server, on a clock that tests move."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable
+from dataclasses import replace
+from hashlib import sha256
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+from fake_client import FakeClient
+from served_masters import install_keys
+
+from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.backends.local.emulator import Emulator
+from pyboinc.backends.served.addresses import Address
+from pyboinc.backends.served.scheduler_reply import Reply, write_reply
+from pyboinc.backends.served.scheduler_request import parse_request
+from pyboinc.config.limits import Limits
+from pyboinc.jobdir import RunRecord
+from pyboinc.lab import computers
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.hosted_batch import Hosting
+from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.lab.scheduler import LabScheduler
+
+URL = "http://127.0.0.1:8080/"
+ARCHIVE = uncompressed_zip({"app_slave.py": b"pass\n"})
+
+
+class LabBench:
+    """The lab in *path*.  Its time is :attr:`now`, which passes only in :meth:`wait`."""
+
+    def __init__(self, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.path = path
+        self.now = time.time()
+        self.password = "password"
+        monkeypatch.setattr(Emulator, "now", lambda _: self.now)
+        monkeypatch.setattr(computers, "time", Mock(time=lambda: self.now))
+        install_keys(path)
+        self._runner = asyncio.Runner()
+        self._clients = 0
+        self._open()
+
+    def _open(self) -> None:
+        self.project = LabProject(self.path, Address("127.0.0.1", 8080), lambda: self.password)
+        self.batches = BatchManager(self.path, Hosting(self.project, Mock(), Mock()), None)
+        self.scheduler = LabScheduler(self.project, self.batches)
+        self.call(self.project.software.refresh)
+        self._runner.run(self.batches.resume())
+
+    def restart(self) -> None:
+        self._runner.run(self.batches.close())
+        self.project.close()
+        self._open()
+
+    def close(self) -> None:
+        self._runner.run(self.batches.close())
+        self.project.close()
+        self._runner.close()
+
+    def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
+        """Call *function* in the project's thread."""
+        return self.project.thread.submit(function, *arguments).result()
+
+    def wait(self, seconds: float = 1.0) -> None:
+        """Let time pass, and do what the lab does every second."""
+        self.now += seconds
+        self._runner.run(self.batches.poll())
+        self.call(self.scheduler.review)
+
+    def submit(self, person: str, jobs: int, **limits: Any) -> LabBatch:
+        """Begin a batch of *person* with so many *jobs*."""
+        batch = self.batches.get_or_create(person, f"{len(self.batches.all()):032x}")
+        record = RunRecord(batch.token, "local", 1, "app.py", max_output=100_000)
+        record.limits = Limits(**limits).asdict()
+
+        def store() -> None:
+            batch.begin(record, {"compare": "", "program": "app.py", "folder": "job"})
+            directory, digest = batch.directory, sha256(ARCHIVE).hexdigest()
+            directory.archives.add(digest, ARCHIVE)
+            for _ in range(jobs):
+                directory.spool.append("app_slave.py", digest, 1, {}, b"an input")
+            directory.spool.sync()
+            directory.journal.commit_calls(phase=1, call_count=jobs)
+            batch.backend.submit(0, jobs)
+
+        self.call(store)
+        self._runner.run(batch.make_jobs())
+        self.wait(0.0)
+        return batch
+
+    def client(self, **fields: Any) -> FakeClient:
+        """A new computer, with the current account key."""
+        self._clients += 1
+        fields = {"cpid": f"{self._clients:032x}", "domain_name": f"pc{self._clients}", **fields}
+        return FakeClient(self.project.account_keys.current(), self._post, **fields)
+
+    def host(self, client: FakeClient) -> Any:
+        return self.project.computers.registry.hosts[client.hostid]
+
+    def _post(self, url: str, body: bytes) -> bytes:
+        if url == "cgi":
+            request = replace(parse_request(body), address="127.0.0.1")
+            reply = Reply(f"{URL}{self.project.name}/", "lab")
+            return write_reply(self.call(self.scheduler.answer, request, reply))
+
+        async def chunks() -> AsyncIterator[bytes]:
+            yield body
+
+        batch = self.batches.find(url.split("/")[-2])
+        uploads = batch.hosted.routes["file_upload_handler"].handler.__self__._uploads
+        return self._runner.run(uploads.receive(chunks()))
+
+
+def tasks_of(batch: LabBatch, client: FakeClient) -> list[str]:
+    """The names of the tasks of *batch* that *client* holds."""
+    return [name for name in client.tasks if name.startswith(batch.name)]
