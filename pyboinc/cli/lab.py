@@ -1,36 +1,22 @@
-"""``pyboinc lab``: serves and administers a lab, which runs its users' jobs on office computers.
-
-The computers download an app version with Python and packages for their platform.  A platform whose
-Python cannot be downloaded is skipped, and tried again at the lab's next start.
-"""
+"""``pyboinc lab``: serves and administers a lab, which runs its users' jobs on office computers."""
 
 from __future__ import annotations
 
 import asyncio
-import os
-import re
-from collections.abc import Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 import click
 
-from pyboinc import disk
-from pyboinc.app_versions import AppVersion, built_platforms, operating_system_of, versions_in
-from pyboinc.app_versions.runtimes import TARGETS, DownloadFailed, Runtimes
-from pyboinc.backends.boinc.app_versions import VersionId, next_version_text
 from pyboinc.backends.served import check_installed
-from pyboinc.cli.build import MIRROR_VARIABLE, build_versions
+from pyboinc.cli.lab_versions import update_versions, update_versions_or_warn
 from pyboinc.cli.options import DIRECTORY, FILE, NEW_DIRECTORY, ParsedBy, echo
 from pyboinc.config import readers
-from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.errors import PyboincError
 from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.lab.access_keys import OFFICE, AccessKeys
 from pyboinc.log import say
-
-_APP = "pyboinc"
-_MIRROR_ADVICE = f"set {MIRROR_VARIABLE} to a mirror or a directory that has the Pythons"
 
 
 def _parse_hours(text: str) -> tuple[int, int]:
@@ -52,7 +38,7 @@ def _parse_hours(text: str) -> tuple[int, int]:
     "packages",
     multiple=True,
     metavar="PACKAGE",
-    help="Add PACKAGE (numpy, scipy==1.15) for all computers; may be repeated.",
+    help="Give PACKAGE (scipy==1.15) to jobs that bring none; may be repeated.",
 )
 @click.option(
     "--serve",
@@ -110,7 +96,7 @@ def command(
     if not (invite or withdraw or packages or is_about_keys):
         lab = Lab(directory, LabOptions(**server_flags))
         if server_flags["project"] is None:  # a real project has its own app versions
-            _update_versions_or_warn(directory, archive_public_key(directory))
+            update_versions_or_warn(directory, archive_public_key(directory))
         _print_instructions(directory, lab.url, lab.keys)
         asyncio.run(lab.serve())
     elif any(server_flags.values()):
@@ -137,7 +123,7 @@ def command(
         key = AccessKeys(directory).invite(invite)
         echo(f"Ask {invite} to run this once:\n    {shell_quote('pyboinc', 'join', url, key)}")
     if packages:
-        _update_versions(directory, archive_public_key(directory), packages)
+        update_versions(directory, archive_public_key(directory), packages)
 
 
 def _print_instructions(directory: Path, url: str, keys: AccessKeys) -> None:
@@ -195,74 +181,3 @@ def _cancel_at_real_project(path: Path) -> None:
             echo(f"{cancelled} cancelled at the BOINC project.")
     except PyboincError as error:
         say(f"pyboinc: the jobs in {path} are not cancelled yet: {error}")
-
-
-def _update_versions(lab: Path, public_key: str, new_packages: Sequence[str] = ()) -> None:
-    """Build the next version in the directory *lab* if a platform or a package is to be added.
-
-    The version runs only code that is signed by *public_key*.
-    """
-    existing = versions_in(lab / "apps" / _APP)
-    # Only new platforms may be skipped.  Any other would keep its old version, and fail every job
-    # that imports a new package.
-    skipped = _download_errors(TARGETS.keys() - {version.platform for version in existing})
-    platforms = [platform for platform in TARGETS if platform not in skipped]
-    if not platforms:
-        raise ConfigurationError(f"{skipped[min(skipped)]}; {_MIRROR_ADVICE}")
-    newest = max((version.number for version in existing), default=None)
-    up_to_date = {version.platform for version in existing if version.number == newest}
-    if new_packages or not up_to_date.issuperset(platforms):
-        version_text = next_version_text(map(VersionId.of, existing))
-        _build(lab, public_key, version_text, platforms, new_packages)
-    for platform, error in skipped.items():
-        system = operating_system_of(platform)
-        say(f"pyboinc: computers with {system} ({platform}) get no jobs: {error}")
-    if skipped:
-        say(f"pyboinc: the lab tries again at its next start; {_MIRROR_ADVICE}")
-
-
-def _update_versions_or_warn(lab: Path, public_key: str) -> None:
-    try:
-        _update_versions(lab, public_key)
-    except ConfigurationError as error:
-        if platforms := built_platforms(lab, _APP):
-            working = f"{', '.join(platforms)} work"
-        else:
-            working = "Linux or macOS work, using their own python3 and packages"
-        say(f"pyboinc: {error}; until then only computers with {working}")
-
-
-def _download_errors(platforms: Iterable[str]) -> dict[str, str]:
-    """Download the Pythons of *platforms* to the cache; return the errors, by platform."""
-
-    def download(platform: str) -> str | None:
-        try:
-            runtimes = Runtimes(os.environ.get(MIRROR_VARIABLE, ""))
-            runtimes.fetch(runtimes.find_archive(platform))
-        except ConfigurationError as error:
-            return str(error)
-        return None
-
-    # All at once, so that a silent firewall delays the lab's start by one timeout only.
-    with ThreadPoolExecutor(len(TARGETS)) as threads:
-        futures = {platform: threads.submit(download, platform) for platform in sorted(platforms)}
-    return {platform: error for platform, future in futures.items() if (error := future.result())}
-
-
-def _build(
-    lab: Path, public_key: str, version: str, platforms: Sequence[str], new_packages: Sequence[str]
-) -> None:
-    """Build *version* for *platforms*, with the packages of earlier versions and *new_packages*."""
-    echo("Building the app versions; this takes a minute ...")
-    package_list = lab / "packages"
-    earlier = package_list.read_text().split() if package_list.exists() else []
-    # Keyed by package name, so that a new requirement ("scipy==1.15") replaces an earlier one.
-    packages = {re.split("[^A-Za-z0-9_.-]", text)[0]: text for text in [*earlier, *new_packages]}
-    requirements = list(packages.values())
-    app_versions = [AppVersion(_APP, version, platform, public_key) for platform in platforms]
-    try:
-        build_versions(app_versions, lab, requirements, os.environ.get(MIRROR_VARIABLE, ""))
-    except DownloadFailed as error:
-        raise ConfigurationError(f"{error}; {_MIRROR_ADVICE}") from None
-    disk.publish(package_list, "".join(f"{line}\n" for line in requirements).encode())
-    echo(f"Computers get version {version}, with {' '.join(packages) or 'no package'}.")
