@@ -39,6 +39,7 @@ _BUSY_CPU_PERCENT = 25
 
 _LOGIN_TAGS = ("name", "password_hash")
 _COMPUTER_TAGS = ("host_cpid", "domain_name", "p_ncpus", "os_name", "mod_time", "run_mode")
+_SCHEDULE_TAGS = ("start_hour", "end_hour", "run_if_user_active", "override_file_present")
 _PROJECT_TAGS = ("url", "attached_via_acct_mgr", "hostid", "suspended_via_gui")
 
 REFUSAL = (
@@ -67,6 +68,14 @@ class AttachedProject(NamedTuple):
     is_suspended: bool
 
 
+class Schedule(NamedTuple):
+    """When a computer works; equal hours mean the whole day."""
+
+    start_hour: float = 0
+    end_hour: float = 0
+    while_in_use: bool = False
+
+
 class ComputerRequest(NamedTuple):
     """A client's request: its login, its computer, and the state of its projects."""
 
@@ -83,6 +92,8 @@ class ComputerRequest(NamedTuple):
     projects: tuple[AttachedProject, ...]
     preferences_time: float
     """The modification time of the client's current preferences."""
+    local_schedule: Schedule | None = None
+    """When it works, if it has local preferences, which override the lab's."""
 
 
 class Role(Enum):
@@ -106,8 +117,10 @@ class ProjectAccount(NamedTuple):
 def parse_request(body: bytes, address: str = "") -> ComputerRequest:
     """Parse the XML request of the client at *address*; missing elements get default values."""
     text = body.decode("utf-8", "replace")
-    computer = first_contents(text, _LOGIN_TAGS + _COMPUTER_TAGS)
+    computer = first_contents(text, _LOGIN_TAGS + _COMPUTER_TAGS + _SCHEDULE_TAGS)
     projects = [first_contents(each, _PROJECT_TAGS) for _, each in elements(text, ["project"])]
+    # The preferences in effect come before the client's copy of ours.
+    start, end, in_use, is_local = (to_number(computer.get(tag), 0.0) for tag in _SCHEDULE_TAGS)
     return ComputerRequest(
         login=clean_line(computer.get("name")),
         password_hash=clean_line(computer.get("password_hash"), 64),
@@ -127,6 +140,7 @@ def parse_request(body: bytes, address: str = "") -> ComputerRequest:
             for project in projects
         ),
         preferences_time=to_number(computer.get("mod_time"), 0.0),
+        local_schedule=Schedule(start, end, bool(in_use)) if is_local else None,
     )
 
 

@@ -9,7 +9,7 @@ import asyncio
 import re
 import time
 from collections.abc import Callable
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -135,15 +135,19 @@ class BatchManager:
         disk.remove(directory.path / "apps")  # an earlier version's link, which a move would break
         return HostedBatch(directory, self._hosting, batch.metadata["compare"], max_backups)
 
-    async def resume(self) -> None:
-        """Open the batches on disk that are not retired."""
+    def load(self) -> None:
+        """List the batches on disk, without opening them."""
         for metadata_file in sorted(self._path.glob("people/*/*/.pyboinc/about.json")):
             path = metadata_file.parents[1]
             try:
-                batch = self.get_or_create(path.parent.name, path.name)
+                self.get_or_create(path.parent.name, path.name)
             except (PyboincError, OSError, ValueError) as error:
                 say(f"pyboinc: the batch in {path} is left out: {error}; restore or delete it")
-                continue
+
+    async def resume(self) -> None:
+        """Open the batches on disk that are not retired."""
+        self.load()
+        for batch in self.all():
             if not batch.is_retired:
                 await self._attempt(batch, batch.open)
         await self.poll()  # cancels withdrawn people's jobs before any computer can fetch one
@@ -151,12 +155,25 @@ class BatchManager:
 
     async def poll(self) -> None:
         """Look after each batch; this is due every second."""
+        for batch in self.all():
+            with suppress(OSError):  # a disk that fails has deleted nothing
+                if batch.last_used is None and self._path.is_dir():
+                    await batch.in_thread(self.forget, batch)
+                    log.info(
+                        "%s/%s was deleted, so its tasks are aborted", batch.person, batch.token
+                    )
         for batch, retry_time in list(self._retry_times.items()):
-            if time.monotonic() > retry_time:
-                del self._retry_times[batch]
+            if time.monotonic() > retry_time and self._retry_times.pop(batch, None):
                 await self._attempt(batch, batch.open)
         for batch in self.open_batches():
             await self._attempt(batch, partial(self._poll_batch, batch))
+
+    def forget(self, batch: LabBatch) -> None:
+        """In the thread of *batch*: drop it for good.  Computers abort tasks that nobody knows."""
+        _close_or_warn(batch)
+        batch.metadata = {}  # so that a request that is under way can't open it again
+        self._batches.pop(batch.directory.path, None)
+        self._retry_times.pop(batch, None)
 
     def _poll_batch(self, batch: LabBatch) -> None:
         if batch.backend is None:  # closed since it was listed

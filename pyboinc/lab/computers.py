@@ -90,7 +90,7 @@ class Computers:
                 return None
             host.cpid, host.domain_name = request.cpid, request.domain_name
             host.address, host.cpus, host.system = request.address, request.cores, request.system
-            self._name(host)
+        self._name(host)
         host.last_rpc = time.time()
         self.registry.save_host(host)
         self.presence(host).manager_request = request
@@ -109,6 +109,21 @@ class Computers:
             host.label = f"{host.domain_name or 'computer'}#{host.id}"
             log.info("computer %s has attached from %s", host.name, host.address)
             self.change(host)
+
+    def all(self) -> list[Host]:
+        return [host for host in self.registry.all_hosts() if host.label]
+
+    def forget(self, host: Host) -> bool:
+        """Take *host* off the list, unless it holds a task.  It is listed again if it returns."""
+        if self._has_work(host):
+            return False
+        self._presences.pop(host.name, None)
+        if host.id == max(self.registry.hosts):  # its row stays, so that its ID is not reused
+            host.label = ""
+            self.registry.save_host(host)
+        else:
+            self.registry.delete_host(host)
+        return True
 
     def change(self, host: Host) -> None:
         """Have the changed fields of *host* written by the next :meth:`save`."""

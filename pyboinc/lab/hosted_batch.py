@@ -17,6 +17,7 @@ from pyboinc.backends.local.attempts_from_rows import attempts_of, live_attempts
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.end_report import BatchLimits
 from pyboinc.backends.local.job_maker import JobMaker
+from pyboinc.backends.local.records import StoredJob, sequence_of
 from pyboinc.backends.local.running_progress import SentInstance, counts_of
 from pyboinc.backends.local.server import wait_for_lock
 from pyboinc.backends.local.store import Store
@@ -24,7 +25,7 @@ from pyboinc.backends.local.uploads import Uploads
 from pyboinc.backends.served.client_routes import ClientRoutes
 from pyboinc.backends.served.connections import service_unavailable
 from pyboinc.backends.served.dispatcher import Dispatcher, DispatchOptions, Usage
-from pyboinc.backends.served.page_jobs import JobQueries
+from pyboinc.backends.served.page_jobs import JobQueries, count_cancelled
 from pyboinc.backends.served.pages import Pages
 from pyboinc.backends.served.served_project import ServedProject
 from pyboinc.backends.served.transfers import Transfers
@@ -53,6 +54,14 @@ class Hosting(NamedTuple):
     wrong_passwords: WrongPasswords
 
 
+class RunningTask(NamedTuple):
+    """A task of the job with this *sequence*, which has run on *computer* for so many *seconds*."""
+
+    sequence: int
+    computer: str
+    seconds: float
+
+
 class HostedBatch(Backend):
     """The open batch in *directory*; *comparison* is the rule for :class:`OutputComparer`.
 
@@ -69,10 +78,11 @@ class HostedBatch(Backend):
         self.running: dict[SentInstance, str] = {}
         """The tasks that had a core at the last poll, each with the name of its computer."""
         self._charged_seconds = 0.0
+        self._cancelled: int | None = None  # None if it has to be counted again
         with ExitStack() as resources, self.recording_failure():
             self._open_jobs(resources, comparison)
             self._open_project(hosting, DEFAULT_MAX_BACKUPS if max_backups is None else max_backups)
-            self._emulator.commit()
+            self.detach_removed_computers()
             self._resources = resources.pop_all()
         self._lab.held_results.add(self.project.held_results)
 
@@ -116,7 +126,7 @@ class HostedBatch(Backend):
             project, self.dispatcher, self, transfers, wrong_passwords, sends_work=False
         )
         self.scheduler = clients.scheduler
-        pages = Pages(project, transfers, wrong_passwords, _RunningJobQueries(self))
+        pages = Pages(project, transfers, wrong_passwords, _RunningJobQueries(self), is_in_lab=True)
         self.routes = {route.path: route for route in clients.routes("") + pages.routes("")}
 
     def close(self) -> None:
@@ -178,6 +188,14 @@ class HostedBatch(Backend):
         added, self._charged_seconds = used - self._charged_seconds, used
         return Usage(added, expected)
 
+    def detach_removed_computers(self) -> None:
+        """Give the tasks of the computers that the administrator has removed to others."""
+        with self.transaction():
+            for host in self._lab.computers.registry.all_hosts():
+                if host.is_removed:
+                    self.project.held_results.detach(host)
+                    self.dispatcher.forget(host)
+
     # The master's commands.
 
     def begin_batch(self, token: str) -> str:
@@ -209,6 +227,7 @@ class HostedBatch(Backend):
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
         self.make_jobs(float("inf"))
+        self._cancelled = None
         with self.transaction():
             reruns.reissue(self._emulator, sequences, unless_there)
 
@@ -220,6 +239,7 @@ class HostedBatch(Backend):
 
     def _cancel(self, sequences: Sequence[int] | None) -> int:
         self.make_jobs(float("inf"))
+        self._cancelled = None
         with self.transaction():
             return len(self._emulator.cancel(sequences))
 
@@ -244,6 +264,20 @@ class HostedBatch(Backend):
 
     def counts(self) -> Counts:
         return counts_of(self._emulator.tally, self.running, len(self._emulator.undecided))
+
+    def count_cancelled(self) -> int:
+        if self._cancelled is None:
+            self._cancelled = count_cancelled(self._emulator.store, self._emulator.batch)
+        return self._cancelled
+
+    def longest_task(self) -> RunningTask | None:
+        """Return the task that has run longest, of those that have a core."""
+        hosts = self.dispatcher.running_tasks()
+        for name, seconds in sorted(self.dispatcher.run_times().items(), key=lambda each: -each[1]):
+            result = self.project.find_result(name) if name in hosts else None
+            if result and not self._emulator.job(result.workunit).workunit.finished:
+                return RunningTask(sequence_of(result.workunit), hosts[name], seconds)
+        return None
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
         job = self._emulator.store.find_job(name)
@@ -271,3 +305,6 @@ class _RunningJobQueries(JobQueries):
         sent = super().running_instances(store)
         running = {instance.job_id for instance in self._batch.running}
         return [instance for instance in sent if instance.job_id in running]
+
+    def is_running(self, job: StoredJob, instances: Sequence[Attempt]) -> bool:
+        return any(instance.job_id == job.workunit.id for instance in self._batch.running)

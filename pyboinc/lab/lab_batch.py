@@ -13,17 +13,17 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TypeVar
 
 from pyboinc import disk
-from pyboinc.backends import Backend, Counts
+from pyboinc.backends import Backend, Counts, failure_from_bytes
 from pyboinc.backends.pace import RateEstimator, time_left
-from pyboinc.errors import BackendError
-from pyboinc.formatting import printable_line
-from pyboinc.jobdir import JobDirectory, RunRecord
+from pyboinc.errors import BackendError, RejectedResult
+from pyboinc.formatting import pluralize, printable_line
+from pyboinc.jobdir import ERROR, JobDirectory, RunRecord, read_outcome
 from pyboinc.lab.fair_share import LabProgram
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.lab_project import LabProject
@@ -35,7 +35,10 @@ _SECONDS_PER_TURN = 0.1
 
 
 def cancellation_file(path: Path) -> Path:
-    """Return the file that, while it exists, asks the lab to cancel the batch in *path*."""
+    """Return the file that, while it exists, asks the lab to cancel the batch in *path*.
+
+    It contains the name of whoever has asked; without one, the batch's person is withdrawn.
+    """
     return path / ".pyboinc" / "withdrawn"
 
 
@@ -51,6 +54,8 @@ class LabBatch:
         self._project = project
         self.token = path.name
         self.person = path.parent.name
+        self.id = f"{self.person}/{self.token[:8]}"
+        """What the administrator calls it."""
         self.program = LabProgram(f"{self.person}/{self.token}", self.person)
         self.directory = JobDirectory(path)
         self.backend: Backend | None = None
@@ -63,13 +68,15 @@ class LabBatch:
         if self._metadata_file.exists():
             self.metadata = json.loads(self._metadata_file.read_bytes())
         self.counts = Counts(**self.metadata.get("counts", {}))
+        self.cancelled: int = self.metadata.get("cancelled", 0)
+        """How many of the jobs that :attr:`counts` calls failed were cancelled."""
         self._make_backend = make_backend
         self._lock = asyncio.Lock()
         self._rate = RateEstimator()
         self._last_busy_time = time.monotonic()
 
     def __str__(self) -> str:
-        return f"{self.person}'s {self.title}"
+        return f"{self.person}'s {self.title} ({self.id})"
 
     async def in_thread(self, function: Callable[..., _T], *arguments: Any) -> _T:
         """Call a *function* that uses this batch in its thread, one call at a time."""
@@ -89,7 +96,8 @@ class LabBatch:
 
     def begin(self, record: RunRecord, metadata: Mapping[str, Any]) -> None:
         """Store the batch with this *record* if it is new, update its *metadata*, and open it."""
-        if not self.metadata:
+        is_new = not self.metadata
+        if is_new:
             disk.make_private_directory(self.directory.path)
             with closing(self.directory) as directory:
                 directory.lock()
@@ -99,6 +107,8 @@ class LabBatch:
         if metadata.get("max_backups") != self.metadata.get("max_backups"):
             self.close()  # a backend reads its settings when it starts
         self._update_metadata(**metadata)
+        if is_new:
+            log.info("%s has begun", self)
         self.open()
 
     def open(self) -> Backend:
@@ -140,8 +150,19 @@ class LabBatch:
     def _cancel_if_requested(self, backend: Backend) -> None:
         request = cancellation_file(self.directory.path)
         if request.exists():
-            log.info("%s: cancelled %d jobs", self, backend.cancel())
+            self._cancel(backend, request.read_text() or "the administrator's --withdraw")
             disk.remove(request)
+
+    def cancel(self, person: str) -> int:
+        """Cancel the unfinished jobs on behalf of *person*, and return their number."""
+        count = self._cancel(self.open(), person)
+        self.poll()
+        return count
+
+    def _cancel(self, backend: Backend, person: str) -> int:
+        count = backend.cancel()
+        log.info("%s is cancelled by %s: %s", self, person, pluralize(count, "job"))
+        return count
 
     def release_jobs(self) -> None:
         """Let the backend send out the jobs, now and whenever the batch is opened again."""
@@ -154,10 +175,24 @@ class LabBatch:
             return
         self._cancel_if_requested(self.backend)
         self.backend.wait(0.0)
-        self.counts = self.backend.counts()
+        earlier, self.counts = self.counts, self.backend.counts()
+        if hosted := self.hosted:
+            self.cancelled = hosted.count_cancelled()
+        elif self.counts.failed != earlier.failed:
+            _, self.cancelled = self.count_on_disk()
         self._rate.observe(time.monotonic(), self.counts.done + self.counts.failed)
         if self.counts.total and not self.is_finished:
             self._last_busy_time = time.monotonic()
+
+    def count_on_disk(self) -> tuple[Counts, int]:
+        """Count the outcomes, and the cancelled jobs among them; slow, but safe in any thread."""
+        path, cancelled = self.directory.path, 0
+        with closing(JobDirectory(path, read_only=True)) as directory:
+            directory.load()
+            for name in (each.file for each in directory.outcomes() if each.kind == ERROR):
+                with suppress(RejectedResult):
+                    cancelled += failure_from_bytes(read_outcome(path, name) or b"").cancelled
+            return Counts.of_outcomes(directory), cancelled
 
     def close(self) -> None:
         """Stop the backend.  Clients can't report results until the batch is opened again."""
@@ -169,7 +204,15 @@ class LabBatch:
     def retire(self) -> None:
         """Close the batch, and record that it need not be opened at the lab's next start."""
         self.close()
-        self._update_metadata(is_over=True, counts=asdict(self.counts))
+        self._update_metadata(is_over=True, counts=asdict(self.counts), cancelled=self.cancelled)
+
+    @property
+    def last_used(self) -> float | None:
+        """When the batch was last opened or retired; None if its directory has been deleted."""
+        try:
+            return self._metadata_file.stat().st_mtime
+        except FileNotFoundError:
+            return None
 
     @property
     def is_retired(self) -> bool:

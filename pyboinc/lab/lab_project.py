@@ -19,6 +19,7 @@ from pyboinc.backends.served.addresses import Address
 from pyboinc.backends.served.keys import TransferSecret, same_secret
 from pyboinc.backends.served.served_project import HeldResults
 from pyboinc.lab.computers import Computers
+from pyboinc.lab.load_history import LoadHistory
 from pyboinc.lab.software import Software
 
 _T = TypeVar("_T")
@@ -64,6 +65,7 @@ class LabProject:
         # A random name keeps clients from confusing this lab with an earlier one on its port.
         self.name = store.served_value("word", f"pyboinc_lab_{secrets.token_hex(4)}")
         self.computers = Computers(store, self._has_work)
+        self.history = LoadHistory(store)
         self.software = Software(path, store, self.address.is_private)
 
     def _has_work(self, host: Host) -> bool:

@@ -124,7 +124,7 @@ class MasterSession:
             case "withdraw", [sequences]:
                 backend.withdraw(sequences)
             case "cancel", []:
-                result = backend.cancel()
+                result = self._batch.cancel(self._batch.person)
             case _:
                 raise RejectedRequest(f"the lab has no command {command!r}")
         self._last_command_id, self._last_command_result = command_id, result

@@ -86,7 +86,7 @@ class Dispatcher:
         self._registry = project.registry
         self._held_results = project.held_results
         self._options = options
-        self._reported_seconds = 0.0
+        self.reported_seconds = 0.0
         self._times = JobTimes()
         self._times.restore(emulator.store, emulator.batch)
         self._hosts: dict[str, HostActivity] = {}  # by name
@@ -128,7 +128,7 @@ class Dispatcher:
 
     def record_time(self, result: Result, elapsed: float) -> None:
         """Add the time of a task that has ended.  It is the host's claim, so it is capped."""
-        self._reported_seconds += min(elapsed, self._emulator.now() - (result.sent_time or 0.0))
+        self.reported_seconds += min(elapsed, self._emulator.now() - (result.sent_time or 0.0))
 
     def record_success(self, host: Host, result: Result, elapsed: float) -> None:
         self._times.record(host.name, elapsed, self._emulator.now() - (result.sent_time or 0.0))
@@ -181,9 +181,19 @@ class Dispatcher:
             if task.started_at <= now < task.silent_since
         }
 
+    def run_times(self) -> dict[str, float]:
+        """Return the seconds that each needed task has run, by its name."""
+        now = self._emulator.now()
+        return {name: max(0.0, task.seconds_run(now)) for name, _, task in self._tasks()}
+
+    def forget(self, host: Host) -> None:
+        """Stop counting on *host*, which will not ask again."""
+        self._hosts.pop(host.name, None)
+        self._plan_expiry = 0.0
+
     def usage(self) -> Usage:
         """Count the time since this dispatcher was created; tasks that wait add none."""
-        now, used, expected = self._emulator.now(), self._reported_seconds, 0.0
+        now, used, expected = self._emulator.now(), self.reported_seconds, 0.0
         for _, _, task in self._tasks():
             seconds_run = max(0.0, task.seconds_run(now))
             used += seconds_run

@@ -36,6 +36,7 @@ from pyboinc.errors import RejectedResult
 from pyboinc.formatting import printable_line
 from pyboinc.jobdir import OUTPUT, read_outcome
 from pyboinc.jobdir.ownership import MAX_RECORD_BYTES
+from pyboinc.project import ErrorMask
 from pyboinc.validation.placeholders import MAX_VALUE_BYTES
 from pyboinc.validation.shown_values import JobTexts, program_name, texts_of_job
 
@@ -45,12 +46,22 @@ _MAX_JOBS_PER_PAGE = 200
 _MAX_LISTED_LENGTH = 100  # how many characters of an input or output a list of jobs shows
 _MAX_LISTED_BYTES = 1 << 16  # the largest input or output that it shows at all
 
+_IS_CANCELLED = f"w.canonical_instance is null and w.error_mask & {ErrorMask.CANCELLED:d} != 0"
+
 
 class JobState(StrEnum):
     DONE = auto()
     FAILED = auto()
     RUNNING = auto()
     QUEUED = auto()
+    CANCELLED = auto()
+
+
+def count_cancelled(store: Store, batch: int) -> int:
+    """Count the cancelled jobs, which :meth:`Store.tally` includes in the failed ones."""
+    query = f"select count(*) from workunit w where w.batch = ? and {_IS_CANCELLED}"
+    ((count,),) = store.execute(query, (batch,))
+    return int(count)
 
 
 class JobQueries:
@@ -68,6 +79,9 @@ class JobQueries:
     def running_instances(self, store: Store) -> list[SentInstance]:
         sent = running_progress.sent_instances(store, self.batch, self._slots_directory)
         return list(filter(running_progress.is_running, sent))
+
+    def is_running(self, job: StoredJob, instances: Sequence[Attempt]) -> bool:
+        return any(instance.outcome == "in progress" for instance in instances)
 
     def program_names(self) -> Json:
         """Return the names of the user's main ``program`` and of its ``folder``, for titles."""
@@ -101,7 +115,9 @@ class JobQueries:
         if state is JobState.DONE:
             return "w.canonical_instance is not null"
         if state is JobState.FAILED:
-            return "w.canonical_instance is null and w.error_mask != 0"
+            return f"w.canonical_instance is null and w.error_mask != 0 and not ({_IS_CANCELLED})"
+        if state is JobState.CANCELLED:
+            return _IS_CANCELLED
         running_ids = ", ".join(str(sent.job_id) for sent in self.running_instances(store))
         operator = "in" if state is JobState.RUNNING else "not in"
         return f"{IS_UNFINISHED} and w.id {operator} ({running_ids})"
@@ -146,11 +162,12 @@ class JobQueries:
     # What both have in common.
 
     def _summary(self, job: StoredJob, instances: Sequence[Attempt]) -> Json:
-        if job.workunit.finished:
-            state = JobState.DONE if job.workunit.succeeded else JobState.FAILED
+        if job.workunit.succeeded:
+            state = JobState.DONE
+        elif mask := job.workunit.error_mask:
+            state = JobState.CANCELLED if mask & ErrorMask.CANCELLED else JobState.FAILED
         else:
-            is_running = any(instance.outcome == "in progress" for instance in instances)
-            state = JobState.RUNNING if is_running else JobState.QUEUED
+            state = JobState.RUNNING if self.is_running(job, instances) else JobState.QUEUED
         return {
             "index": job.details.sequence,
             "name": job.workunit.name,

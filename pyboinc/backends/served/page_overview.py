@@ -16,7 +16,7 @@ from pyboinc.backends.local.running_progress import SentInstance
 from pyboinc.backends.local.store import Store
 from pyboinc.backends.pace import RECENT_SECONDS, recent_rate, time_left
 from pyboinc.backends.served.accounts_and_hosts import Host
-from pyboinc.backends.served.page_jobs import JobQueries, JobState, Json
+from pyboinc.backends.served.page_jobs import JobQueries, JobState, Json, count_cancelled
 from pyboinc.credentials import redact
 from pyboinc.project import Outcome, ServerState
 from pyboinc.project.states import EXIT_ABORTED_BY_PROJECT
@@ -66,15 +66,17 @@ class Overview:
             jobs_per_second = _recent_rate(store, batch, now) or counts.pace or None
             expected_rate = counts.expected_rate(jobs_per_second)
             work_done = counts.done + counts.failed + min(counts.partial, counts.running)
+            cancelled = count_cancelled(store, batch) if counts.failed else 0
             return self._jobs.program_names() | {
                 "batch": batch,
                 "time": now,
                 "jobs": {
                     "total": counts.total,
                     JobState.DONE: counts.done,
-                    JobState.FAILED: counts.failed,
+                    JobState.FAILED: counts.failed - cancelled,
                     JobState.RUNNING: counts.running,
                     JobState.QUEUED: counts.queued,
+                    **({JobState.CANCELLED: cancelled} if cancelled else {}),
                 },
                 "retries": counts.retries,
                 "backups": counts.backups,

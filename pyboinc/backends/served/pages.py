@@ -19,7 +19,7 @@ from collections.abc import Callable
 from html import escape
 from importlib.resources import files
 from typing import Any
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, urljoin
 
 from aiohttp import web
 
@@ -46,6 +46,10 @@ SECURITY_HEADERS = {
 }
 _CONTENT_TYPES = {"page.js": "text/javascript", "page.css": "text/css"}
 
+_BACK_TO_LAB = '<nav><a href="{lab}">Back to the lab</a></nav>\n'
+_FOOTER = """<p>{name}. To lend a computer to this project:
+<code>boinccmd --project_attach {url} ACCOUNT_KEY</code></p>"""
+
 
 class Pages:
     """The request handlers for browsers."""
@@ -56,7 +60,9 @@ class Pages:
         transfers: Transfers,
         wrong_passwords: WrongPasswords,
         jobs: JobQueries | None = None,
+        is_in_lab: bool = False,
     ) -> None:
+        self._is_in_lab = is_in_lab
         self.jobs = jobs or JobQueries(project.directory, project.emulator.batch)
         self.overview = Overview(self.jobs, project.registry.host_named)
         self._project = project
@@ -107,11 +113,14 @@ class Pages:
 
     def _render(self, assets: str) -> str:
         project = self._project
+        name, path, url = map(escape, (project.name, project.public_path, project.url))
+        back = footer = ""
+        if self._is_in_lab:
+            back = _BACK_TO_LAB.format(lab=urljoin(path, ".."))
+        else:
+            footer = _FOOTER.format(name=name, url=url)
         return self._template.format(
-            name=escape(project.name),
-            path=escape(project.public_path),
-            url=escape(project.url),
-            assets=assets,
+            name=name, path=path, url=url, assets=assets, back=back, footer=footer
         )
 
     async def _get_file(self, request: web.Request) -> web.Response:

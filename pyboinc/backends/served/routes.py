@@ -23,6 +23,7 @@ class Audience(Enum):
     VOLUNTEERS = auto()  # people who look up or create an account
     VISITORS = auto()  # people who open the batch's page, which is empty without READERS' routes
     READERS = auto()  # people who may see the batch
+    MEMBERS = auto()  # a lab's invited people and its administrator
     SUBMITTERS = auto()  # people who may submit jobs to a lab
 
 

@@ -7,7 +7,7 @@ const summary = document.getElementById("summary");
 const login = document.getElementById("login");
 // A saved page embeds its data, since it has no server to poll.
 const snapshot = JSON.parse(document.getElementById("snapshot")?.textContent ?? "null");
-const STATES = ["done", "running", "queued", "failed"];
+const STATES = ["done", "running", "queued", "failed", "cancelled"];
 const REFRESH_MILLISECONDS = 1000;
 let shown = ""; // the JSON last rendered, so that unchanged data is not redrawn
 let state = new URLSearchParams(location.search).get("state") || "";
@@ -102,28 +102,31 @@ function drawTitle(names) {
 }
 
 function drawBatch(batch, list) {
-  const jobs = batch.jobs, finished = jobs.done + jobs.failed, total = jobs.total || 1;
+  const jobs = batch.jobs, cancelled = jobs.cancelled ?? 0, total = jobs.total || 1;
+  const finished = jobs.done + jobs.failed + cancelled;
+  const states = STATES.filter((item) => item in jobs); // "cancelled" only if there are some
   const isComplete = jobs.total > 0 && finished === jobs.total;
   const progress = percent(batch.fraction_done);
   drawTitle(batch);
   summary.textContent = jobs.total === 0 ? "No jobs yet." :
     `${finished} of ${jobs.total} jobs finished` +
-    (isComplete ? ", all is done"
+    (isComplete ? (cancelled ? `, ${cancelled} of them cancelled` : ", all is done")
       : `, ${formatRate(batch.rate)}, ${formatDuration(batch.time_left)} left`);
   document.title = `${progress} - ${document.getElementById("title").textContent.trim()}`;
   const running = batch.fraction_done - finished / total; // completed share of running jobs
   const bar = element("div", { class: "bar", role: "img", "aria-label": `${progress} done` },
     barSegment("done", jobs.done / total, `${jobs.done} done`),
     barSegment("failed", jobs.failed / total, `${jobs.failed} failed`),
+    barSegment("cancelled", cancelled / total, `${cancelled} cancelled`),
     barSegment("running", jobs.total ? running : 0, "done of running jobs"));
-  const tiles = element("ul", { class: "tiles" }, ...STATES.map((item) =>
+  const tiles = element("ul", { class: "tiles" }, ...states.map((item) =>
     element("li", { id: `jobs-${item}` }, element("b", {}, jobs[item]),
       element("i", { class: item }), item)),
     element("li", { id: "retries" }, element("b", {}, batch.retries), "retries"),
     element("li", { id: "backups" }, element("b", {}, batch.backups), "backups"));
   const head = element("div", { class: "far" }, element("strong", { id: "far" }, progress), bar);
   main.replaceChildren(head, tiles, ...drawRunningJobs(batch), ...drawErrors(batch.errors),
-    ...drawResults(batch.results), ...drawJobs(list), ...drawHosts(batch.hosts));
+    ...drawResults(batch.results), ...drawJobs(list, states), ...drawHosts(batch.hosts));
 }
 
 function drawRunningJobs(batch) {
@@ -171,8 +174,8 @@ function drawErrors(errors) {
     errors.map((item) => [item.cause, item.instances, jobLink(item.job)]))];
 }
 
-function drawJobs(list) {
-  const links = ["", ...STATES].map((item) => {
+function drawJobs(list, states) {
+  const links = ["", ...states].map((item) => {
     const link = element("a", { href: item ? `?state=${item}` : "?",
       "aria-current": item === state ? "page" : null }, item || "all");
     link.addEventListener("click", (event) => {
@@ -206,7 +209,7 @@ function pageButton(text, number) {
 function drawHosts(hosts) {
   if (!hosts.length) return [];
   return [element("h2", {}, "Hosts"), table(
-    [["Host"], ["What"], ["Good", "number"], ["Errors", "number"], ["Running", "number"],
+    [["Host"], ["What"], ["Good", "number"], ["Errors", "number"], ["Unreported", "number"],
       ["Last report"]],
     hosts.map((item) => [item.name,
       item.kind === "client" ? `BOINC ${item.client}, ${item.cpus} CPUs, ${item.system}` : item.kind,
