@@ -3,8 +3,8 @@
     python benchmarks/lab.py [--programs 50] [--computers 200] [--seconds 60]
 
 So many programs of five people begin at a lab; their masters are killed then, as if the laptops
-were closed.  So many fake computers ask the lab every 20 seconds for which program to work, as
-BOINC's clients do, and then that program's project for a job.  Memory is what all processes of the
+were closed.  So many fake computers of four cores then ask the account manager and the scheduler
+every ten seconds, and return one job each time.  Memory is what all processes of the
 lab have, with what they share counted once (PSS).
 """
 
@@ -21,20 +21,27 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections import defaultdict
 from hashlib import md5
 from pathlib import Path
+from urllib.parse import urljoin
 
 import aiohttp
 from measuring import PROGRAMS, environment, median, verdict
 
-EXCHANGES = Path(__file__).parents[1] / "tests" / "data" / "exchanges"
-REQUEST = (EXCHANGES / "nothing_to_say.xml").read_text()
+sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "support"))
+
+from fake_client import FakeClient, one
+
+from pyboinc import codec
+
 ASK_LAB = """<acct_mgr_request>
 <name>office</name><password_hash>{password}</password_hash><host_cpid>{cpid}</host_cpid>
 <domain_name>office-{number}</domain_name><host_info><p_ncpus>4</p_ncpus></host_info>
 </acct_mgr_request>"""
 
 PEOPLE = 5
+_INTERVAL = 10.0
 
 
 def pss(session: int) -> float:
@@ -58,42 +65,53 @@ def pss(session: int) -> float:
 
 async def live(
     session: aiohttp.ClientSession, lab: str, word: str, number: int, seconds: float
-) -> list[float]:
-    """Be a computer for so long; return how long each answer took."""
-    taken = []
+) -> dict[str, list[float]]:
+    """Be a computer for so long; return how long each answer took, by the URL's last part."""
+    taken: dict[str, list[float]] = defaultdict(list)
     cpid = f"{number:032x}"
     password = md5(f"{word}office".encode()).hexdigest()
     question = ASK_LAB.format(password=password, cpid=cpid, number=number)
     end = time.monotonic() + seconds
 
-    async def ask(url: str, body: str) -> str:
+    async def ask(url: str, body: bytes) -> str:
         begun = time.monotonic()
-        async with session.post(url, data=body.encode()) as answer:
+        async with session.post(url, data=body) as answer:
             text = await answer.text()
-        taken.append(time.monotonic() - begun)
+        taken[url.rpartition("/")[2]].append(time.monotonic() - begun)
         return text
 
-    await asyncio.sleep(20 * number / 200)  # they were not switched on together
+    uploads: list[tuple[str, bytes]] = []
+
+    def queue_upload(url: str, body: bytes) -> bytes:
+        uploads.append((url, body))
+        return b"<status>0</status>"
+
+    clients: dict[str, FakeClient] = {}  # by the project's URL
+    await asyncio.sleep(_INTERVAL * (number % 200) / 200)  # they were not switched on together
     while time.monotonic() < end:
-        text = await ask(f"{lab}rpc.php", question)
+        text = await ask(f"{lab}rpc.php", question.encode())
         for account in re.findall("<account>.*?</account>", text, re.DOTALL):
             if "<dont_request_more_work>0<" not in account:
                 continue
-            url, key = (
-                re.search(f"<{name}>(.*?)</{name}>", account)[1]
-                for name in ("url", "authenticator")
-            )
-            request = re.sub("<authenticator>.*?<", f"<authenticator>{key}<", REQUEST)
-            await ask(f"{url}cgi", re.sub("<host_cpid>.*?<", f"<host_cpid>{cpid}<", request))
-        await asyncio.sleep(20)
+            url, key = one(account, "url"), one(account, "authenticator")
+            client = clients.setdefault(url, FakeClient(key, queue_upload, cpid, cpus=4))
+            if client.tasks:
+                client.finish(next(iter(client.tasks)), codec.encode(0), elapsed=4 * _INTERVAL)
+                upload_url, body = uploads.pop()
+                await ask(urljoin(url, upload_url), body)
+            client.seqno += 1
+            client.take(await ask(f"{url}cgi", client.request()))
+        await asyncio.sleep(_INTERVAL)
     return taken
 
 
-async def crowd(lab: str, word: str, computers: int, seconds: float) -> list[float]:
+async def crowd(
+    lab: str, word: str, computers: int, seconds: float
+) -> list[dict[str, list[float]]]:
     """Let all computers live at the same time; return how long each answer took."""
     async with aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0)) as session:
         lives = (live(session, lab, word, number, seconds) for number in range(computers))
-        return [each for taken in await asyncio.gather(*lives) for each in taken]
+        return await asyncio.gather(*lives)
 
 
 def main() -> None:
@@ -135,14 +153,17 @@ def main() -> None:
                     time.sleep(0.05)
                 master.kill()
                 master.wait()
-            taken = asyncio.run(crowd(url, word, options.computers, options.seconds))
+            by_computer = asyncio.run(crowd(url, word, options.computers, options.seconds))
             memory = pss(lab.pid)
         finally:
             os.kill(lab.pid, signal.SIGTERM)
             lab.wait()
+    taken = [each for times in by_computer for route in times.values() for each in route]
+    scheduled = [each for times in by_computer for each in times["cgi"]]
     print(f"{options.programs} programs, {options.computers} computers, {len(taken)} requests")
-    print(verdict("memory of the lab", memory, "MB", 1000, at_least=False))
+    print(verdict("memory of the lab", memory, "MB", 300, at_least=False))
     print(verdict("a request, at the median", 1000 * median(taken), "ms", 20, at_least=False))
+    print(verdict("a scheduler request", 1000 * median(scheduled), "ms", 20, at_least=False))
 
 
 if __name__ == "__main__":
