@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+import os
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 import click
 
+from pyboinc import disk
 from pyboinc.backends.served import check_installed
 from pyboinc.cli.lab_versions import update_versions, update_versions_or_warn
 from pyboinc.cli.options import DIRECTORY, FILE, NEW_DIRECTORY, ParsedBy, echo
@@ -17,6 +19,11 @@ from pyboinc.errors import PyboincError
 from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.lab.access_keys import OFFICE, AccessKeys
 from pyboinc.log import say
+
+if TYPE_CHECKING:
+    from pyboinc.lab.administration import Action
+
+_NOT_GIVEN = (None, False)
 
 
 def _parse_hours(text: str) -> tuple[int, int]:
@@ -28,6 +35,20 @@ def _parse_hours(text: str) -> tuple[int, int]:
 
 @click.command(short_help="Share office computers among the members of a lab.")
 @click.argument("directory", metavar="DIR", type=NEW_DIRECTORY)
+@click.option("--status", is_flag=True, help="List the people, programs and computers.")
+@click.option("--cancel", metavar="PROGRAM", help="Cancel the unfinished jobs of PROGRAM.")
+@click.option("--delete", metavar="PROGRAM", help="Delete a finished PROGRAM, with its results.")
+@click.option("--remove", metavar="COMPUTER", help="Stop using COMPUTER.")
+@click.option("--readmit", metavar="COMPUTER", help="Use a removed COMPUTER again.")
+@click.option("--clean", is_flag=True, help="Delete what is old, except unfetched results.")
+@click.option(
+    "--older-than",
+    metavar="DAYS",
+    type=click.FloatRange(min=0),
+    help="With --clean: what has not been used for DAYS is old (default: 30).",
+)
+@click.option("--backup", metavar="DEST", type=NEW_DIRECTORY, help="Copy the lab to DEST.")
+@click.option("--systemd", is_flag=True, help="Write a systemd unit that serves with these flags.")
 @click.option("--invite", metavar="NAME", help="Print the command with which NAME joins the lab.")
 @click.option("--withdraw", metavar="NAME", help="Revoke the keys of NAME, and cancel their jobs.")
 @click.option("--show-keys", is_flag=True, help="Print the office password and your key.")
@@ -71,39 +92,56 @@ def _parse_hours(text: str) -> tuple[int, int]:
 @click.option("--signing-key", type=FILE, help="With --project: the key that signs jobs' code.")
 def command(
     directory: Path,
+    older_than: float | None,
+    backup: Path | None,
+    systemd: bool,
     invite: str | None,
     withdraw: str | None,
     show_keys: bool,
     new_office_password: bool,
     new_admin_key: bool,
     packages: Sequence[str],
-    **server_flags: Any,
+    **flags: Any,
 ) -> None:
     """Serve a lab from the directory DIR until ^C, on a computer that stays on.
 
     Office computers are attached to it once, for all future programs.  Invited people send their
     jobs there with --lab, and may close their laptops meanwhile.
 
-    --invite, --withdraw, --with and the flags for keys do not serve.  They take effect at once,
-    even while the lab is running.
+    The flags from --status to --with do not serve.  They take effect at once, whether or not the
+    lab is running.
     """
     check_installed()  # the optional packages that the next line imports
-    from pyboinc.lab.lab_server import Lab, LabOptions, archive_public_key
+    from pyboinc.lab.administration import Action
+    from pyboinc.lab.backup import back_up
+    from pyboinc.lab.lab_server import Lab, LabOptions
     from pyboinc.lab.lab_urls import url_of
 
     directory = directory.absolute()
     is_about_keys = show_keys or new_office_password or new_admin_key
-    if not (invite or withdraw or packages or is_about_keys):
-        lab = Lab(directory, LabOptions(**server_flags))
-        if server_flags["project"] is None:  # a real project has its own app versions
-            update_versions_or_warn(directory, archive_public_key(directory))
+    actions = {action: value for action in Action if (value := flags.pop(action)) not in _NOT_GIVEN}
+    if older_than is not None and Action.CLEAN not in actions:
+        raise click.UsageError("--older-than has no effect without --clean")
+    if invite or withdraw or packages or is_about_keys or actions or backup:
+        if systemd or any(flags.values()):
+            raise click.UsageError(
+                "--invite, --status, --with and the other flags that administer a lab do not start "
+                "the lab; give the server's flags in a separate command"
+            )
+    elif systemd:
+        _write_unit(directory, flags)
+    else:
+        lab = Lab(directory, LabOptions(**flags))
+        if flags["project"] is None:  # a real project has its own app versions
+            update_versions_or_warn(directory)
         _print_instructions(directory, lab.url, lab.keys)
         asyncio.run(lab.serve())
-    elif any(server_flags.values()):
-        raise click.UsageError(
-            "--invite, --withdraw, --with and the flags for keys do not start the lab; give the "
-            "other flags in a separate command"
-        )
+    if backup:
+        url_of(directory)  # raises unless it is a lab
+        back_up(directory, backup.absolute())
+        echo(f"The lab is copied to {backup}. To restore it, serve that directory.")
+    for action, value in actions.items():
+        _perform(directory, action, older_than if action is Action.CLEAN else value)
     if withdraw:
         _withdraw(directory, withdraw)
     if is_about_keys:
@@ -123,7 +161,46 @@ def command(
         key = AccessKeys(directory).invite(invite)
         echo(f"Ask {invite} to run this once:\n    {shell_quote('pyboinc', 'join', url, key)}")
     if packages:
-        update_versions(directory, archive_public_key(directory), packages)
+        update_versions(directory, packages)
+
+
+def _perform(lab: Path, action: Action, target: object) -> None:
+    from pyboinc.lab import commands
+    from pyboinc.lab.administration import DEFAULT_DAYS, Action
+    from pyboinc.lab.lab_batch import cancellation_file
+    from pyboinc.lab.lab_urls import url_of
+
+    url_of(lab)  # raises unless it is a lab
+    echo(commands.perform(lab, action, str(DEFAULT_DAYS if target is None else target)))
+    if action is Action.CANCEL and not commands.is_running(lab):
+        for path in lab.glob("people/*/*"):
+            if cancellation_file(path).exists():
+                _cancel_at_real_project(path)
+
+
+def _write_unit(lab: Path, flags: Mapping[str, Any]) -> None:
+    from pyboinc.backends.served.certificate import certificate_files
+    from pyboinc.lab.systemd_unit import write_unit
+
+    certificate_files(flags["tls_certificate"], flags["tls_key"])  # raises if one is missing
+    words = []
+    for name, value in flags.items():
+        flag = f"--{name.replace('_', '-')}"
+        if value is True:
+            words.append(flag)
+        elif isinstance(value, tuple):
+            words.append(f"{flag}={value[0]}-{value[1]}")
+        elif value:
+            words.append(f"{flag}={value.absolute() if isinstance(value, Path) else value}")
+    disk.make_private_directory(lab)
+    unit = write_unit(lab, words)
+    if lab.stat().st_uid == os.geteuid():  # otherwise the service could not read the new file
+        AccessKeys(lab).mark_shown()  # keeps the secrets out of the system's journal
+    echo(f"Wrote {unit}. To run the lab now and at every boot:")
+    echo(f"    {shell_quote('sudo', 'cp', unit, '/etc/systemd/system/')}")
+    echo(f"    sudo systemctl daemon-reload && sudo systemctl enable --now {unit.name}")
+    echo("Then, to see the office password and your key:")
+    echo(f"    {shell_quote('pyboinc', 'lab', lab, '--show-keys')}")
 
 
 def _print_instructions(directory: Path, url: str, keys: AccessKeys) -> None:

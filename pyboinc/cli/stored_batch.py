@@ -27,6 +27,7 @@ from pyboinc.errors import (
     DirectoryDamaged,
     RejectedResult,
 )
+from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, copies, locks, read_outcome
 from pyboinc.jobdir.compact import jobs_in
 from pyboinc.jobdir.journal import Journal
@@ -246,6 +247,17 @@ def _state_signature(path: Path) -> tuple[dict[str, int], int, int] | None:
     return files, status.st_ino, status.st_mtime_ns
 
 
+def _refuse_copy_in_lab(path: Path) -> None:
+    """Raise if *path* is a lab's ``people/PERSON/TOKEN``, whose lock the lab itself holds."""
+    lab = path.parent.parent.parent
+    if (path / ".pyboinc" / "about.json").exists() and (lab / "lab.json").exists():
+        program = f"{path.parent.name}/{path.name[:8]}"
+        raise DirectoryBusy(
+            f"{path} is the lab's copy of a program, and the lab is running it; to cancel it, run: "
+            f"{shell_quote('pyboinc', 'lab', lab, '--cancel', program)}"
+        ) from None
+
+
 @contextmanager
 def open_to_change(path: Path) -> Iterator[StoredBatch]:
     """Open the batch in *path* for changes, holding the lock that keeps masters out."""
@@ -253,7 +265,11 @@ def open_to_change(path: Path) -> Iterator[StoredBatch]:
     if not directory.state.is_dir():
         raise _no_batch_error(path.absolute())
     with closing(directory):
-        directory.lock()
+        try:
+            directory.lock()
+        except DirectoryBusy:
+            _refuse_copy_in_lab(path.resolve())
+            raise
         directory.load()
         with closing(StoredBatch(path, directory)) as batch:
             if not batch.settings.accept_copy:

@@ -2,7 +2,7 @@
 
 * The *office password* is shared by all office computers.  It only lets a BOINC client fetch jobs.
 * An *invitation* is a personal key for submitting jobs and reading their results.
-* The *administrator's key* gives read access to everything.
+* The *administrator's key* reads everything, and administers programs and computers.
 """
 
 from __future__ import annotations
@@ -20,6 +20,9 @@ from pyboinc.errors import ConfigurationError
 
 OFFICE = "office"
 """The login name of every office computer."""
+
+ADMINISTRATOR = "the administrator"
+"""What the log calls the owner of the administrator's key; no invited person has such a name."""
 
 _NAME = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,39}", re.ASCII)
 _MAX_BYTES = 1_000_000
@@ -89,12 +92,15 @@ class AccessKeys:
 
     def owner_of(self, key: str) -> KeyOwner | None:
         if same_secret(key, self.administrator_key):
-            return KeyOwner("administrator", is_administrator=True)
+            return KeyOwner(ADMINISTRATOR, is_administrator=True)
         digest = _digest(key)
         for name, digests in _read(self._invited_file).items():
             if any(same_secret(digest, known) for known in digests):
                 return KeyOwner(name)
         return None
+
+    def invited(self) -> list[str]:
+        return list(_read(self._invited_file))
 
     def is_invited(self, name: str) -> bool:
         return name in _read(self._invited_file)

@@ -57,6 +57,7 @@ class BatchManager:
         self._path = path
         self._hosting = hosting
         self._real_project = real_project
+        self.has_real_project = real_project is not None
         self._batches: dict[Path, LabBatch] = {}
         self._retry_times: dict[LabBatch, float] = {}
         self._app_directory = path / "apps" / APP
@@ -163,7 +164,7 @@ class BatchManager:
                         "%s/%s was deleted, so its tasks are aborted", batch.person, batch.token
                     )
         for batch, retry_time in list(self._retry_times.items()):
-            if time.monotonic() > retry_time and self._retry_times.pop(batch, None):
+            if time.monotonic() > retry_time and self._retry_times.pop(batch, 0.0):
                 await self._attempt(batch, batch.open)
         for batch in self.open_batches():
             await self._attempt(batch, partial(self._poll_batch, batch))

@@ -67,7 +67,7 @@ class LabBatch:
         """Who runs the batch, how outputs are compared, and whether it is started or retired."""
         if self._metadata_file.exists():
             self.metadata = json.loads(self._metadata_file.read_bytes())
-        self.counts = Counts(**self.metadata.get("counts", {}))
+        self.counts = Counts(**self.metadata.get("counts", {})) if self.is_retired else Counts()
         self.cancelled: int = self.metadata.get("cancelled", 0)
         """How many of the jobs that :attr:`counts` calls failed were cancelled."""
         self._make_backend = make_backend

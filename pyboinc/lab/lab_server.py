@@ -1,6 +1,7 @@
 """The main process of a lab, a server that shares office computers among its users.
 
-/                       the status page
+/                       the dashboard
+/act                    the administrator's actions, from the dashboard and by command
 /rpc.php                the account manager, which attaches BOINC clients to the lab's project
 /door/...               the API through which users' programs submit batches of jobs
 /pyboinc_.../           the project, and each batch's page and files
@@ -31,16 +32,19 @@ from pyboinc.backends.served.wrong_passwords import WrongPasswords
 from pyboinc.errors import PyboincError
 from pyboinc.formatting import shell_quote
 from pyboinc.jobdir import locks
-from pyboinc.lab import account_manager
+from pyboinc.lab import account_manager, commands
 from pyboinc.lab.access_keys import AccessKeys
-from pyboinc.lab.account_manager import ComputerRequest
+from pyboinc.lab.account_manager import ComputerRequest, Schedule
+from pyboinc.lab.administration import Administration
 from pyboinc.lab.attachments import Attachments
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.door import MasterApi
 from pyboinc.lab.hosted_batch import Hosting
 from pyboinc.lab.lab_project import LabProject
 from pyboinc.lab.lab_urls import LabUrls
+from pyboinc.lab.monitor import Monitor
 from pyboinc.lab.overview import StatusPage
+from pyboinc.lab.program_packages import ProgramPackages
 from pyboinc.lab.project_routes import ProjectRoutes
 from pyboinc.lab.real_project import RealProject
 from pyboinc.lab.scheduler import LabScheduler
@@ -81,6 +85,7 @@ class Lab:
         disk.make_private_directory(path)
         disk.make_private_directory(path / "keys")
         self._lock = locks.take_lock(path / "keys" / "lock")
+        commands.wait_for_commands(path)
         start_log(path, "lab", verbose=False)
         _allow_many_files()
         self.keys = AccessKeys(path)
@@ -93,6 +98,7 @@ class Lab:
         port = listener.getsockname()[1]
         address = Address(host, port, options.public_url or "", bool(self._certificate))
         self.url = address.url
+        commands.announce(path, address)
         self._urls = LabUrls(path, address)
         self._listeners = [listener, *self._urls.listen_at_former_ports()]
 
@@ -108,13 +114,19 @@ class Lab:
         self._batches = BatchManager(path, hosting, real, self.keys.is_invited)
         self._scheduler = LabScheduler(self._project, self._batches)
         self._attachments = Attachments(self._project, self._batches, self._urls, real_account)
-        self._page = StatusPage(self.keys, self._batches, hosting, urlsplit(self.url).path)
+        self._monitor = Monitor(path, self._project, self._batches)
+        schedule = Schedule(*(options.hours or (0, 0)), options.while_in_use)
+        administration = Administration(path, self._project, self._batches, schedule)
+        self._page = StatusPage(
+            self.keys, self._batches, administration, hosting, urlsplit(self.url).path
+        )
         self._project_routes = ProjectRoutes(
             hosting, self._batches, self._scheduler, self._urls, self._page.viewer
         )
         add_package_command = shell_quote("pyboinc", "lab", path, "--with")
+        packages = ProgramPackages(path, self._project, add_package_command)
         self._api = MasterApi(
-            self.keys, self._batches, add_package_command, self._transfers, self._wrong_passwords
+            self.keys, self._batches, packages, self._transfers, self._wrong_passwords
         )
         # The lab's own project rations work, so a large buffer is safe, and it keeps clients asking
         # while they hold other projects' jobs.  A real project sends all that is requested.
@@ -145,10 +157,12 @@ class Lab:
     async def _poll(self) -> None:
         await self._project.run(self._project.software.refresh)
         await self._batches.resume()
+        self._monitor.start()
         reported = ""
         while True:
             await asyncio.sleep(_POLL_SECONDS)
             await self._batches.poll()
+            await self._project.run(self._monitor.review)
             await self._project.run(self._scheduler.review)
             try:
                 await self._project.run(self._project.software.refresh)
@@ -175,6 +189,8 @@ class Lab:
     async def _guard(self, request: web.Request, audience: Audience) -> None:
         if audience is Audience.SUBMITTERS:
             await self._api.authenticate(request)
+        elif audience is Audience.MEMBERS:
+            await self._page.authenticate(request)
         elif audience is Audience.READERS:
             await self._project_routes.check_reader(request)
         elif audience not in (Audience.ANYBODY, Audience.CLIENTS):

@@ -1,34 +1,32 @@
-"""The lab's status page: each person's programs, their progress, and the computers they use.
+"""The routes of the lab's page: the dashboard, its login form, and the actions that it offers.
 
-Invited people see the names of all programs, but details only of their own.  The page is rendered
-on the server for each request and needs no JavaScript.
+A link on the dashboard leads to a form that asks for confirmation.  The form carries a token that
+is derived from the viewer's key, so another site can't make a logged-in browser submit it.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Iterable, Sequence
+import hmac
+from collections.abc import Mapping
 from html import escape
 from importlib.resources import files
-from urllib.parse import parse_qs
+from urllib.parse import parse_qsl
 
 from aiohttp import web
 
-from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.access_control import key_of, set_key_cookie
-from pyboinc.backends.served.accounts_and_hosts import Host
+from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.pages import MAX_LOGIN_FORM_BYTES, SECURITY_HEADERS
 from pyboinc.backends.served.routes import Audience, Route
-from pyboinc.formatting import pluralize
+from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
+from pyboinc.lab.administration import Action, Administration
 from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.dashboard import dashboard
 from pyboinc.lab.hosted_batch import Hosting
-from pyboinc.lab.lab_batch import LabBatch
 
 _COOKIE = "pyboinc_lab"
 _REFRESH = '<meta http-equiv="refresh" content="10">\n'
-_SILENT_SECONDS = 120.0
-"""A computer that has not polled the lab for this long is shown as off."""
 
 _PAGE = """\
 <!DOCTYPE html>
@@ -41,36 +39,55 @@ _PAGE = """\
 <link rel="icon" href="data:,">
 <link rel="stylesheet" href="{path}page.css">
 </head>
-<body>
+<body class="lab">
+<header><h1>PyBOINC lab</h1><p id="summary">{summary}</p></header>
 {body}
 </body>
 </html>
 """
 
 _LOGIN = """\
-<header><h1>PyBOINC lab</h1><p id="summary">{message}</p></header>
 <form method="post" action="{path}login">
 <label>Your key <input name="key" type="password" autocomplete="current-password" required></label>
 <button>Log in</button>
 </form>
 """
 
+_CONFIRMATION = """\
+<form method="post" action="{path}act">
+<input name="token" type="hidden" value="{token}">
+<p>{field}<button>Yes, {action}</button></p>
+</form>
+"""
+_BACK = '<nav><a href="{path}">Back to the lab</a></nav>'
+
+_QUESTIONS = {
+    Action.CANCEL: "Cancel the unfinished jobs of {}? Finished jobs keep their results.",
+    Action.DELETE: "Delete {} from the lab? Results that were not fetched are lost.",
+    Action.REMOVE: "Remove the computer {}? Other computers repeat its unfinished jobs.",
+    Action.READMIT: "Let the computer {} work for the lab again?",
+    Action.CLEAN: "Delete old programs whose results were fetched, and forget silent computers?",
+}
+
 
 class StatusPage:
-    """Serves the status page and its login form.  Browsers find them at *public_path*."""
+    """Serves the dashboard and its forms.  Browsers find them at *public_path*."""
 
     def __init__(
         self,
         keys: AccessKeys,
         batches: BatchManager,
+        administration: Administration,
         hosting: Hosting,
         public_path: str,
     ) -> None:
-        self._project, self._transfers, self._wrong_passwords = hosting
+        _, self._transfers, self._wrong_passwords = hosting
         self._public_path = public_path
         self._keys = keys
-        self._batches = batches
-        self._style = (files("pyboinc.backends.served") / "static" / "page.css").read_bytes()
+        self._ready = batches.ready
+        self._administration = administration
+        static = files("pyboinc.backends.served") / "static"
+        self._style = b"".join((static / name).read_bytes() for name in ("page.css", "lab.css"))
 
     def routes(self, path: str) -> list[Route]:
         get, anybody = ("GET", "HEAD"), Audience.ANYBODY
@@ -78,23 +95,34 @@ class StatusPage:
             Route(get, path, self._page, anybody),  # without a key, it is the login form
             Route(get, f"{path}page.css", self._send_style, anybody),
             Route(("POST",), f"{path}login", self._log_in, anybody, MAX_LOGIN_FORM_BYTES),
+            Route(("POST",), f"{path}act", self._act, Audience.MEMBERS, MAX_LOGIN_FORM_BYTES),
         ]
 
     def viewer(self, request: web.Request) -> KeyOwner | None:
         """Return who sent *request*, or None if it carries no valid key."""
         return self._keys.owner_of(key_of(request, _COOKIE))
 
+    async def authenticate(self, request: web.Request) -> KeyOwner:
+        """Return who sent *request*, or respond with 401."""
+        if viewer := self.viewer(request):
+            return viewer
+        if key_of(request, _COOKIE):
+            await self._wrong_passwords.log_and_delay(request, "key")
+        raise web.HTTPUnauthorized(text="log in with your key first\n")
+
     async def _send_style(self, request: web.Request) -> web.Response:
         return web.Response(body=self._style, content_type="text/css", headers=SECURITY_HEADERS)
 
-    async def _log_in(self, request: web.Request) -> web.Response:
+    async def _read_form(self, request: web.Request) -> dict[str, str]:
         async with self._transfers.read_body(request) as body:
-            form = parse_qs(body.decode(errors="replace"))
-        key = form.get("key", [""])[0]
+            return dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True))
+
+    async def _log_in(self, request: web.Request) -> web.Response:
+        key = (await self._read_form(request)).get("key", "")
         if self._keys.owner_of(key) is None:
             if key:
                 await self._wrong_passwords.log_and_delay(request, "key")
-            return self._login_form("That key is not valid for this lab.", status=403)
+            return self._html("That key is not valid for this lab.", self._fill(_LOGIN), status=403)
         response = web.Response(status=303, headers={"Location": self._public_path})
         set_key_cookie(request, response, _COOKIE, key, self._public_path)
         return response
@@ -102,84 +130,67 @@ class StatusPage:
     async def _page(self, request: web.Request) -> web.Response:
         viewer = self.viewer(request)
         if viewer is None:
-            return self._login_form("Enter your key to see what the lab is doing.")
-        return self._html(await self._project.run(self._body, viewer), refresh=_REFRESH)
+            return self._html("Enter your key to see what the lab is doing.", self._fill(_LOGIN))
+        await self._ready.wait()
+        try:
+            if request.query.keys() & _QUESTIONS.keys():
+                return self._confirmation(request, *_allowed_action(request.query, viewer))
+            status = await self._administration.status.read()
+        except PyboincError as error:
+            return self._html(str(error), self._fill(_BACK), status=_status_of(error))
+        return self._html(status.summary, dashboard(status, viewer), _REFRESH)
 
-    def _login_form(self, message: str, status: int = 200) -> web.Response:
-        form = _LOGIN.format(message=message, path=escape(self._public_path))
-        return self._html(form, status=status)
+    def _confirmation(self, request: web.Request, action: Action, target: str) -> web.Response:
+        field = f'<input name="{action}" type="hidden" value="{escape(target)}">'
+        if action in (Action.CANCEL, Action.DELETE):
+            target = str(self._administration.find_batch(target))
+        elif action is Action.CLEAN:
+            field = field.replace('"hidden"', '"number" min="0" step="any" required')
+            field = f"<label>Unused for {field} days</label> "
+        form = self._fill(_CONFIRMATION + _BACK, token=_token(request), field=field, action=action)
+        return self._html(_QUESTIONS[action].format(target), form)
 
-    def _html(self, body: str, refresh: str = "", status: int = 200) -> web.Response:
-        text = _PAGE.format(refresh=refresh, body=body, path=escape(self._public_path))
+    async def _act(self, request: web.Request) -> web.Response:
+        """Carry out the action in a form, such as ``cancel=ann/1a2b3c4d``."""
+        form, viewer = await self._read_form(request), await self.authenticate(request)
+        # Browsers send the cookie by themselves, but no other site can set this header.
+        is_command = request.headers.get("Authorization") == f"Bearer {key_of(request, _COOKIE)}"
+        if not is_command and not same_secret(form.get("token", ""), _token(request)):
+            raise web.HTTPForbidden(text="this form is not from the lab's page; reload that\n")
+        await self._ready.wait()
+        try:
+            action, target = _allowed_action(form, viewer)
+            message, status = await self._administration.perform(action, target, viewer.name), 200
+        except PyboincError as error:
+            message, status = str(error), _status_of(error)
+        if is_command:
+            return web.Response(text=message, status=status, headers=SECURITY_HEADERS)
+        return self._html(message, self._fill(_BACK), status=status)
+
+    def _fill(self, template: str, **html: str) -> str:
+        return template.format(path=escape(self._public_path), **html)
+
+    def _html(self, summary: str, body: str, refresh: str = "", status: int = 200) -> web.Response:
+        text = self._fill(_PAGE, refresh=refresh, summary=escape(summary), body=body)
         return web.Response(
             text=text, content_type="text/html", headers=SECURITY_HEADERS, status=status
         )
 
-    def _body(self, viewer: KeyOwner) -> str:
-        batches = [batch for batch in self._batches.open_batches() if batch.counts.total]
-        batches.sort(key=lambda batch: (batch.is_finished, batch.person))
-        computers = self._project.computers.registry.all_hosts()
-        computers.sort(key=lambda computer: computer.name)
-        online = list(filter(_is_online, computers))
-        unfinished = sum(not batch.is_finished for batch in batches)
-        summary = (
-            f"{pluralize(len(online), 'computer')} here, "
-            f"{pluralize(unfinished, 'program')} at work."
-        )
-        program_table = _table(
-            ("Person", "Program", "Done", "Failed", "Jobs", "Backups", "Time left", "Computers"),
-            [_program_row(batch, online, viewer) for batch in batches],
-        )
-        computer_table = _table(
-            ("Computer", "Cores", "System", "Works for"),
-            [_computer_row(computer, batches) for computer in computers],
-        )
-        return (
-            f"<header><h1>PyBOINC lab</h1><p id='summary'>{summary}</p></header>\n"
-            f"<h2>Programs</h2>\n{program_table}\n<h2>Computers</h2>\n{computer_table}"
-        )
+
+def _allowed_action(fields: Mapping[str, str], viewer: KeyOwner) -> tuple[Action, str]:
+    """Return the action that *fields* name, and its target; 403 unless *viewer* may take it."""
+    actions = [action for action in Action if action in fields]
+    if len(actions) != 1:
+        raise ConfigurationError(f"name exactly one of these actions: {', '.join(Action)}")
+    action, target = actions[0], fields[actions[0]]
+    if not action.is_allowed(viewer, target):
+        raise web.HTTPForbidden(text="this needs the administrator's key\n")
+    return action, target
 
 
-def _is_online(computer: Host) -> bool:
-    return time.time() - computer.last_rpc < _SILENT_SECONDS
+def _token(request: web.Request) -> str:
+    return hmac.new(key_of(request, _COOKIE).encode(), b"form", "sha256").hexdigest()
 
 
-def _program_row(batch: LabBatch, computers: Iterable[Host], viewer: KeyOwner) -> list[str]:
-    """Return the cells for *batch*; its name is a link if the *viewer* may see its jobs."""
-    name, counts = escape(batch.title), batch.counts
-    if batch.name and viewer.may_see_jobs_of(batch.person):
-        name = f'<a href="{escape(batch.name)}/">{name}</a>'
-    working = [computer.name for computer in computers if _runs(computer, batch)]
-    return [
-        escape(batch.person),
-        name,
-        *(f"{count:,}" for count in (counts.done, counts.failed, counts.total, counts.backups)),
-        "done" if batch.is_finished else span_text(batch.time_left),
-        escape(", ".join(working)),
-    ]
-
-
-def _computer_row(computer: Host, batches: Iterable[LabBatch]) -> list[str]:
-    programs = "; ".join(
-        f"{batch.person}: {batch.title}" for batch in batches if _runs(computer, batch)
-    )
-    works_for = (programs or "nobody") if _is_online(computer) else "off"
-    return [escape(computer.name), str(computer.cpus), escape(computer.system), escape(works_for)]
-
-
-def _runs(computer: Host, batch: LabBatch) -> bool:
-    return batch.hosted is not None and computer.name in batch.hosted.running.values()
-
-
-def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Return an HTML table.  *head* is plain text; the cells of *rows* must already be HTML."""
-    if not rows:
-        return "<p class='soft'>None.</p>"
-    headings = "".join(f"<th>{escape(name)}</th>" for name in head)
-    body = ""
-    for row in rows:
-        pairs = zip(head, row, strict=True)
-        cells = "".join(f'<td data-head="{escape(name)}">{cell}</td>' for name, cell in pairs)
-        body += f"<tr>{cells}</tr>"
-    table = f"<table><thead><tr>{headings}</tr></thead><tbody>{body}</tbody></table>"
-    return f"<div class='wide'>{table}</div>"
+def _status_of(error: PyboincError) -> int:
+    return 400 if isinstance(error, ConfigurationError) else 503

@@ -11,8 +11,8 @@ import time
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.jobdir import locks
 from pyboinc.lab.access_keys import AccessKeys
+from pyboinc.lab.commands import is_running
 from pyboinc.lab.lab_batch import cancellation_file
 
 _WAIT_SECONDS = 15.0
@@ -27,14 +27,10 @@ def withdraw(lab: Path, person: str) -> list[Path]:
     for path in pending:
         disk.publish(cancellation_file(path), b"")
     deadline = time.monotonic() + _WAIT_SECONDS
-    while pending and _is_running(lab) and time.monotonic() < deadline:
+    while pending and is_running(lab) and time.monotonic() < deadline:
         time.sleep(_POLL_SECONDS)
         pending = [path for path in pending if cancellation_file(path).exists()]
     return pending
-
-
-def _is_running(lab: Path) -> bool:
-    return locks.lock_holder(lab / "keys" / "lock") is not None
 
 
 def _is_retired(metadata_file: Path) -> bool:

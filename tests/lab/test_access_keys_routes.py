@@ -75,6 +75,8 @@ TABLE = [
     Row("GET /", MEMBERS, NOBODY, proof="app_master.py"),
     Row("GET /page.css", ALL, None),
     Row("POST /login", MEMBERS, None, body=FORM, limit=1000),
+    Row("POST /act", {"administrator"}, None, body="status=", limit=1000),
+    Row("POST /act", READERS, None, body="cancel=owner/x", limit=1000, proof="has no program"),
     Row("POST /rpc.php", {"office"}, None, body="{login}", limit=10**6, proof="<signing_key>"),
     Row("POST /door/", INVITED, None, body=COMMAND, limit=10**4),
     Row(

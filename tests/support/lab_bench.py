@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from hashlib import sha256
+from itertools import count
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -22,7 +23,8 @@ from pyboinc.backends.served.scheduler_reply import Reply, write_reply
 from pyboinc.backends.served.scheduler_request import parse_request
 from pyboinc.config.limits import Limits
 from pyboinc.jobdir import RunRecord
-from pyboinc.lab import computers
+from pyboinc.lab import administration, computers, monitor, status
+from pyboinc.lab.account_manager import Schedule
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.hosted_batch import Hosting
 from pyboinc.lab.lab_batch import LabBatch
@@ -41,10 +43,12 @@ class LabBench:
         self.now = time.time()
         self.password = "password"
         monkeypatch.setattr(Emulator, "now", lambda _: self.now)
-        monkeypatch.setattr(computers, "time", Mock(time=lambda: self.now))
+        for module in (administration, computers, monitor, status):
+            monkeypatch.setattr(module, "time", Mock(time=lambda: self.now))
         install_keys(path)
         self._runner = asyncio.Runner()
         self._clients = 0
+        self._batch_numbers = count()
         self._open()
 
     def _open(self) -> None:
@@ -53,6 +57,10 @@ class LabBench:
         self.scheduler = LabScheduler(self.project, self.batches)
         self.call(self.project.software.refresh)
         self._runner.run(self.batches.resume())
+        parts = self.path, self.project, self.batches
+        self.administration = administration.Administration(*parts, Schedule())
+        self._monitor = monitor.Monitor(*parts)
+        self._monitor.start()
 
     def restart(self) -> None:
         self._runner.run(self.batches.close())
@@ -72,11 +80,20 @@ class LabBench:
         """Let time pass, and do what the lab does every second."""
         self.now += seconds
         self._runner.run(self.batches.poll())
+        self.call(self._monitor.review)
         self.call(self.scheduler.review)
+
+    def status(self) -> status.LabStatus:
+        return self._runner.run(self.administration.status.read())
+
+    def administer(self, action: str, target: str = "") -> str:
+        return self._runner.run(
+            self.administration.perform(administration.Action(action), target, "somebody")
+        )
 
     def submit(self, person: str, jobs: int, **limits: Any) -> LabBatch:
         """Begin a batch of *person* with so many *jobs*."""
-        batch = self.batches.get_or_create(person, f"{len(self.batches.all()):032x}")
+        batch = self.batches.get_or_create(person, f"{next(self._batch_numbers):08x}" * 4)
         record = RunRecord(batch.token, "local", 1, "app.py", max_output=100_000)
         record.limits = Limits(**limits).asdict()
 
@@ -89,6 +106,7 @@ class LabBench:
             directory.spool.sync()
             directory.journal.commit_calls(phase=1, call_count=jobs)
             batch.backend.submit(0, jobs)
+            directory.write_checkpoint()
 
         self.call(store)
         self._runner.run(batch.make_jobs())

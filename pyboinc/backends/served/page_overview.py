@@ -76,8 +76,8 @@ class Overview:
                     JobState.FAILED: counts.failed - cancelled,
                     JobState.RUNNING: counts.running,
                     JobState.QUEUED: counts.queued,
-                    **({JobState.CANCELLED: cancelled} if cancelled else {}),
-                },
+                }
+                | ({JobState.CANCELLED: cancelled} if cancelled else {}),
                 "retries": counts.retries,
                 "backups": counts.backups,
                 "rate": jobs_per_second,

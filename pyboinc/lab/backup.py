@@ -1,0 +1,101 @@
+"""Copies a lab, which may be running, so that the copy can be started in its place.
+
+Nothing is locked.  Instead, whatever refers to something is copied before the thing itself, and a
+result is looked for in the order in which it moves.  The copy is then in a state that a crash could
+have left, except for some newer files, and the lab's recovery from a crash applies.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import sqlite3
+from contextlib import closing, suppress
+from pathlib import Path
+from tempfile import mkdtemp
+
+from pyboinc import disk
+from pyboinc.errors import ConfigurationError, JobDirectoryError
+from pyboinc.lab.administration import TRASH_PREFIX
+from pyboinc.lab.lab_batch import cancellation_file
+
+_FIRST_IN_BATCH = (
+    cancellation_file(Path()),
+    "pyboinc_checkpoint",
+    ".pyboinc/local/project.sqlite",
+    ".pyboinc/local/incoming",
+    ".pyboinc/local/upload",
+    "new",
+    "old",
+    ".pyboinc/journal",
+    ".pyboinc/spool",
+    ".pyboinc/run.json",
+)
+
+_NOT_COPIED_WHOLE = ("people", "downloads", "reserve")
+
+
+def back_up(lab: Path, target: Path) -> None:
+    """Copy the *lab* to the new directory *target*, which appears whole or not at all."""
+    if target.resolve().is_relative_to(lab.resolve()):
+        raise ConfigurationError(f"{target} is inside the lab's directory; name a place outside it")
+    if target.exists() and (not target.is_dir() or disk.listing(target)):
+        raise ConfigurationError(f"{target} exists already; name a new directory for the backup")
+    disk.make_directory(target.parent)
+    with disk.wrap_os_errors("write", target):
+        partial = Path(mkdtemp(prefix=f"{target.name}.partial-", dir=target.parent))  # private
+        try:
+            _copy_lab(lab, partial)
+            disk.sync_file_system(partial)
+            partial.rename(target)
+        finally:
+            disk.remove_tree(partial)
+    disk.sync_directory(target.parent)
+
+
+def _copy_lab(lab: Path, target: Path) -> None:
+    for metadata_file in sorted(lab.glob("people/*/*/.pyboinc/about.json")):
+        batch = metadata_file.parents[1]
+        copy = target / batch.relative_to(lab)
+        disk.make_directory(copy / ".pyboinc" / "local")
+        for name in (*_FIRST_IN_BATCH, ""):
+            _copy(batch / name, copy / name)
+        if not metadata_file.exists():  # it was deleted meanwhile
+            disk.remove_tree(copy)
+    # After the batches, which refer to people, computers and packages.
+    for name in disk.listing(lab):
+        if name not in _NOT_COPIED_WHOLE and not name.startswith(TRASH_PREFIX):
+            _copy(lab / name, target / name)
+    for file in lab.glob("downloads/**/*.gz"):  # the lab makes its other downloads from apps/
+        disk.make_directory((target / file.relative_to(lab)).parent)
+        _copy(file, target / file.relative_to(lab))
+
+
+def _copy(source: Path, target: Path) -> None:
+    """Copy whatever of *source* is not in *target* yet, and does not vanish meanwhile."""
+    with suppress(FileNotFoundError):
+        if source.is_dir() and not source.is_symlink():
+            target.mkdir(exist_ok=True)
+            shutil.copymode(source, target)
+            for name in disk.listing_if_any(source):
+                _copy(source / name, target / name)
+        elif os.path.lexists(target) or source.name.endswith((".sqlite-wal", ".sqlite-shm")):
+            return
+        elif source.suffix == ".sqlite":
+            _copy_database(source, target)
+        else:
+            shutil.copy2(source, target, follow_symlinks=False)
+
+
+def _copy_database(source: Path, target: Path) -> None:
+    target.touch(source.stat().st_mode)
+    uri = f"{source.absolute().as_uri()}?mode=ro"
+    try:
+        with (
+            closing(sqlite3.connect(uri, uri=True)) as live,
+            closing(sqlite3.connect(target)) as copy,
+        ):
+            live.backup(copy)
+    except sqlite3.Error as error:
+        source.stat()  # raises if its batch has just been deleted
+        raise JobDirectoryError(f"cannot copy {source} to {target}: {error}") from error

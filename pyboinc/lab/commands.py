@@ -1,0 +1,88 @@
+"""Carries an administrator's command to the lab, from outside the lab's process.
+
+A running lab is asked over HTTP, like from its page, which works even if its disk is full.  A
+stopped lab is opened in this process, and can't start meanwhile.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import closing
+from http.client import HTTPConnection, HTTPException
+from pathlib import Path
+from urllib.parse import urlencode
+
+from pyboinc import disk
+from pyboinc.backends.local.server import wait_for_lock
+from pyboinc.backends.served.addresses import Address
+from pyboinc.backends.served.connections import Connections
+from pyboinc.backends.served.transfers import Transfers
+from pyboinc.backends.served.wrong_passwords import WrongPasswords
+from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.jobdir import locks
+from pyboinc.lab.access_keys import ADMINISTRATOR, AccessKeys
+from pyboinc.lab.administration import Action, Administration
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.hosted_batch import Hosting
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.log import start_log
+
+_TIMEOUT_SECONDS = 600.0
+_LOOPBACK = {"0.0.0.0": "127.0.0.1", "::": "::1"}  # for a lab that listens everywhere
+
+
+def is_running(lab: Path) -> bool:
+    return locks.lock_holder(lab / "keys" / "lock") is not None
+
+
+def wait_for_commands(lab: Path) -> None:
+    """In a lab that is starting, and holds its lock: let a command that has opened it end."""
+    disk.close(wait_for_lock(lab / "keys" / "command_lock"))
+
+
+def announce(lab: Path, address: Address) -> None:
+    """Record where commands reach the *lab*, without its proxy and TLS."""
+    file = lab / "keys" / "local_address"
+    text = f"{_LOOPBACK.get(address.host, address.host)} {address.port}\n"
+    if not file.exists() or file.read_text() != text:  # a full disk must stop no restart
+        disk.publish(file, text.encode())
+
+
+def perform(lab: Path, action: Action, target: str = "") -> str:
+    """Carry out *action* as the administrator of *lab*, and return what to print."""
+    lock = wait_for_lock(lab / "keys" / "command_lock")
+    try:
+        if not is_running(lab):
+            return _perform_here(lab, action, target)
+    finally:
+        disk.close(lock)
+    return _ask_lab(lab, action, target)
+
+
+def _perform_here(lab: Path, action: Action, target: str) -> str:
+    start_log(lab, "command", verbose=False)
+    keys, connections = AccessKeys(lab), Connections()
+    with closing(LabProject(lab, Address("127.0.0.1", 0), lambda: keys.office_password)) as project:
+        hosting = Hosting(project, Transfers(connections), WrongPasswords(connections))
+        batches = BatchManager(lab, hosting, real_project=None)
+        batches.load()
+        administration = Administration(lab, project, batches, schedule=None)
+        return asyncio.run(administration.perform(action, target, ADMINISTRATOR))
+
+
+def _ask_lab(lab: Path, action: Action, target: str) -> str:
+    headers = {"Authorization": f"Bearer {AccessKeys(lab).administrator_key}"}
+    try:
+        host, port = (lab / "keys" / "local_address").read_text().split()
+        with closing(HTTPConnection(host, int(port), timeout=_TIMEOUT_SECONDS)) as connection:
+            connection.request("POST", "/act", urlencode({action.value: target}), headers)
+            response = connection.getresponse()
+            status, text = response.status, response.read().decode(errors="replace").strip()
+    except (OSError, HTTPException) as error:
+        raise BackendError(
+            f"the lab in {lab} is running but does not answer: {error}; try again, and restart it "
+            "if PyBOINC has been upgraded"
+        ) from None
+    if status != 200:
+        raise ConfigurationError(text) if status == 400 else BackendError(text)
+    return text

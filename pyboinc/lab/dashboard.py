@@ -1,0 +1,154 @@
+"""Renders a :class:`LabStatus` as HTML.
+
+Members see everybody's progress, but the details only of their own programs.  The page needs no
+JavaScript.  Bars and charts are SVG, because the content security policy forbids inline styles.
+"""
+
+from __future__ import annotations
+
+import math
+import time
+from collections.abc import Iterable, Sequence
+from html import escape
+from urllib.parse import quote
+
+from pyboinc.config.limits import format_size
+from pyboinc.formatting import pluralize
+from pyboinc.lab import status_text as words
+from pyboinc.lab.access_keys import KeyOwner
+from pyboinc.lab.administration import DEFAULT_DAYS, Action
+from pyboinc.lab.load_history import INTERVAL_SECONDS
+from pyboinc.lab.status import ComputerState, ComputerStatus, LabStatus, ProgramStatus
+
+_COLOURS = 6  # for people, in lab.css
+_TIME_LABELS = 4
+
+
+def dashboard(status: LabStatus, viewer: KeyOwner) -> str:
+    colours = {person.name: f"person-{n % _COLOURS}" for n, person in enumerate(status.people)}
+    programs = "".join(_program(program, viewer) for program in status.programs)
+    people = []
+    for person in status.people:
+        name, *cells = map(escape, words.person_cells(person))
+        people.append([f'<span><i class="{colours[person.name]}"></i>{name}</span>', *cells])
+    computers = [_computer_row(computer, viewer) for computer in status.computers]
+    clean = _link(Action.CLEAN, str(DEFAULT_DAYS), viewer, "Clean what is old")
+    sections = [
+        f'<p class="alert" role="alert">{words.DISK_FULL}</p>' if status.is_disk_full else "",
+        _tiles(status),
+        "<h2>Programs</h2>",
+        f'<ul class="programs">{programs}</ul>' if programs else '<p class="soft">None.</p>',
+        f'<p class="soft">{words.earlier_text(status)} {clean}</p>',
+        _chart(status, colours),
+        "<h2>People</h2>",
+        _table("people", words.PERSON_COLUMNS, people),
+        "<h2>Computers</h2>",
+        _table("computers", (*words.COMPUTER_COLUMNS, ""), computers),
+    ]
+    return "\n".join(sections)
+
+
+def _tiles(status: LabStatus) -> str:
+    on = [computer for computer in status.computers if computer.is_on]
+    members = sum(computer.state is not ComputerState.REMOVED for computer in status.computers)
+    busy, cores = sum(each.busy_cores for each in on), sum(each.cores for each in on)
+    tiles = {
+        "cores busy": f"{busy} of {cores}",
+        "computers on": f"{len(on)} of {members}",
+        "jobs queued": f"{sum(program.counts.queued for program in status.programs):,}",
+        "free on disk": format_size(status.free_bytes),
+    }
+    items = "".join(f"<li><b>{value}</b>{name}</li>" for name, value in tiles.items())
+    return f'<ul class="tiles">{items}</ul>'
+
+
+def _link(action: Action, target: str, viewer: KeyOwner, text: str = "") -> str:
+    """Return a link to the confirmation of *action*, if *viewer* may take it."""
+    if not action.is_allowed(viewer, target):
+        return ""
+    return f'<a class="action" href="?{action}={quote(target)}">{text or action.title()}</a>'
+
+
+def _program(program: ProgramStatus, viewer: KeyOwner) -> str:
+    title, details = escape(program.title), ""
+    if viewer.may_see_jobs_of(program.person):
+        title = f'<a href="{escape(program.page)}/">{title}</a>' if program.page else title
+        details = escape(words.details_text(program))
+    legend = [
+        f'<span><i class="{state}"></i>{count:,} {state}</span>'
+        for state, count in program.jobs.items()
+        if count
+    ]
+    if program.counts.backups:
+        legend.append(f"<span>{pluralize(program.counts.backups, 'backup')}</span>")
+    link = _link(Action.DELETE if program.is_finished else Action.CANCEL, program.id, viewer)
+    return (
+        f'<li class="{"paused" if program.problem else ""}">'
+        f"<h3>{escape(program.person)}: {title}</h3><b>{escape(program.state)}</b>{_bar(program)}"
+        f'<p class="soft">{" ".join(legend)} <span class="details">{details}</span></p>{link}</li>'
+    )
+
+
+def _bar(program: ProgramStatus) -> str:
+    segments, start = "", 0
+    for state, count in program.jobs.items():
+        segments += f'<rect class="{state}" x="{start}" width="{count}" height="1"/>'
+        start += count
+    return _svg("bar", program.counts.total, 1, words.jobs_text(program), [segments])
+
+
+def _chart(status: LabStatus, colours: dict[str, str]) -> str:
+    """Return the busy cores of the last day, as a column for each interval, stacked by person."""
+    peak = math.ceil(max(sum(cores.values()) for cores in status.load))
+    if not peak:
+        return ""
+    start = (status.time // INTERVAL_SECONDS + 1 - len(status.load)) * INTERVAL_SECONDS
+
+    def clock(interval: int) -> str:
+        return time.strftime("%H:%M", time.localtime(start + interval * INTERVAL_SECONDS))
+
+    columns = []
+    for number, cores in enumerate(status.load):
+        top = float(peak)
+        for person, count in sorted(cores.items()):
+            top -= count
+            columns.append(
+                f'<rect class="{colours.get(person, "queued")}" x="{number}" y="{top:.2f}" '
+                f'width="0.9" height="{count:.2f}">'
+                f"<title>{clock(number)}, {escape(person)}: {count:.1f} cores</title></rect>"
+            )
+    width, caption = len(status.load), f"at most {pluralize(peak, 'core')}"
+    labels = [*map(clock, range(0, width, width // _TIME_LABELS)), "now"]
+    return (
+        f'<h2>Busy cores in the last day</h2>\n<figure><figcaption class="most">{caption}'
+        f"</figcaption>{_svg('load', width, peak, caption, columns)}"
+        f"<figcaption>{''.join(f'<span>{label}</span>' for label in labels)}</figcaption></figure>"
+    )
+
+
+def _svg(kind: str, width: int, height: int, label: str, shapes: Iterable[str]) -> str:
+    return (
+        f'<svg class="{kind}" viewBox="0 0 {width} {height}" preserveAspectRatio="none" '
+        f'role="img" aria-label="{label}">{"".join(shapes)}</svg>'
+    )
+
+
+def _computer_row(computer: ComputerStatus, viewer: KeyOwner) -> list[str]:
+    name, state, *cells = map(escape, words.computer_cells(computer))
+    action = Action.READMIT if computer.state is ComputerState.REMOVED else Action.REMOVE
+    link = _link(action, computer.name, viewer)
+    return [name, f'<span class="state {state}">{state}</span>', *cells, link]
+
+
+def _table(kind: str, head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    """Return an HTML table.  *head* and the cells of *rows* must already be HTML."""
+    if not rows:
+        return '<p class="soft">None.</p>'
+    headings = "".join(f"<th>{name}</th>" for name in head)
+    body = ""
+    for row in rows:
+        pairs = zip(head, row, strict=True)
+        cells = "".join(f'<td data-head="{name}">{cell}</td>' for name, cell in pairs)
+        body += f"<tr>{cells}</tr>"
+    table = f'<table class="{kind}"><thead><tr>{headings}</tr></thead><tbody>{body}</tbody></table>'
+    return f'<div class="wide">{table}</div>'

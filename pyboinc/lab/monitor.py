@@ -1,0 +1,81 @@
+"""Watches a running lab: records its load, and logs what an administrator would look for."""
+
+from __future__ import annotations
+
+import time
+from collections import Counter, defaultdict
+from pathlib import Path
+from weakref import WeakKeyDictionary
+
+from pyboinc.backends.pace import span_text
+from pyboinc.formatting import shell_quote
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.hosted_batch import HostedBatch
+from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.log import log, say
+
+_LONG_JOB_SECONDS = 3600.0
+_LONG_JOB_FACTOR = 10
+"""A job is logged once it has run for an hour, and this many times as long as a typical one."""
+
+_QUIET_SECONDS = 60.0
+"""A program that has finished before is logged after this pause, not after each of its rounds."""
+
+
+class Monitor:
+    """Watches the lab in *path*, from the project's thread."""
+
+    def __init__(self, path: Path, project: LabProject, batches: BatchManager) -> None:
+        self._path = path
+        self._project = project
+        self._batches = batches
+        self._recorded_seconds: WeakKeyDictionary[HostedBatch, float] = WeakKeyDictionary()
+        self._logged_ends: WeakKeyDictionary[LabBatch, tuple[int, int]] = WeakKeyDictionary()
+        self._long_jobs: set[tuple[str, int]] = set()
+
+    def start(self) -> None:
+        """Take note of the batches that had finished before the lab was started."""
+        for batch in self._batches.all():
+            if batch.is_finished:
+                self._logged_ends[batch] = batch.counts.done, batch.counts.failed
+
+    def review(self) -> None:
+        """Look at the lab; this is due every second."""
+        self._record_load()
+        for batch in self._batches.open_batches():
+            if batch.is_finished:
+                self._log_end(batch)
+            elif hosted := batch.hosted:
+                self._log_long_job(batch, hosted)
+
+    def _record_load(self) -> None:
+        cores: Counter[str] = Counter()
+        ended: defaultdict[str, float] = defaultdict(float)
+        for program, hosted in self._batches.hosted().items():
+            seconds = hosted.dispatcher.reported_seconds
+            cores[program.person] += len(hosted.running)
+            ended[program.person] += seconds - self._recorded_seconds.get(hosted, 0.0)
+            self._recorded_seconds[hosted] = seconds
+        self._project.history.record(time.time(), cores, ended)
+
+    def _log_end(self, batch: LabBatch) -> None:
+        end, logged = (batch.counts.done, batch.counts.failed), self._logged_ends.get(batch)
+        if logged is None or (logged != end and batch.idle_seconds > _QUIET_SECONDS):
+            self._logged_ends[batch] = done, failed = end
+            numbers = done, failed - batch.cancelled, batch.cancelled
+            log.info("%s has finished: %d done, %d failed, %d cancelled", batch, *numbers)
+
+    def _log_long_job(self, batch: LabBatch, hosted: HostedBatch) -> None:
+        task = hosted.longest_task()
+        if task is None or (batch.id, task.sequence) in self._long_jobs:
+            return
+        if task.seconds > max(
+            _LONG_JOB_SECONDS, _LONG_JOB_FACTOR * hosted.dispatcher.expected_seconds()
+        ):
+            self._long_jobs.add((batch.id, task.sequence))
+            say(
+                f"pyboinc: job {task.sequence} of {batch} has run for {span_text(task.seconds)} on "
+                f"{task.computer}; if it is stuck, cancel the program: "
+                f"{shell_quote('pyboinc', 'lab', self._path, '--cancel', batch.id)}"
+            )

@@ -1,0 +1,284 @@
+"""A snapshot of a lab's people, programs and computers, for its page and for ``--status``."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+import time
+from collections import Counter, defaultdict
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from enum import StrEnum, auto
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.backends import Counts
+from pyboinc.backends.pace import span_text
+from pyboinc.backends.served.accounts_and_hosts import Host
+from pyboinc.errors import PyboincError
+from pyboinc.formatting import pluralize
+from pyboinc.jobdir import ERROR, OUTPUT
+from pyboinc.lab.access_keys import AccessKeys
+from pyboinc.lab.account_manager import Schedule
+from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.computers import NoWork, Presence
+from pyboinc.lab.hosted_batch import RunningTask
+from pyboinc.lab.lab_batch import LabBatch, cancellation_file
+from pyboinc.lab.lab_project import LabProject
+
+SILENT_SECONDS = 120.0
+"""A computer that has not contacted the lab for this long is off."""
+
+_REASONS = {
+    NoWork.OLD_PASSWORD: "it has an old office password; attach it again",
+    NoWork.NOT_ASKING: "it asks for no jobs; see BOINC's event log there",
+    NoWork.UNSUPPORTED_PLATFORM: "the lab has no Python for its platform",
+    NoWork.FULL: "its jobs are about to start",
+    NoWork.NO_JOBS: "no job is waiting",
+    NoWork.NO_SUITABLE_JOBS: "the waiting jobs need another platform or another computer",
+}
+
+
+class ComputerState(StrEnum):
+    WORKING = auto()
+    IDLE = auto()
+    ON = auto()  # it works for a real project, so the lab knows no more
+    SUSPENDED = auto()
+    OFF = auto()
+    REMOVED = auto()
+
+
+@dataclass(frozen=True, slots=True)
+class ComputerStatus:
+    name: str
+    system: str
+    cores: int
+    busy_cores: int
+    state: ComputerState
+    reason: str
+    """Whom it works for, or why it gets no work."""
+    silent_seconds: float
+
+    @property
+    def is_on(self) -> bool:
+        return self.state not in (ComputerState.OFF, ComputerState.REMOVED)
+
+
+@dataclass(frozen=True, slots=True)
+class ProgramStatus:
+    id: str
+    person: str
+    title: str
+    page: str
+    """The name in its page's URL; empty if it has none."""
+    counts: Counts
+    cancelled: int
+    time_left: float | None
+    longest: RunningTask | None
+    problem: str
+    """Why it is paused, if it is."""
+    is_cancelling: bool = False
+    unfetched: int = 0
+
+    @property
+    def jobs(self) -> dict[str, int]:
+        """The number of jobs in each state."""
+        counts = self.counts
+        return {
+            "done": counts.done,
+            "failed": counts.failed - self.cancelled,
+            "cancelled": self.cancelled,
+            "running": counts.running,
+            "queued": counts.queued,
+        }
+
+    @property
+    def is_finished(self) -> bool:
+        return 0 < self.counts.total == self.counts.done + self.counts.failed
+
+    @property
+    def state(self) -> str:
+        if self.is_finished:
+            waiting = f", {pluralize(self.unfetched, 'result')} to fetch" if self.unfetched else ""
+            return ("cancelled" if self.cancelled else "finished") + waiting
+        if self.is_cancelling:
+            return "to be cancelled"
+        if self.problem:
+            return "paused"
+        if self.time_left is not None:
+            return f"{span_text(self.time_left)} left"
+        return "running" if self.counts.running else "waiting"
+
+
+@dataclass(frozen=True, slots=True)
+class PersonStatus:
+    name: str
+    is_invited: bool
+    programs: int  # unfinished ones
+    busy_cores: int
+    seconds_today: float
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class LabStatus:
+    time: float
+    people: list[PersonStatus]
+    programs: list[ProgramStatus]
+    """Those that are open, or have results to fetch."""
+    earlier_programs: int
+    computers: list[ComputerStatus]
+    load: list[dict[str, float]]
+    """See :meth:`LoadHistory.last_day`."""
+    free_bytes: int
+    is_disk_full: bool
+
+    @property
+    def summary(self) -> str:
+        on = pluralize(sum(computer.is_on for computer in self.computers), "computer")
+        working = [each for each in self.programs if not each.is_finished]
+        paused = sum(bool(each.problem) for each in working)
+        text = f"{on} here, {pluralize(len(working) - paused, 'program')} at work"
+        return f"{text}, {paused} paused." if paused else f"{text}."
+
+
+class StatusReader:
+    """Takes snapshots of the lab in *path*, which tells its computers to work by *schedule*."""
+
+    def __init__(
+        self, path: Path, project: LabProject, batches: BatchManager, schedule: Schedule | None
+    ) -> None:
+        self._path = path
+        self._project = project
+        self._batches = batches
+        self._schedule = schedule  # None if the lab is stopped
+
+    async def read(self) -> LabStatus:
+        await self.count_closed_batches()
+        # Directories may be large, so they are not listed in the project's thread.
+        unfetched = await asyncio.to_thread(
+            lambda: {
+                each: count_unfetched(each) for each in self._batches.all() if each.is_finished
+            }
+        )
+        return await self._project.run(self._snapshot, unfetched)
+
+    async def count_closed_batches(self) -> None:
+        """Count those that have not been open since the start, and whose metadata has no counts."""
+        for batch in self._batches.all():
+            if batch.backend is None and not batch.counts.total:
+                with suppress(PyboincError):
+                    batch.counts, batch.cancelled = await asyncio.to_thread(batch.count_on_disk)
+
+    def _snapshot(self, unfetched: dict[LabBatch, int]) -> LabStatus:
+        now = time.time()
+        batches = [batch for batch in self._batches.all() if batch.counts.total or batch.problem]
+        programs = [
+            replace(_program(batch), unfetched=unfetched.get(batch, 0))
+            for batch in batches
+            if unfetched.get(batch) or not batch.is_retired
+        ]
+        programs.sort(key=lambda program: (program.is_finished, program.person, program.title))
+        tasks: defaultdict[str, Counter[str]] = defaultdict(Counter)  # by computer and person
+        for program, hosted in self._batches.hosted().items():
+            for computer in hosted.running.values():
+                tasks[computer][program.person] += 1
+        computers = [self._computer(h, tasks[h.name], now) for h in self._project.computers.all()]
+        computers.sort(key=lambda computer: (not computer.is_on, computer.name))
+        load = self._project.history.last_day(now)
+        return LabStatus(
+            time=now,
+            people=self._people(programs, sum(tasks.values(), Counter()), now),
+            programs=programs,
+            earlier_programs=len(batches) - len(programs),
+            computers=computers,
+            load=load,
+            free_bytes=shutil.disk_usage(self._path).free,
+            is_disk_full=is_disk_full(self._path),
+        )
+
+    def _people(
+        self, programs: list[ProgramStatus], cores: Counter[str], now: float
+    ) -> list[PersonStatus]:
+        invited, history = AccessKeys(self._path).invited(), self._project.history
+        seconds = Counter(history.totals)
+        for program, hosted in self._batches.hosted().items():
+            seconds.update({program.person: sum(hosted.dispatcher.run_times().values())})
+        unfinished = Counter(each.person for each in programs if not each.is_finished)
+        today = history.seconds_of_last_day(now)
+        return [
+            PersonStatus(
+                name, name in invited, unfinished[name], cores[name], today[name], seconds[name]
+            )
+            for name in sorted({*invited, *(batch.person for batch in self._batches.all())})
+        ]
+
+    def _computer(self, host: Host, tasks: Counter[str], now: float) -> ComputerStatus:
+        presence, silence = self._project.computers.presence(host), max(0.0, now - host.last_rpc)
+        state, reason = self._state(host, presence, tasks, silence)
+        request = presence.manager_request
+        if request and self._schedule and state is not ComputerState.REMOVED:
+            if request.run_mode == "always":
+                reason += '; BOINC is set to "Run always", which overrides the schedule'
+            elif request.local_schedule not in (None, self._schedule):
+                reason += "; its local preferences override --hours or --while-in-use"
+        busy = min(tasks.total(), host.cpus) if state is ComputerState.WORKING else 0
+        return ComputerStatus(host.name, host.system, host.cpus, busy, state, reason, silence)
+
+    def _state(
+        self, host: Host, presence: Presence, tasks: Counter[str], silence: float
+    ) -> tuple[ComputerState, str]:
+        request = presence.manager_request
+        if host.is_removed:
+            return ComputerState.REMOVED, "by the administrator"
+        if self._schedule is None:
+            return ComputerState.OFF, "the lab is stopped"
+        if silence > SILENT_SECONDS:  # a client that is suspended may stop using the network
+            return ComputerState.OFF, "switched off, offline, or silent while it is in use"
+        if request and request.run_mode == "never":
+            return ComputerState.SUSPENDED, 'BOINC is set to "Suspend" there'
+        if request and any(
+            p.is_suspended and self._project.name in p.url for p in request.projects
+        ):
+            return ComputerState.SUSPENDED, "the lab's project is suspended there"
+        if presence.is_suspended:
+            return ComputerState.SUSPENDED, "in use, busy, on battery, or outside its hours"
+        if tasks:
+            return ComputerState.WORKING, f"for {', '.join(sorted(tasks))}"
+        if self._batches.has_real_project:
+            return ComputerState.ON, "the BOINC project's pages show its tasks"
+        if presence.no_work in _REASONS:
+            return ComputerState.IDLE, _REASONS[presence.no_work]
+        return ComputerState.IDLE, "it is about to ask for jobs"
+
+
+def _program(batch: LabBatch) -> ProgramStatus:
+    counts, hosted = batch.counts, batch.hosted
+    if batch.backend is None:  # whatever ran at its last poll is not known to run now
+        counts = replace(counts, running=0, queued=counts.queued + counts.running)
+    return ProgramStatus(
+        id=batch.id,
+        person=batch.person,
+        title=batch.title,
+        page=batch.name if batch.is_in_own_project else "",
+        counts=counts,
+        cancelled=min(batch.cancelled, counts.failed),
+        time_left=batch.time_left if batch.backend else None,
+        longest=hosted.longest_task() if hosted else None,
+        problem=batch.problem,
+        is_cancelling=cancellation_file(batch.directory.path).exists(),
+    )
+
+
+def count_unfetched(batch: LabBatch) -> int:
+    """Count the outcomes that its master lacks, except the notices of cancelled jobs."""
+    kinds = Counter(name.rpartition(".")[2] for name in disk.listing_if_any(batch.directory.new))
+    return kinds[OUTPUT] + min(kinds[ERROR], max(0, batch.counts.failed - batch.cancelled))
+
+
+def is_disk_full(path: Path) -> bool:
+    try:
+        disk.check_space(path)
+    except PyboincError:
+        return True
+    return False

@@ -1,0 +1,77 @@
+"""The words for a :class:`LabStatus`: what ``--status`` prints, and the page says too."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from pyboinc.backends.pace import span_text
+from pyboinc.config.limits import format_size
+from pyboinc.formatting import pluralize
+from pyboinc.lab.status import ComputerStatus, LabStatus, PersonStatus, ProgramStatus
+
+DISK_FULL = "The lab's disk is full. Computers keep their results until there is room."
+COMPUTER_COLUMNS = ("Computer", "State", "Busy cores", "Last contact", "System", "Details")
+PERSON_COLUMNS = ("Person", "Programs", "Busy cores", "Last day", "Processor time")
+
+
+def computer_cells(computer: ComputerStatus) -> list[str]:
+    contact = f"{span_text(computer.silent_seconds)} ago"
+    return [
+        computer.name,
+        computer.state,
+        f"{computer.busy_cores} of {computer.cores}",
+        contact if computer.silent_seconds >= 15 else "just now",
+        computer.system,
+        computer.reason,
+    ]
+
+
+def person_cells(person: PersonStatus) -> list[str]:
+    name = person.name if person.is_invited else f"{person.name} (withdrawn)"
+    times = map(_processor_time, (person.seconds_today, person.seconds))
+    return [name, str(person.programs), str(person.busy_cores), *times]
+
+
+def _processor_time(seconds: float) -> str:
+    if seconds >= 3600:
+        return f"{seconds / 3600:,.1f} h"
+    return span_text(seconds) if seconds else "-"
+
+
+def jobs_text(program: ProgramStatus) -> str:
+    return ", ".join(f"{count:,} {state}" for state, count in program.jobs.items() if count)
+
+
+def details_text(program: ProgramStatus) -> str:
+    """Return what only its owner and the administrator may see."""
+    if task := program.longest:
+        return f"longest: job {task.sequence}, {span_text(task.seconds)} on {task.computer}"
+    return program.problem
+
+
+def earlier_text(status: LabStatus) -> str:
+    count = pluralize(status.earlier_programs, "earlier program")
+    return f"Not listed: {count}, with all results fetched." if status.earlier_programs else ""
+
+
+def status_text(status: LabStatus, is_running: bool) -> str:
+    summary = status.summary if is_running else "The lab is stopped."
+    space = DISK_FULL if status.is_disk_full else f"{format_size(status.free_bytes)} free on disk."
+    programs = [
+        [each.id, each.title, each.state, jobs_text(each), details_text(each)]
+        for each in status.programs
+    ]
+    sections = [
+        f"{summary} {space}",
+        _table(PERSON_COLUMNS, list(map(person_cells, status.people))),
+        _table(("Program", "Title", "State", "Jobs", "Details"), programs),
+        earlier_text(status),
+        _table(COMPUTER_COLUMNS, list(map(computer_cells, status.computers))),
+    ]
+    return "\n\n".join(filter(None, sections))
+
+
+def _table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    widths = [max(map(len, column)) for column in zip(head, *rows, strict=True)]
+    lines = ("  ".join(map(str.ljust, row, widths)).rstrip() for row in (head, *rows))
+    return "\n".join(lines) if rows else ""
