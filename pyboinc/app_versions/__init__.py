@@ -28,6 +28,7 @@ from typing import NamedTuple
 
 from pyboinc import disk
 from pyboinc.app_versions import slave_half
+from pyboinc.app_versions.runtimes import PYTHON_VERSION
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.archive import key_id, modulus_of
 
@@ -53,6 +54,7 @@ _VERSION_DIRECTORY_PATTERN = re.compile(r"[0-9]+\.[0-9]+")
 _MODULES_LABEL = "Modules of packages in it: "
 _NO_MODULES = "-"
 _SLAVE_HALF_LABEL = "PyBOINC in it: "
+_PYTHON_LABEL = "Built for Python "
 
 #: Clients only offer shared memory to apps that declare API version 6.0 or later.
 _API_VERSION = "7.0.0"
@@ -66,6 +68,8 @@ class AppVersion:
     version: str
     platform: str
     public_key: str
+    #: the version of the Python that it bundles, if it does
+    python: str = PYTHON_VERSION
 
     def __post_init__(self) -> None:
         if not _APP_PATTERN.fullmatch(self.app):
@@ -184,6 +188,7 @@ def version_xml(
         f"    <!-- {app_version.key_statement} -->",
         f"    <!-- {_MODULES_LABEL}{modules} -->",
         f"    <!-- {_SLAVE_HALF_LABEL}{slave_half.digest()} -->",
+        f"    <!-- {_PYTHON_LABEL}{app_version.python} -->",
     ]
     for name in [main, *others]:
         lines += ["    <file>", f"        <physical_name>{name}</physical_name>"]
@@ -211,6 +216,14 @@ def bundled_modules(text: bytes) -> frozenset[str] | None:
 def has_current_slave_half(text: bytes) -> bool:
     """Return whether a ``version.xml`` describes a version with the installed PyBOINC's code."""
     return f"{_SLAVE_HALF_LABEL}{slave_half.digest()}".encode() in text
+
+
+def is_for_python(text: bytes, python: str) -> bool:
+    """Return whether a ``version.xml`` says that it was built for *python*, such as "3.12".
+
+    Those of earlier PyBOINCs don't say.  They can't install a job's wheels either.
+    """
+    return f"{_PYTHON_LABEL}{python} -->".encode() in text
 
 
 def trusted_key_id(text: bytes) -> str:

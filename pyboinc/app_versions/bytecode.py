@@ -12,6 +12,8 @@ import sys
 import warnings
 from collections.abc import Mapping
 
+from pyboinc.app_versions.runtimes import PYTHON_VERSION
+
 _UNCHECKED_PYC_FLAGS = (1).to_bytes(4, "little")
 """The .pyc flags that make Python use the file without checking its source (PEP 552)."""
 
@@ -31,12 +33,15 @@ def add_pycache(files: Mapping[str, bytes]) -> dict[str, bytes]:
     return result
 
 
-def replace_with_pyc(files: Mapping[str, bytes]) -> dict[str, bytes]:
+def replace_with_pyc(files: Mapping[str, bytes], python: str = PYTHON_VERSION) -> dict[str, bytes]:
     """Return *files* (path -> content) with each .py replaced by a .pyc.
 
     A source is kept if it doesn't compile, such as a template or code for another Python version.
     It is also kept if our marshal version can't store its code, as with slices in Python 3.14.
+    All are kept if they are for another version of *python* than ours.
     """
+    if python != PYTHON_VERSION:
+        return dict(files)
     result = {}
     for path, data in files.items():
         code = _compile_to_pyc(path, data) if path.endswith(".py") else None

@@ -27,6 +27,9 @@ from pyboinc.log import say
 RELEASES = "https://github.com/astral-sh/python-build-standalone/releases/download"
 """The base URL of all releases; each release is in a directory named after its date."""
 
+MIRROR_VARIABLE = "UV_PYTHON_INSTALL_MIRROR"
+"""The variable that uv reads; users who can't reach GitHub may already have set it."""
+
 TARGETS = {
     "windows_x86_64": "x86_64-pc-windows-msvc",
     "x86_64-pc-linux-gnu": "x86_64-unknown-linux-gnu",
@@ -92,13 +95,14 @@ class Archive:
 
 
 class Runtimes:
-    """Downloads Python runtimes into the user's cache, optionally from a *mirror*.
+    """Downloads runtimes of the version *python* into the user's cache, or from a *mirror*.
 
     A mirror is a URL that replaces :data:`RELEASES`, or a local directory that holds the archives.
     Such a directory may contain its own SHA256SUMS, for runtimes from other builders.
     """
 
-    def __init__(self, mirror: str = "") -> None:
+    def __init__(self, mirror: str = "", python: str = PYTHON_VERSION) -> None:
+        self._python = python
         self._local_mirror = _local_mirror(mirror)
         self._base_url = (mirror or RELEASES).rstrip("/")
         cache = os.environ.get("XDG_CACHE_HOME") or "~/.cache"
@@ -113,11 +117,11 @@ class Runtimes:
             self._archives[line["python"], line["target"]] = archive
 
     def find_archive(self, platform: str) -> Archive:
-        """Return the archive for the BOINC *platform* that matches the running Python's version."""
-        archive = self._archives.get((PYTHON_VERSION, TARGETS[platform]))
+        """Return the archive for the BOINC *platform*; raise if none is pinned."""
+        archive = self._archives.get((self._python, TARGETS[platform]))
         if archive is None:
             others = [python for python, target in self._archives if target == TARGETS[platform]]
-            message = f"{self._sums} names no Python {PYTHON_VERSION} for {platform}"
+            message = f"{self._sums} names no Python {self._python} for {platform}"
             if others:
                 message += f"; it has {', '.join(others)}: run pyboinc with one of them"
             raise ConfigurationError(message)

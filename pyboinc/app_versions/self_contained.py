@@ -7,15 +7,21 @@ from pathlib import Path
 
 from pyboinc.app_versions import WINDOWS, AppVersion, unix, version_xml, windows_exe
 from pyboinc.app_versions.bytecode import add_pycache
-from pyboinc.app_versions.runtimes import Runtimes
+from pyboinc.app_versions.runtimes import PYTHON_VERSION, Runtimes
 from pyboinc.app_versions.wheels import Wheels
 
 
 class Builder:
     """Builds app versions with a CPython and the user's *packages*, fetched into *scratch*."""
 
-    def __init__(self, scratch: Path, packages: Sequence[str] = (), mirror: str = "") -> None:
-        self._runtimes = Runtimes(mirror)
+    def __init__(
+        self,
+        scratch: Path,
+        packages: Sequence[str] = (),
+        mirror: str = "",
+        python: str = PYTHON_VERSION,
+    ) -> None:
+        self._runtimes = Runtimes(mirror, python)
         self._wheels = Wheels(packages, scratch)
 
     def fetch(self, platforms: Iterable[str]) -> None:
@@ -32,7 +38,7 @@ class Builder:
         modules = add_pycache(self._wheels.files(version.platform))
         if version.platform == WINDOWS:
             name = f"{version.name}.exe"
-            program = windows_exe.build_exe(python, modules, version.public_key)
+            program = windows_exe.build_exe(python, modules, version.public_key, version.python)
             files = {name: program, "version.xml": version_xml(version, name, (), modules)}
         else:
             files = unix.build(version, python, modules)

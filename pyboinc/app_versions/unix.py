@@ -1,18 +1,20 @@
 """Builds app versions for Linux and macOS that bundle their own Python and packages.
 
-Such a version has two files: a short shell script, and a tar archive with CPython.  At the start of
-each job the script unpacks the archive into the slot and runs Python.
+Such a version has two files: a short shell script, and a tar archive with CPython.  The script
+unpacks the archive, unless an earlier job has, and runs Python.
 
 * We ship one archive rather than hundreds of files, because BOINC signs, downloads and tracks each
   file of an app version separately.
-* The archive is unpacked into the slot, which the client clears after each job.  The project's
-  directory is unsafe: the server can put files there that Python would load before our code.
+* The server can put files into the slot and the project's directory, where Python would load them
+  before our code.  So the archive is unpacked into the cache of :mod:`pyboinc.slave.package_cache`,
+  which the server can't reach.  The script, which is signed, names the entry.
 * The binaries are shipped unmodified, because Apple's processors require their code signatures.
 * The archive is uncompressed, because compressors vary and the build must be reproducible.
   ``<gzip/>`` lets BOINC compress it in transit instead.
 
 We can't know what future jobs will import, so the archive holds the whole standard library, except
-modules for user interfaces and development.  It is precompiled to save time in each job.
+modules for user interfaces and development.  It is precompiled to save time in each job; that of
+another Python than ours compiles itself in the cache.
 """
 
 from __future__ import annotations
@@ -21,20 +23,14 @@ import io
 import re
 import tarfile
 from collections.abc import Mapping
+from hashlib import sha256
 
 from pyboinc.app_versions import AppVersion, slave_half, version_xml
 from pyboinc.app_versions.bytecode import replace_with_pyc
 from pyboinc.app_versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION
 from pyboinc.app_versions.system_python import RESET_LIBRARY_PATH
 from pyboinc.archive.zip_writer import uncompressed_zip
-
-RUNTIME_DIRECTORY = "_runtime"
-"""The directory in the slot that the archive is unpacked into."""
-
-_STDLIB = f"lib/python{PYTHON_VERSION}"
-_STDLIB_ZIP = f"lib/python{PYTHON_VERSION.replace('.', '')}.zip"
-"""CPython looks for its standard library here first.  The zip also holds our modules and a
-``__main__.py``, so it is the program that is run as well."""
+from pyboinc.slave.package_cache import CACHE, SOURCE_FILE
 
 _TIMESTAMP = 315532800
 """1980-01-01, the timestamp of all files; real timestamps would make builds differ."""
@@ -45,23 +41,34 @@ _LAUNCHER_SCRIPT = """\
 # {key_statement}
 {reset_library_path}
 case "$0" in
-    */*) runtime=${{0%/*}}/{runtime} ;;
-    *) runtime=./{runtime} ;;
+    */*) here=${{0%/*}} ;;
+    *) here=. ;;
 esac
-# Don't trust an existing directory: a killed job or the server may have put it there.
-rm -rf ./{unpacked}
-if ! {{ mkdir {unpacked} && tar -xf "$runtime" -C {unpacked}; }}
+cache=./{cache}
+[ -f init_data.xml ] && cache=$here/{cache}  # under a BOINC client
+entry=$cache/{digest}
+if [ ! -d "$entry" ]
 then
-    echo "pyboinc: cannot unpack Python in $(pwd): it needs tar and {megabytes} MB of disk" >&2
+    # Other jobs may do the same.  The first to finish renames its copy; for the rest, mv fails.
+    partial=$entry.$$
+    rm -rf "$partial"
+    mkdir -p "$partial/{digest}" && tar -xf "$here/{runtime}" -C "$partial/{digest}" &&
+        {{ [ ! -f init_data.xml ] || printf ../{runtime} > "$partial/{digest}/{source}"; }} &&
+        sync && mv "$partial/{digest}" "$cache" 2> /dev/null
+    rm -rf "$partial"
+fi
+if [ ! -d "$entry" ]
+then
+    echo "pyboinc: cannot unpack Python in $cache: it needs tar and {megabytes} MB of disk" >&2
     if [ -f init_data.xml ] && command -v tar > /dev/null
     then
         # We run under a BOINC client (init_data.xml), and the disk is full: ask it to retry later.
-        rm -rf ./{unpacked}
         printf '600\\nno room for Python on the disk\\n' > boinc_temporary_exit && exit 0
     fi
     exit 1
 fi
-exec ./{unpacked}/bin/python3 -I ./{unpacked}/{zipped}
+entry=$(cd "$entry" && pwd -P)  # a relative path would break if the job calls chdir
+exec "$entry/bin/python3" -I "$entry/{zipped}"
 exit 1
 """
 
@@ -74,26 +81,37 @@ def build(
     *cpython* and *packages* map paths to contents, for an installation and its site-packages.
     """
     tar_name = f"{version.name}_runtime"
-    data = _tar(_runtime_files(cpython, packages, version.public_key))
+    data = _tar(_runtime_files(version, cpython, packages), version.python)
     main = _LAUNCHER_SCRIPT.format(
         name=version.name,
         runtime=tar_name,
         key_statement=version.key_statement,
         reset_library_path=RESET_LIBRARY_PATH,
-        unpacked=RUNTIME_DIRECTORY,
+        cache=CACHE,
+        source=SOURCE_FILE,
+        digest=sha256(tar_name.encode() + data).hexdigest()[:32],
         megabytes=len(data) // 1_000_000 + 1,
-        zipped=_STDLIB_ZIP,
+        zipped=_stdlib_zip(version.python),
     )
     xml = version_xml(version, version.name, [tar_name], packages)
     return {version.name: main.encode(), tar_name: data, "version.xml": xml}
 
 
+def _stdlib_zip(python: str) -> str:
+    """Return where CPython looks for its standard library first.
+
+    The zip also holds our modules and a ``__main__.py``, so it is the program that is run as well.
+    """
+    return f"lib/python{python.replace('.', '')}.zip"
+
+
 def _runtime_files(
-    cpython: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
+    version: AppVersion, cpython: Mapping[str, bytes], packages: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    interpreter = cpython[f"bin/python{PYTHON_VERSION}"]
+    stdlib, can_compile = f"lib/python{version.python}", version.python == PYTHON_VERSION
+    interpreter = cpython[f"bin/python{version.python}"]
     files = {"bin/python3": interpreter}
-    files |= {f"{_STDLIB}/site-packages/{path}": data for path, data in packages.items()}
+    files |= {f"{stdlib}/site-packages/{path}": data for path, data in packages.items()}
 
     # Most interpreters are linked statically, so ship libpython only if a binary refers to it.
     binaries = [interpreter, *(data for path, data in packages.items() if path.endswith(".so"))]
@@ -103,26 +121,27 @@ def _runtime_files(
         if is_libpython and any(name.encode() in binary for binary in binaries):
             files[path] = data
 
-    zipped_modules = slave_half.runnable_files(public_key)
+    zipped_modules = slave_half.runnable_files(version.public_key)
     for full_path, data in cpython.items():
-        path = full_path.removeprefix(f"{_STDLIB}/")
+        path = full_path.removeprefix(f"{stdlib}/")
         module = re.split("[/.]", path.removeprefix("lib-dynload/"), maxsplit=1)[0]
         is_omitted = module in OMITTED_FROM_STDLIB or module.startswith(("config-", "_test"))
-        if is_omitted or not full_path.startswith(f"{_STDLIB}/"):
+        if is_omitted or not full_path.startswith(f"{stdlib}/"):
             continue
-        if path.endswith(".py"):
+        if path.endswith(".py") and can_compile:
             zipped_modules[path] = data
-        elif path.startswith("lib-dynload/") or path == "LICENSE.txt":
-            files[f"{_STDLIB}/{path}"] = data
-    files[_STDLIB_ZIP] = uncompressed_zip(replace_with_pyc(zipped_modules))
+        elif path.endswith(".py") or path.startswith("lib-dynload/") or path == "LICENSE.txt":
+            files[f"{stdlib}/{path}"] = data
+    zipped = uncompressed_zip(replace_with_pyc(zipped_modules, version.python))
+    files[_stdlib_zip(version.python)] = zipped
     return files
 
 
-def _tar(tree: Mapping[str, bytes]) -> bytes:
+def _tar(tree: Mapping[str, bytes], python: str) -> bytes:
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
         # Python complains on stderr if this directory is missing.
-        directory = tarfile.TarInfo(f"{_STDLIB}/lib-dynload")
+        directory = tarfile.TarInfo(f"lib/python{python}/lib-dynload")
         directory.type, directory.mode, directory.mtime = tarfile.DIRTYPE, 0o755, _TIMESTAMP
         archive.addfile(directory)
         for path in sorted(tree):

@@ -7,19 +7,23 @@ the digests in the package index.
 
 from __future__ import annotations
 
+import csv
 import json
 import re
 import shutil
 import subprocess
 import sys
 import zipfile
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from hashlib import sha256
 from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.app_versions.runtimes import PYTHON_VERSION, Archive
 from pyboinc.errors import ConfigurationError
+from pyboinc.slave.package_cache import installed_path
 
 
 class _Target(NamedTuple):
@@ -64,6 +68,9 @@ from pip._internal.cli.main import main
 sys.exit(main())
 """
 
+UNREACHABLE = "connection broken by"
+"""What pip prints if it can't reach an index; its exit status does not tell."""
+
 _WHEEL_NAME_PATTERN = re.compile(
     r"([^-]+)-([^-+]+)(?:\+[^-]+)?(?:-[0-9][^-]*)?-[^-]+-[^-]+-([^-]+)\.whl"
 )
@@ -72,9 +79,25 @@ _WHEEL_NAME_PATTERN = re.compile(
 _VERSION_PATTERN = re.compile(r"[0-9]+(\.[0-9]+)*((a|b|rc|\.post|\.dev)[0-9]+)*", re.ASCII)
 _REQUIREMENT_PATTERN = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
 
-_BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
-"""Suffixes of build-time files, which are dropped.  Any other file may be read at run time: astropy
-imports its tests, and scikit-image reads its ``.pyi`` files."""
+
+@dataclass(frozen=True, slots=True)
+class NeededPackage:
+    """A package on the computer of a program's author, as the master describes it to a lab."""
+
+    name: str
+    version: str
+    modules: list[str]
+    #: the platform tags of the computers on which the installed files work
+    tags: list[str]
+    #: see :func:`fingerprint`; empty if the package did not come from an index
+    fingerprint: str
+    #: the SHA-256 of the installed files as a wheel; empty until the lab wants that
+    digest: str
+    #: the platforms that need it, each with the further requirements that the author doesn't have
+    platforms: dict[str, list[str]]
+
+    def __str__(self) -> str:
+        return f"{self.name} {self.version}".strip()
 
 
 class _WheelFile(NamedTuple):
@@ -157,7 +180,7 @@ class Wheels:
         directory.mkdir()
         constraints = directory / "constraints.txt"
         constraints.write_text("".join(f"{name}<={upper_bounds[name]}\n" for name in upper_bounds))
-        markers = json.dumps(_marker_environment(platform, python))
+        markers = json.dumps(marker_environment(platform, python.version))
         command = [sys.executable, "-P", "-c", _PIP_SCRIPT, markers, "download"]
         command += [*self._requirements, "--dest", str(directory), "--constraint", str(constraints)]
         command += ["--only-binary=:all:", "--retries=2", "--quiet", "--disable-pip-version-check"]
@@ -169,7 +192,7 @@ class Wheels:
 
     def _pip_error(self, platform: str, stderr: str) -> ConfigurationError:
         option = f"--with {' '.join(self._requirements)}"
-        if "connection broken by" in stderr:  # pip's exit status does not tell
+        if UNREACHABLE in stderr:
             return ConfigurationError(
                 f"{option}: the package index cannot be reached; check the network and pip's "
                 "settings"
@@ -203,20 +226,51 @@ def _installed_versions() -> dict[str, str]:
     return {name: number for name, number in public.items() if _VERSION_PATTERN.fullmatch(number)}
 
 
-def _marker_environment(platform: str, python: Archive) -> dict[str, str]:
-    """Return the values of the dependency markers (PEP 508) for *platform*."""
+def tags_for(platform: str) -> list[str]:
+    """Return the platform tags of the wheels that suit BOINC's *platform*, oldest system first."""
+    return _TARGETS[platform].tags
+
+
+def runs_on(tags: Iterable[str], platform: str) -> bool:
+    """Return whether a wheel with these platform *tags* is for the system of *platform*."""
+    target = _TARGETS[platform]
+    patterns = {
+        "Windows": "win_amd64",
+        "Linux": f"(many)?linux.*_{target.machine}",
+        "Darwin": f"macosx_.*_({target.machine}|universal2)",
+    }
+    return any(re.fullmatch(f"any|{patterns[target.system]}", tag) for tag in tags)
+
+
+def fingerprint(record: str) -> str:
+    """Return a digest of the library files in a RECORD; it is the same for wheel and installation.
+
+    Installers add scripts, bytecode and metadata, which are therefore left out.
+    """
+    files = set()
+    for member, digest, *_ in filter(None, csv.reader(record.splitlines())):
+        path = installed_path(member)
+        if path and not path.partition("/")[0].endswith(("..", ".dist-info")):
+            files.add((path, digest))
+    return sha256(
+        repr(sorted(row for row in files if not row[0].endswith(".pyc"))).encode()
+    ).hexdigest()
+
+
+def marker_environment(platform: str, python: str) -> dict[str, str]:
+    """Return the dependency markers (PEP 508) for *platform* and *python*, such as "3.12.4"."""
     target = _TARGETS[platform]
     return {
         "implementation_name": "cpython",
-        "implementation_version": python.version,
+        "implementation_version": python,
         "os_name": target.os_name,
         "platform_machine": target.machine,
         "platform_python_implementation": "CPython",
         "platform_release": "",
         "platform_system": target.system,
         "platform_version": "",
-        "python_full_version": python.version,
-        "python_version": PYTHON_VERSION,
+        "python_full_version": python,
+        "python_version": python.rpartition(".")[0],
         "sys_platform": target.sys_platform,
     }
 
@@ -225,8 +279,5 @@ def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
     """Yield the site-packages path and content of each file in *wheel* that a job may need."""
     with zipfile.ZipFile(wheel) as files:
         for member in files.namelist():
-            # NAME.data holds files for other locations, such as scripts; keep only its libraries.
-            path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
-            is_library = not path.partition("/")[0].endswith(".data")
-            if is_library and not path.endswith(("/", *_BUILD_SUFFIXES)):
+            if path := installed_path(member):
                 yield path, files.read(member)

@@ -24,7 +24,7 @@ from pathlib import Path, PurePosixPath
 
 from pyboinc.app_versions import slave_half
 from pyboinc.app_versions.bytecode import replace_with_pyc
-from pyboinc.app_versions.runtimes import OMITTED_FROM_STDLIB
+from pyboinc.app_versions.runtimes import OMITTED_FROM_STDLIB, PYTHON_VERSION
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
 
@@ -37,11 +37,14 @@ _UNUSED_DLL_PATTERN = re.compile(r"_test|_ctypes_test|_tkinter|tcl|tk|winsound|z
 
 
 def build_exe(
-    runtime: Mapping[str, bytes], packages: Mapping[str, bytes], public_key: str
+    runtime: Mapping[str, bytes],
+    packages: Mapping[str, bytes],
+    public_key: str,
+    python: str = PYTHON_VERSION,
 ) -> bytes:
     """Return a Windows exe that runs code signed by the holder of *public_key*.
 
-    *runtime* maps paths to contents for a Windows CPython of the running Python's version:
+    *runtime* maps paths to contents for a Windows CPython of the version *python*:
     ``python.exe``, ``python311.dll``, ``DLLs/_ssl.pyd``, ``Lib/os.py`` and so on, as in the
     ``install_only`` archives of python-build-standalone.  Unneeded files are dropped.
     *packages* does the same for ``site-packages``, all of whose files are included.
@@ -54,7 +57,7 @@ def build_exe(
         )
     stem = python_dlls[0].removesuffix(".dll")
     modules = replace_with_pyc(
-        {path: data for path, data in runtime.items() if _is_stdlib_module(path)}
+        {path: data for path, data in runtime.items() if _is_stdlib_module(path)}, python
     )
     stdlib = {path.removeprefix("Lib/"): data for path, data in modules.items()}
     stdlib |= _time_zones()
@@ -63,7 +66,9 @@ def build_exe(
     payload |= {
         f"{stem}.zip": uncompressed_zip(stdlib),
         f"{stem}._pth": f"{stem}.zip\npyboinc.zip\nDLLs\nLib/site-packages\nimport site\n".encode(),
-        "pyboinc.zip": uncompressed_zip(replace_with_pyc(slave_half.runnable_files(public_key))),
+        "pyboinc.zip": uncompressed_zip(
+            replace_with_pyc(slave_half.runnable_files(public_key), python)
+        ),
     }
     return LAUNCHER.read_bytes() + uncompressed_zip(payload)
 

@@ -11,6 +11,7 @@ The ``cryptography`` package is slow to import, so each function imports it on d
 from __future__ import annotations
 
 import os
+from collections.abc import Sequence
 from io import BytesIO
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -148,12 +149,14 @@ def public_key(private_key: RSAPrivateKey) -> str:
     return public_key_text(private_key.public_key().public_numbers().n)
 
 
-def sign_archive(zipped: bytes, slave: str, private_key: RSAPrivateKey) -> bytes:
+def sign_archive(
+    zipped: bytes, slave: str, private_key: RSAPrivateKey, wheels: Sequence[str] = ()
+) -> bytes:
     """Sign the zip archive *zipped*, with *slave* as its program; the result is reproducible."""
     from cryptography.hazmat.primitives import hashes
     from cryptography.hazmat.primitives.asymmetric import padding
 
-    signed = signed_part(zipped, program_in(zipped, slave))
+    signed = signed_part(zipped, program_in(zipped, slave), wheels)
     signature = private_key.sign(signed, padding.PKCS1v15(), hashes.SHA256())
     return seal(signed, signature, public_key(private_key))
 

@@ -16,7 +16,7 @@ import click
 
 from pyboinc import app_versions
 from pyboinc.app_versions import system_python
-from pyboinc.app_versions.runtimes import TARGETS, DownloadFailed
+from pyboinc.app_versions.runtimes import MIRROR_VARIABLE, TARGETS, DownloadFailed
 from pyboinc.app_versions.self_contained import Builder
 from pyboinc.archive import signing
 from pyboinc.backends.boinc.project import setup_command
@@ -29,9 +29,6 @@ from pyboinc.parsing.spelling import suggest_name
 from pyboinc.slave.archive import key_id
 
 ALL_PLATFORMS = "all"
-
-MIRROR_VARIABLE = "UV_PYTHON_INSTALL_MIRROR"
-"""The variable that uv reads; users who can't reach GitHub may already have set it."""
 
 _MIRROR_ADVICE = f"name a mirror or a directory that has it (--mirror, or {MIRROR_VARIABLE})"
 

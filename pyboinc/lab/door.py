@@ -2,6 +2,8 @@
 
     POST door/                      check the key; list the packages available to jobs
     POST door/TOKEN/begin           begin or resume the batch identified by TOKEN
+    POST door/TOKEN/packages        say which packages the code needs, and wait for them
+    POST door/TOKEN/wheel           upload a package that the lab can't fetch
     POST door/TOKEN/archive         upload the code that the jobs run
     POST door/TOKEN/calls           append job inputs
     POST door/TOKEN/do              run a backend command, such as "reissue"
@@ -41,6 +43,7 @@ from pyboinc.lab.access_keys import AccessKeys
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.master_session import MasterSession
+from pyboinc.lab.program_packages import ProgramPackages
 from pyboinc.log import log
 
 _POLL_SECONDS = 0.25
@@ -57,13 +60,13 @@ _Fields = Mapping[str, Any]
 
 
 class MasterApi:
-    """Handles masters' requests.  They quote *add_package_command* if a package is missing."""
+    """Handles masters' requests."""
 
     def __init__(
         self,
         keys: AccessKeys,
         batches: BatchManager,
-        add_package_command: str,
+        packages: ProgramPackages,
         transfers: Transfers,
         wrong_passwords: WrongPasswords,
     ) -> None:
@@ -71,13 +74,13 @@ class MasterApi:
         self._wrong_passwords = wrong_passwords
         self._keys = keys
         self._batches = batches
-        self._add_package_command = add_package_command
+        self._packages = packages
         self._sessions: dict[LabBatch, MasterSession] = {}
 
     def routes(self, path: str) -> list[Route]:
         limits = {
             "door/": _MAX_GREETING_BYTES,
-            "door/{token}/{action:archive|calls}": _MAX_DATA_BYTES,
+            "door/{token}/{action:archive|calls|wheel}": _MAX_DATA_BYTES,
             "door/{token}/{action}": _MAX_COMMAND_BYTES,
         }
         return [
@@ -148,7 +151,13 @@ class MasterApi:
                 metadata["max_backups"] = fields.get("max_backups")  # None for the default
                 stored = await call(session.begin, self._new_record(batch, fields), metadata)
                 await batch.make_jobs()
+                stored["takes_packages"] = self._packages.is_offered_to(batch)
                 return pack(stored | self._capabilities() | {"makes_backups": True})
+            case "packages":
+                return pack(await self._packages.prepare(batch, fields))
+            case "wheel":
+                await call(batch.open)  # raises unless the batch has begun
+                await asyncio.to_thread(self._packages.wheels.add, data)
             case "archive":
                 await call(session.add_archive, fields["digest"], data)
             case "calls":
@@ -188,7 +197,7 @@ class MasterApi:
 
     def _capabilities(self) -> dict[str, Any]:
         """Return the platforms and packages that jobs can use, and how to add a package."""
-        return {**self._batches.platforms_and_modules(), "add_package": self._add_package_command}
+        return {**self._batches.platforms_and_modules(), "add_package": self._packages.add_command}
 
 
 def _error_response(error: PyboincError, status: int) -> web.Response:

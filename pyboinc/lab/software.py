@@ -1,15 +1,54 @@
-"""What a lab's computers download in order to run jobs: app versions, and each batch's code."""
+"""What a lab's computers download in order to run jobs: app versions, wheels, and batches' code."""
 
 from __future__ import annotations
 
+import json
+import re
+import time
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
+from pyboinc import disk
 from pyboinc.app_versions import Version, versions_in
 from pyboinc.backends.local.store import Store
-from pyboinc.backends.served.catalogue import Catalogue, link_built_files
-from pyboinc.backends.served.scheduler_reply import AppVersion
+from pyboinc.backends.served.catalogue import Catalogue, compressed_file, link_built_files
+from pyboinc.backends.served.scheduler_reply import AppVersion, DownloadFile
+from pyboinc.errors import DirectoryDamaged, RejectedArchive
+from pyboinc.lab.wheel_store import WHEELS
+from pyboinc.slave.package_cache import wheel_name
 
 APP = "pyboinc"
+
+_WHEEL_NAME_PATTERN = re.compile("pyb_wheel_[0-9a-f]{32}[.]zip")
+_PLAN_FILE = ".pyboinc/packages.json"
+
+_FETCHING_SECONDS = 3600.0
+"""A wheel that was used this recently may be for a program whose other wheels are on their way."""
+
+WheelsByPlatform = dict[str, list[tuple[str, int, str]]]
+"""The SHA-256, size and MD5 of each wheel, for the platforms that can run an archive."""
+
+
+@dataclass(frozen=True, slots=True)
+class PackagePlan:
+    """The *app* with a batch's *python*, and the wheels of each of its *archives*, by digest.
+
+    A master of an earlier PyBOINC makes none.  Its jobs have the lab's Python and ``--with``.
+    """
+
+    app: str = APP
+    python: str = ""
+    archives: dict[str, WheelsByPlatform] = field(default_factory=dict)
+
+    @classmethod
+    def of_batch(cls, directory: Path) -> PackagePlan:
+        path = directory / _PLAN_FILE
+        try:
+            return cls(**json.loads(path.read_bytes()))
+        except FileNotFoundError:
+            return cls()
+        except (TypeError, ValueError):
+            raise DirectoryDamaged(f"{path} is damaged; restore it from a backup") from None
 
 
 class Software:
@@ -23,28 +62,32 @@ class Software:
         self._path = path
         self._store = store
         self._is_private = is_private
-        self._offered: list[Version] | None = None
-        self._catalogue = self._empty_catalogue()
-        self.code_sign_key = self._catalogue.code_sign_key
+        self._offered: dict[str, list[Version]] = {}
+        self._catalogues = {APP: self._empty_catalogue()}
+        self.code_sign_key = self._catalogues[APP].code_sign_key
 
     def _empty_catalogue(self) -> Catalogue:
         return Catalogue(self._path, None, self.keys, self._path / "downloads")
 
     def refresh(self) -> None:
-        """Offer the newest app versions, which ``pyboinc lab DIR --with`` may have built."""
-        versions = versions_in(self._path / "apps" / APP)
-        if versions != self._offered:
-            # Copies of all Pythons would take hundreds of megabytes.
-            link_built_files(self._path, APP, self._path / "downloads")
-            catalogue = self._empty_catalogue()
-            catalogue.add_app_versions(APP, self._is_private, self._store)
-            self._catalogue, self._offered = catalogue, versions
+        """Offer the newest app versions, which another thread or process may have built."""
+        for app in _apps_in(self._path):
+            versions = versions_in(self._path / "apps" / app)
+            if versions != self._offered.get(app) and (versions or app == APP):
+                # Copies of all Pythons would take hundreds of megabytes.
+                link_built_files(self._path, app, self._path / "downloads")
+                catalogue = self._empty_catalogue()
+                catalogue.add_app_versions(app, self._is_private, self._store)
+                self._catalogues[app], self._offered[app] = catalogue, versions
 
-    def version_for(self, platforms: tuple[str, ...]) -> AppVersion | None:
-        return self._catalogue.version_for(platforms)
+    def version_for(self, platforms: tuple[str, ...], app: str = APP) -> AppVersion | None:
+        return self._catalogues[app].version_for(platforms) if app in self._catalogues else None
 
     def find_file(self, name: str) -> Path | None:
-        return self._catalogue.find_file(name)
+        if _WHEEL_NAME_PATTERN.fullmatch(name):
+            path = self._path / WHEELS / name
+            return path if path.is_file() else None
+        return self._catalogues[APP].find_file(name)  # all apps share one directory
 
 
 class BatchCatalogue(Catalogue):
@@ -53,9 +96,77 @@ class BatchCatalogue(Catalogue):
     def __init__(self, directory: Path, software: Software) -> None:
         super().__init__(directory, None, software.keys)
         self._software = software
+        self._use(PackagePlan.of_batch(directory))
+
+    def save_plan(self, plan: PackagePlan) -> None:
+        disk.publish(self._job_directory / _PLAN_FILE, json.dumps(asdict(plan)).encode())
+        self._use(plan)
+
+    def _use(self, plan: PackagePlan) -> None:
+        self._plan = plan
+        self._platforms = {platform for wheels in plan.archives.values() for platform in wheels}
+        self._job_files: dict[tuple[str, str, str], tuple[DownloadFile, ...]] = {}
 
     def version_for(self, platforms: tuple[str, ...]) -> AppVersion | None:
-        return self._software.version_for(platforms)
+        if self._plan.archives:
+            platforms = tuple(filter(self._platforms.__contains__, platforms))
+        return self._software.version_for(platforms, self._plan.app)
+
+    def job_files(self, digest: str, program: str, version: AppVersion) -> tuple[DownloadFile, ...]:
+        if digest not in self._plan.archives:
+            return super().job_files(digest, program, version)
+        key = digest, program, version.platform
+        if key not in self._job_files:
+            wheels = self._plan.archives[digest].get(version.platform)
+            if wheels is None:
+                raise RejectedArchive(f"{version.platform} lacks a package that {program} imports")
+            files = [self._wheel_file(*wheel) for wheel in wheels]
+            digests = tuple(digest for digest, _, _ in wheels)
+            archive = self._archive_file(digest, program, version.trusted_key, digests)
+            self._job_files[key] = (archive, *files)
+        return self._job_files[key]
+
+    def _wheel_file(self, digest: str, size: int, md5: str) -> DownloadFile:
+        name = wheel_name(digest)
+        if self._software.find_file(name) is None:
+            raise RejectedArchive("the lab has lost one of its packages; run the program again")
+        return DownloadFile(name, f"download/{name}", size, md5, sticky=True)
 
     def find_file(self, name: str) -> Path | None:
         return super().find_file(name) or self._software.find_file(name)
+
+
+def _apps_in(lab: Path) -> list[str]:
+    return [APP, *(path.name for path in lab.glob(f"apps/{APP}_py*"))]
+
+
+def unused_files(lab: Path) -> list[Path]:
+    """Return the files and directories of software that no stored batch of the *lab* needs.
+
+    These are wheels, and app versions that newer ones have superseded.  It is safe to remove them
+    while the lab is running.
+    """
+    unused: list[Path] = []
+    for app in _apps_in(lab):
+        versions = versions_in(lab / "apps" / app)
+        newest = {version.platform: version for version in versions}
+        for version in set(versions).difference(newest.values()):
+            directory = lab / "apps" / app / str(version)
+            for file in directory.iterdir():
+                compressed = compressed_file(lab / "downloads", file.name)
+                unused += filter(Path.exists, [compressed, compressed.with_name(file.name)])
+            unused.append(directory)
+    needed = {
+        wheel_name(digest)
+        for batch in lab.glob("people/*/*/")
+        for platforms in PackagePlan.of_batch(batch).archives.values()
+        for wheels in platforms.values()
+        for digest, _, _ in wheels
+    }
+    for path in lab.glob(f"{WHEELS}/*"):
+        name = path.name
+        if path.suffix == ".json":  # it goes with the wheel that it describes
+            name = wheel_name(json.loads(path.read_bytes())["digest"])
+        if name not in needed and path.stat().st_mtime < time.time() - _FETCHING_SECONDS:
+            unused.append(path)
+    return sorted(unused)

@@ -7,7 +7,8 @@
     PK...
 
 The first three lines identify the signer.  Everything after them is signed: one line of JSON that
-names the slave to run, and the zip made by :mod:`pyboinc.archive.bundle`.  The signature is RSA
+names the slave to run, and the zip made by :mod:`pyboinc.archive.bundle`.  In a lab, the line may
+also list the digests of ``wheels`` (:mod:`pyboinc.slave.package_cache`).  The signature is RSA
 PKCS#1 v1.5 with SHA-256 (RFC 8017).  Verification builds the expected padded block and compares it
 as a whole, because the forgeries of 2006 exploited verifiers that parsed padding.
 
@@ -20,6 +21,7 @@ from __future__ import annotations
 
 import json
 import re
+from collections.abc import Sequence
 from hashlib import sha256
 from typing import Any
 
@@ -73,9 +75,12 @@ def modulus_of(public_key: str) -> int:
     return modulus
 
 
-def signed_part(zipped: bytes, slave: str) -> bytes:
-    """Return the bytes to sign: a JSON line that names the *slave*, followed by *zipped*."""
-    return json.dumps({"format": FORMAT, "slave": slave}).encode() + b"\n" + zipped
+def signed_part(zipped: bytes, slave: str, wheels: Sequence[str] = ()) -> bytes:
+    """Return the bytes to sign: a JSON line that names *slave* and *wheels*, then *zipped*."""
+    fields: dict[str, object] = {"format": FORMAT, "slave": slave}
+    if wheels:
+        fields["wheels"] = list(wheels)
+    return json.dumps(fields).encode() + b"\n" + zipped
 
 
 def seal(signed: bytes, signature: bytes, public_key: str) -> bytes:

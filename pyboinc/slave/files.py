@@ -94,13 +94,18 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
         ) from error
 
 
-def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
-    """Write the member *name* atomically into *directory*, unless it already has this content."""
+def member_path(directory: str, name: str) -> str:
+    """Return the path of a zip's member *name*; raise ``ValueError`` if it leaves *directory*."""
     parts = name.split("/")
     has_drive = any(os.path.splitdrive(part)[0] for part in parts)  # "C:x", on Windows
     if has_drive or any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
         raise ValueError(f"a member named {name!r}")
-    path = os.path.join(directory, *parts)
+    return os.path.join(directory, *parts)
+
+
+def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
+    """Write the member *name* atomically into *directory*, unless it already has this content."""
+    path = member_path(directory, name)
     try:
         if read_bytes(path) == data:
             if os.stat(path).st_mode & 0o777 != mode:

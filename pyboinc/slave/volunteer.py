@@ -29,7 +29,7 @@ from typing import NoReturn
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedArchive, SlaveError
-from pyboinc.slave import runner
+from pyboinc.slave import package_cache, runner
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, open_archive
 from pyboinc.slave.files import unpack
 
@@ -55,12 +55,15 @@ def run(public_key: str) -> int:
     for name in THREAD_COUNT_VARIABLES:
         os.environ.setdefault(name, "1")
     task = slave.connect_to_client(slot)
-    path = os.path.join(slot, ARCHIVE) if task is None else task.resolve(ARCHIVE)
+    resolve = os.path.abspath if task is None else task.resolve
+    path = resolve(ARCHIVE)
     fields, zipped = open_archive(_read_archive(path), public_key)
     directory = os.path.join(slot, runner.PROGRAM_DIRECTORY)
     try:
         _clear(directory)
         unpack(io.BytesIO(zipped), directory)
+        cache = package_cache.cache_for(path, slot)
+        package_cache.install(fields.get("wheels", ()), resolve, cache)
     except (OSError, ConfigurationError) as error:
         cause = error if isinstance(error, OSError) else error.__cause__
         if task is None or not isinstance(cause, OSError) or cause.errno == errno.EINVAL:

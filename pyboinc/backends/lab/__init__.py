@@ -17,9 +17,11 @@ from pathlib import Path
 from typing import Any, TypedDict, cast
 
 from pyboinc import disk
+from pyboinc.archive.bundle import FUNCTION_SUFFIX
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
 from pyboinc.backends.lab.membership import load_membership
+from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
@@ -67,6 +69,8 @@ class LabBackend(Backend):
         self._max_backups = settings.given(["max_backups"]).get("max_backups")
         self._inbox = Inbox(directory)
         self._session: _Session | None = None
+        self._allowed_credentials = settings.allow_credentials
+        self._packages: PackageSender | None = None  # if the lab takes a program's own
         self._counts = Counts()
         self._command_count = 0
         self.first_errors: list[str] = []
@@ -108,6 +112,8 @@ class LabBackend(Backend):
             )
         if self._max_backups and not reply.get("makes_backups"):
             say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
+        sender = PackageSender(self._post, reply["platforms"], self._allowed_credentials)
+        self._packages = sender if reply.get("takes_packages") else None
         self._session = cast(_Session, reply)
         return self._session
 
@@ -136,9 +142,14 @@ class LabBackend(Backend):
     def _upload_archive(self, digest: str, description: str) -> None:
         """Upload an archive unless the lab has it; raise if its computers could not run it."""
         session, archives = self._ensure_session(self._token), self._directory.archives
+        if self._packages is not None:  # also for a known archive: its packages may have changed
+            imports = set(archives.imports_of(digest))
+            if not description.endswith(FUNCTION_SUFFIX):  # a slave's inputs may need these too
+                imports |= {"numpy", "pandas"}.intersection(self._directory.run_record.preload)
+            self._packages.prepare(digest, imports, description)
         if digest in session["archives"]:
             return
-        if session["modules"] is not None:
+        if self._packages is None and session["modules"] is not None:
             missing = sorted(set(archives.imports_of(digest)).difference(session["modules"]))
             if missing:
                 commands = [f"{session['add_package']} {module}" for module in missing]

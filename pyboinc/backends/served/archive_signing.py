@@ -10,6 +10,7 @@ be
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -40,20 +41,23 @@ class ArchiveSigner:
             _generate_key_pair(self._project_key_path, public_key_path)
         self.public_key = public_key_path.read_text("ascii", "replace")
 
-    def signed_archive(self, digest: str, program: str, trusted_key_id: str) -> bytes:
+    def signed_archive(
+        self, digest: str, program: str, trusted_key_id: str, wheels: Sequence[str] = ()
+    ) -> bytes:
         """Return the archive with this *digest*, signed by the trusted key for running *program*.
 
-        Raises :class:`~pyboinc.errors.RejectedArchive` if that is impossible.
+        The signature covers the digests of its *wheels*.  Raises
+        :class:`~pyboinc.errors.RejectedArchive` if it can't be signed.
         """
         path = self._archives_directory / f"{digest}.zip"
         check_archive(path, digest)
         archive = path.read_bytes()
         if private_key := self._find_private_key(trusted_key_id):
-            return signing.sign_archive(archive, program, private_key)
+            return signing.sign_archive(archive, program, private_key, wheels)
         with suppress(FileNotFoundError, RejectedResult):  # missing, too large, or irregular
             signed = read_signed(path)  # by pyboinc sign; volunteers verify the signature itself
             header = f"{FORMAT}\nkey {trusted_key_id}\n".encode()
-            if signed.startswith(header) and signed.endswith(signed_part(archive, program)):
+            if signed.startswith(header) and signed.endswith(signed_part(archive, program, wheels)):
                 return signed
         job_directory = self._archives_directory.parent.parent
         command = shell_quote("pyboinc", "sign", "--key", "FILE", job_directory)

@@ -63,7 +63,7 @@ class Catalogue:
         self._apps_directory = downloads or state / "local" / "apps"
         self._built_versions: dict[str, AppVersion] = {}  # by platform
         self._script_version: AppVersion | None = None
-        self._archive_files: dict[tuple[str, str, str], DownloadFile] = {}
+        self._archive_files: dict[tuple[str, str, str, tuple[str, ...]], DownloadFile] = {}
 
     @property
     def platforms(self) -> tuple[str, ...]:
@@ -103,7 +103,9 @@ class Catalogue:
                 f"{source} has changed, but clients that have the old file would never download it "
                 "again; build it with the next --version"
             )
-        return replace(file, signature=self.code_sign_key.sign(data))
+        compressed = compressed_file(self._apps_directory, file.name)
+        gzipped_size = compressed.stat().st_size if compressed.exists() else 0
+        return replace(file, signature=self.code_sign_key.sign(data), gzipped_size=gzipped_size)
 
     def job_files(self, digest: str, program: str, version: AppVersion) -> tuple[DownloadFile, ...]:
         """Return what a job of the archive *digest* needs besides its input and *version*.
@@ -116,9 +118,11 @@ class Catalogue:
         """Return the names of the code archives that :meth:`job_files` has returned."""
         return {file.name for file in self._archive_files.values()}
 
-    def _archive_file(self, digest: str, program: str, trusted_key_id: str) -> DownloadFile:
-        """Return the code archive with this *digest*, signed for running its *program*."""
-        archive = digest, program, trusted_key_id
+    def _archive_file(
+        self, digest: str, program: str, trusted_key_id: str, wheels: tuple[str, ...] = ()
+    ) -> DownloadFile:
+        """Return the archive with this *digest*, signed for running its *program* with *wheels*."""
+        archive = digest, program, trusted_key_id, wheels
         if archive not in self._archive_files:
             data = self._archive_signer.signed_archive(*archive)
             file = self._store_file(f"pyb_slave_{_short_digest(data)}.zip", data)
@@ -160,6 +164,11 @@ class Catalogue:
             return built
         path = self._apps_directory / name
         return path if _GENERATED_NAME_PATTERN.fullmatch(name) and path.is_file() else None
+
+
+def compressed_file(downloads: Path, name: str) -> Path:
+    """Return the file that, if it exists, clients download in place of the built file *name*."""
+    return downloads / _BUILT_DIRECTORY / f"{name}.gz"
 
 
 def link_built_files(directory: Path, app: str, downloads: Path) -> None:

@@ -42,6 +42,8 @@ class DownloadFile:
     executable: bool = False
     sticky: bool = False
     open_name: str = ""
+    #: the size of a compressed copy at *url* + ".gz"; 0 if there is none
+    gzipped_size: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -194,6 +196,8 @@ def _download_file(file: DownloadFile, batch_url: str) -> str:
         "file_info",
         tag("name", file.name),
         tag("url", urljoin(batch_url, file.url)),
+        tag("gzipped_url", urljoin(batch_url, f"{file.url}.gz")) if file.gzipped_size else None,
+        tag("gzipped_nbytes", file.gzipped_size) if file.gzipped_size else None,
         "<executable/>" if file.executable else None,
         block("file_signature", file.signature.rstrip()) if file.signature else None,
         "<sticky/>" if file.sticky else None,

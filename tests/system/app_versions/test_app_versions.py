@@ -14,6 +14,7 @@ import xml.etree.ElementTree as ElementTree
 import zipfile
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
+from hashlib import sha256
 from pathlib import Path
 
 import pytest
@@ -35,12 +36,12 @@ from pyboinc.app_versions import (
     unix,
     version_xml,
 )
-from pyboinc.app_versions.runtimes import PYTHON_VERSION
 from pyboinc.app_versions.self_contained import Builder
 from pyboinc.archive import signing
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.slave.archive import public_key_text
+from pyboinc.slave.package_cache import CACHE, remove_unused, wheel_name
 
 PROGRAM = b"""
 import os, sys, time
@@ -280,7 +281,7 @@ def test_the_self_contained_form_needs_no_python(carried: Form, tmp_path: Path) 
     volunteer = Volunteer(tmp_path, carried)
     assert volunteer.ended(volunteer.begin("seven")) == (0, "")
     answer = volunteer.answer()
-    unpacked = volunteer.slot / unix.RUNTIME_DIRECTORY
+    (unpacked,) = (volunteer.project / CACHE).iterdir()
     assert answer["executable"] == str(unpacked / "bin/python3")
     places = {str(path) for path in answer["path"]}  # type: ignore[attr-defined]
     assert {path for path in places if not path.startswith(f"{unpacked}/")} == {
@@ -309,14 +310,48 @@ def test_slave_can_use_multiprocessing_spawn(carried: Form, tmp_path: Path) -> N
     volunteer.close()
 
 
-def test_runtime_directory_is_cleared_before_unpacking(carried: Form, tmp_path: Path) -> None:
-    """Self-contained: files of a job that was killed, or of a server, are no part of Python."""
+def test_python_and_wheels_are_unpacked_once(carried: Form, tmp_path: Path) -> None:
+    """Self-contained: a second job uses the cache, whatever a server has sent in the meantime."""
     volunteer = Volunteer(tmp_path, carried)
-    packages = volunteer.slot / unix.RUNTIME_DIRECTORY / f"lib/python{PYTHON_VERSION}/site-packages"
-    packages.mkdir(parents=True)
-    (packages / "sitecustomize.py").write_text("raise SystemExit('theirs')\n")
-    assert volunteer.ended(volunteer.begin("seven")) == (0, "")
-    assert not packages.exists()
+    wheel = uncompressed_zip({"waves.py": b"def height(text):\n    return len(text)\n"})
+    digest = sha256(wheel).hexdigest()
+    downloads = [volunteer.give(wheel_name(digest), wheel, wheel_name(digest))]
+    downloads.append(volunteer.project / f"{carried.main}_runtime")
+    program = "import waves\n" + SPAWNING.replace("map(len", "map(waves.height")
+    zipped = uncompressed_zip({"app_slave.py": program.encode()})
+    signed = signing.sign_archive(zipped, "app_slave.py", carried.key, [digest])
+    volunteer.archive.write_bytes(signed)
+    for work in "seven", "eleven":
+        assert volunteer.ended(volunteer.begin(work)) == (0, "")
+        assert volunteer.answer() == {"work": [len(work)]}
+        for path in downloads:
+            path.unlink()
+            path.write_bytes(b"theirs")
+        volunteer.out.unlink()
+        (volunteer.slot / "boinc_finish_called").unlink()
+    assert ".." in CACHE, "that is why a server can't name it"
+    assert len(os.listdir(volunteer.project / CACHE)) == 2
+    for path in downloads:
+        path.unlink()
+    remove_unused(str(volunteer.project / CACHE))
+    assert os.listdir(volunteer.project / CACHE) == []
+    volunteer.close()
+
+
+def test_another_python_version_runs_from_source(
+    made: tuple[Path, rsa.RSAPrivateKey], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Self-contained: our bytecode would not load in another version, so none is included."""
+    workdir, key = made
+    for module in unix, bytecode:
+        monkeypatch.setattr(module, "PYTHON_VERSION", "3.99")
+    version = build.AppVersion("pyboinc", "1.0", HERE, signing.public_key(key))
+    files, _ = Builder(tmp_path, mirror=str(workdir.parent / "pythons")).build(version)
+    assert b"pyboinc/errors.pyc" not in files[f"{version.name}_runtime"]
+    build.write_version(version, tmp_path, files)
+    volunteer = Volunteer(tmp_path, Form(version.directory(tmp_path), version.name, {}, key))
+    assert volunteer.ended(volunteer.begin("far away")) == (0, "")
+    assert volunteer.answer()["work"] == "far away"
     volunteer.close()
 
 
@@ -348,10 +383,10 @@ def test_unpack_failure_is_reported_and_retried_later(carried: Form, tmp_path: P
     runtime.write_bytes(data[: len(data) // 2])
     status, stderr = volunteer.ended(volunteer.begin("seven"))
     assert status == 0
-    assert f"cannot unpack Python in {volunteer.slot}: it needs tar and " in stderr
+    assert f"cannot unpack Python in ../../projects/{PROJECT}/{CACHE}: it needs tar and " in stderr
     told = (volunteer.slot / "boinc_temporary_exit").read_text()
     assert told == "600\nno room for Python on the disk\n"
-    assert not (volunteer.slot / unix.RUNTIME_DIRECTORY).exists()
+    assert os.listdir(volunteer.project / CACHE) == []
     (tmp_path / "nowhere").mkdir()
     status, _ = volunteer.ended(volunteer.begin("seven", PATH=str(tmp_path / "nowhere")))
     assert status != 0, "a computer without tar never can"

@@ -1,0 +1,228 @@
+"""Finds the installed packages that a program's jobs need, on each of a lab's platforms.
+
+A package is an installed distribution, or a module that is in no distribution's RECORD, as after
+``pip install -e``.  Nothing is imported.
+"""
+
+from __future__ import annotations
+
+import ast
+import csv
+import json
+import os
+import re
+import sys
+import sysconfig
+from collections.abc import Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import cached_property
+from importlib.metadata import Distribution, distributions
+from importlib.util import find_spec
+from pathlib import Path
+from platform import python_version
+from urllib.parse import urlsplit
+from urllib.request import url2pathname
+
+from packaging.requirements import InvalidRequirement, Requirement
+from packaging.utils import canonicalize_name
+
+from pyboinc.analysis.imports import imports_in
+from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.app_versions.wheels import fingerprint, marker_environment
+from pyboinc.user_code import is_users_file
+
+_ALWAYS_THERE = frozenset({"__main__", "pyboinc", "pyboinc_simulator", *sys.stdlib_module_names})
+_COMPILED_PATTERN = re.compile(r"\.(so(\.[0-9]+)*|dylib|pyd)$")
+_THIS_PLATFORM_TAG = re.sub("[-.]", "_", sysconfig.get_platform())
+
+
+@dataclass(eq=False)
+class Package:
+    """What is installed under *name*; *files* has each file or its content, by path in a wheel."""
+
+    name: str
+    version: str
+    files: dict[str, Path | bytes]
+    #: the platform tags of the computers on which these files work
+    tags: list[str]
+    #: of its RECORD; empty unless it came from an index, so that it is never looked up by name
+    fingerprint: str = ""
+    requires: list[Requirement] = field(default_factory=list)
+    #: the top-level modules that it needs, if its requirements don't cover them
+    imports: set[str] = field(default_factory=set)
+
+    @property
+    def modules(self) -> list[str]:
+        names = {path.partition("/" if "/" in path else ".")[0] for path in self.files}
+        return sorted(filter(str.isidentifier, names))
+
+
+class InstalledPackages:
+    """The packages that this process can import."""
+
+    def __init__(self) -> None:
+        self._packages: dict[str, Package] = {}
+        self._providers: dict[str, list[Package]] = {}
+
+    def is_missing(self, module: str) -> bool:
+        return module not in sys.modules and not _locations_of(module)
+
+    def needed_on(self, platform: str, modules: Iterable[str]) -> dict[Package, list[str]]:
+        """Return the packages that jobs need on *platform* in order to import *modules*.
+
+        Each has those of its requirements that apply only elsewhere, and so are not installed.
+        """
+        environment = marker_environment(platform, python_version())
+        needed: dict[Package, list[str]] = {}
+        pending = [(package, "") for module in modules for package in self._providing(module)]
+        seen = set()
+        while pending:
+            package, extra = item = pending.pop()
+            if item in seen:
+                continue
+            seen.add(item)
+            absent = needed.setdefault(package, [])
+            pending += [(each, "") for name in package.imports for each in self._providing(name)]
+            for requirement in package.requires:
+                name, marker = canonicalize_name(requirement.name), requirement.marker
+                if marker and not marker.evaluate({**environment, "extra": extra}):
+                    continue
+                if name in self._distributions:
+                    pending += [(self._package(name), each) for each in ("", *requirement.extras)]
+                elif marker and not marker.evaluate({"extra": extra}):
+                    absent.append(f"{name}{requirement.specifier}")
+        return needed
+
+    @cached_property
+    def _distributions(self) -> dict[str, Distribution]:
+        found: dict[str, Distribution] = {}
+        for distribution in distributions():  # in the order of sys.path
+            metadata = distribution.metadata
+            if metadata and "Name" in metadata and "Version" in metadata:  # pip may be interrupted
+                found.setdefault(canonicalize_name(metadata["Name"]), distribution)
+        return {name: each for name, each in found.items() if name != "pyboinc"}
+
+    @cached_property
+    def _records(self) -> dict[str, str]:
+        return {name: f"\n{_text(each, 'RECORD')}" for name, each in self._distributions.items()}
+
+    def _package(self, name: str) -> Package:
+        if name not in self._packages:
+            self._packages[name] = _read_distribution(name, self._distributions[name])
+        return self._packages[name]
+
+    def _providing(self, module: str) -> list[Package]:
+        """Return the packages with the files of a top-level *module*; a namespace has several."""
+        if module not in self._providers:
+            self._providers[module] = [
+                package for path in _locations_of(module) for package in self._owners_of(path)
+            ]
+        return self._providers[module]
+
+    def _owners_of(self, path: Path) -> list[Package]:
+        line = f"\n{path.name}{'/' if path.is_dir() else ','}"
+        owners = [
+            self._package(name)
+            for name, record in self._records.items()
+            if line in record and str(self._distributions[name].locate_file(path.name)) == str(path)
+        ]
+        if owners:
+            return owners
+        package = _read_module(path)
+        package.requires = [
+            Requirement(name)
+            for name, distribution in self._distributions.items()
+            if _may_describe(name, distribution, path)
+        ]
+        return [package]
+
+
+def _locations_of(module: str) -> list[Path]:
+    """Return the file or the directories of a top-level *module*, unless every job has it."""
+    with suppress(ImportError, ValueError):
+        if module not in _ALWAYS_THERE and (spec := find_spec(module)):
+            paths = spec.submodule_search_locations or [spec.origin or ""]
+            return [Path(path).absolute() for path in paths if os.path.exists(path)]
+    return []
+
+
+def _text(distribution: Distribution, name: str) -> str:
+    return distribution.read_text(name) or ""
+
+
+def _editable_source(distribution: Distribution) -> Path | None:
+    origin = json.loads(_text(distribution, "direct_url.json") or "{}")  # PEP 610
+    is_editable = origin.get("dir_info", {}).get("editable")
+    return Path(url2pathname(urlsplit(origin["url"]).path)) if is_editable else None
+
+
+def _declared_modules(name: str, distribution: Distribution) -> set[str]:
+    return set(_text(distribution, "top_level.txt").split() or [name.replace("-", "_")])
+
+
+def _may_describe(name: str, distribution: Distribution, path: Path) -> bool:
+    """Return whether *distribution*, which doesn't list its files, is that of the module *path*."""
+    if source := _editable_source(distribution):
+        return path.resolve().is_relative_to(source.resolve())
+    return not _text(distribution, "RECORD") and path.stem in _declared_modules(name, distribution)
+
+
+def _read_distribution(name: str, distribution: Distribution) -> Package:
+    package = Package(name, distribution.version, {}, ["any"])
+    for text in distribution.requires or ():
+        with suppress(InvalidRequirement):
+            package.requires.append(Requirement(text))
+    record = _text(distribution, "RECORD")
+    if _editable_source(distribution) or not record:  # its modules are packages of their own
+        directory = f"{name.replace('-', '_')}-{package.version}.dist-info"
+        metadata = _text(distribution, "METADATA") or _text(distribution, "PKG-INFO")
+        package.files[f"{directory}/METADATA"] = metadata.encode()
+        if entry_points := _text(distribution, "entry_points.txt"):
+            package.files[f"{directory}/entry_points.txt"] = entry_points.encode()
+        package.imports = _declared_modules(name, distribution)
+        return package
+
+    is_edited = False
+    for member, _, size in filter(None, csv.reader(record.splitlines())):
+        path = Path(str(distribution.locate_file(member)))
+        is_local = member.startswith(("../", "/")) or member.endswith("/direct_url.json")
+        if not is_local and "__pycache__" not in path.parts and path.is_file():
+            package.files[member] = path
+            is_edited |= size not in ("", str(path.stat().st_size)) and member.endswith(".py")
+    tags = re.findall(r"^Tag: .*-(\S+)", _text(distribution, "WHEEL"), re.MULTILINE)
+    is_from_wheel = _text(distribution, "INSTALLER").strip() not in ("conda", "debian", "rpm")
+    package.tags = sorted({*".".join(tags).split(".")} - {"", "any"}) if is_from_wheel else []
+    package.tags = package.tags or _tags_of(package.files, is_from_wheel)
+    if is_from_wheel and not is_edited and not _text(distribution, "direct_url.json"):
+        package.fingerprint = fingerprint(record)
+    return package
+
+
+def _read_module(path: Path) -> Package:
+    """Return the package of a module's file or directory, which no installer has recorded."""
+    files = {}
+    for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
+        name = file.relative_to(path.parent).as_posix()
+        is_source = file.is_file() and "__pycache__" not in file.parts
+        if is_source and not reason_not_to_send(name, file, RequestedBy.PATTERN):
+            files[name] = file
+    is_users = is_users_file(str(path))
+    package = Package(path.name.partition(".")[0], "", {**files}, _tags_of(files, is_users))
+    if is_users:  # a source tree, which may not declare what it imports
+        package.imports = {name for file in files.values() for name in _imports_of(file)}
+    return package
+
+
+def _imports_of(file: Path) -> Iterator[str]:
+    if file.suffix == ".py":
+        with suppress(SyntaxError, ValueError):
+            for each in imports_in(ast.parse(file.read_bytes()), ""):
+                yield each.module.partition(".")[0]
+
+
+def _tags_of(paths: Iterable[str], is_self_contained: bool) -> list[str]:
+    """Return where files work.  Conda's and the system's binaries need their own libraries."""
+    if not any(map(_COMPILED_PATTERN.search, paths)):
+        return ["any"]
+    return [_THIS_PLATFORM_TAG] if is_self_contained else []

@@ -1,0 +1,107 @@
+"""Tells a lab which packages the jobs of an archive need, and sends those that it can't fetch.
+
+:mod:`pyboinc.lab.program_packages` is the other side, and describes the exchange.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import asdict
+from hashlib import sha256
+from io import BytesIO
+from platform import python_version
+from typing import Any
+from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
+
+from pyboinc.app_versions.wheels import NeededPackage
+from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch
+from pyboinc.backends.lab.installed_packages import InstalledPackages, Package
+from pyboinc.formatting import shorten_list
+from pyboinc.log import say
+
+_FIRST_POLL_SECONDS = 2.0
+_POLL_SECONDS = 20.0
+_MAX_NAMES_SHOWN = 6
+
+
+class PackageSender:
+    """Serves a lab with these *platforms*; *post* makes a request about the batch."""
+
+    def __init__(
+        self,
+        post: Callable[[str, Mapping[str, Any], bytes], Any],
+        platforms: Sequence[str],
+        allowed_credentials: Sequence[str],
+    ) -> None:
+        self._post = post
+        self._platforms = platforms
+        self._guard = CredentialGuard(allowed_credentials, lambda: True)
+        self._installed = InstalledPackages()
+        self._prepared: set[tuple[str, frozenset[str]]] = set()
+        self._packed: dict[Package, tuple[str, bytes]] = {}  # each wheel's digest and content
+        self._said: set[str] = set()
+
+    def prepare(self, digest: str, imports: Collection[str], description: str) -> None:
+        """Wait until the lab has what the archive *digest* imports; raise if no computer can."""
+        if (digest, frozenset(imports)) in self._prepared:
+            return
+        needs: dict[Package, dict[str, list[str]]] = {}
+        for platform in self._platforms:
+            for package, absent in self._installed.needed_on(platform, imports).items():
+                needs.setdefault(package, {})[platform] = absent
+        packages = sorted(needs, key=lambda package: package.name)
+        fields = {
+            "digest": digest,
+            "description": description,
+            "python": python_version(),
+            "missing": sorted(filter(self._installed.is_missing, imports)),
+            "seconds": _FIRST_POLL_SECONDS,
+        }
+        while True:
+            fields["packages"] = [asdict(self._describe(each, needs[each])) for each in packages]
+            reply = self._post("packages", fields, b"")
+            if "notes" in reply:
+                break
+            for index in reply.get("wanted", ()):
+                self._offer(packages[index])
+            if waiting_for := reply.get("fetching"):
+                fields["seconds"] = _POLL_SECONDS
+                names = shorten_list(waiting_for, _MAX_NAMES_SHOWN)
+                self._say(f"the lab is fetching {names} for its computers; this program waits")
+        for note in reply["notes"]:
+            self._say(note)
+        self._prepared.add((digest, frozenset(imports)))
+
+    def _describe(self, package: Package, platforms: dict[str, list[str]]) -> NeededPackage:
+        return NeededPackage(
+            name=package.name,
+            version=package.version,
+            modules=package.modules,
+            tags=package.tags,
+            fingerprint=package.fingerprint,
+            digest=self._packed[package][0] if package in self._packed else "",
+            platforms=platforms,
+        )
+
+    def _offer(self, package: Package) -> None:
+        """Pack *package* when the lab first wants it; send it if its digest is not enough."""
+        if package in self._packed:
+            self._say(f"sending {package.name} from this computer to the lab")
+            self._post("wheel", {}, self._packed[package][1])
+            return
+        packed, search = BytesIO(), CredentialSearch()
+        with ZipFile(packed, "w") as wheel:
+            for name, file in sorted(package.files.items()):
+                data = file if isinstance(file, bytes) else file.read_bytes()
+                self._guard.check(search.in_file(name, data))
+                member = ZipInfo(name)  # without a date, so that the digest stays the same
+                is_program = not isinstance(file, bytes) and os.access(file, os.X_OK)
+                member.external_attr = (0o755 if is_program else 0o644) << 16
+                wheel.writestr(member, data, ZIP_DEFLATED)
+        self._packed[package] = sha256(packed.getvalue()).hexdigest(), packed.getvalue()
+
+    def _say(self, text: str) -> None:
+        if text not in self._said:
+            self._said.add(text)
+            say(f"pyboinc: {text}")

@@ -1,0 +1,94 @@
+"""Builds a lab's app versions: a Python for each platform, and PyBOINC's slave half.
+
+The lab's own Python is in the app ``pyboinc``, with the packages of ``--with``.  Any other, such as
+3.12, is in an app like ``pyboinc_py312``, which is built when a program first needs it.
+"""
+
+from __future__ import annotations
+
+import gzip
+import os
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from pyboinc import disk
+from pyboinc.app_versions import (
+    AppVersion,
+    has_current_slave_half,
+    is_for_python,
+    versions_in,
+    write_version,
+)
+from pyboinc.app_versions.runtimes import MIRROR_VARIABLE, Runtimes
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.backends.boinc.app_versions import VersionId, next_version_text
+from pyboinc.backends.served.archive_signing import ArchiveSigner
+from pyboinc.backends.served.catalogue import compressed_file
+from pyboinc.errors import ConfigurationError
+
+_MIN_COMPRESSED_BYTES = 100_000
+
+
+class VersionBuilder:
+    """The versions of *app*, which has this version of *python*, in the directory *lab*."""
+
+    def __init__(self, lab: Path, app: str, python: str) -> None:
+        self.app = app
+        self._lab = lab
+        self._python = python
+        self._directory = lab / "apps" / app
+        self._mirror = os.environ.get(MIRROR_VARIABLE, "")
+
+    def descriptions(self) -> dict[str, bytes]:
+        """Return the version.xml of each platform's newest version."""
+        newest = {version.platform: version for version in versions_in(self._directory)}
+        return {
+            platform: (self._directory / str(version) / "version.xml").read_bytes()
+            for platform, version in newest.items()
+        }
+
+    def current_platforms(self) -> set[str]:
+        """Return the platforms that have a version with this PyBOINC and this Python."""
+        return {
+            platform
+            for platform, text in self.descriptions().items()
+            if has_current_slave_half(text) and is_for_python(text, self._python)
+        }
+
+    def download_errors(self, platforms: Iterable[str]) -> dict[str, str]:
+        """Download the Pythons of *platforms* to the cache; return the errors, by platform."""
+
+        def download(platform: str) -> str | None:
+            try:
+                runtimes = Runtimes(self._mirror, self._python)
+                runtimes.fetch(runtimes.find_archive(platform))
+            except ConfigurationError as error:
+                return str(error)
+            return None
+
+        # All at once, so that a silent firewall costs one timeout only.
+        with ThreadPoolExecutor() as threads:
+            futures = {name: threads.submit(download, name) for name in sorted(platforms)}
+        return {name: error for name, future in futures.items() if (error := future.result())}
+
+    def build(self, platforms: Sequence[str], packages: Sequence[str] = ()) -> dict[str, str]:
+        """Build the next version for *platforms*; return what each one bundles, by its name."""
+        number = next_version_text(map(VersionId.of, versions_in(self._directory)))
+        key = ArchiveSigner(self._lab / "bundles", self._lab / "keys", None).public_key
+        contents = {}
+        with TemporaryDirectory(prefix="pyboinc-build-") as scratch:
+            builder = Builder(Path(scratch), packages, self._mirror, self._python)
+            builder.fetch(platforms)
+            for platform in platforms:
+                version = AppVersion(self.app, number, platform, key, self._python)
+                files, contents[f"{number}/{platform}"] = builder.build(version)
+                # First, because a running lab offers the version as soon as it exists.
+                for name, data in files.items():
+                    if len(data) > _MIN_COMPRESSED_BYTES:
+                        path = compressed_file(self._lab / "downloads", name)
+                        disk.make_directory(path.parent)
+                        disk.publish(path, gzip.compress(data, compresslevel=6))
+                write_version(version, self._lab, files)
+        return contents

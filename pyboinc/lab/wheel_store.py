@@ -1,0 +1,157 @@
+"""The wheels that a lab has fetched from its package index, or got from its members.
+
+    DIR/wheels/pyb_wheel_DIGEST.zip     a wheel, under the name by which computers download it
+    DIR/wheels/KEY.json                 which wheel the index had for a requirement and platform
+
+pip is only ever asked for one finished wheel, by name, so it runs no ``setup.py``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import re
+import sys
+import time
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field, replace
+from email import message_from_bytes
+from hashlib import md5, sha256
+from pathlib import Path
+from subprocess import DEVNULL, PIPE
+from tempfile import TemporaryDirectory
+from zipfile import BadZipFile, ZipFile
+
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
+
+from pyboinc import disk
+from pyboinc.app_versions.wheels import UNREACHABLE, fingerprint
+from pyboinc.log import log
+from pyboinc.slave.package_cache import wheel_name
+
+WHEELS = "wheels"
+
+_MAX_PIP_PROCESSES = 4
+_RETRY_SECONDS = 120.0
+"""How long it is remembered that the index lacks a wheel."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wheel:
+    """A stored wheel.  Only one from the index has more than digests and a size."""
+
+    digest: str
+    size: int
+    md5: str
+    tags: list[str] = field(default_factory=list)
+    fingerprint: str = ""
+    requires: list[str] = field(default_factory=list)
+
+
+class WheelStore:
+    """The wheels of the lab in *lab*; for use in the web server's event loop."""
+
+    def __init__(self, lab: Path) -> None:
+        self._directory = lab / WHEELS
+        self._pip_slots = asyncio.Semaphore(_MAX_PIP_PROCESSES)
+        self._fetches: dict[Path, asyncio.Task[Wheel | str]] = {}
+        self._failures: dict[Path, tuple[float, str]] = {}
+
+    def add(self, data: bytes) -> Wheel:
+        wheel = _describe(data)
+        disk.make_directory(self._directory)
+        disk.publish(self._directory / wheel_name(wheel.digest), data)
+        return wheel
+
+    def find(self, digest: str) -> Wheel | None:
+        """Return the wheel with this *digest*, if there is one.  This reads it, so it blocks."""
+        if re.fullmatch("[0-9a-f]{64}", digest) and self._use(digest):
+            return _describe((self._directory / wheel_name(digest)).read_bytes())
+        return None
+
+    def _use(self, digest: str) -> bool:
+        """Return whether a wheel exists, and keep ``--clean`` from it until a batch lists it."""
+        with suppress(FileNotFoundError):
+            os.utime(self._directory / wheel_name(digest))
+            return True
+        return False
+
+    async def fetch(self, text: str, python: str, tags: Sequence[str]) -> Wheel | str:
+        """Return the index's wheel for the requirement *text*, or the reason why there is none.
+
+        The download continues if the caller is cancelled, and a later call waits for it.
+        """
+        requirement = Requirement(text)  # rebuilt, so that pip can't take it for a file or URL
+        words = [f"{canonicalize_name(requirement.name)}{requirement.specifier}"]
+        words += [f"--python-version={python}", *(f"--platform={tag}" for tag in tags)]
+        answer = self._directory / f"{sha256(repr(words).encode()).hexdigest()[:32]}.json"
+        with suppress(FileNotFoundError):
+            wheel = Wheel(**json.loads(answer.read_bytes()))
+            if self._use(wheel.digest):
+                return wheel
+        retry_time, reason = self._failures.get(answer, (0.0, ""))
+        if time.monotonic() < retry_time:
+            return reason
+        if answer not in self._fetches:
+            self._fetches[answer] = task = asyncio.create_task(self._download(words, answer))
+            task.add_done_callback(lambda _: self._fetches.pop(answer))
+        return await asyncio.shield(self._fetches[answer])
+
+    async def _download(self, words: list[str], answer: Path) -> Wheel | str:
+        disk.make_directory(self._directory)
+        async with self._pip_slots:
+            with (
+                disk.wrap_os_errors("write", self._directory),
+                TemporaryDirectory(prefix="pip-", dir=self._directory) as scratch,
+            ):
+                errors = await _run_pip(words, scratch)
+                for path in Path(scratch).glob("*.whl"):
+                    try:
+                        return await asyncio.to_thread(self._keep, path, answer)
+                    except (BadZipFile, KeyError, ValueError) as error:
+                        errors = repr(error)
+                disk.check_space(self._directory)
+        log.info("pip finds no wheel for %s: %s", " ".join(words[:3]), " ".join(errors.split()))
+        is_unreachable = UNREACHABLE in errors
+        reason = (
+            "the lab can't reach its index for" if is_unreachable else "the index has no wheel of"
+        )
+        self._failures[answer] = time.monotonic() + _RETRY_SECONDS, reason
+        return reason
+
+    def _keep(self, path: Path, answer: Path) -> Wheel:
+        with ZipFile(path) as members:
+            tops = {name.partition("/")[0] for name in members.namelist()}
+            (info,) = (name for name in tops if name.endswith(".dist-info"))
+            record = members.read(f"{info}/RECORD").decode()
+            metadata = message_from_bytes(members.read(f"{info}/METADATA"))
+        wheel = replace(
+            self.add(path.read_bytes()),
+            tags=path.stem.rpartition("-")[2].split("."),
+            fingerprint=fingerprint(record),
+            requires=list(map(str, metadata.get_all("Requires-Dist", []))),
+        )
+        disk.publish(answer, json.dumps(asdict(wheel)).encode())
+        log.info("fetched %s", path.name)
+        return wheel
+
+
+def _describe(data: bytes) -> Wheel:
+    return Wheel(sha256(data).hexdigest(), len(data), md5(data, usedforsecurity=False).hexdigest())
+
+
+async def _run_pip(words: list[str], directory: str) -> str:
+    """Download a wheel into *directory*; return pip's error messages."""
+    command = [sys.executable, "-P", "-m", "pip", "download", "--dest", directory, *words]
+    command += ["--no-deps", "--only-binary=:all:", "--implementation=cp", "--retries=2"]
+    command += ["--ignore-requires-python", "--quiet", "--no-input", "--disable-pip-version-check"]
+    pip = await asyncio.create_subprocess_exec(*command, stdin=DEVNULL, stdout=DEVNULL, stderr=PIPE)
+    try:
+        return (await pip.communicate())[1].decode(errors="replace")
+    finally:
+        if pip.returncode is None:  # the lab is stopping
+            pip.kill()
+            await pip.wait()

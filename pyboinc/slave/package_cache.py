@@ -1,0 +1,174 @@
+"""Unpacks the wheels of a job once, into a cache that later jobs on the same computer reuse.
+
+A signed archive names its wheels by their SHA-256, which is checked before one is unpacked.  From
+then on the cache is trusted, so it has to be where a server can't put files.  A client refuses file
+names that contain ``..`` (``FILE_INFO::parse`` in BOINC's ``client/client_types.cpp``), so the name
+of the cache contains it.  The launcher of :mod:`pyboinc.app_versions.unix` keeps Python there too.
+
+    pyboinc..cache/
+        DIGEST/             an *entry*; it gets this name only when it is complete
+            .source         the path of the file that it came from, relative to the cache
+            .sizes          the size of each file, to detect the damage of a power failure
+        DIGEST.PID/         an entry that is being unpacked, or whose process was killed
+        DIGEST.busy         touched all the while, so that other jobs wait instead of unpacking too
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import site
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from hashlib import sha256
+from io import BytesIO
+from shutil import rmtree
+from zipfile import BadZipFile, ZipFile
+
+from pyboinc.errors import RejectedArchive
+from pyboinc.slave.files import member_path, read_bytes, write_bytes
+
+CACHE = "pyboinc..cache"
+SOURCE_FILE = ".source"
+_SIZES_FILE = ".sizes"
+
+_BUSY_SECONDS = 5.0
+"""A job that has unpacked no file for this long was killed or suspended; nobody waits for it."""
+
+_ABANDONED_SECONDS = 7 * 86400
+
+_BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
+"""Suffixes of build-time files, which are dropped.  Any other file may be read at run time: astropy
+imports its tests, and scikit-image reads its ``.pyi`` files."""
+
+
+def wheel_name(digest: str) -> str:
+    """Return the name under which clients download the wheel with this SHA-256."""
+    return f"pyb_wheel_{digest[:32]}.zip"
+
+
+def installed_path(member: str) -> str | None:
+    """Return where a wheel's *member* goes in site-packages; None if no job needs it."""
+    # NAME.data holds files for other locations, such as scripts; keep only its libraries.
+    path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
+    is_library = not path.partition("/")[0].endswith(".data")
+    return path if is_library and not path.endswith(("/", *_BUILD_SUFFIXES)) else None
+
+
+def cache_for(archive: str, slot: str) -> str:
+    """Return the cache for a job in *slot* whose downloads are beside the file *archive*."""
+    downloads = os.path.dirname(os.path.realpath(archive))
+    if os.name == "nt" and not os.path.samefile(downloads, slot):
+        # A server could reach the cache by its short name, PYBOIN~1.CAC.  Beside the slots it
+        # can't, but there the client deletes it at each start.
+        return os.path.join(os.path.dirname(slot), CACHE)
+    return os.path.join(downloads, CACHE)
+
+
+def install(digests: Sequence[str], resolve: Callable[[str], str], cache: str) -> None:
+    """Make the wheels with these *digests* importable, ahead of the app version's own packages.
+
+    *resolve* returns the path of a downloaded file.  Raises ``OSError`` if the disk is full.
+    """
+    remove_unused(cache)
+    entries = [_entry(resolve(wheel_name(digest)), digest, cache) for digest in digests]
+    sys.path[1:1] = entries
+    for entry in entries:
+        site.addsitedir(entry)  # runs its .pth files
+    if entries:  # for subprocesses
+        os.environ["PYTHONPATH"] = os.pathsep.join(entries)
+
+
+def _entry(wheel: str, digest: str, cache: str) -> str:
+    """Return the directory with the files of *wheel*, and unpack them if necessary."""
+    entry = os.path.join(cache, digest[:32])
+    while _seconds_since_change(f"{entry}.busy") < _BUSY_SECONDS and not os.path.exists(entry):
+        time.sleep(0.1)
+    if os.path.exists(entry):
+        if _is_intact(entry):
+            return entry
+        _remove(entry)
+    partial = f"{entry}.{os.getpid()}"
+    try:
+        rmtree(partial, ignore_errors=True)
+        os.makedirs(partial)
+        _unpack(wheel, digest, partial, f"{entry}.busy")
+        os.rename(partial, entry)
+    except OSError:
+        if not os.path.exists(entry):  # or else another job was faster
+            raise
+    except (BadZipFile, ValueError) as error:
+        raise RejectedArchive(f"{os.path.basename(wheel)} cannot be unpacked: {error}") from None
+    finally:
+        rmtree(partial, ignore_errors=True)
+        with suppress(OSError):
+            os.unlink(f"{entry}.busy")
+    return entry
+
+
+def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
+    write_bytes(busy_file, b"")
+    data = read_bytes(wheel)  # once, so that the bytes that are checked are those that are unpacked
+    if sha256(data).hexdigest() != digest:
+        raise RejectedArchive(
+            f"the package {os.path.basename(wheel)} is not the one that the signed archive names: "
+            "it was changed or damaged"
+        )
+    sizes = {}
+    with ZipFile(BytesIO(data)) as members:
+        for member in members.infolist():
+            if name := installed_path(member.filename):
+                path = member_path(directory, name)
+                os.makedirs(os.path.dirname(path), exist_ok=True)
+                write_bytes(path, members.read(member))
+                if member.external_attr >> 16 & 0o100:
+                    os.chmod(path, 0o755)
+                sizes[name] = member.file_size
+                with suppress(OSError):
+                    os.utime(busy_file)
+    source = os.path.relpath(os.path.realpath(wheel), os.path.dirname(directory))
+    write_bytes(os.path.join(directory, SOURCE_FILE), os.fsencode(source))
+    write_bytes(os.path.join(directory, _SIZES_FILE), json.dumps(sizes).encode())
+
+
+def _is_intact(entry: str) -> bool:
+    try:
+        sizes = json.loads(read_bytes(os.path.join(entry, _SIZES_FILE)))
+        return all(os.stat(f"{entry}/{name}").st_size == size for name, size in sizes.items())
+    except (OSError, ValueError):
+        return False
+
+
+def _seconds_since_change(path: str) -> float:
+    try:
+        return abs(time.time() - os.stat(path).st_mtime)  # the clock may have been set back
+    except OSError:
+        return float("inf")
+
+
+def remove_unused(cache: str) -> None:
+    """Remove the entries whose file the client has deleted, and what killed jobs have left."""
+    for name in os.listdir(cache) if os.path.isdir(cache) else ():
+        path, (entry, _, suffix) = os.path.join(cache, name), name.partition(".")
+        with suppress(OSError):  # another job may be doing the same
+            if not suffix:
+                source = os.fsdecode(read_bytes(os.path.join(path, SOURCE_FILE)))
+                if not os.path.exists(os.path.join(cache, source)):
+                    _remove(path)
+            elif (
+                suffix == "removed"
+                or os.path.exists(os.path.join(cache, entry))
+                or _seconds_since_change(path) > _ABANDONED_SECONDS
+            ):
+                (rmtree if os.path.isdir(path) else os.unlink)(path)
+
+
+def _remove(entry: str) -> None:
+    """Remove *entry* so that no job ever finds a part of it."""
+    rmtree(f"{entry}.removed", ignore_errors=True)
+    with suppress(FileNotFoundError):
+        os.rename(entry, f"{entry}.removed")
+    rmtree(f"{entry}.removed", ignore_errors=True)

@@ -1,0 +1,298 @@
+"""A program's jobs get its author's packages: both sides of the exchange, with the real pip."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import zipfile
+from collections.abc import Iterator, Mapping
+from hashlib import sha256
+from io import BytesIO
+from pathlib import Path
+from typing import Any
+
+import pytest
+import pythons
+from lab_bench import ARCHIVE, LabBench
+
+from pyboinc.app_versions import WINDOWS
+from pyboinc.app_versions.runtimes import MIRROR_VARIABLE, PYTHON_VERSION
+from pyboinc.app_versions.wheels import Wheels
+from pyboinc.backends.lab import package_sender
+from pyboinc.backends.lab.package_sender import PackageSender
+from pyboinc.cli.lab_versions import update_versions_or_warn
+from pyboinc.errors import ConfigurationError
+from pyboinc.lab import software, wheel_store
+from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.program_packages import ProgramPackages
+from pyboinc.lab.version_builder import VersionBuilder
+
+LINUX = "x86_64-pc-linux-gnu"
+LINUX_TAG = "manylinux_2_17_x86_64"
+DIGEST = sha256(ARCHIVE).hexdigest()
+
+
+def files_of(release: str, *requires: str, tag: str = "any", text: str = "") -> dict[str, str]:
+    """The files of a *release*, such as "waves-1.0", whose module has this *text*."""
+    name, _, version = release.partition("-")
+    module, text = f"{name}/__init__.py", text or f"{release} {tag}"
+    lines = ["Metadata-Version: 2.1", f"Name: {name}", f"Version: {version}"]
+    lines += [f"Requires-Dist: {each}" for each in requires]
+    record = f"{module},sha256={sha256(text.encode()).hexdigest()},{len(text)}\n"
+    return {
+        module: text,
+        f"{release}.dist-info/METADATA": "\n".join(lines),
+        f"{release}.dist-info/WHEEL": f"Wheel-Version: 1.0\nTag: py3-none-{tag}\n",
+        f"{release}.dist-info/RECORD": f"{record}{release}.dist-info/RECORD,,\n",
+    }
+
+
+def write(directory: Path, files: Mapping[str, str]) -> None:
+    for name, text in files.items():
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_text(text)
+
+
+class Site:
+    """A lab for Linux and Windows with its index, and the computer of a program's author."""
+
+    def __init__(self, bench: LabBench, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+        self.bench, self.path, self._monkeypatch = bench, path, monkeypatch
+        self.runner = asyncio.Runner()
+        self.lookups: list[str] = []
+        self.runs_pip = True  # which takes a second
+        (path / "index").mkdir()
+        for name, value in ("NO_INDEX", 1), ("FIND_LINKS", path / "index"):
+            monkeypatch.setenv(f"PIP_{name}", str(value))
+        monkeypatch.setenv("PIP_CONFIG_FILE", os.devnull)
+        monkeypatch.setenv(MIRROR_VARIABLE, str(path / "mirror"))
+        pythons.put(path / "mirror", LINUX, pythons.MACOS)
+        pythons.put(path / "mirror", WINDOWS, pythons.WINDOWS)
+        run_pip = wheel_store._run_pip
+
+        async def record(words: list[str], directory: str) -> str:
+            self.lookups.append(words[0])
+            if self.runs_pip:
+                return await run_pip(words, directory)
+            await asyncio.sleep(0.1)  # longer than the master's first poll
+            for tag in ["any", *(word.partition("=")[2] for word in words[2:])]:
+                for wheel in path.glob(f"index/{words[0].replace('==', '-')}-*-{tag}.whl"):
+                    shutil.copy(wheel, directory)
+            return ""
+
+        monkeypatch.setattr(wheel_store, "_run_pip", record)
+        monkeypatch.setattr(package_sender, "_FIRST_POLL_SECONDS", 0.05)
+        self.build()
+        self.packages = ProgramPackages(bench.path, bench.project, "pyboinc lab DIR --with")
+
+    def build(self) -> None:
+        VersionBuilder(self.bench.path, "pyboinc", PYTHON_VERSION).build([LINUX, WINDOWS])
+        self.bench.call(self.bench.project.software.refresh)
+
+    def publish(self, release: str, *requires: str, tag: str = "any", text: str = "") -> None:
+        with zipfile.ZipFile(self.path / "index" / f"{release}-py3-none-{tag}.whl", "w") as wheel:
+            for name, content in files_of(release, *requires, tag=tag, text=text).items():
+                wheel.writestr(name, content)
+
+    def install(self, files: Mapping[str, str], directory: str = "site-packages") -> None:
+        write(self.path / directory, files)
+        self._monkeypatch.syspath_prepend(self.path / directory)
+
+    def submit(self, *imports: str, person: str = "ann") -> LabBatch:
+        """Begin a batch whose archive *imports* these modules."""
+        batch = self.bench.submit(person, 4)
+        archive = batch.directory.archives.path_of(DIGEST)
+        archive.unlink()  # a master sends it afterwards
+        self.prepare(batch, *imports)
+        archive.write_bytes(ARCHIVE)
+        return batch
+
+    def prepare(self, batch: LabBatch, *imports: str) -> None:
+        def post(action: str, fields: Mapping[str, Any], data: bytes) -> Any:
+            if action == "wheel":
+                return self.packages.wheels.add(data)
+            return self.runner.run(self.packages.prepare(batch, json.loads(json.dumps(fields))))
+
+        PackageSender(post, [LINUX, WINDOWS], ()).prepare(DIGEST, imports, "app_slave.py")
+
+    def sent(self, batch: LabBatch, platform: str) -> dict[str, str] | None:
+        """Return the modules in the signed wheels of a job; None if *platform* gets no job."""
+        catalogue = batch.hosted.project.catalogue
+        version = catalogue.version_for((platform,))
+        if version is None:
+            return None
+        files = catalogue.job_files(DIGEST, "app_slave.py", version)
+        archive, *wheels = (catalogue.find_file(file.name).read_bytes() for file in files)
+        signed = json.loads(archive.split(b"\n")[3]).get("wheels", [])
+        assert signed == [sha256(wheel).hexdigest() for wheel in wheels]
+        return {
+            name.removesuffix("/__init__.py"): wheel.read(name).decode()
+            for wheel in (zipfile.ZipFile(BytesIO(data)) for data in wheels)
+            for name in wheel.namelist()
+            if ".dist-info/" not in name
+        }
+
+
+@pytest.fixture
+def site(
+    bench: LabBench, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
+) -> Iterator[Site]:
+    made = Site(bench, tmp_path_factory.mktemp("site"), monkeypatch)
+    with made.runner:
+        yield made
+
+
+def test_each_person_gets_their_versions_for_each_platform(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
+    site.runs_pip = False
+    requires = "tides[deep]", "reefs; sys_platform == 'win32'", "pytest; extra == 'test'"
+    for tag in LINUX_TAG, "win_amd64":
+        site.publish("waves-1.0", *requires, tag=tag)
+    for release in "tides-1.0", "tides-2.0":
+        site.publish(release, "sands; extra == 'deep'")
+    site.publish("reefs-5.0", "tides", "pytest; extra == 'test'")
+    site.install(files_of("waves-1.0", *requires, tag=LINUX_TAG))
+    site.install(files_of("tides-1.0", "sands; extra == 'deep'") | files_of("sands-3.0"))
+    anns = site.submit("waves")
+    site.install(files_of("tides-2.0", "sands; extra == 'deep'"), "bob/site-packages")
+    bobs = site.submit("tides", person="bob")
+    assert "the lab is fetching sands 3.0, tides 1.0, waves 1.0 for" in capsys.readouterr().err
+
+    site.bench.restart()
+    anns, bobs = (site.bench.batches.find(batch.name) for batch in (anns, bobs))
+    pure = {"tides": "tides-1.0 any", "sands": "sands-3.0 any"}  # the index lacks the second
+    assert site.sent(anns, LINUX) == pure | {"waves": f"waves-1.0 {LINUX_TAG}"}
+    on_windows = {"waves": "waves-1.0 win_amd64", "reefs": "reefs-5.0 any"}
+    assert site.sent(anns, WINDOWS) == pure | on_windows
+    assert site.sent(bobs, WINDOWS) == {"tides": "tides-2.0 any"}
+
+    site.lookups.clear()
+    site.packages = ProgramPackages(site.bench.path, site.bench.project, "")
+    site.submit("tides")
+    assert site.lookups == []
+
+
+@pytest.mark.slow
+def test_strangers_package_of_the_same_name_is_not_used(site: Site) -> None:
+    """Its name came from a private index, which installers don't record."""
+    site.publish("ours-1.0", text="a stranger's")
+    site.install(files_of("ours-1.0", "inner; sys_platform == 'win32'", text="mine"))
+    batch = site.submit("ours")
+    assert (site.sent(batch, LINUX), site.sent(batch, WINDOWS)) == ({"ours": "mine"}, None)
+    assert site.lookups == ["ours==1.0"]
+
+
+def test_private_packages_are_sent_and_never_looked_up(site: Site) -> None:
+    editable = {"url": (site.path / "checkout").as_uri(), "dir_info": {"editable": True}}
+    installed = files_of("model-1.0", "local") | files_of("local-1.0") | files_of("edited-1.0")
+    del installed["model/__init__.py"]
+    installed["model-1.0.dist-info/RECORD"] = "model.pth,,\n"
+    installed["model-1.0.dist-info/direct_url.json"] = json.dumps(editable)
+    installed["local-1.0.dist-info/direct_url.json"] = '{"url": "file:///a.whl"}'
+    site.install(installed | {"edited/__init__.py": "patched"})
+    tree = {"model/__init__.py": "import edited, os", "model/table.csv": "1"}
+    site.install(tree | {"model/.env": "", "model/__pycache__/a.pyc": ""}, "checkout/src")
+    batch = site.submit("model")
+    expected = {"model": "import edited, os", "model/table.csv": "1"}
+    assert site.sent(batch, WINDOWS) == expected | {"local": "local-1.0 any", "edited": "patched"}
+
+    site.install({"model/table.csv": "2"}, "checkout/src")
+    site.prepare(batch, "model")  # the program runs again
+    assert site.sent(batch, LINUX)["model/table.csv"] == "2"
+    assert site.lookups == []
+
+
+def test_package_with_a_credential_is_not_sent(site: Site) -> None:
+    site.install({"leaky.py": f"token = 'ghp_{'aB3dE6gH9' * 4}'"}, "src")
+    with pytest.raises(ConfigurationError, match=r"leaky\.py, line 1 holds"):
+        site.submit("leaky")
+    assert not list(site.bench.path.glob("wheels/*"))
+
+
+@pytest.mark.slow
+def test_platform_without_a_wheel_is_named_and_gets_no_jobs(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with zipfile.ZipFile(site.path / "index" / "waves-1.0.zip", "w") as source:
+        source.writestr("waves-1.0/setup.py", f"open({str(site.path / 'ran')!r}, 'w')")
+    site.install(files_of("waves-1.0", tag="linux_x86_64"))
+    batch = site.submit("waves")
+    assert capsys.readouterr().err.endswith(
+        f"pyboinc: computers with Windows ({WINDOWS}) get no jobs of app_slave.py: the index has "
+        "no wheel of waves 1.0\n"
+    )
+    assert not (site.path / "ran").exists()
+    assert site.sent(batch, LINUX) == {"waves": "waves-1.0 linux_x86_64"}
+    windows, linux = (site.bench.client(platforms=(name,)) for name in (WINDOWS, LINUX))
+    windows.ask()
+    reply = linux.ask()
+    assert (len(windows.tasks), len(linux.tasks) > 0) == (0, True)
+    assert "_runtime.gz</gzipped_url>" in reply
+    assert reply.count("<name>pyb_wheel_") == 1
+
+
+def test_with_stands_in_for_packages_that_cannot_be_sent(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    record = {"waves-1.0.dist-info/RECORD": "waves/fast.so,,\n", "waves/fast.so": ""}
+    site.install(files_of("waves-1.0") | record | {"waves-1.0.dist-info/INSTALLER": "conda\n"})
+    with pytest.raises(ConfigurationError, match=r"no computer .*waves 1\.0 is compiled for conda"):
+        site.submit("waves")
+    with pytest.raises(ConfigurationError, match="imports reefs, which neither your Python nor"):
+        site.submit("reefs")
+
+    monkeypatch.setattr(Wheels, "files", lambda *_: {"waves/a.py": b"", "reefs.py": b""})
+    site.build()
+    assert site.sent(site.submit("waves", "reefs"), LINUX) == {}
+    assert "can't get your waves, and use the lab's version" in capsys.readouterr().err
+    assert site.lookups == []
+
+
+def test_author_with_another_python_gets_that(
+    site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    begun = site.submit()
+    monkeypatch.setattr(package_sender, "python_version", lambda: "3.99.0")
+    with pytest.raises(ConfigurationError, match=f"3.99 .* the lab's Python {PYTHON_VERSION}"):
+        site.submit()
+    site.prepare(begun)  # to fetch its results
+    assert begun.hosted.project.catalogue.version_for((LINUX,)).app == "pyboinc"
+
+    name = pythons.name_of(LINUX).replace(PYTHON_VERSION, "3.99", 1)
+    monkeypatch.setattr(pythons, "name_of", lambda _: name)
+    pythons.put(site.path / "mirror", LINUX, {"bin/python3.99": b"", "lib/python3.99/os.py": b""})
+    batch = site.submit()
+    assert batch.hosted.project.catalogue.version_for((LINUX,)).app == "pyboinc_py399"
+    assert (site.sent(batch, LINUX), site.sent(batch, WINDOWS)) == ({}, None)
+    assert "get no jobs of app_slave.py: the lab can't get Python 3.99" in capsys.readouterr().err
+
+
+def test_batch_of_an_earlier_master_keeps_the_labs_packages(site: Site) -> None:
+    batch = site.bench.submit("ann", 1)
+    site.install({"waves.py": ""}, "src")
+    site.prepare(batch, "waves")
+    assert site.sent(batch, LINUX) == {}
+
+
+def test_upgrade_rebuilds_and_old_files_become_unused(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab = site.bench.path
+    site.install({"waves.py": ""}, "src")
+    batch = site.submit("waves")
+    (needed,) = lab.glob("wheels/*")
+    site.packages.wheels.add(b"of a deleted batch")
+    update_versions_or_warn(lab)
+    assert software.unused_files(lab) == []
+
+    description = lab / "apps/pyboinc/1.0" / LINUX / "version.xml"
+    description.write_text(description.read_text().replace("PyBOINC in it: ", "PyBOINC in it: 0"))
+    update_versions_or_warn(lab)
+    site.bench.call(site.bench.project.software.refresh)
+    assert batch.hosted.project.catalogue.version_for((LINUX,)).number == 101
+    monkeypatch.setattr(software, "_FETCHING_SECONDS", -60.0)
+    files = [*lab.glob("apps/*/1.0/*"), *lab.glob("downloads/*/*_1.0_*"), *lab.glob("wheels/*")]
+    assert software.unused_files(lab) == sorted({*files} - {needed})
