@@ -15,9 +15,10 @@ from pyboinc.executor.exceptions import SlaveTraceback, decode_exception, is_enc
 from pyboinc.executor.pickles import loads, unseal
 from pyboinc.executor.private_files.own_files import Change
 from pyboinc.executor.program_calls import CallRecord
+from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.record import EXISTS
-from pyboinc.slave.calls import CALLS_BUDGET
+from pyboinc.slave.calls import results_budget
 from pyboinc.validation.shown_values import PICKLE_MARK
 
 
@@ -63,7 +64,9 @@ Unpack = Callable[[Any], JobOutput]
 """A function that turns a raw output into a :class:`JobOutput`, or raises ``RejectedResult``."""
 
 
-def unpack_output(state_directory: str, decode: Callable[..., Any], raw_output: Any) -> JobOutput:
+def unpack_output(
+    directory: JobDirectory, decode: Callable[..., Any], raw_output: Any
+) -> JobOutput:
     """Validate an untrusted *raw_output*, and *decode* the objects in it."""
     pair_types = tuple(map(type, raw_output)) if type(raw_output) is tuple else None
     if pair_types not in ((list, dict), (bytes, dict)):
@@ -73,9 +76,9 @@ def unpack_output(state_directory: str, decode: Callable[..., Any], raw_output: 
         if type(position) is not int or not is_encoded_exception(item):
             raise RejectedResult("it contains a malformed exception")
     if type(results) is bytes and results.startswith(PICKLE_MARK):
-        return unseal_output(state_directory, results)
+        return unseal_output(str(directory.state), results)
     if type(results) is bytes:
-        results = decode(results, CALLS_BUDGET)
+        results = decode(results, results_budget(directory.run_record.max_output))
     if type(results) is not list or not results:
         raise RejectedResult("it has no result")
     errors = {position: decode_exception(item, decode) for position, item in exceptions.items()}

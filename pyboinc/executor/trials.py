@@ -7,6 +7,7 @@ has only what a volunteer would receive.  Messages call the former "here" and th
 from __future__ import annotations
 
 import math
+import sys
 from collections.abc import Callable, Container, Sequence
 from contextlib import closing
 from dataclasses import dataclass
@@ -29,13 +30,14 @@ from pyboinc.executor.surroundings import PACKAGE_SEPARATOR, read_surroundings
 from pyboinc.formatting import excerpt, shorten_list
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
-from pyboinc.slave.calls import CALLS_BUDGET
+from pyboinc.slave.calls import results_budget
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker
 
 _MAX_NAMES_SHOWN = 3
 _POLL_SECONDS = 0.2
+_ANY_SIZE = results_budget(sys.maxsize)  # trials run on this computer, so their outputs are trusted
 
 
 class Trial(NamedTuple):
@@ -107,8 +109,8 @@ def _are_equal(first: Any, second: Any) -> bool:
         return True
     classes = LoadedClassRegistry({})
     try:
-        data = [codec.encode(item, "a result", classes, CALLS_BUDGET) for item in (first, second)]
-        return codec.same_value(data[0], data[1], classes, CALLS_BUDGET)
+        data = [codec.encode(item, "a result", classes, _ANY_SIZE) for item in (first, second)]
+        return codec.same_value(data[0], data[1], classes, _ANY_SIZE)
     except (EncodeError, RejectedResult):
         return False
 
@@ -127,6 +129,7 @@ class TrialLauncher:
 
     function: FunctionSnapshot
     settings: Settings
+    max_output: int
     unpack: Unpack
     stop_if_requested: Callable[[], object]
 
@@ -159,7 +162,7 @@ class TrialLauncher:
                 time_limit=2.0 * MAX_TRIAL_SECONDS,
                 memory=memory,
                 disk=self.settings.disk,
-                max_output=self.settings.max_output,
+                max_output=self.max_output,
             )
             worker.start(request)
             while not (ended := worker.reports()):
@@ -174,5 +177,5 @@ class TrialLauncher:
         if ended.exit_status:
             cause = ended.slot_error or (f"{ended.reason} reached" if ended.reason else stderr)
             raise ConfigurationError(f"{self.function.name}() fails as a volunteer's job: {cause}")
-        raw_output = codec.decode(Path(slot, OUTPUT).read_bytes(), codec.Registry({}), CALLS_BUDGET)
+        raw_output = codec.decode(Path(slot, OUTPUT).read_bytes(), codec.Registry({}), _ANY_SIZE)
         return Trial(self.unpack(raw_output), read_surroundings(slot), ended.elapsed, stderr)

@@ -452,6 +452,26 @@ def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
     assert run(workdir, "fit.py", ONLY_HERE="1").stdout.split() == ["ConfigurationError"] * 3
 
 
+LARGE_RESULT = """
+from pyboinc import Executor
+
+def zeros(count):
+    return bytes(count)
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(len(pool.submit(zeros, 70_000_000).result()))
+"""
+
+
+@pytest.mark.slow
+def test_max_output_limits_the_size_of_a_result(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path, {"fit.py": LARGE_RESULT})
+    refused = run(workdir, "fit.py", code=2)
+    assert "the limit is 64,000,000; return less, or give --max-output 141MB" in refused.stderr
+    assert run(workdir, "fit.py", "--max-output=141MB").stdout == "70000000\n"
+
+
 DATABASE = """
 import sqlite3
 from pyboinc import Executor

@@ -40,3 +40,9 @@ SIGNED_BUDGET = Budget(opcodes=1 << 31, unfolded=1 << 31)
 
 PLAIN_TYPES = frozenset({int, float, complex, bool, str, bytes, type(None)})
 """Immutable types whose values contain no other objects."""
+
+
+def results_budget(max_output: int) -> Budget:
+    """Return :data:`CALLS_BUDGET` with room for results of *max_output* bytes."""
+    size = max(CALLS_BUDGET.bytes, max_output)
+    return Budget(bytes=size, opcodes=CALLS_BUDGET.opcodes, integer=CALLS_BUDGET.integer)

@@ -13,6 +13,7 @@ replaced with its encoding.  Likewise, an exception's arguments are replaced wit
 from __future__ import annotations
 
 import os
+import sys
 from copy import deepcopy
 from typing import Any, Dict, Sequence, Tuple
 
@@ -21,10 +22,12 @@ from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.slave.remedies import remedy
 
-from . import CALLS_BUDGET, PLAIN_TYPES, SIGNED_BUDGET, portable_paths
+from . import PLAIN_TYPES, portable_paths, results_budget
 from .script import ImportedProgram, skipped_statements
 
 EncodedException = Tuple[str, str, Any, Dict[str, Any], str]
+
+_ANY_SIZE = codec.Budget(bytes=sys.maxsize, opcodes=1 << 31, unfolded=1 << 31)
 
 
 class _ObjectRegistry(slave.ModuleRegistry):
@@ -44,8 +47,12 @@ class _ObjectRegistry(slave.ModuleRegistry):
 class CallResults:
     """The outcomes of a job's calls so far.  *installed* are the allowed classes of packages."""
 
-    def __init__(self, program: ImportedProgram, installed: Sequence[type]) -> None:
+    def __init__(
+        self, program: ImportedProgram, installed: Sequence[type], max_output: int
+    ) -> None:
         self._program = program
+        self._max_output = max_output
+        self._budget = results_budget(max_output)
         self._objects = _ObjectRegistry(program, installed)
         # This one loads no persistent ids, and so refuses the job's paths as well as objects.
         self._plain = codec.Registry({})
@@ -71,7 +78,7 @@ class CallResults:
             return False
         half = codec.Budget(bytes=max_bytes // 2, opcodes=codec.DEFAULT.opcodes // 2)
         try:
-            data = codec.encode(self._results, "the results", self._objects, SIGNED_BUDGET)
+            data = codec.encode(self._results, "the results", self._objects, _ANY_SIZE)
             codec.decode(data, self._objects, half)
         except EncodeError:  # a result is unsendable regardless of size; `output` reports that
             return False
@@ -91,16 +98,25 @@ class CallResults:
         results = self._results
         if _can_encode(results, self._plain):
             return results
-        return codec.encode(results, "the results", self._objects, CALLS_BUDGET, in_order=True)
+        return codec.encode(results, "the results", self._objects, self._budget, in_order=True)
 
     def _replace_unsendable_results(self) -> None:
-        what = f"the result of {self._program.manifest['name']}()"
         for index, result in enumerate(self._results):
             try:
-                codec.encode(result, what, self._objects, CALLS_BUDGET)
+                self._check_sendable(result)
             except EncodeError as error:
                 self._results[index] = None
                 self._exceptions[index] = self._encode_exception(error)
+
+    def _check_sendable(self, result: Any) -> None:
+        what = f"the result of {self._program.manifest['name']}()"
+        size = len(codec.encode(result, what, self._objects, results_budget(sys.maxsize)))
+        if size > self._max_output:
+            raise EncodeError(
+                f"{what} has {size:,} bytes, and the limit is {self._max_output:,}; return less, "
+                f"or give --max-output {2 * size // 10**6 + 1}MB"
+            )
+        codec.encode(result, what, self._objects, self._budget)
 
     def _encode_exception(self, error: BaseException) -> EncodedException:
         """Encode *error* so that it can be raised again, without whatever cannot be sent."""

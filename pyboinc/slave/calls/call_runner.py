@@ -71,7 +71,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     calls, attachments = calls_and_attachments(packed_calls)
     _write_files(attachments, program)
     decoder = _CallDecoder(program, installed, definitions, attachments)
-    results = CallResults(program, installed)
+    results = CallResults(program, installed, job.max_output)
 
     working_directory = os.getcwd()
     files_before = files_in(working_directory)
