@@ -109,7 +109,11 @@ class Archives:
             reason = "it is not signed yet"
         except (RejectedArchive, RejectedResult) as error:
             reason = str(error)
-        key = signing.load(self.key_file) if self.key_file else self._load_server_key(public_key)
+        key = (
+            signing.load(self.key_file)
+            if self.key_file
+            else load_server_key(self.project, public_key)
+        )
         if key is None:
             raise NotSigned(
                 f"volunteers would refuse the archive of {script} ({reason}); "
@@ -124,13 +128,6 @@ class Archives:
         signed = signing.sign_archive(path.read_bytes(), script, key)
         disk.publish(path.with_suffix(".signed"), signed)
         return signed
-
-    def _load_server_key(self, public_key: str) -> RSAPrivateKey | None:
-        """Return the key that `pyboinc setup` made, if this user may read it and it is in use."""
-        if not os.access(self.project.server_key_file, os.R_OK):
-            return None
-        key = signing.load(self.project.server_key_file)
-        return key if signing.public_key(key) == public_key else None
 
     def _explain_how_to_sign(self, archive: Path) -> str:
         server_key = self.project.server_key_file
@@ -170,6 +167,14 @@ class Archives:
             yield
         finally:
             disk.close(lock)
+
+
+def load_server_key(project: Project, public_key: str) -> RSAPrivateKey | None:
+    """Return the key that `pyboinc setup` made, if this user may read it and it is in use."""
+    if not os.access(project.server_key_file, os.R_OK):
+        return None
+    key = signing.load(project.server_key_file)
+    return key if signing.public_key(key) == public_key else None
 
 
 def _read_usage(path: Path) -> set[str]:

@@ -327,6 +327,12 @@ class BoincBackend(Backend):
         root, name = self._project.pyboinc_folder, str(self._batch_id)
         self._has_leftover_files = any((root / kind / name).exists() for kind in PYBOINC_SUBFOLDERS)
 
+    def retire(self) -> None:
+        """End the batch, whose outcomes have all been delivered, and remove its project files."""
+        now = int(time.time())
+        self._end_batch(BatchState.RETIRED, self.counts(), fraction_done=1.0, completion_time=now)
+        self._is_master = False
+
     def close(self) -> None:
         self._database.timeout = READER_TIMEOUT_SECONDS
         if self._is_master or self._has_leftover_files:
@@ -344,8 +350,7 @@ class BoincBackend(Backend):
             watcher.count_without_delivering()
         counts, job_count = self.counts(), len(self._directory.spool)
         if job_count and len(self._directory.journal.handled) >= job_count:
-            now = int(time.time())
-            self._end_batch(BatchState.RETIRED, counts, fraction_done=1.0, completion_time=now)
+            self.retire()
         elif self._is_abandoned():
             fraction_done = counts.done / max(1, counts.total)
             self._end_batch(BatchState.ABORTED, counts, fraction_done=fraction_done)

@@ -12,6 +12,12 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+LAB_COMPARISON = "lab_comparison"
+"""A key in the run record's ``project`` that marks a lab's batch, whose directory has no user code.
+
+Its value is the rule for :func:`~pyboinc.validation.stand_in_classes.compare_without_classes`.
+"""
+
 
 class BatchRegistration(NamedTuple):
     output_directory: Path

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import importlib
 import os
+import pickle
 import re
 import subprocess
 import sys
 from collections.abc import Callable
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +21,7 @@ from project_directory import make_project
 from scipy import stats
 
 from pyboinc.backends.boinc import scripts
+from pyboinc.backends.boinc.batch_registration import LAB_COMPARISON
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_quorum
 from pyboinc.backends.boinc.setup import validate
@@ -140,6 +143,23 @@ def test_outputs_are_compared_with_app_tolerance(server: Server, said: Said) -> 
     assert validate.main(["--compare", one, again]) == ACCEPT
     assert validate.main(["--compare", one, one, one, far]) == REJECT
     assert validate.main(["--compare", one, near, one, near]) == ACCEPT
+
+
+@dataclass
+class Measurement:
+    value: float
+
+
+def test_outputs_of_a_lab_are_compared_without_their_classes(server: Server) -> None:
+    """A lab has no app_types.py, and would not run one."""
+    server.say("raise SystemExit\ndef validate(output): ...")
+    record = RunRecord("token", "boinc", 1, "app.py", project={LAB_COMPARISON: "1e-06 0.0"})
+    (server.job / ".pyboinc/run.json").write_text(record.to_json())
+    outputs = (pickle.dumps(Measurement(value), 4) for value in (1.0, 1.0 + 1e-9, 2.0))
+    one, near, far = (server.upload(output, i) for i, output in enumerate(outputs))
+    assert validate.main([one]) == ACCEPT
+    assert validate.main(["--compare", one, near]) == ACCEPT
+    assert validate.main(["--compare", one, far]) == REJECT
 
 
 def test_missing_output_is_rejected(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:

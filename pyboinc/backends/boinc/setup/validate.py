@@ -10,7 +10,8 @@ the paths of the outputs.  An output's name contains its batch number, and the p
 ``pyboinc/batches/<batch>`` points to the job directory of the master.  That directory holds the
 *rules*: the user's ``validate`` and ``compare`` functions in ``app_types.py``.  They run as the
 user who runs the project's daemons.  Outputs are never unpickled.  (The module is in this package
-because installed scripts call it by this name.)
+because installed scripts call it by this name.)  For a lab's batch, no user code runs here: outputs
+are only compared, and the master validates them.
 
 The exit status is 0 to accept and 20 to reject.  A host is not blamed if validation is impossible:
 
@@ -34,12 +35,13 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends.boinc.batch_registration import BatchRegistration
+from pyboinc.backends.boinc.batch_registration import LAB_COMPARISON, BatchRegistration
 from pyboinc.errors import BackendError, JobDirectoryError, PyboincError, RejectedResult
 from pyboinc.formatting import shell_quote
 from pyboinc.jobdir.run_record import RunRecord, parse_record
 from pyboinc.log import say
 from pyboinc.validation.output_rules import OutputValidator
+from pyboinc.validation.stand_in_classes import compare_without_classes
 from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
 ACCEPT, RETRY_LATER, PROJECT_BROKEN, REJECT = 0, 3, 4, 20
@@ -118,7 +120,7 @@ def _validate(paths: list[Path]) -> str | None:
         reason = next(filter(None, map(rules.refusal, outputs)), None)
         return f"is not valid: {reason}" if reason else None
 
-    return _apply_rules(paths[0].name, outputs, check)
+    return _apply_rules(paths[0].name, outputs, check, check_for_lab=lambda rule, limit: None)
 
 
 def _compare(paths: list[Path]) -> str | None:
@@ -126,14 +128,18 @@ def _compare(paths: list[Path]) -> str | None:
     outputs = [_read_output(path) for path in paths]
     half = len(paths) // 2
     first, second = outputs[:half], outputs[half:]
+    disagreement = f"does not agree with {paths[half].name}"
 
     def check(rules: OutputValidator) -> str | None:
-        agree = all(map(rules.same, first, second))
-        return None if agree else f"does not agree with {paths[half].name}"
+        return None if all(map(rules.same, first, second)) else disagreement
+
+    def check_for_lab(rule: str, max_bytes: int) -> str | None:
+        same = partial(compare_without_classes, rule, max_bytes)
+        return None if all(map(same, first, second)) else disagreement
 
     if first == second or _may_differ(paths[0].name):
         return None
-    return _apply_rules(paths[0].name, outputs, check)
+    return _apply_rules(paths[0].name, outputs, check, check_for_lab)
 
 
 def _check_rules_load(directory: Path) -> int:
@@ -154,8 +160,16 @@ def _check_rules_load(directory: Path) -> int:
 # The user's rules.
 
 
-def _apply_rules(output_name: str, outputs: Sequence[bytes], check: Check) -> str | None:
-    """Run *check* with the rules of the batch that *output_name* belongs to."""
+def _apply_rules(
+    output_name: str,
+    outputs: Sequence[bytes],
+    check: Check,
+    check_for_lab: Callable[[str, int], str | None],
+) -> str | None:
+    """Run *check* with the rules of the batch that *output_name* belongs to.
+
+    If the batch is a lab's, call *check_for_lab* with its rule of comparison and the size limit.
+    """
     match = _OUTPUT_NAME_PATTERN.fullmatch(output_name)
     if match is None:
         return None  # the job was not submitted by PyBOINC, so it has no rules
@@ -169,13 +183,15 @@ def _apply_rules(output_name: str, outputs: Sequence[bytes], check: Check) -> st
         ) from None
     if record.batch not in (None, batch):
         raise ResultNotNeeded  # the user has started another batch there
+    max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
+    if LAB_COMPARISON in record.project:
+        return check_for_lab(record.project[LAB_COMPARISON], max_bytes)
 
     def check_unless_modules_are_missing(rules: OutputValidator) -> str | None:
         if reason := check(rules):
             _require_modules(rules)  # a module that is missing here is not the host's fault
         return reason
 
-    max_bytes = max(MAX_OUTPUT_BYTES, *map(len, outputs))
     load = partial(OutputValidator.load, directory, record.modules, max_bytes)
     return _check_in_child(load, check_unless_modules_are_missing)
 

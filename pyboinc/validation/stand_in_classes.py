@@ -1,0 +1,117 @@
+"""Compares two outputs on a server that must not run their author's code.
+
+The rules are those of :class:`OutputValidator`.  Only the classes differ: the server does not have
+the user's, and decodes their instances as :class:`StandIn` objects.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+from pyboinc.codec.agreement import bitwise, close_to
+from pyboinc.codec.equality import StandIn, key_of
+from pyboinc.codec.load_context import LoadContext, NotInstalled, Refusal
+from pyboinc.codec.rebuilders import Rebuilder
+from pyboinc.codec.registry import Registry, result_rebuilder
+from pyboinc.errors import RejectedResult
+from pyboinc.slave.calls import portable_paths
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
+
+_T = TypeVar("_T")
+
+
+def compare_without_classes(rule: str, max_output: int, first: bytes, second: bytes) -> bool | None:
+    """Return whether two outputs agree, or None if only their author can decode them.
+
+    The *rule* is empty for equal values, ``bitwise``, or two tolerances, as in ``1e-9 0.0``.
+    """
+    classes = _StandInClasses()
+    agree = OutputValidator(classes, max_output, _parse_rule(rule)).same(first, second)
+    return None if classes.registry.needs_author else agree
+
+
+def _parse_rule(rule: str) -> UserRules:
+    if rule == "bitwise":
+        return UserRules(compare=bitwise)
+    return UserRules(compare=close_to(*map(float, rule.split())) if rule else None)
+
+
+class _StandInClasses(UserClasses):
+    """Decodes the two outputs of one comparison without importing any of the user's modules."""
+
+    def __init__(self) -> None:
+        super().__init__(Path("/"))
+        self.registry = _StandInRegistry({})
+
+    def call_with_registry(self, action: Callable[[Registry], _T]) -> _T:
+        try:
+            return action(self.registry)
+        except RejectedResult as error:
+            self.registry.needs_author |= isinstance(error.__cause__, NotInstalled)
+            raise
+
+
+class _StandInRegistry(Registry):
+    """A registry that accepts any class name without importing the class."""
+
+    needs_author = False
+    """Whether an output holds something that only the user's computer can decode."""
+
+    def find_rebuilder(self, module: str, name: str) -> Rebuilder:
+        # Some pickles get a nested class or an enum's member as an attribute of the user's class.
+        self.needs_author |= module == StandIn.__module__
+        with suppress(Refusal):  # the lab lacks this version of scipy
+            if rebuilder := result_rebuilder(module, name):
+                return rebuilder
+        return _StandInRebuilder(f"{module}:{name}")
+
+    def persistent_load(self, name: str) -> Any:
+        if portable_paths.is_encoded_path(name):
+            return portable_paths.decode_path(name, "program")
+        return super().persistent_load(name)
+
+
+class _StandInRebuilder(Rebuilder):
+    """Decodes the instances of the class called *name* as :class:`StandIn` objects."""
+
+    def __init__(self, name: str) -> None:
+        super().__init__(StandIn)
+        self.name = name
+        self._members: dict[Hashable, StandIn] = {}
+
+    def new(self, args: tuple[Any, ...]) -> StandIn:
+        return StandIn(self.name, args)
+
+    def call(self, context: LoadContext, args: tuple[Any, ...]) -> StandIn:
+        """Return the member with this value: of the user's classes, only enums may be called."""
+        context.keys.check_parts(args)
+        key = tuple(map(type, args)), key_of(args)
+        return self._members.setdefault(key, StandIn(self.name, args, is_member=True))
+
+    def fill(self, instance: StandIn, state: Any, context: LoadContext) -> None:
+        context.mark_filled(instance)
+        _unless_member(instance).state = state
+
+    def extend(self, instance: StandIn, items: Iterable[Any]) -> None:
+        _unless_member(instance).items.extend(items)
+
+    def update(self, instance: StandIn, pairs: Iterable[tuple[Any, Any]]) -> None:
+        _unless_member(instance).pairs.update(pairs)
+
+    def children(self, instance: StandIn) -> Sequence[Any]:
+        """Return the contents without the containers of the state, which add no depth."""
+        children = [*instance.args, *instance.items, *instance.pairs, *instance.pairs.values()]
+        state = instance.state
+        for part in state if type(state) in (tuple, list) else [state]:
+            children += [*part, *part.values()] if type(part) is dict else [part]
+        return children
+
+
+def _unless_member(instance: StandIn) -> StandIn:
+    if instance.is_member:
+        raise Refusal("a member of an enum cannot be changed")
+    return instance
