@@ -97,6 +97,22 @@ class Counts:
         arriving = min(self.arriving, self.queued)
         return replace(self, queued=self.queued - arriving, done=self.done + arriving, arriving=0)
 
+    def including(self, handled: int, failures: int) -> Counts:
+        """Return these counts, raised to so many *handled* outcomes: those may arrive first."""
+        unfinished = self.queued + self.running
+        late = min(handled - self.done - self.failed, unfinished)
+        if late <= 0:
+            return self
+        failed = min(max(0, failures - self.failed), late)
+        running = max(0, self.running - late)
+        return replace(
+            self,
+            done=self.done + late - failed,
+            failed=self.failed + failed,
+            running=running,
+            queued=unfinished - late - running,
+        )
+
     @classmethod
     def of_outcomes(cls, directory: JobDirectory) -> Counts:
         """Count the outcomes in a job directory, for when its project is unreachable."""
@@ -194,6 +210,10 @@ class Backend(Protocol):
         moment would never be released in the child.
         """
         return False
+
+    def fetch_outcomes(self) -> None:
+        """Bring the outcomes that wait elsewhere into new/, for a command that does not wait."""
+        return
 
     def all_is_handled(self) -> None:
         """Called if earlier runs handled every outcome, so the batch may only need cleaning up."""

@@ -30,6 +30,7 @@ def command(directory: Path) -> None:
         if OUTDATED not in batch.record.reruns:
             reissue_reruns(batch.directory, batch.backend)
         cancelled = batch.backend.cancel()
+        batch.backend.fetch_outcomes()
         echo(f"{pluralize(cancelled, 'job was', 'jobs were')} cancelled.")
         if cancelled:
             echo(f"To see what was done: {batch.master.command_to_continue()}")

@@ -33,6 +33,7 @@ def command(directory: tuple[str, ...], failed: bool, job_flags: tuple[str, ...]
     if not failed and not names:
         raise click.UsageError("say which jobs: their numbers, as in 17, or --failed")
     with open_to_change(path) as batch:
+        batch.ask_project(lambda backend: backend.fetch_outcomes())
         sequences = {batch.find_job(name) for name in names}
         if failed:
             sequences |= batch.failures_by_job().keys()

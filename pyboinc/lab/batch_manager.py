@@ -17,9 +17,9 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.app_versions import built_platforms, bundled_modules, versions_in
 from pyboinc.backends import Backend
-from pyboinc.backends.finding import find_backend
-from pyboinc.errors import ConfigurationError, PyboincError, RejectedRequest
+from pyboinc.errors import ConfigurationError, JobDirectoryError, PyboincError, RejectedRequest
 from pyboinc.jobdir import JobDirectory
+from pyboinc.lab.disk_space import FULL, DiskSpace
 from pyboinc.lab.fair_share import LabProgram
 from pyboinc.lab.hosted_batch import HostedBatch, Hosting
 from pyboinc.lab.lab_batch import LabBatch, cancellation_file
@@ -52,7 +52,9 @@ class BatchManager:
         hosting: Hosting,
         real_project: RealProject | None,
         is_invited: Callable[[str], bool] = lambda person: True,
+        space: DiskSpace | None = None,
     ) -> None:
+        self.space = space or DiskSpace(path)
         self._is_invited = is_invited
         self._path = path
         self._hosting = hosting
@@ -109,6 +111,8 @@ class BatchManager:
 
     def platforms_and_modules(self) -> dict[str, Any]:
         """Return the platforms and modules available to jobs (None if hosts use their own)."""
+        if self._real_project is not None:
+            return self._real_project.capabilities(self._path)
         modules: set[str] | None = None
         for version in versions_in(self._app_directory):
             manifest = self._app_directory / str(version) / "version.xml"
@@ -119,20 +123,22 @@ class BatchManager:
             "modules": None if modules is None else sorted(modules),
         }
 
+    def _require_space(self) -> None:
+        if self.space.is_full:
+            raise JobDirectoryError(f"the lab can't work: {FULL}; free some space")
+
     def _make_backend(self, batch: LabBatch) -> Backend:
         """Return a backend of the kind that *batch* started with."""
+        self._require_space()
         directory, max_backups = batch.directory, batch.metadata.get("max_backups")
         if directory.run_record.backend == "boinc":
             if self._real_project is None:
                 raise ConfigurationError(
                     "this batch is at a real BOINC project; restart the lab with --project DIR"
                 )
-            project = {"project_dir": str(self._real_project.directory)}
-            if directory.run_record.project != project:  # for `--withdraw` while the lab is stopped
-                directory.run_record.project = project
-                directory.save(directory.run_record)
-            settings = self._real_project.settings(directory.path, max_backups)
-            return find_backend("boinc")(directory, settings)
+            return self._real_project.open_backend(
+                directory, batch.metadata["compare"], max_backups
+            )
         disk.remove(directory.path / "apps")  # an earlier version's link, which a move would break
         return HostedBatch(directory, self._hosting, batch.metadata["compare"], max_backups)
 
@@ -156,6 +162,7 @@ class BatchManager:
 
     async def poll(self) -> None:
         """Look after each batch; this is due every second."""
+        self.space.check()
         for batch in self.all():
             with suppress(OSError):  # a disk that fails has deleted nothing
                 if batch.last_used is None and self._path.is_dir():
@@ -179,12 +186,13 @@ class BatchManager:
     def _poll_batch(self, batch: LabBatch) -> None:
         if batch.backend is None:  # closed since it was listed
             return
+        self._require_space()
         if batch.hosted:
             batch.hosted.make_jobs(_RESUBMIT_SECONDS)
         batch.poll()
-        if batch.problem:
-            batch.problem = ""
+        if batch.problem not in ("", FULL):
             say(f"pyboinc: {batch} has resumed")
+        batch.problem = ""
         # `--withdraw` requests this too, but misses jobs that were being submitted at that moment.
         if batch.counts.total and not batch.is_finished and not self._is_invited(batch.person):
             disk.publish(cancellation_file(batch.directory.path), b"")
@@ -197,9 +205,10 @@ class BatchManager:
         try:
             await batch.in_thread(method)
         except (PyboincError, OSError) as error:
-            if not batch.problem:
+            self.space.check()
+            if batch.problem in ("", FULL) and not self.space.is_full:
                 say(f"pyboinc: {batch} is paused, and computers keep its results: {error}")
-            batch.problem = str(error)
+            batch.problem = FULL if self.space.is_full else str(error)
             self._retry_times[batch] = time.monotonic() + _RETRY_SECONDS
             await batch.in_thread(_close_or_warn, batch)
 

@@ -13,20 +13,22 @@
 
 Each body is a line of JSON *fields* followed by raw data, as in ``{"digest": "9f86..."}\\nPK...``.
 The ``Authorization`` header carries the user's key.  This module authenticates and decodes the
-requests; :class:`MasterSession` carries them out.
+requests; :class:`MasterSession` carries them out.  A request with the *session* of an earlier lab
+process gets the reply ``{"expired": true}``, and the master begins again.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Mapping
+from collections.abc import AsyncIterator, Iterator, Mapping
 from tempfile import TemporaryFile
 from typing import Any
 
 from aiohttp import web
 
-from pyboinc.backends.lab import PROTOCOL
+from pyboinc.backends.boinc.archives import NotSigned
+from pyboinc.backends.lab import OWN_FUNCTION, PROTOCOL
 from pyboinc.backends.lab.door_client import pack, unpack
 from pyboinc.backends.served.routes import Audience, Route
 from pyboinc.backends.served.transfers import Transfers
@@ -44,6 +46,7 @@ from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.master_session import MasterSession
 from pyboinc.lab.program_packages import ProgramPackages
+from pyboinc.lab.real_project import NO_SIGNING_KEY, OWN_COMPARE_NOTE
 from pyboinc.log import log
 
 _POLL_SECONDS = 0.25
@@ -117,10 +120,15 @@ class MasterApi:
                 body = await self._dispatch(request, batch, fields, data)
             else:
                 body = pack(self._capabilities())
+        except NotSigned as error:  # its advice is for somebody who is at the project's server
+            log.warning("%s", error)
+            return _error_response(ConfigurationError(NO_SIGNING_KEY), 400)
         except PyboincError as error:
             # 503 makes the master retry until a failing disk is repaired.  Retrying would not help
             # with the subclasses: a busy or a damaged batch.
-            return _error_response(error, 503 if type(error) is JobDirectoryError else 400)
+            if type(error) is JobDirectoryError:
+                return _error_response(JobDirectoryError(self._batches.space.explain(error)), 503)
+            return _error_response(error, 400)
         except (KeyError, TypeError, ValueError) as error:  # a field is missing or malformed
             log.warning("a master's request was not understood", exc_info=error)
             return _error_response(BackendError(f"the lab rejected a request: {error!r}"), 400)
@@ -138,12 +146,15 @@ class MasterApi:
 
     async def _dispatch(
         self, request: web.Request, batch: LabBatch, fields: _Fields, data: bytes
-    ) -> bytes:
+    ) -> bytes | AsyncIterator[bytes]:
+        await self._batches.ready.wait()
         if batch not in self._sessions:
             self._sessions[batch] = MasterSession(batch)
         session, call = self._sessions[batch], batch.in_thread
         action = request.match_info["action"]
         if action != "look-up":
+            if fields.get("session") not in (None, session.id):
+                return pack({"expired": True})
             await call(session.claim, request.headers.get("PyBOINC-Master", ""))
         match action:
             case "begin":
@@ -152,6 +163,10 @@ class MasterApi:
                 stored = await call(session.begin, self._new_record(batch, fields), metadata)
                 await batch.make_jobs()
                 stored["takes_packages"] = self._packages.is_offered_to(batch)
+                if fields["compare"] == OWN_FUNCTION and not batch.is_in_own_project:
+                    stored["note"] = OWN_COMPARE_NOTE
+                counts = await call(session.count)
+                stored |= await asyncio.to_thread(session.read_inventory, stored["bytes"], counts)
                 return pack(stored | self._capabilities() | {"makes_backups": True})
             case "packages":
                 return pack(await self._packages.prepare(batch, fields))
@@ -163,21 +178,24 @@ class MasterApi:
             case "calls":
                 limits = fields["limits"], fields["in_program"], fields["max_output"]
                 await call(session.set_limits, *limits)
-                await call(session.add_calls, fields["first"], fields["last"], fields["at"], data)
+                calls = fields["first"], fields["last"], fields["at"], data
+                await call(session.add_calls, *calls, fields.get("settled", {}))
                 await batch.make_jobs()
             case "do":
                 command = fields["number"], fields["command"], fields["arguments"]
-                return pack({"answer": await call(session.execute, *command)})
+                answer = await call(session.execute, *command)
+                return pack({"answer": answer, "revision": session.revision})
             case "look-up":
                 answer = await call(session.look_up, fields["what"], fields["arguments"])
-                return pack({"answer": answer, **batch.counts.to_message()})
+                return pack({"answer": answer, **session.counts.to_message()})
             case "news":
-                deadline = time.monotonic() + min(fields["seconds"], _MAX_LONG_POLL_SECONDS)
                 await call(session.acknowledge, fields["received"], fields.get("answers", {}))
-                counts = fields["counts"]
-                while time.monotonic() < deadline and not await call(session.has_updates, counts):
-                    await asyncio.sleep(_POLL_SECONDS)
-                return pack(*await call(session.updates))
+                await _wait_for_updates(session, fields["counts"], fields["seconds"])
+                if not batch.metadata and fields.get("session"):  # it was deleted meanwhile
+                    return pack({"expired": True})
+                counts = await call(session.count)
+                updates, chunks = await asyncio.to_thread(session.read_updates, counts)
+                return _stream(pack(updates | {"errors": await call(session.take_errors)}), chunks)
             case "leave":
                 await call(session.acknowledge, fields["received"], fields.get("answers", {}))
                 await call(session.release)
@@ -197,7 +215,20 @@ class MasterApi:
 
     def _capabilities(self) -> dict[str, Any]:
         """Return the platforms and packages that jobs can use, and how to add a package."""
-        return {**self._batches.platforms_and_modules(), "add_package": self._packages.add_command}
+        return {"add_package": self._packages.add_command, **self._batches.platforms_and_modules()}
+
+
+async def _wait_for_updates(session: MasterSession, counts: list[float], seconds: float) -> None:
+    deadline = time.monotonic() + min(seconds, _MAX_LONG_POLL_SECONDS)
+    while not await asyncio.to_thread(session.has_updates, counts) and time.monotonic() < deadline:
+        await asyncio.sleep(_POLL_SECONDS)
+
+
+async def _stream(head: bytes, chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
+    yield head
+    for chunk in chunks:
+        yield chunk
+        await asyncio.sleep(0)  # a fast receiver would otherwise hold up the event loop
 
 
 def _error_response(error: PyboincError, status: int) -> web.Response:

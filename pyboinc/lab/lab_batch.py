@@ -20,6 +20,7 @@ from typing import Any, TypeVar
 
 from pyboinc import disk
 from pyboinc.backends import Backend, Counts, failure_from_bytes
+from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.pace import RateEstimator, time_left
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.formatting import pluralize, printable_line
@@ -62,6 +63,8 @@ class LabBatch:
         """None unless the batch is open."""
         self.problem = ""
         """Why the batch is paused, if it is."""
+        self.first_errors: list[str] = []
+        """Those of the backend, until the master fetches them."""
         self._metadata_file = self.directory.state / "about.json"
         self.metadata: dict[str, Any] = {}
         """Who runs the batch, how outputs are compared, and whether it is started or retired."""
@@ -117,7 +120,10 @@ class LabBatch:
             self._cancel_if_requested(self.backend)
             return self.backend
         if not self.metadata:
-            raise BackendError("this batch has not been started at the lab")
+            raise BackendError(
+                "this batch has not been started at the lab, or the lab no longer has it (it was "
+                "restored or cleaned); run the program again to send its jobs"
+            )
         self.directory.lock()
         try:
             self.directory.load()
@@ -183,6 +189,14 @@ class LabBatch:
         self._rate.observe(time.monotonic(), self.counts.done + self.counts.failed)
         if self.counts.total and not self.is_finished:
             self._last_busy_time = time.monotonic()
+        self._take_errors(self.backend)
+
+    def _take_errors(self, backend: Backend) -> None:
+        """Log the first error of each kind, and keep it for the master."""
+        for error in backend.first_errors:
+            log.info("%s: first error of its kind, in task %s", self, printable_line(error))
+        self.first_errors += backend.first_errors
+        backend.first_errors.clear()  # the backend keeps adding to this very list
 
     def count_on_disk(self) -> tuple[Counts, int]:
         """Count the outcomes, and the cancelled jobs among them; slow, but safe in any thread."""
@@ -203,6 +217,8 @@ class LabBatch:
 
     def retire(self) -> None:
         """Close the batch, and record that it need not be opened at the lab's next start."""
+        if isinstance(self.backend, BoincBackend) and self.is_finished:
+            self.backend.retire()
         self.close()
         self._update_metadata(is_over=True, counts=asdict(self.counts), cancelled=self.cancelled)
 

@@ -38,6 +38,7 @@ from pyboinc.lab.account_manager import ComputerRequest, Schedule
 from pyboinc.lab.administration import Administration
 from pyboinc.lab.attachments import Attachments
 from pyboinc.lab.batch_manager import BatchManager
+from pyboinc.lab.disk_space import DiskSpace
 from pyboinc.lab.door import MasterApi
 from pyboinc.lab.hosted_batch import Hosting
 from pyboinc.lab.lab_project import LabProject
@@ -84,6 +85,8 @@ class Lab:
 
         disk.make_private_directory(path)
         disk.make_private_directory(path / "keys")
+        space = DiskSpace(path)
+        space.check()  # first, because it makes room on a full disk
         self._lock = locks.take_lock(path / "keys" / "lock")
         commands.wait_for_commands(path)
         start_log(path, "lab", verbose=False)
@@ -111,7 +114,7 @@ class Lab:
         self._wrong_passwords = WrongPasswords(self._connections)
         self._project = LabProject(path, address, lambda: self.keys.office_password)
         hosting = Hosting(self._project, self._transfers, self._wrong_passwords)
-        self._batches = BatchManager(path, hosting, real, self.keys.is_invited)
+        self._batches = BatchManager(path, hosting, real, self.keys.is_invited, space)
         self._scheduler = LabScheduler(self._project, self._batches)
         self._attachments = Attachments(self._project, self._batches, self._urls, real_account)
         self._monitor = Monitor(path, self._project, self._batches)

@@ -4,36 +4,57 @@ The master appends *calls* (job inputs) to the batch's *spool*, a file that is a
 of its own.  Outcomes stay in new/ until the master has acknowledged them, then move to old/.  Every
 request can be repeated, since a response may be lost.
 
-:mod:`pyboinc.lab.door` lists the requests.  Each method blocks, so it runs in the batch's thread.
+:mod:`pyboinc.lab.door` lists the requests.  Each method blocks, so it runs in the batch's thread,
+except for those that only read files: they may be slow, and run in any other.
+
+The master repairs a batch that was restored from a copy (:mod:`pyboinc.backends.lab.lost_state`).
+The lab then cancels the jobs whose outcomes the master has, and reports their outputs as done.
 """
 
 from __future__ import annotations
 
+import json
+import secrets
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import closing, suppress
 from dataclasses import asdict, replace
-from itertools import islice
+from functools import partial
+from itertools import chain, islice
+from pathlib import Path
 from typing import Any
 
+from pyboinc import disk
 from pyboinc.backends import Counts
-from pyboinc.errors import DirectoryBusy, RejectedRequest
+from pyboinc.errors import BackendError, DirectoryBusy, JobDirectoryError, RejectedRequest
 from pyboinc.jobdir import ERROR, OUTPUT, OutcomeFile, RunRecord
+from pyboinc.jobdir.compact import as_ranges, jobs_in
+from pyboinc.jobdir.spool import Spool
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.output_comparison import Verdicts
+from pyboinc.log import log
 
 _MASTER_TIMEOUT_SECONDS = 60.0
 """Another master may take over a batch whose master has been silent for this long."""
 
 _MAX_RESPONSE_BYTES = 16_000_000
-"""The size limit of the outcomes in one response.  A single outcome may exceed it."""
+"""The size limit of the outcomes in one response.  A larger one is sent alone, in chunks."""
+
+_MAX_RESPONSE_FILES = 5_000
+_CHUNK_BYTES = 1 << 20
 
 _MAX_RETRIED_JOBS_LISTED = 100
+
+_Settled = Mapping[str, Sequence[Sequence[int]]]
+"""The jobs whose outcomes the master has, as ranges, by the kind of the outcome."""
 
 
 class MasterSession:
     """The conversation with the master of *batch*; there is one master at a time."""
 
     def __init__(self, batch: LabBatch) -> None:
+        self.id = secrets.token_hex(8)
+        """By a change of this, a master notices that the lab may have lost something."""
         self._batch = batch
         self._directory = batch.directory
         self._verdicts = Verdicts(batch.directory.path)
@@ -41,6 +62,17 @@ class MasterSession:
         self._last_request_time = 0.0
         self._last_command_id = 0
         self._last_command_result: int | None = None
+        self._history_file = batch.directory.state / "history.json"
+        history = json.loads(self._history_file.read_bytes()) if self._history_file.exists() else {}
+        self.revision: int = history.get("revision", 0)
+        """The number of commands that have made earlier outcomes outdated."""
+        self._done_elsewhere = set(jobs_in(history.get("done_elsewhere", ())))
+
+    def _save_history(self, revision: int, done_elsewhere: set[int]) -> None:
+        if (revision, done_elsewhere) != (self.revision, self._done_elsewhere):
+            history = {"revision": revision, "done_elsewhere": as_ranges(sorted(done_elsewhere))}
+            disk.publish(self._history_file, json.dumps(history).encode())
+            self.revision, self._done_elsewhere = revision, done_elsewhere
 
     def claim(self, master: str) -> None:
         """Record a request from *master*, or raise :class:`DirectoryBusy` if another is active."""
@@ -67,15 +99,29 @@ class MasterSession:
         self._master = None
 
     def begin(self, record: RunRecord, metadata: Mapping[str, Any]) -> dict[str, Any]:
-        """Begin or resume the batch; return which calls and archives the lab has."""
+        """Begin or resume the batch, and return how many calls the lab has."""
         self._batch.begin(record, metadata)
         spool = self._directory.spool
-        spool_size = spool.start_of(len(spool))
         return {
+            "session": self.id,
+            "revision": self.revision,
             "batch": self._directory.run_record.batch,
-            "bytes": spool_size,
-            "checksum": spool.checksum(spool_size),
-            "archives": [path.stem for path in (self._directory.state / "bundles").glob("*.zip")],
+            "calls": len(spool),
+            "bytes": spool.start_of(len(spool)),
+        }
+
+    def read_inventory(self, spool_size: int, counts: Counts) -> dict[str, Any]:
+        """In any thread: return the lab's calls, archives and outcomes, and its *counts*."""
+        state = self._directory.state
+        with closing(Spool(state / "spool", read_only=True)) as spool:
+            checksum = spool.checksum(spool_size)
+        outcomes = self._directory.outcomes()
+        unsent = [each for each, parent in outcomes.items() if parent == self._directory.new]
+        return {
+            "checksum": checksum,
+            "archives": [path.stem for path in (state / "bundles").glob("*.zip")],
+            "finished": as_ranges(sorted({each.sequence for each in outcomes})),
+            **_count_as_unfinished(counts, unsent).to_message(),
         }
 
     def add_archive(self, digest: str, data: bytes) -> None:
@@ -94,17 +140,55 @@ class MasterSession:
         if stored[2] != max_output:
             self._batch.close()  # a backend reads this limit when it starts
 
-    def add_calls(self, first: int, end: int, offset: int, data: bytes) -> None:
+    def add_calls(self, first: int, end: int, offset: int, data: bytes, settled: _Settled) -> None:
         """Make jobs of the calls in ``range(first, end)``; *data* is the spool from *offset* on."""
         backend = self._batch.open()
         spool = self._directory.spool
+        self._require_jobs(first)
         if len(spool) < end:
             already_stored = spool.start_of(len(spool)) - offset
             spool.append_records(data[already_stored:], end - len(spool))
             spool.sync()
             self._directory.journal.commit_calls(phase=1, call_count=len(spool))
         backend.submit(first, end)
+        self._skip(settled)
         self._directory.write_checkpoint()
+
+    def _require_jobs(self, count: int) -> None:
+        """Raise unless the lab has so many jobs.  Only an older master asks for lost ones."""
+        if len(self._directory.spool) < count:
+            log.warning("%s: its master has jobs that the lab has lost", self._batch)
+            raise BackendError(
+                "the lab has lost jobs of this batch (it was restored from a copy); run the same "
+                "command again to send them"
+            )
+
+    def _skip(self, settled: _Settled) -> None:
+        if jobs := sorted(jobs_in(chain(*settled.values()))):
+            self._batch.open().withdraw(jobs)
+            directory = self._directory
+            reports = {job: directory.outcome(job, ERROR) for job in jobs}
+            # A real project may have finished the job.
+            done = {
+                j for j in jobs_in(settled[OUTPUT]) if (directory.new / reports[j].file).exists()
+            }
+            self._save_history(self.revision, self._done_elsewhere | done)
+            directory.move_to_old(reports.values())
+
+    def _repair(
+        self, archives: Mapping[str, str], revision: int, settled: _Settled, received: int
+    ) -> None:
+        log.warning(
+            "%s: the lab had lost some of it (restored or cleaned), which its master sends again; "
+            "%d jobs that have results are not repeated",
+            self._batch,
+            received,
+        )
+        self._use_archives(archives)
+        if self.revision < revision:
+            self._reissue(list(range(len(self._directory.spool))), reuse_outcomes=False)
+        self._skip(settled)
+        self._save_history(max(self.revision, revision), self._done_elsewhere)
 
     def execute(self, command_id: int, command: str, arguments: Sequence[Any]) -> int | None:
         """Call the backend's method *command*, unless this repeats the last *command_id*."""
@@ -118,9 +202,15 @@ class MasterSession:
             case "start_early", []:
                 backend.start_early()
             case "use_archives", [archives]:
-                self._use_archives(archives)
+                if self._use_archives(archives):
+                    self._save_history(self.revision + 1, self._done_elsewhere)
             case "reissue", [sequences, reuse_outcomes]:
+                self._require_jobs(max(sequences, default=-1) + 1)
                 self._reissue(sequences, reuse_outcomes)
+                if not reuse_outcomes:
+                    self._save_history(self.revision + 1, self._done_elsewhere)
+            case "repair", [archives, revision, settled, received]:
+                self._repair(archives, revision, settled, received)
             case "withdraw", [sequences]:
                 backend.withdraw(sequences)
             case "cancel", []:
@@ -130,18 +220,23 @@ class MasterSession:
         self._last_command_id, self._last_command_result = command_id, result
         return result
 
-    def _use_archives(self, archives: Mapping[str, str]) -> None:
+    def _use_archives(self, archives: Mapping[str, str]) -> bool:
+        """Switch to these *archives*, and return whether that is a change."""
         record = self._directory.run_record
         # Setting the same archives again would make computers lose their current jobs.
-        if archives != record.replacement_archives():
-            record.replacements = dict(archives)
-            self._directory.save(record)
-            self._batch.open().use_archives(archives)
+        if archives == record.replacement_archives():
+            return False
+        record.replacements = dict(archives)
+        self._directory.save(record)
+        self._batch.open().use_archives(archives)
+        return True
 
     def _reissue(self, sequences: list[int], reuse_outcomes: bool) -> None:
         """Rerun the jobs numbered *sequences*; with *reuse_outcomes*, only those that have none."""
         directory = self._directory
         outcomes = [directory.outcome(job, kind) for job in sequences for kind in (OUTPUT, ERROR)]
+        directory.discard(each for each in outcomes if each.sequence in self._done_elsewhere)
+        self._save_history(self.revision, self._done_elsewhere.difference(sequences))
         if reuse_outcomes:
             directory.move_to_new(outcomes)
             present = {outcome.sequence for outcome in self._unsent_outcomes()}
@@ -152,12 +247,16 @@ class MasterSession:
             self._batch.open().reissue(sequences, reuse_outcomes)
 
     def look_up(self, query: str, arguments: Sequence[Any]) -> Any:
-        """Return the batch's counts, its hosts, a job's attempts, or the jobs that were retried."""
+        """Answer a *query*, which is named after a method of :class:`Backend`."""
         backend = self._batch.open()
         match query, arguments:
             case "counts", []:
-                self._batch.poll()
-                return self._batch.counts.to_message()["counts"]
+                return self.count().to_message()["counts"]
+            case "longest_running", []:
+                task = self._batch.hosted.longest_task() if self._batch.hosted else None
+                return task and (task.sequence, task.seconds)
+            case "last_trickle", []:
+                return backend.last_trickle()
             case "describe", [name]:
                 return list(map(asdict, backend.describe(name)))
             case "host_cores", [since]:
@@ -169,38 +268,70 @@ class MasterSession:
 
     def acknowledge(self, received: list[str], answers: Mapping[str, bool]) -> None:
         """Move the outcome files *received* to old/, and store *answers* (:class:`Verdicts`)."""
-        self._directory.move_to_old(self._directory.of_this_batch(received))
+        if self._directory.record is not None:
+            self._directory.move_to_old(self._directory.of_this_batch(received))
         self._verdicts.store(answers)
 
-    def has_updates(self, known_counts: list[float]) -> bool:
-        """Return whether outcomes or questions are waiting, or the master's counts are stale."""
-        has_files = self._unsent_outcomes() or self._verdicts.questions()
-        return bool(has_files) or self._batch.counts.to_message()["counts"] != known_counts
+    @property
+    def counts(self) -> Counts:
+        """The job counts of the last poll, as the master is to see them."""
+        counts = self._batch.counts
+        done = min(len(self._done_elsewhere), counts.failed)
+        return replace(counts, done=counts.done + done, failed=counts.failed - done)
 
-    def updates(self) -> tuple[dict[str, Any], bytes]:
-        """Return the job counts and as many outcomes and :class:`Verdicts` questions as fit."""
+    def count(self) -> Counts:
+        """Count the jobs now; a retired or paused batch keeps its last counts."""
+        if not self._batch.metadata:
+            self._batch.open()  # raises
         self._batch.poll()
-        counts = self._batch.counts  # read first: an outcome is written before it is counted
-        errors: list[str] = []
-        if backend := self._batch.backend:  # early warnings only, so they are not sent again
-            errors = list(backend.first_errors)
-            backend.first_errors.clear()  # the backend may keep adding to this very list
+        return self.counts
+
+    def take_errors(self) -> list[str]:
+        """Return the first errors of jobs.  They are early warnings, so each is sent only once."""
+        errors, self._batch.first_errors = self._batch.first_errors, []
+        return errors
+
+    def has_updates(self, known_counts: list[float]) -> bool:
+        """In any thread: return whether files are waiting, or the master's counts are stale."""
+        if not self._batch.metadata or self._unsent_outcomes() or self._verdicts.questions():
+            return True
+        if self._batch.problem and self._batch.backend is None:
+            raise JobDirectoryError(self._batch.problem)
+        return bool(self.counts.to_message()["counts"] != known_counts)
+
+    def read_updates(self, counts: Counts) -> tuple[dict[str, Any], Iterator[bytes]]:
+        """In any thread: return as many outcomes and :class:`Verdicts` questions as fit.
+
+        The *counts* must be older than this call, since an outcome is written before it is counted.
+        """
         outcomes = self._unsent_outcomes()
         paths = [self._directory.new / outcome.file for outcome in outcomes]
-        sizes: list[tuple[str, int]] = []
+        sizes: dict[str, int] = {}
         body = bytearray()
-        for path in paths + self._verdicts.questions():
-            data = path.read_bytes()
-            if sizes and len(body) + len(data) > _MAX_RESPONSE_BYTES:
-                break
-            sizes.append((path.name, len(data)))
-            body += data
-        counts = _count_as_unfinished(counts, outcomes[len(sizes) :])
-        return {**counts.to_message(), "errors": errors, "outcomes": sizes}, bytes(body)
+        rest: Iterable[bytes] = ()
+        for path in islice(paths + self._verdicts.questions(), _MAX_RESPONSE_FILES):
+            with suppress(FileNotFoundError):  # the master has given up on this request
+                size = path.stat().st_size
+                if len(body) + size > _MAX_RESPONSE_BYTES:
+                    if not sizes:
+                        sizes[path.name], rest = size, _read_chunks(path)
+                    break
+                data = path.read_bytes()
+                sizes[path.name] = len(data)
+                body += data
+        counts = _count_as_unfinished(counts, [each for each in outcomes if each.file not in sizes])
+        return {**counts.to_message(), "outcomes": list(sizes.items())}, chain([bytes(body)], rest)
 
     def _unsent_outcomes(self) -> list[OutcomeFile]:
         directory = self._directory
-        return [] if directory.record is None else sorted(directory.outcomes_in(directory.new))
+        if directory.record is None:
+            return []
+        return sorted(directory.of_this_batch(disk.listing_if_any(directory.new)))
+
+
+def _read_chunks(path: Path) -> Iterator[bytes]:
+    with open(path, "rb") as file:
+        yield from iter(partial(file.read, _CHUNK_BYTES), b"")
 
 
 def _count_as_unfinished(counts: Counts, left_out: Sequence[OutcomeFile]) -> Counts:

@@ -9,18 +9,39 @@ their RPCs do not, so it can neither read outputs nor abort batches.
 
 from __future__ import annotations
 
-from contextlib import closing
+import os
+import stat
+from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from pyboinc import config, disk
+from pyboinc.app_versions import versions_in
+from pyboinc.archive import signing
+from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc.archives import load_server_key
+from pyboinc.backends.boinc.backend import BoincBackend
+from pyboinc.backends.boinc.batch_registration import LAB_COMPARISON
 from pyboinc.backends.boinc.batch_table import find_owner_id
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.project import Project, find_project
 from pyboinc.backends.boinc.setup.account import weak_key
-from pyboinc.errors import ConfigurationError
+from pyboinc.backends.lab import OWN_FUNCTION
+from pyboinc.errors import ConfigurationError, RejectedArchive
+from pyboinc.jobdir import JobDirectory
 from pyboinc.lab.account_manager import ProjectAccount
 from pyboinc.log import say
+
+NO_SIGNING_KEY = (
+    "the lab has no key to sign programs with, so the project's computers can't run them; its "
+    "administrator must restart it with --signing-key FILE"
+)
+
+OWN_COMPARE_NOTE = (
+    "this lab sends its jobs to a BOINC project, which can't run the compare function of "
+    "app_types.py; with a quorum, outputs must be equal, unless compare is pyboinc.close_to(...)"
+)
 
 _WEAK_KEY_MARKER = "gives_weak_key"
 """A file in the lab's directory, absent until the lab first gives computers a weak key."""
@@ -46,13 +67,63 @@ class RealProject:
         }
         return config.load(job_directory, arguments=arguments, environ={})
 
+    def _find(self, lab_directory: Path) -> Project:
+        return find_project(self.settings(lab_directory), record=None)
+
+    def open_backend(
+        self, directory: JobDirectory, comparison: str, max_backups: int | None
+    ) -> BoincBackend:
+        """Return the backend for the batch in *directory*, which is LAB/people/NAME/TOKEN."""
+        record = directory.run_record
+        # The project's validator reads this, and so does `--withdraw` while the lab is stopped.
+        rule = "" if comparison == OWN_FUNCTION else comparison
+        project = {"project_dir": str(self.directory), LAB_COMPARISON: rule}
+        if record.project != project:
+            record.project = project
+            directory.save(record)
+        self._admit_daemons(directory)
+        return BoincBackend(directory, self.settings(directory.path, max_backups))
+
+    def _admit_daemons(self, directory: JobDirectory) -> None:
+        """If another user owns the project, let its group reach a batch's new/ and run record."""
+        with disk.wrap_os_errors("read", self.directory):
+            project = self.directory.stat()
+        if project.st_uid in (0, os.geteuid()):
+            return
+        rights = dict.fromkeys([*directory.state.parents[:4], directory.state], stat.S_IXGRP)
+        for path, right in (rights | {directory.state / "run.json": stat.S_IRGRP}).items():
+            with suppress(PermissionError):  # the backend names what is still in the way
+                os.chown(path, -1, project.st_gid)
+                path.chmod(stat.S_IMODE(path.stat().st_mode) | right)
+
+    def capabilities(self, lab_directory: Path) -> dict[str, Any]:
+        """Return the platforms and modules of the project's app versions, and how to add one."""
+        project = self._find(lab_directory)
+        installed = versions_in(project.root / "apps" / project.app)
+        versions = app_versions.read_newest_versions(
+            map(app_versions.VersionId.of, installed), project
+        )
+        included = [version.modules for version in versions if version.modules is not None]
+        is_known = 0 < len(included) == len(versions)
+        modules = sorted({module for each in included for module in each})
+        number = app_versions.next_version_text(version.id for version in versions)
+        build = app_versions.build_command(modules, number)
+        return {
+            "platforms": [each.id.platform for each in versions if "__" not in each.id.platform],
+            "modules": modules if is_known else None,
+            "add_package": f"{build} --with",
+            "after_adding": f", and then {project.setup_command} --apps DIR",
+        }
+
     def account(self, lab_directory: Path) -> ProjectAccount:
         """Return the project's URL, with the weak key of the account that owns the batches."""
-        project = find_project(self.settings(lab_directory), record=None)
+        project = self._find(lab_directory)
         url = project.read_config().value("master_url")
         if not url:
             raise ConfigurationError(f"config.xml in {project.root} has no <master_url>; add it")
         _check_gui_urls(project)
+        if self.signing_key is None and not _has_server_key(project):
+            say(f"pyboinc: {NO_SIGNING_KEY}")
         with closing(Database(project.login, READER_TIMEOUT_SECONDS)) as database:
             owner = find_owner_id(database, self.user)
             rows = database.execute(
@@ -70,6 +141,14 @@ class RealProject:
                 _warn_of_full_key(owner, url)
             disk.publish(marker, b"")
         return ProjectAccount(url, authenticator=weak_key(owner, *rows[0]))
+
+
+def _has_server_key(project: Project) -> bool:
+    try:
+        public_key = signing.read_public_key(project.public_key_file)
+    except (FileNotFoundError, RejectedArchive):
+        return False
+    return load_server_key(project, public_key) is not None
 
 
 def _check_gui_urls(project: Project) -> None:

@@ -29,7 +29,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
 @pytest.fixture
 def manager(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[BatchManager]:
     """A lab whose batches have one job each, which is done."""
-    backend = Mock(Backend)
+    backend = Mock(Backend, first_errors=[])
     backend.begin_batch.return_value = "1"
     backend.counts.return_value = Counts(total=1, done=1)
     monkeypatch.setattr(BatchManager, "_make_backend", Mock(return_value=backend))

@@ -11,20 +11,24 @@ Outcomes and job counts come back through a long poll.
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import Any, TypedDict, cast
+from typing import Any, NotRequired, TypedDict, TypeVar, cast
 
 from pyboinc import disk
 from pyboinc.archive.bundle import FUNCTION_SUFFIX
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, unpack
+from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, Message, unpack
+from pyboinc.backends.lab.lost_state import LostState, save_revision
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.config import Settings
-from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
+from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError, RejectedRequest
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.ownership import OUTCOME_NAME
 from pyboinc.jobdir.spool import Spool, checksum
@@ -40,7 +44,14 @@ OWN_FUNCTION = "own"
 """Tells the lab that the program has its own ``compare`` function, which only it can run."""
 
 _MAX_REQUEST_BYTES = 32_000_000
+_MAX_REQUEST_CALLS = 1_000  # bounds the time for which a request occupies the lab
 _LONG_POLL_SECONDS = 20
+
+_T = TypeVar("_T")
+
+
+class _SessionExpired(BackendError):
+    """The lab has been restarted, or has dropped the batch, since the request "begin"."""
 
 
 class _Session(TypedDict):
@@ -54,6 +65,7 @@ class _Session(TypedDict):
     modules: list[str] | None
     #: the command with which the administrator adds one
     add_package: str
+    after_adding: NotRequired[str]
 
 
 class LabBackend(Backend):
@@ -71,6 +83,10 @@ class LabBackend(Backend):
         self._session: _Session | None = None
         self._allowed_credentials = settings.allow_credentials
         self._packages: PackageSender | None = None  # if the lab takes a program's own
+        self._session_id: str | None = None  # None if the lab is too old to give one
+        self._lost: LostState | None = None
+        self._calls_at_lab = 0
+        self._submitted = 0
         self._counts = Counts()
         self._command_count = 0
         self.first_errors: list[str] = []
@@ -82,7 +98,23 @@ class LabBackend(Backend):
         self._client.request("/", {"protocol": PROTOCOL})
 
     def begin_batch(self, token: str) -> str:
-        return str(self._ensure_session(token)["batch"])
+        return str(self._in_session(partial(self._ensure_session, token))["batch"])
+
+    def _in_session(self, action: Callable[[], _T]) -> _T:
+        """Call *action* in a session; if that expires, begin another one and repeat the call."""
+        has_expired = False
+        while True:
+            try:
+                batch = str(self._ensure_session(self._token)["batch"])
+                if has_expired and self._directory.run_record.batch not in (None, batch):
+                    raise BackendError(
+                        "the lab has lost this batch, and now uses another project; run the same "
+                        "command again"
+                    )
+                return action()
+            except _SessionExpired:
+                self._client.cancel_poll()
+                self._session, has_expired = None, True
 
     def _ensure_session(self, token: str) -> _Session:
         if self._session is not None:
@@ -114,11 +146,36 @@ class LabBackend(Backend):
             say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
         sender = PackageSender(self._post, reply["platforms"], self._allowed_credentials)
         self._packages = sender if reply.get("takes_packages") else None
-        self._session = cast(_Session, reply)
-        return self._session
+        if reply.get("note") and self._session_id is None:
+            say(f"pyboinc: {reply['note']}")
+        self._session = session = cast(_Session, reply)
+        self._session_id = reply.get("session")
+        if self._session_id is not None:
+            self._counts, self._calls_at_lab = Counts.from_message(reply), reply["calls"]
+            self._lost = LostState(self._directory, self._submitted, reply)
+            if self._lost.needs_repair and not record.abandoned:
+                self._repair(self._lost)
+        return session
+
+    def _repair(self, lost: LostState) -> None:
+        """Give the lab what it has *lost*, and tell it which jobs it need not run."""
+        say(f"pyboinc: {lost.describe()}")
+        archives = self._directory.run_record.replacement_archives()
+        for digest in archives.values():
+            self._upload_archive(digest, description="the changed code")
+        settled = lost.settled(0, self._calls_at_lab)
+        self._execute("repair", archives, lost.revision, settled, lost.received_count)
+        self._send_calls(self._calls_at_lab, lost.job_count)
+        self._counts = Counts()
 
     def submit(self, first: int, last: int) -> None:
+        self._in_session(partial(self._send_calls, first, last))
+        self._submitted = max(self._submitted, last)
+
+    def _send_calls(self, first: int, last: int) -> None:
         spool, record = self._directory.spool, self._directory.run_record
+        if self._lost is not None:
+            first = min(first, self._calls_at_lab)
         scripts = {call.bundle: call.slave for call in spool.calls(first, last)}
         for digest, script in scripts.items():
             self._upload_archive(digest, description=script)
@@ -131,13 +188,18 @@ class LabBackend(Backend):
                 "in_program": record.limits_in_program,
                 "max_output": record.max_output,
             }
+            if self._lost is not None:
+                fields["settled"] = self._lost.settled(max(start, self._calls_at_lab), stop)
             self._post("calls", fields, spool.records(start, stop))
+            self._calls_at_lab = max(self._calls_at_lab, stop)
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
-        self._ensure_session(self._token)
-        for digest in archives.values():
-            self._upload_archive(digest, description="the changed code")
-        self._command("use_archives", dict(archives))
+        def send() -> None:
+            for digest in archives.values():
+                self._upload_archive(digest, description="the changed code")
+            self._execute("use_archives", dict(archives))
+
+        self._in_session(send)
 
     def _upload_archive(self, digest: str, description: str) -> None:
         """Upload an archive unless the lab has it; raise if its computers could not run it."""
@@ -152,10 +214,10 @@ class LabBackend(Backend):
         if self._packages is None and session["modules"] is not None:
             missing = sorted(set(archives.imports_of(digest)).difference(session["modules"]))
             if missing:
-                commands = [f"{session['add_package']} {module}" for module in missing]
+                command = f"{session['add_package']} {' --with '.join(missing)}"
                 raise ConfigurationError(
                     f"{description} imports {', '.join(missing)}, which the lab's computers don't "
-                    f"have; its administrator must run: {' && '.join(commands)}"
+                    f"have; its administrator must run: {command}{session.get('after_adding', '')}"
                 )
         self._post("archive", {"digest": digest}, archives.read(digest))
         session["archives"].append(digest)
@@ -163,7 +225,11 @@ class LabBackend(Backend):
     # Commands for the lab's backend.
 
     def reissue(self, sequences: Sequence[int], unless_there: bool = False) -> None:
+        # What is under way in either direction is about the earlier outcomes of these jobs.
+        self._client.cancel_poll()
+        self._inbox.forget(sequences)
         self._command("reissue", list(sequences), unless_there)
+        self._counts = Counts(retries=self._counts.retries, backups=self._counts.backups)
 
     def withdraw(self, sequences: Sequence[int]) -> None:
         self._command("withdraw", list(sequences))
@@ -181,24 +247,64 @@ class LabBackend(Backend):
 
     def wait(self, timeout: float) -> None:
         """Wait up to *timeout* seconds for files or changed counts, and process them."""
-        fields = self._inbox.acknowledgement()
-        fields |= {**self._counts.to_message(), "seconds": _LONG_POLL_SECONDS}
+        self._in_session(partial(self._poll, timeout))
+
+    def _poll(self, timeout: float) -> None:
+        fields = self._news_request(_LONG_POLL_SECONDS)
         if news := self._client.poll(f"/{self._token}/news", fields, timeout):
-            self._inbox.receive(news.fields["outcomes"], news.data)
-            self._counts = Counts.from_message(news.fields)
-            self.first_errors += news.fields["errors"]
+            self._receive(news)
+
+    def fetch_outcomes(self) -> None:
+        def fetch() -> int:
+            return self._receive(self._client.request(path, self._news_request(seconds=0)))
+
+        path = f"/{self._token}/news"
+        self._client.request("/", {"protocol": PROTOCOL})  # raises, rather than wait for the lab
+        while self._in_session(fetch):
+            pass
+
+    def _news_request(self, seconds: float) -> dict[str, Any]:
+        known = self._inbox.acknowledgement() | self._counts.to_message()
+        return known | {"seconds": seconds, "session": self._session_id}
+
+    def _receive(self, news: Message) -> int:
+        """Process the lab's *news*, and return the number of its files."""
+        fields = _unless_expired(news.fields)
+        self._inbox.receive(fields["outcomes"], news.data)
+        self._counts = Counts.from_message(fields)
+        self.first_errors += fields["errors"]
+        return len(fields["outcomes"])
 
     def counts(self) -> Counts:
         if self._session is None and self._directory.batch_number:  # e.g. `pyboinc status`
             reply = self._post("look-up", {"what": "counts", "arguments": []})
             return Counts.from_message({**reply, "counts": reply["answer"]})
-        return self._counts
+        # The lab may have sent its counts before it got the latest jobs.
+        counts, newer = self._counts, max(0, self._submitted - self._counts.total)
+        return replace(counts, total=counts.total + newer, queued=counts.queued + newer)
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
         return _parse_attempts(self._query("describe", name))
 
     def retried(self) -> Iterator[tuple[str, tuple[Attempt, ...]]]:
         return ((name, _parse_attempts(attempts)) for name, attempts in self._query("retried"))
+
+    def longest_running(self) -> tuple[int, float] | None:
+        with suppress(RejectedRequest):  # by an older lab
+            if answer := self._query("longest_running"):
+                sequence, seconds = answer  # not a time, since the lab's clock may differ
+                return sequence, time.time() - seconds
+        return None
+
+    def is_at_client(self, sequence: int) -> bool:
+        return True
+
+    def last_trickle(self) -> tuple[str, float, str] | None:
+        with suppress(RejectedRequest):
+            if answer := self._query("last_trickle"):
+                name, sent_time, text = answer
+                return name, sent_time, text
+        return None
 
     def host_cores(self, since: float) -> dict[str, int]:
         if not self._directory.batch_number:  # the lab does not know the batch yet
@@ -214,8 +320,9 @@ class LabBackend(Backend):
         """Tell the lab that this master is exiting.  The lab's computers keep working."""
         self._client.cancel_poll()
         if self._session is not None:
+            fields = self._inbox.acknowledgement() | {"session": self._session_id}
             with suppress(LabUnreachable):
-                self._client.request(f"/{self._token}/leave", self._inbox.acknowledgement())
+                self._client.request(f"/{self._token}/leave", fields)
             self._session, self._inbox = None, Inbox(self._directory)
 
     # Requests about the batch.  They wait for the lab if it is down.
@@ -226,17 +333,23 @@ class LabBackend(Backend):
         return self._directory.run_record.token
 
     def _post(self, endpoint: str, fields: Mapping[str, Any], data: bytes = b"") -> Any:
-        return self._client.request_with_retries(f"/{self._token}/{endpoint}", fields, data).fields
+        path, fields = f"/{self._token}/{endpoint}", {**fields, "session": self._session_id}
+        return _unless_expired(self._client.request_with_retries(path, fields, data).fields)
 
     def _query(self, method: str, *arguments: Any) -> Any:
         """Call a read-only *method* of the lab's backend, even if another master owns the batch."""
         return self._post("look-up", {"what": method, "arguments": arguments})["answer"]
 
     def _command(self, method: str, *arguments: Any) -> Any:
+        return self._in_session(partial(self._execute, method, *arguments))
+
+    def _execute(self, method: str, *arguments: Any) -> Any:
         """Call a *method* of the lab's backend; calls are numbered so that a retry is ignored."""
         self._command_count += 1
         fields = {"command": method, "arguments": arguments, "number": self._command_count}
-        return self._post("do", fields)["answer"]
+        reply = self._post("do", fields)
+        save_revision(self._directory, reply.get("revision", 0))
+        return reply["answer"]
 
 
 class Inbox:
@@ -255,6 +368,11 @@ class Inbox:
     def acknowledgement(self) -> dict[str, Any]:
         """Return the fields that acknowledge the files last received, for the next request."""
         return {"received": self._outcome_names, "answers": self._answers}
+
+    def forget(self, sequences: Iterable[int]) -> None:
+        """Do not acknowledge the outcomes of these jobs, whose next ones have the same names."""
+        jobs, received = set(sequences), self._directory.of_this_batch(self._outcome_names)
+        self._outcome_names = [each.file for each in received if each.sequence not in jobs]
 
     def receive(self, names_and_sizes: list[tuple[str, int]], data: bytes) -> None:
         """Process the files of one response; *data* holds their contents, one after another."""
@@ -275,7 +393,9 @@ class Inbox:
                 f"the lab sent a file with the invalid name {name!r:.100}; tell its administrator"
             )
         new, old = self._directory.new, self._directory.old
-        if not (new / name).exists() and not (old / name).exists():
+        # A restored lab may report the failure of a job whose output is here.
+        names = {name, name.replace(".error", ".out")}
+        if not any((parent / each).exists() for parent in (new, old) for each in names):
             disk.publish(new / name, content)
 
     def _outputs_agree(self, question: bytes) -> bool:
@@ -286,6 +406,12 @@ class Inbox:
         fields, outputs = unpack(question)
         first_size = fields["sizes"][0]
         return self._validator.same(outputs[:first_size], outputs[first_size:])
+
+
+def _unless_expired(fields: Any) -> Any:
+    if fields.get("expired"):
+        raise _SessionExpired("the lab has been restarted; run the same command again")
+    return fields
 
 
 def _encode_comparison(job_directory: Path) -> str:
@@ -308,7 +434,8 @@ def _split_by_size(spool: Spool, first: int, last: int) -> Iterator[tuple[int, i
     """
     start = first
     for stop in range(first + 1, last):
-        if spool.start_of(stop + 1) - spool.start_of(start) >= _MAX_REQUEST_BYTES:
+        size = spool.start_of(stop + 1) - spool.start_of(start)
+        if size >= _MAX_REQUEST_BYTES or stop - start >= _MAX_REQUEST_CALLS:
             yield start, stop
             start = stop
     yield start, last

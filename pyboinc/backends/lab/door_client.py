@@ -24,7 +24,7 @@ from urllib.parse import urlsplit
 from pyboinc import errors
 from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError, PyboincError
-from pyboinc.log import log, say
+from pyboinc.log import say
 
 _TIMEOUT_SECONDS = 60.0
 """How long the lab may be silent before it is considered unreachable."""
@@ -51,6 +51,20 @@ class LabUnreachable(BackendError):
     def __init__(self, url: str, cause: object) -> None:
         super().__init__(f"the lab at {url} can't be reached: {cause}; try again when it is back")
         self.cause = cause
+        self.waiting_note = (
+            f"the lab at {url} does not answer ({cause}); its computers continue their jobs, and "
+            "this program waits (^C stops; nothing is lost)"
+        )
+
+
+class LabPaused(LabUnreachable):
+    """The lab responds, but can't work on the batch until its administrator has acted."""
+
+    def __init__(self, url: str, cause: object) -> None:
+        super().__init__(url, cause)
+        text = f"the lab at {url} has paused this program: {cause}; tell its administrator"
+        self.args = (text,)
+        self.waiting_note = f"{text}. This program waits (^C stops; nothing is lost)"
 
 
 def pack(fields: Mapping[str, Any], data: bytes = b"") -> bytes:
@@ -69,7 +83,7 @@ class DoorClient:
         self._url = lab.url
         self._http_headers = {"Authorization": f"Bearer {lab.key}", "PyBOINC-Master": program_id}
         self._pending_poll: _Exchange | None = None
-        self._has_reported_outage = False
+        self._reported_outage: type[LabUnreachable] | None = None
 
     def request(self, path: str, fields: Mapping[str, Any], data: bytes = b"") -> Message:
         """Send a request, and return the response; raises :class:`LabUnreachable`."""
@@ -119,7 +133,8 @@ class DoorClient:
         except (ValueError, AttributeError):  # not from the lab, but perhaps from a proxy
             message, explanation = None, f"HTTP status {status}"
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-            raise LabUnreachable(self._url, explanation)
+            is_paused = message is not None and message.fields.get("kind") == "JobDirectoryError"
+            raise (LabPaused if is_paused else LabUnreachable)(self._url, explanation)
         if status == HTTPStatus.REQUEST_ENTITY_TOO_LARGE:
             raise BackendError(
                 f"the lab at {self._url}, or a proxy in front of it, refuses a request as too "
@@ -127,21 +142,17 @@ class DoorClient:
             )
         if message is None:
             raise BackendError(f"{self._url} is not a PyBOINC lab: it answers with {explanation}")
-        if self._has_reported_outage:
-            self._has_reported_outage = False
+        if self._reported_outage and not message.fields.get("expired"):
+            self._reported_outage = None
             say("pyboinc: the lab answers again")
         if status != HTTPStatus.OK:
             raise _ERROR_CLASSES.get(str(message.fields.get("kind")), BackendError)(explanation)
         return message
 
     def _report_outage(self, error: LabUnreachable) -> None:
-        if not self._has_reported_outage:
-            self._has_reported_outage = True
-            log.info("the lab is unreachable: %s", error.cause)
-            say(
-                f"pyboinc: the lab at {self._url} does not answer ({error.cause}); its computers "
-                "continue their jobs, and this program waits (^C stops; nothing is lost)"
-            )
+        if self._reported_outage not in (type(error), LabPaused):
+            self._reported_outage = type(error)
+            say(f"pyboinc: {error.waiting_note}")
 
 
 class _Exchange:

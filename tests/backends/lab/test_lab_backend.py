@@ -108,9 +108,11 @@ def test_lab_forwards_errors_added_later(tmp_path: Path) -> None:
     batch = LabBatch(tmp_path, lambda *_: backend, None)
     batch.backend = backend
     session = MasterSession(batch)
-    assert session.updates()[0]["errors"] == ["1_0_0: first"]
+    batch.poll()
+    assert session.take_errors() == ["1_0_0: first"]
     errors.append("1_1_0: second")
-    assert session.updates()[0]["errors"] == ["1_1_0: second"]
+    batch.poll()
+    assert session.take_errors() == ["1_1_0: second"]
 
 
 def test_outcome_name_outside_new_is_rejected(tmp_path: Path) -> None:

@@ -55,7 +55,8 @@ def project(tmp_path: Path) -> Iterator[StandIn]:
 
 
 def key_for_computers(project: StandIn, lab_directory: Path) -> str:
-    return RealProject(project.root, "ada@example.org", None).account(lab_directory).authenticator
+    real_project = RealProject(project.root, "ada@example.org", project.key)
+    return real_project.account(lab_directory).authenticator
 
 
 def test_office_computers_get_the_weak_key(

@@ -1,0 +1,74 @@
+"""Finds out what a lab has lost of a batch: it may be restored from a copy, or have deleted it.
+
+The job directory has all that is needed to repair that: every call, and the outcomes received.
+
+Outcomes in a restored lab may also be *outdated*, if jobs were rerun or their code was changed
+after the copy was made.  The lab counts such commands in the batch's *revision*, and the job
+directory stores the highest one in ``.pyboinc/lab/TOKEN``.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+from pyboinc import disk
+from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory
+from pyboinc.jobdir.compact import as_ranges, jobs_in
+
+
+class LostState:
+    """Compares *directory*, and the number of jobs *submitted*, with the *reply* to "begin"."""
+
+    def __init__(self, directory: JobDirectory, submitted: int, reply: Mapping[str, Any]) -> None:
+        self.revision = load_revision(directory)
+        self._is_outdated = reply["revision"] < self.revision
+        self._calls_at_lab: int = reply["calls"]
+        outcomes = directory.outcomes() if str(reply["batch"]) == directory.run_record.batch else {}
+        received = {each.sequence for each in outcomes if each.sequence < len(directory.spool)}
+        known = set() if self._is_outdated else set(jobs_in(reply["finished"]))
+        self._settled = sorted(received - known)
+        self._outputs = {each.sequence for each in outcomes if each.kind == OUTPUT}
+        self.job_count = max(submitted, directory.jobs_made, max(received, default=-1) + 1)
+        self.received_count = len(received)
+
+    @property
+    def needs_repair(self) -> bool:
+        """False too if the lab has only deleted a finished batch, which may never be needed."""
+        if not self._calls_at_lab and self.received_count == self.job_count:
+            return False
+        return self._is_outdated or bool(self._settled) or self._calls_at_lab < self.job_count
+
+    def settled(self, first: int, end: int) -> dict[str, list[list[int]]]:
+        """Return, by the kind of their outcome, the jobs in a range that the lab need not run."""
+        jobs = self._settled[bisect_left(self._settled, first) : bisect_left(self._settled, end)]
+        return {
+            OUTPUT: as_ranges([job for job in jobs if job in self._outputs]),
+            ERROR: as_ranges([job for job in jobs if job not in self._outputs]),
+        }
+
+    def describe(self) -> str:
+        state = "has an older state of" if self._calls_at_lab else "no longer has"
+        return (
+            f"the lab {state} this batch (it was restored or cleaned), so its jobs are sent again; "
+            f"the {self.received_count:,} of {self.job_count:,} that have results are not repeated"
+        )
+
+
+def load_revision(directory: JobDirectory) -> int:
+    path = _revision_file(directory)
+    with disk.wrap_os_errors("read", path):
+        text = path.read_bytes() if path.exists() else b""
+    return int(text) if text.isdigit() else 0
+
+
+def save_revision(directory: JobDirectory, revision: int) -> None:
+    if revision > load_revision(directory):
+        disk.make_directory(_revision_file(directory).parent)
+        disk.publish(_revision_file(directory), b"%d" % revision)
+
+
+def _revision_file(directory: JobDirectory) -> Path:
+    return directory.state / "lab" / directory.run_record.token

@@ -1,0 +1,55 @@
+"""Notices when the lab's disk is full, and when it has room again.
+
+The lab keeps a file, ``DIR/reserve``, that it deletes when the disk fills up.  That leaves room to
+write the log, to close the batches and to restart.  Batches are paused until the file fits again.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from pyboinc import disk
+from pyboinc.errors import JobDirectoryError
+from pyboinc.log import say
+
+FULL = "its disk is full"
+
+_RESERVE_BYTES = 2 << 20
+
+
+class DiskSpace:
+    """The disk of the lab in *path*."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._reserve = path / "reserve"
+        self.is_full = False
+
+    def check(self) -> None:
+        """Update :attr:`is_full`, and report a change."""
+        was_full = self.is_full
+        try:
+            if not self._reserve.exists() and self._free_bytes() >= 2 * _RESERVE_BYTES:
+                disk.publish(self._reserve, os.urandom(_RESERVE_BYTES))  # which can't be compressed
+            self.is_full = not self._reserve.exists() or self._free_bytes() < _RESERVE_BYTES // 2
+            if self.is_full:
+                disk.remove(self._reserve)
+        except (JobDirectoryError, OSError):
+            return  # the batches report whatever else is wrong with the disk
+        if self.is_full and not was_full:
+            say(
+                f"pyboinc: the disk of {self._path} is full, so all programs are paused and "
+                "computers keep their results; free some space, and the lab resumes by itself"
+            )
+        elif was_full and not self.is_full:
+            say("pyboinc: the disk has room again, so the programs resume")
+
+    def _free_bytes(self) -> float:
+        status = os.statvfs(self._path)
+        return status.f_bavail * status.f_frsize if status.f_blocks else float("inf")
+
+    def explain(self, error: Exception) -> str:
+        """Return the cause of *error*, without the advice, which is not meant for a lab's users."""
+        self.check()
+        return FULL if self.is_full else str(error).partition("; ")[0]

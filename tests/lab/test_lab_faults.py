@@ -1,0 +1,188 @@
+"""A lab that is restored, cleaned or out of space gives right answers, and says what happened."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import signal
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from lab_bench import LabBench
+from lab_site import LabSite, OfficeComputer, begin, kill, program
+from masters import Workdir, finish
+from served_masters import pause, square
+from starter import Process
+
+from pyboinc.errors import BackendError, JobDirectoryError
+from pyboinc.lab import disk_space, master_session
+from pyboinc.lab.master_session import MasterSession
+
+ANSWER = "The answer is 140\n"  # of eight calls
+
+
+@pytest.fixture
+def lab(tmp_path: Path) -> Iterator[LabSite]:
+    site = LabSite(tmp_path)
+    yield site
+    site.kill(signal.SIGTERM)
+
+
+@contextmanager
+def stopped(lab: LabSite) -> Iterator[Path]:
+    lab.kill(signal.SIGTERM)
+    yield lab.workdir.path
+    lab.start()
+
+
+def back_up(lab: LabSite) -> None:
+    with stopped(lab) as path:
+        shutil.copytree(path, path.with_name("copy"))
+
+
+def restore(lab: LabSite) -> None:
+    with stopped(lab) as path:
+        shutil.rmtree(path)
+        path.with_name("copy").rename(path)
+
+
+def wait_until(condition: Callable[[], object], master: Process) -> None:
+    while not condition():
+        assert pause(master), master.communicate()
+
+
+def handled(workdir: Workdir) -> set[int]:
+    return {int(path.stem.partition("_")[2]) for path in workdir.path.glob("old/*.out")}
+
+
+def compute_some(lab: LabSite, workdir: Workdir, master: Process) -> set[int]:
+    """Let the master get the results of one computer's first jobs, and return those jobs."""
+    client = OfficeComputer(lab.address, lab.password, 1).client_with_tasks(master)
+    jobs = {task.sequence for task in client.tasks.values()}
+    for name, task in list(client.tasks.items()):
+        client.finish(name, square(task.sequence))
+    client.ask(seconds=0.0)
+    wait_until(lambda: handled(workdir) == jobs, master)
+    return jobs
+
+
+def compute_the_rest(lab: LabSite, master: Process) -> list[int]:
+    """Work until the master has ended, and return the jobs that were computed."""
+    jobs: list[int] = []
+    computer = OfficeComputer(lab.address, lab.password, 2)
+    computer.answer = lambda job: jobs.append(job) or square(job)
+    computer.ask_lab()
+    while pause(master):
+        computer.work()
+    return sorted(jobs)
+
+
+def repairs(lab: LabSite) -> int:
+    return (lab.workdir / "log").read_text().count("the lab had lost some of it")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("loss", "keeps_running"), [("older", True), ("deleted", False)])
+def test_master_repairs_what_the_lab_has_lost(
+    lab: LabSite, tmp_path: Path, loss: str, keeps_running: bool
+) -> None:
+    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 8)
+    if loss == "missing":
+        back_up(lab)
+    master = begin(workdir, ann)
+    wait_until((workdir / "pyboinc_checkpoint").exists, master)
+    if loss == "older":
+        back_up(lab)
+    earlier = compute_some(lab, workdir, master)
+    if not keeps_running:
+        kill(master)
+    if loss == "deleted":
+        (lab.workdir / "people/ann").rename(tmp_path / "deleted")
+        wait_until(lambda: "was deleted" in (lab.workdir / "log").read_text(), lab.process)
+    else:
+        restore(lab)
+    if not keeps_running:
+        master = begin(workdir, ann)
+    wait_until(lambda: repairs(lab), master)
+    assert compute_the_rest(lab, master) == sorted(set(range(8)) - earlier)
+    run = finish(master)
+    assert (run.stdout, run.code, repairs(lab)) == (ANSWER, 0, 1), run
+    assert run.stderr.count(f"the {len(earlier)} of 8 that have results are not repeated") == 1
+    assert "8 of 8 handled: 8 done, 0 failed" in run.stderr
+    assert "are gone" not in run.stderr
+
+
+@pytest.mark.slow
+def test_restored_lab_does_not_deliver_outcomes_of_jobs_that_were_rerun(
+    lab: LabSite, tmp_path: Path
+) -> None:
+    """The copy has the jobs as cancelled.  `rerun --failed` finds them without a master's help."""
+    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 8)
+    pyboinc = sys.executable, "-m", "pyboinc"
+    master = begin(workdir, ann)
+    wait_until((workdir / "pyboinc_checkpoint").exists, master)
+    kill(master)
+    assert "8 jobs were cancelled" in workdir.run("cancel", environ=ann, command=pyboinc).stdout
+    back_up(lab)
+    rerun = workdir.run("rerun", "--failed", environ=ann, command=pyboinc)
+    assert "8 jobs will be done again" in rerun.stdout
+    master = begin(workdir, ann)
+    earlier = compute_some(lab, workdir, master)
+    restore(lab)
+    assert compute_the_rest(lab, master) == sorted(set(range(8)) - earlier)
+    run = finish(master)
+    assert (run.stdout, run.code) == (ANSWER, 0), run
+
+
+def test_job_that_was_skipped_is_computed_if_the_master_loses_its_output(bench: LabBench) -> None:
+    session = MasterSession(bench.submit("ann", 3))
+    bench.call(session.execute, 1, "repair", [{}, 0, {"out": [[0, 2]], "error": []}, 2])
+    counts = bench.call(session.count)
+    assert (counts.done, counts.failed, session.read_updates(counts)[0]["outcomes"]) == (2, 0, [])
+    bench.call(session.execute, 2, "reissue", [[1], True])
+    counts = bench.call(session.count)
+    assert (counts.done, counts.failed, counts.queued) == (1, 0, 2)
+
+
+def test_older_master_is_told_to_resend_lost_jobs(bench: LabBench) -> None:
+    session = MasterSession(bench.submit("ann", 3))
+    with pytest.raises(BackendError, match="run the same command again"):
+        bench.call(session.execute, 1, "reissue", [[3], True])
+    with pytest.raises(BackendError, match="run the same command again"):
+        bench.call(session.add_calls, 4, 5, 999, b"", {})
+
+
+def test_large_outcome_is_sent_alone_and_in_chunks(
+    bench: LabBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(master_session, "_MAX_RESPONSE_BYTES", 10)
+    monkeypatch.setattr(master_session, "_CHUNK_BYTES", 8)
+    batch = bench.submit("ann", 2)
+    for name, size in (("1_0.out", 20), ("1_1.out", 1)):
+        (batch.directory.new / name).write_bytes(bytes(size))
+    fields, chunks = MasterSession(batch).read_updates(batch.counts)
+    assert (fields["outcomes"], list(map(len, chunks))) == ([("1_0.out", 20)], [0, 8, 8, 4])
+
+
+def test_full_disk_pauses_all_batches_with_one_line(
+    bench: LabBench, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("pyboinc.lab.batch_manager._RETRY_SECONDS", 0.0)
+    batches = [bench.submit(person, 1) for person in ("ann", "bob")]
+    capfd.readouterr()
+    with monkeypatch.context() as patch:
+        full = Mock(f_blocks=1, f_bavail=0, f_frsize=4096)
+        patch.setattr(disk_space, "os", Mock(wraps=os, statvfs=lambda path: full))
+        bench.wait()
+        bench.wait()
+        assert (bench.batches.open_batches(), (bench.path / "reserve").exists()) == ([], False)
+        with pytest.raises(JobDirectoryError, match="its disk is full"):
+            MasterSession(batches[0]).has_updates([])
+    bench.wait()
+    assert bench.batches.open_batches() == batches
+    full_line, room_line = capfd.readouterr().err.splitlines()
+    assert ("is full" in full_line, "has room again" in room_line) == (True, True)
