@@ -1,6 +1,6 @@
-"""Regenerate the screenshots in docs/images from real runs.
+"""Regenerate the screenshots in docs/images from real runs, and a lab's simulated day.
 
-    python docs/make_pictures.py [live-page] [plan-report] [finding]
+    python docs/make_pictures.py [live-page] [plan-report] [finding] [lab]
 
 Needs PyBOINC with its ``dev`` extra, Chromium and chromedriver.
 """
@@ -100,6 +100,17 @@ def finding(browser: webdriver.Chrome, directory: Path) -> None:
     save(browser, "finding", browser.find_element("tag name", "pre").size["height"] + 40)
 
 
+def lab(browser: webdriver.Chrome, directory: Path) -> None:
+    """A lab's dashboard after a day's work, on a desktop and on a phone."""
+    sys.path.append(str(DOCS.parent / "tests" / "support"))
+    from lab_day import dashboard_after_a_day
+
+    browser.get(dashboard_after_a_day(directory).as_uri())
+    save(browser, "lab-phone", height=844, width=390)
+    save(browser, "lab-dashboard", height=800)
+    save(browser, "lab-dashboard", browser.find_element("tag name", "html").size["height"])
+
+
 def new_program(directory: Path, slave: str) -> Path:
     """Create the example of ``pyboinc init`` with another slave; return its job directory."""
     subprocess.run([*PYBOINC, "init", "squares"], cwd=directory, check=True, capture_output=True)
@@ -107,8 +118,8 @@ def new_program(directory: Path, slave: str) -> Path:
     return directory / "squares"
 
 
-def save(browser: webdriver.Chrome, name: str, height: int) -> None:
-    size = {"width": WIDTH, "height": height, "deviceScaleFactor": 1, "mobile": False}
+def save(browser: webdriver.Chrome, name: str, height: int, width: int = WIDTH) -> None:
+    size = {"width": width, "height": height, "deviceScaleFactor": 1, "mobile": False}
     browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
     (DOCS / "images" / f"{name}.png").write_bytes(browser.get_screenshot_as_png())
 
@@ -125,6 +136,7 @@ def chromium() -> Iterator[webdriver.Chrome]:
         "--headless=new",
         "--no-sandbox",
         "--hide-scrollbars",
+        "--disable-lcd-text",  # grey edges make smaller files
         f"--window-size={WIDTH},800",
         "--disable-dev-shm-usage",
         "--disable-background-networking",
@@ -135,7 +147,7 @@ def chromium() -> Iterator[webdriver.Chrome]:
         yield browser
 
 
-PICTURES = {"live-page": live_page, "plan-report": plan_report, "finding": finding}
+PICTURES = {"live-page": live_page, "plan-report": plan_report, "finding": finding, "lab": lab}
 
 if __name__ == "__main__":
     names = sys.argv[1:] or list(PICTURES)

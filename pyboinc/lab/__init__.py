@@ -20,16 +20,27 @@ computers run BOINC clients.  Masters submit batches of jobs over HTTP.
     output_comparison.py  compares outputs without running the author's code
     real_project.py       a real BOINC project as an alternative to the lab's own
     lab_urls.py           the lab's present and earlier addresses
+    disk_space.py         pauses the batches while the disk is full
     standby.py            answers BOINC clients while a killed lab is down
-    overview.py           the page with people, programs and computers
+    monitor.py            records the load, and logs programs' ends and very long jobs
+    load_history.py       the last day's load, and each person's processor time
+    status.py             a snapshot of people, programs and computers
+    status_text.py        the snapshot as text
+    dashboard.py          the snapshot as HTML
+    overview.py           the dashboard's routes and forms
+    administration.py     cancels and deletes programs, removes computers, cleans
+    commands.py           carries the administrator's commands to a running or a stopped lab
+    backup.py             copies a running lab
+    systemd_unit.py       the unit that keeps a lab running
     withdrawal.py         revokes a person's keys and cancels their jobs
     access_keys.py        the office password, invitation keys, and the administrator's key
 
     DIR/lab.json                    the office password and the administrator's key
     DIR/people.json                 the invited people and the hashes of their keys
     DIR/people/NAME/TOKEN/          a job directory for each batch: its calls, jobs and outcomes
-    DIR/project.sqlite              the project's name and its computers
+    DIR/project.sqlite              the project's name, its computers and their load
     DIR/apps/                       the app versions that computers run, from ``pyboinc build``
     DIR/keys/                       the keys that sign project URLs, app versions and users' code
+    DIR/reserve                     deleted to make room when the disk is full
     DIR/log                         what has happened
 """

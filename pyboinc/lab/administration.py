@@ -99,18 +99,17 @@ class Administration:
 
     async def _delete(self, batch: LabBatch, person: str) -> str:
         name = str(batch)
-        if not await batch.in_thread(self._move_to_trash, batch, math.inf):
+        if not await batch.in_thread(self._move_to_trash, batch, True):
             raise ConfigurationError(f"{name} has unfinished jobs; cancel it first")
         log.info("%s is deleted by %s", name, person)
         await asyncio.to_thread(self._empty_trash)
         return f"{name} is deleted."
 
-    def _move_to_trash(self, batch: LabBatch, used_before: float) -> bool:
-        """Drop *batch*, unless it has work, or its master has come back since *used_before*."""
-        if batch.backend is not None:
-            batch.poll()
-        has_work = batch.counts.total and not (batch.is_finished or batch.is_retired)
-        if has_work or (batch.last_used or math.inf) >= used_before:
+    def _move_to_trash(self, batch: LabBatch, may_be_open: bool) -> bool:
+        """Drop *batch* if it is retired, or if it *may_be_open* and has no unfinished job."""
+        batch.poll()
+        has_work = batch.counts.total and not batch.is_finished
+        if not batch.is_retired and (has_work or not may_be_open):
             return False
         # The rename comes first: once forgotten, a batch with the same token may be begun again.
         trash = self._path / f"{TRASH_PREFIX}{secrets.token_hex(8)}"
@@ -165,7 +164,7 @@ class Administration:
             name = str(batch)
             if await asyncio.to_thread(count_unfetched, batch):
                 kept += 1
-            elif await batch.in_thread(self._move_to_trash, batch, cutoff):
+            elif await batch.in_thread(self._move_to_trash, batch, False):
                 log.info("%s is cleaned", name)
                 deleted += 1
         await asyncio.to_thread(self._empty_trash)

@@ -46,10 +46,6 @@ class LoadHistory:
         value = json.dumps([self.totals, self._intervals])
         self._store.stage_statement("load", "replace into served values ('load', ?)", (value,))
 
-    def seconds_of_last_day(self, now: float) -> Counter[str]:
-        first = now // INTERVAL_SECONDS - INTERVALS + 1
-        return sum((used for number, used in self._intervals.items() if number >= first), Counter())
-
     def last_day(self, now: float) -> list[dict[str, float]]:
         """Return the mean busy cores by person, for each interval up to the one that has begun."""
         last, begun = divmod(int(now), INTERVAL_SECONDS)

@@ -116,8 +116,8 @@ class PersonStatus:
     is_invited: bool
     programs: int  # unfinished ones
     busy_cores: int
-    seconds_today: float
     seconds: float
+    """The run time of all their tasks so far."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -185,31 +185,25 @@ class StatusReader:
                 tasks[computer][program.person] += 1
         computers = [self._computer(h, tasks[h.name], now) for h in self._project.computers.all()]
         computers.sort(key=lambda computer: (not computer.is_on, computer.name))
-        load = self._project.history.last_day(now)
         return LabStatus(
             time=now,
-            people=self._people(programs, sum(tasks.values(), Counter()), now),
+            people=self._people(programs, sum(tasks.values(), Counter())),
             programs=programs,
             earlier_programs=len(batches) - len(programs),
             computers=computers,
-            load=load,
+            load=self._project.history.last_day(now),
             free_bytes=shutil.disk_usage(self._path).free,
-            is_disk_full=is_disk_full(self._path),
+            is_disk_full=self._batches.space.is_full,
         )
 
-    def _people(
-        self, programs: list[ProgramStatus], cores: Counter[str], now: float
-    ) -> list[PersonStatus]:
+    def _people(self, programs: list[ProgramStatus], cores: Counter[str]) -> list[PersonStatus]:
         invited, history = AccessKeys(self._path).invited(), self._project.history
         seconds = Counter(history.totals)
         for program, hosted in self._batches.hosted().items():
             seconds.update({program.person: sum(hosted.dispatcher.run_times().values())})
         unfinished = Counter(each.person for each in programs if not each.is_finished)
-        today = history.seconds_of_last_day(now)
         return [
-            PersonStatus(
-                name, name in invited, unfinished[name], cores[name], today[name], seconds[name]
-            )
+            PersonStatus(name, name in invited, unfinished[name], cores[name], seconds[name])
             for name in sorted({*invited, *(batch.person for batch in self._batches.all())})
         ]
 
@@ -274,11 +268,3 @@ def count_unfetched(batch: LabBatch) -> int:
     """Count the outcomes that its master lacks, except the notices of cancelled jobs."""
     kinds = Counter(name.rpartition(".")[2] for name in disk.listing_if_any(batch.directory.new))
     return kinds[OUTPUT] + min(kinds[ERROR], max(0, batch.counts.failed - batch.cancelled))
-
-
-def is_disk_full(path: Path) -> bool:
-    try:
-        disk.check_space(path)
-    except PyboincError:
-        return True
-    return False

@@ -11,7 +11,7 @@ from pyboinc.lab.status import ComputerStatus, LabStatus, PersonStatus, ProgramS
 
 DISK_FULL = "The lab's disk is full. Computers keep their results until there is room."
 COMPUTER_COLUMNS = ("Computer", "State", "Busy cores", "Last contact", "System", "Details")
-PERSON_COLUMNS = ("Person", "Programs", "Busy cores", "Last day", "Processor time")
+PERSON_COLUMNS = ("Person", "Unfinished programs", "Busy cores", "Processor time")
 
 
 def computer_cells(computer: ComputerStatus) -> list[str]:
@@ -28,8 +28,7 @@ def computer_cells(computer: ComputerStatus) -> list[str]:
 
 def person_cells(person: PersonStatus) -> list[str]:
     name = person.name if person.is_invited else f"{person.name} (withdrawn)"
-    times = map(_processor_time, (person.seconds_today, person.seconds))
-    return [name, str(person.programs), str(person.busy_cores), *times]
+    return [name, str(person.programs), str(person.busy_cores), _processor_time(person.seconds)]
 
 
 def _processor_time(seconds: float) -> str:

@@ -7,8 +7,17 @@ from pathlib import Path
 import pytest
 from lab_bench import LabBench
 
+from pyboinc.log import log, start_log
+
 
 @pytest.fixture
 def bench(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[LabBench]:
     with closing(LabBench(tmp_path / "lab", monkeypatch)) as bench:
         yield bench
+
+
+@pytest.fixture
+def log_file(bench: LabBench, monkeypatch: pytest.MonkeyPatch) -> Path:
+    monkeypatch.setattr(log, "handlers", [])
+    start_log(bench.path, "lab", verbose=False)
+    return bench.path / "log"

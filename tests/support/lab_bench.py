@@ -14,7 +14,7 @@ from unittest.mock import Mock
 
 import pytest
 from fake_client import FakeClient
-from served_masters import install_keys
+from served_masters import install_keys, square
 
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.backends.local.emulator import Emulator
@@ -134,6 +134,18 @@ class LabBench:
         batch = self.batches.find(url.split("/")[-2])
         uploads = batch.hosted.routes["file_upload_handler"].handler.__self__._uploads
         return self._runner.run(uploads.receive(chunks()))
+
+
+def finish_tasks(client: FakeClient, elapsed: float = 0.2) -> None:
+    """Upload the outputs of all tasks, which the *client* reports with its next request."""
+    for name, task in client.tasks.items():
+        client.finish(name, square(task.sequence), elapsed)
+
+
+def fetch_results(batch: LabBatch, pattern: str = "*") -> None:
+    """Move outcomes as a master's acknowledgement does."""
+    for path in list(batch.directory.new.glob(pattern)):
+        path.rename(batch.directory.old / path.name)
 
 
 def tasks_of(batch: LabBatch, client: FakeClient) -> list[str]:

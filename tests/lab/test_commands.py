@@ -1,0 +1,150 @@
+"""The administrator's commands and the page's forms, with a running lab and a stopped one."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import signal
+from contextlib import closing
+from http.client import HTTPConnection
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import pytest
+from cli_apps import run_cli
+from lab_site import LabSite, OfficeComputer, begin, key_of, kill, program
+from masters import Workdir, finish
+from served_masters import pause
+
+from pyboinc.jobdir import locks
+from pyboinc.log import log
+
+
+@pytest.fixture(autouse=True)
+def _keep_log_handlers(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log, "handlers", list(log.handlers))
+
+
+def administer(lab: LabSite, *flags: object) -> str:
+    result = run_cli("lab", lab.workdir.path, *flags)
+    assert result.exit_code == 0, result.output
+    return result.output
+
+
+def post(lab: LabSite, key: str, form: str) -> tuple[int, str]:
+    """Submit a *form* as a browser does that is logged in with *key*."""
+    with closing(HTTPConnection(urlsplit(lab.address.url).netloc)) as browser:
+        browser.request("POST", "/act", form, {"Cookie": f"pyboinc_lab={key}"})
+        response = browser.getresponse()
+        return response.status, response.read().decode()
+
+
+def form_token(lab: LabSite, key: str, query: str) -> str:
+    _, page = lab.address.get(f"?{query}", {"Cookie": f"pyboinc_lab={key}"})
+    return re.search('"token" type="hidden" value="(.*?)"', page.decode())[1]
+
+
+@pytest.mark.slow
+def test_abandoned_programs_are_cancelled_by_form_and_by_command(tmp_path: Path) -> None:
+    lab, keys = LabSite(tmp_path), {}
+    try:
+        for number, name in enumerate(("ann", "bob")):
+            person = lab.invite(name)
+            keys[name], master = key_of(person), begin(program(tmp_path / name, 2), person)
+            OfficeComputer(lab.address, lab.password, number).client_with_tasks(master)
+            kill(master)
+        ann, bob = re.findall("^[a-z]+/[0-9a-f]{8}", administer(lab, "--status"), re.MULTILINE)
+        (copy,) = (lab.workdir / "people/bob").iterdir()
+        assert run_cli("cancel", copy).output.endswith(f" --cancel {bob}\n")
+        assert run_cli("lab", lab.workdir.path, "--remove", "nobody").exit_code == 2
+
+        token = form_token(lab, keys["ann"], f"cancel={ann}")
+        for key, form in (
+            (keys["ann"], f"cancel={ann}"),
+            (lab.key, f"cancel={ann}&token={token}"),
+            (keys["ann"], f"cancel={bob}&token={token}"),
+            (keys["ann"], f"remove=office-0&token={token}"),
+        ):
+            assert post(lab, key, form)[0] == 403
+        assert post(lab, keys["ann"], f"token={token}")[0] == 400
+        assert "2 jobs of ann" in post(lab, keys["ann"], f"cancel={ann}&token={token}")[1]
+        assert lab.address.get("?cancel=x/", {"Cookie": f"pyboinc_lab={lab.key}"})[0] == 400
+        assert (
+            "Cleaned 0"
+            in post(lab, lab.key, f"clean=9&token={form_token(lab, lab.key, 'clean')}")[1]
+        )
+    finally:
+        lab.kill(signal.SIGTERM)
+
+    output = administer(lab, "--cancel", bob, "--delete", ann, "--remove", "office-1", "--status")
+    assert "The lab is stopped" in output and re.search(f"{bob} .* to be cancelled", output)
+    assert "Cleaned 0 finished programs" in administer(lab, "--clean", "--older-than", 0)
+    lab.start()
+    try:
+        output = administer(lab, "--status")
+    finally:
+        lab.kill(signal.SIGTERM)
+    assert re.search(f"{bob} .* 2 cancelled", output) and re.search("office-1#2 +removed", output)
+    assert ann not in output
+    text = (lab.workdir / "log").read_text()
+    for line in (f"{ann}) is cancelled by ann", f"{bob}) is cancelled by the administrator"):
+        assert line in text
+    assert not any(secret in text for secret in (lab.key, lab.password, *keys.values()))
+
+
+@pytest.mark.slow
+def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
+    """The copy is started after the original has gone further; nobody else does anything."""
+    lab = LabSite(tmp_path)
+    try:
+        master = begin(program(tmp_path / "job", 40), lab.invite("ann"))
+        computer = OfficeComputer(lab.address, lab.password, 1)
+        computer.client_with_tasks(master)
+        computer.work()
+        computer.work()
+        administer(lab, "--backup", tmp_path / "copy")
+        computer.work()
+        lab.kill(signal.SIGTERM)
+        lab.workdir = Workdir(tmp_path / "copy")
+        lab.start()
+        while pause(master):
+            computer.work()
+        assert finish(master).stdout == "The answer is 20540\n"
+    finally:
+        lab.kill(signal.SIGTERM)
+
+
+def test_lab_of_an_earlier_version_is_not_opened_while_it_runs(tmp_path: Path) -> None:
+    (tmp_path / "keys").mkdir()
+    (tmp_path / "url").touch()
+    lock = locks.take_lock(tmp_path / "keys/lock")
+    result = run_cli("lab", tmp_path, "--status")
+    locks.close(lock)
+    assert (result.exit_code, "restart it" in result.output) == (3, True)
+
+
+def test_unit_serves_with_the_given_flags(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(tmp_path)
+    flags = ["--serve=0.0.0.0:8080", "--hours=19-7", "--while-in-use"]
+    assert (
+        "enable --now" in run_cli("lab", 'a "5%" $lab', "--systemd", "--project=.", *flags).output
+    )
+    (unit,) = tmp_path.glob("*/pyboinc-lab.service")
+    command = shlex.split(re.search("^ExecStart=(.*)", unit.read_text(), re.MULTILINE)[1])
+    assert command[3:5] == ["lab", f'{tmp_path}/a "5%%" $$lab']
+    assert set(command[5:]) == {*flags, f"--project={tmp_path}"}
+
+
+@pytest.mark.parametrize(
+    ("flags", "message"),
+    [
+        (["--status"], "has no address yet"),
+        (["--backup=copy"], "has no address yet"),
+        (["--older-than=3"], "no effect without --clean"),
+        (["--systemd", "--clean"], "do not start the lab"),
+    ],
+)
+def test_invalid_command_creates_nothing(flags: list[str], message: str, tmp_path: Path) -> None:
+    result = run_cli("lab", tmp_path / "lab", *flags)
+    assert (result.exit_code, message in result.output) == (2, True), result.output
+    assert not list(tmp_path.iterdir())

@@ -1,0 +1,188 @@
+"""A lab's status tells what its programs and computers are doing, and its log what has happened."""
+
+from __future__ import annotations
+
+import errno
+import json
+from collections import Counter
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from lab_bench import LabBench, fetch_results, finish_tasks
+from lab_site import REQUEST
+from served_masters import square
+
+from pyboinc.backends.served.page_jobs import JobState
+from pyboinc.backends.served.pages import Pages
+from pyboinc.lab.access_keys import KeyOwner
+from pyboinc.lab.account_manager import parse_request
+from pyboinc.lab.dashboard import dashboard
+from pyboinc.lab.lab_batch import LabBatch
+
+SUSPENDED_PROJECT = "<project><url>/{name}/</url><suspended_via_gui>1</suspended_via_gui></project>"
+PREFERENCES = (
+    "<run_if_user_active>{}</run_if_user_active><override_file_present>{}</override_file_present>"
+)
+NO_ACTIVE_TIME = "<time_stats><total_duration>60</total_duration></time_stats>"
+
+
+def pages_of(batch: LabBatch) -> Pages:
+    return batch.hosted.routes["api/batch"].handler.__self__
+
+
+def test_job_that_waits_at_a_computer_is_queued(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 40), bench.client(cpus=2)
+    client.ask()
+    finish_tasks(client)
+    client.ask()
+    bench.wait(0.0)
+    assert len(client.tasks) > 2
+    states = Counter(job["state"] for job in pages_of(batch).jobs.list_jobs(None, 0, 50)["jobs"])
+    assert (
+        states == Counter(bench.status().programs[0].jobs) == Counter(done=2, running=2, queued=36)
+    )
+
+
+def test_cancelled_is_not_failed(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 4, max_errors=1), bench.client(cpus=4)
+    client.ask()
+    client.finish(next(iter(client.tasks)), square(0))
+    for _ in range(2):
+        client.fail(next(name for name, task in client.tasks.items() if task.sequence == 1))
+        client.ask()
+    bench.administer("cancel", batch.id)
+    jobs, pages = (
+        {"done": 1, "failed": 1, "cancelled": 2, "running": 0, "queued": 0},
+        pages_of(batch),
+    )
+    assert bench.status().programs[0].jobs == jobs
+    assert pages.overview.compute()["jobs"] == jobs | {"total": 4}
+    for state, count in jobs.items():
+        listed = pages.jobs.list_jobs(JobState(state), 0, 50)["jobs"]
+        assert [job["state"] for job in listed] == [state] * count
+
+
+@pytest.mark.parametrize("has_counts", [True, False], ids=["current", "0b6a8a18"])
+def test_finished_program_is_listed_until_fetched(bench: LabBench, has_counts: bool) -> None:
+    batch, client = bench.submit("ann", 3), bench.client()
+    client.ask()
+    finish_tasks(client)
+    client.ask()
+    bench.administer("cancel", batch.id)
+    bench.call(batch.retire)
+    if not has_counts:
+        metadata = {k: v for k, v in batch.metadata.items() if k not in ("counts", "cancelled")}
+        (batch.directory.state / "about.json").write_text(json.dumps(metadata))
+    bench.restart()
+    (program,) = bench.status().programs
+    assert (program.state, program.cancelled) == ("cancelled, 1 result to fetch", 2)
+    fetch_results(batch, "*.out")
+    assert (bench.status().programs, bench.status().earlier_programs) == ([], 1)
+
+
+@pytest.mark.parametrize(
+    ("run_mode", "extra", "state", "reason"),
+    [
+        ("auto", "", "idle", "no job is waiting"),
+        ("auto", PREFERENCES.format(0, 1), "idle", "no job is waiting"),
+        ("auto", PREFERENCES.format(1, 0), "idle", "no job is waiting"),
+        ("auto", PREFERENCES.format(1, 1), "idle", "override --hours or --while-in-use"),
+        ("always", "", "idle", "overrides the schedule"),
+        ("never", "", "suspended", 'set to "Suspend" there'),
+        ("auto", SUSPENDED_PROJECT, "suspended", "project is suspended there"),
+    ],
+)
+def test_settings_of_a_computer_are_explained(
+    bench: LabBench, run_mode: str, extra: str, state: str, reason: str
+) -> None:
+    client = bench.client()
+    client.ask()
+    extra = extra.format(name=bench.project.name)
+    text = REQUEST.format(name="", password="", cpid=client.cpid, domain="pc1", projects=extra)
+    request = parse_request(text.replace(">auto<", f">{run_mode}<").encode())
+    bench.call(bench.project.computers.record_manager_request, request, client.hostid)
+    (computer,) = bench.status().computers
+    assert (computer.state, computer.reason.endswith(reason)) == (state, True), computer
+
+
+def test_each_computer_has_a_state(bench: LabBench) -> None:
+    bench.client().ask()
+    bench.wait(600.0)
+    bench.submit("ann", 1)
+    bench.client(more=NO_ACTIVE_TIME).ask()
+    bench.client(cpus=4).ask()
+    outdated, bench.password = bench.client(), "another"
+    outdated.ask()
+    bench.wait()
+    computers = bench.status().computers
+    assert [(each.name, each.state, each.busy_cores) for each in computers] == [
+        ("pc2#2", "suspended", 0),
+        ("pc3#3", "working", 1),
+        ("pc4#4", "idle", 0),
+        ("pc1#1", "off", 0),
+    ]
+    assert "old office password" in computers[2].reason
+    assert computers[3].silent_seconds == pytest.approx(601)
+
+
+def test_load_is_kept_for_a_day_and_processor_time_for_good(bench: LabBench) -> None:
+    bench.submit("ann", 2)
+    client = bench.client(cpus=2)
+    for _ in range(6):
+        client.ask()
+        bench.wait(10.0)
+    assert bench.status().people[0].seconds == pytest.approx(120)
+    finish_tasks(client, elapsed=55.0)
+    client.ask()
+    bench.wait()
+    bench.restart()
+    status = bench.status()
+    assert status.people[0].seconds == 110
+    assert any(cores.get("ann") for cores in status.load)
+    assert "ann: " in dashboard(status, KeyOwner("bob")).partition('class="load"')[2]
+    bench.wait(86_400.0)
+    status = bench.status()
+    assert (status.people[0].seconds, any(status.load)) == (110, False)
+
+
+def test_endless_job_is_shown_and_logged_once(bench: LabBench, log_file: Path) -> None:
+    batch, client = bench.submit("ann", 1), bench.client(share=0.5)
+    for _ in range(125):
+        client.ask()
+        bench.wait(30.0)
+    assert bench.status().programs[0].longest == (0, "pc1#1", pytest.approx(3750))
+    (line,) = (line for line in log_file.read_text().splitlines() if "has run for" in line)
+    assert line.endswith(f"--cancel {batch.id}")
+
+
+def test_end_of_a_program_is_logged_once(bench: LabBench, log_file: Path) -> None:
+    batch, client = bench.submit("ann", 1), bench.client()
+    client.ask()
+    finish_tasks(client)
+    client.ask()
+    for step in (bench.wait, bench.wait, bench.restart, bench.wait):
+        step()
+    events = [line.partition(f"{batch} ")[2] for line in log_file.read_text().splitlines()]
+    assert [*filter(None, events)] == ["has begun", "has finished: 1 done, 0 failed, 0 cancelled"]
+
+
+def test_only_its_owner_sees_why_a_program_is_paused(
+    bench: LabBench, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    batch = bench.submit("ann", 1)
+    monkeypatch.setattr(batch.hosted, "wait", Mock(side_effect=OSError(errno.EIO, "<broken>")))
+    bench.wait()
+    status = bench.status()
+    assert status.summary == "0 computers here, 0 programs at work, 1 paused."
+    own, other = (dashboard(status, KeyOwner(name)) for name in ("ann", "bob"))
+    for private in ("&lt;broken&gt;", batch.name, f"?cancel={batch.id}"):
+        assert (private in own, private in other) == (True, False)
+    assert "<b>paused</b>" in other
+    assert "?clean" not in own
+
+
+def test_full_disk_is_shown(bench: LabBench) -> None:
+    bench.batches.space.is_full = True
+    assert "disk is full" in dashboard(bench.status(), KeyOwner("ann"))
+    assert "disk is full" in bench.administer("status")
