@@ -196,7 +196,7 @@ def _write_unit(lab: Path, flags: Mapping[str, Any]) -> None:
     unit = write_unit(lab, words)
     if lab.stat().st_uid == os.geteuid():  # otherwise the service could not read the new file
         AccessKeys(lab).mark_shown()  # keeps the secrets out of the system's journal
-    echo(f"Wrote {unit}. To run the lab now and at every boot:")
+    echo(f"Wrote {unit}. To run the lab as the owner of its directory, now and at every boot:")
     echo(f"    {shell_quote('sudo', 'cp', unit, '/etc/systemd/system/')}")
     echo(f"    sudo systemctl daemon-reload && sudo systemctl enable --now {unit.name}")
     echo("Then, to see the office password and your key:")

@@ -21,6 +21,7 @@ from pyboinc.lab.lab_batch import cancellation_file
 
 _FIRST_IN_BATCH = (
     cancellation_file(Path()),
+    ".pyboinc/history.json",  # so that no outcome is older than the revision that it states
     "pyboinc_checkpoint",
     ".pyboinc/local/project.sqlite",
     ".pyboinc/local/incoming",

@@ -55,7 +55,7 @@ def _tiles(status: LabStatus) -> str:
     tiles = {
         "cores busy": f"{busy} of {cores}",
         "computers on": f"{len(on)} of {members}",
-        "jobs queued": f"{sum(program.counts.queued for program in status.programs):,}",
+        "jobs queued": f"{sum(program.jobs['queued'] for program in status.programs):,}",
         "free on disk": format_size(status.free_bytes),
     }
     items = "".join(f"<li><b>{value}</b>{name}</li>" for name, value in tiles.items())
@@ -79,8 +79,8 @@ def _program(program: ProgramStatus, viewer: KeyOwner) -> str:
         for state, count in program.jobs.items()
         if count
     ]
-    if program.counts.backups:
-        legend.append(f"<span>{pluralize(program.counts.backups, 'backup')}</span>")
+    if program.backups:
+        legend.append(f"<span>{pluralize(program.backups, 'backup')}</span>")
     link = _link(Action.DELETE if program.is_finished else Action.CANCEL, program.id, viewer)
     return (
         f'<li class="{"paused" if program.problem else ""}">'
@@ -94,7 +94,7 @@ def _bar(program: ProgramStatus) -> str:
     for state, count in program.jobs.items():
         segments += f'<rect class="{state}" x="{start}" width="{count}" height="1"/>'
         start += count
-    return _svg("bar", program.counts.total, 1, words.jobs_text(program), [segments])
+    return _svg("bar", start, 1, words.jobs_text(program.jobs), [segments])
 
 
 def _chart(status: LabStatus, colours: dict[str, str]) -> str:

@@ -198,6 +198,23 @@ class LabBatch:
         self.first_errors += backend.first_errors
         backend.first_errors.clear()  # the backend keeps adding to this very list
 
+    def note_done_elsewhere(self, count: int) -> None:
+        """Record how many jobs were cancelled only because the master has their results."""
+        self._update_metadata(done_elsewhere=count)
+
+    def jobs_by_state(self) -> dict[str, int]:
+        """Return the number of jobs in each state, as people are to see them."""
+        counts, cancelled = self.counts, min(self.cancelled, self.counts.failed)
+        elsewhere: int = min(self.metadata.get("done_elsewhere", 0), cancelled)
+        running = counts.running if self.backend else 0
+        return {
+            "done": counts.done + elsewhere,
+            "failed": counts.failed - cancelled,
+            "cancelled": cancelled - elsewhere,
+            "running": running,
+            "queued": counts.queued + counts.running - running,
+        }
+
     def count_on_disk(self) -> tuple[Counts, int]:
         """Count the outcomes, and the cancelled jobs among them; slow, but safe in any thread."""
         path, cancelled = self.directory.path, 0

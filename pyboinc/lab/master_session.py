@@ -73,6 +73,7 @@ class MasterSession:
             history = {"revision": revision, "done_elsewhere": as_ranges(sorted(done_elsewhere))}
             disk.publish(self._history_file, json.dumps(history).encode())
             self.revision, self._done_elsewhere = revision, done_elsewhere
+            self._batch.note_done_elsewhere(len(done_elsewhere))
 
     def claim(self, master: str) -> None:
         """Record a request from *master*, or raise :class:`DirectoryBusy` if another is active."""

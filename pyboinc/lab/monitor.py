@@ -13,6 +13,7 @@ from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.hosted_batch import HostedBatch
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.lab_project import LabProject
+from pyboinc.lab.status_text import jobs_text
 from pyboinc.log import log, say
 
 _LONG_JOB_SECONDS = 3600.0
@@ -32,6 +33,7 @@ class Monitor:
         self._batches = batches
         self._recorded_seconds: WeakKeyDictionary[HostedBatch, float] = WeakKeyDictionary()
         self._logged_ends: WeakKeyDictionary[LabBatch, tuple[int, int]] = WeakKeyDictionary()
+        self._minute = 0.0
         self._long_jobs: set[tuple[str, int]] = set()
 
     def start(self) -> None:
@@ -43,10 +45,12 @@ class Monitor:
     def review(self) -> None:
         """Look at the lab; this is due every second."""
         self._record_load()
+        minute = time.time() // 60
+        is_new_minute, self._minute = minute != self._minute, minute
         for batch in self._batches.open_batches():
             if batch.is_finished:
                 self._log_end(batch)
-            elif hosted := batch.hosted:
+            elif is_new_minute and (hosted := batch.hosted):
                 self._log_long_job(batch, hosted)
 
     def _record_load(self) -> None:
@@ -62,9 +66,8 @@ class Monitor:
     def _log_end(self, batch: LabBatch) -> None:
         end, logged = (batch.counts.done, batch.counts.failed), self._logged_ends.get(batch)
         if logged is None or (logged != end and batch.idle_seconds > _QUIET_SECONDS):
-            self._logged_ends[batch] = done, failed = end
-            numbers = done, failed - batch.cancelled, batch.cancelled
-            log.info("%s has finished: %d done, %d failed, %d cancelled", batch, *numbers)
+            self._logged_ends[batch] = end
+            log.info("%s has finished: %s", batch, jobs_text(batch.jobs_by_state()))
 
     def _log_long_job(self, batch: LabBatch, hosted: HostedBatch) -> None:
         task = hosted.longest_task()

@@ -7,12 +7,11 @@ import shutil
 import time
 from collections import Counter, defaultdict
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import StrEnum, auto
 from pathlib import Path
 
 from pyboinc import disk
-from pyboinc.backends import Counts
 from pyboinc.backends.pace import span_text
 from pyboinc.backends.served.accounts_and_hosts import Host
 from pyboinc.errors import PyboincError
@@ -71,43 +70,29 @@ class ProgramStatus:
     title: str
     page: str
     """The name in its page's URL; empty if it has none."""
-    counts: Counts
-    cancelled: int
+    jobs: dict[str, int]
+    """The number of jobs in each state."""
+    backups: int
+    is_finished: bool
     time_left: float | None
     longest: RunningTask | None
     problem: str
     """Why it is paused, if it is."""
-    is_cancelling: bool = False
-    unfetched: int = 0
-
-    @property
-    def jobs(self) -> dict[str, int]:
-        """The number of jobs in each state."""
-        counts = self.counts
-        return {
-            "done": counts.done,
-            "failed": counts.failed - self.cancelled,
-            "cancelled": self.cancelled,
-            "running": counts.running,
-            "queued": counts.queued,
-        }
-
-    @property
-    def is_finished(self) -> bool:
-        return 0 < self.counts.total == self.counts.done + self.counts.failed
+    is_cancelling: bool
+    unfetched: int
 
     @property
     def state(self) -> str:
         if self.is_finished:
             waiting = f", {pluralize(self.unfetched, 'result')} to fetch" if self.unfetched else ""
-            return ("cancelled" if self.cancelled else "finished") + waiting
+            return ("cancelled" if self.jobs["cancelled"] else "finished") + waiting
         if self.is_cancelling:
             return "to be cancelled"
         if self.problem:
             return "paused"
         if self.time_left is not None:
             return f"{span_text(self.time_left)} left"
-        return "running" if self.counts.running else "waiting"
+        return "running" if self.jobs["running"] else "waiting"
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,7 +159,7 @@ class StatusReader:
         now = time.time()
         batches = [batch for batch in self._batches.all() if batch.counts.total or batch.problem]
         programs = [
-            replace(_program(batch), unfetched=unfetched.get(batch, 0))
+            _program(batch, unfetched.get(batch, 0))
             for batch in batches
             if unfetched.get(batch) or not batch.is_retired
         ]
@@ -246,21 +231,21 @@ class StatusReader:
         return ComputerState.IDLE, "it is about to ask for jobs"
 
 
-def _program(batch: LabBatch) -> ProgramStatus:
-    counts, hosted = batch.counts, batch.hosted
-    if batch.backend is None:  # whatever ran at its last poll is not known to run now
-        counts = replace(counts, running=0, queued=counts.queued + counts.running)
+def _program(batch: LabBatch, unfetched: int) -> ProgramStatus:
+    hosted = batch.hosted
     return ProgramStatus(
         id=batch.id,
         person=batch.person,
         title=batch.title,
         page=batch.name if batch.is_in_own_project else "",
-        counts=counts,
-        cancelled=min(batch.cancelled, counts.failed),
+        jobs=batch.jobs_by_state(),
+        backups=batch.counts.backups,
+        is_finished=batch.is_finished,
         time_left=batch.time_left if batch.backend else None,
         longest=hosted.longest_task() if hosted else None,
         problem=batch.problem,
         is_cancelling=cancellation_file(batch.directory.path).exists(),
+        unfetched=unfetched,
     )
 
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from pyboinc.backends.pace import span_text
 from pyboinc.config.limits import format_size
@@ -37,8 +37,8 @@ def _processor_time(seconds: float) -> str:
     return span_text(seconds) if seconds else "-"
 
 
-def jobs_text(program: ProgramStatus) -> str:
-    return ", ".join(f"{count:,} {state}" for state, count in program.jobs.items() if count)
+def jobs_text(jobs: Mapping[str, int]) -> str:
+    return ", ".join(f"{count:,} {state}" for state, count in jobs.items() if count)
 
 
 def details_text(program: ProgramStatus) -> str:
@@ -57,7 +57,7 @@ def status_text(status: LabStatus, is_running: bool) -> str:
     summary = status.summary if is_running else "The lab is stopped."
     space = DISK_FULL if status.is_disk_full else f"{format_size(status.free_bytes)} free on disk."
     programs = [
-        [each.id, each.title, each.state, jobs_text(each), details_text(each)]
+        [each.id, each.title, each.state, jobs_text(each.jobs), details_text(each)]
         for each in status.programs
     ]
     sections = [

@@ -110,6 +110,7 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
         while pause(master):
             computer.work()
         assert finish(master).stdout == "The answer is 20540\n"
+        assert re.search("finished +40 done\n", administer(lab, "--status"))
     finally:
         lab.kill(signal.SIGTERM)
 

@@ -76,7 +76,7 @@ def test_finished_program_is_listed_until_fetched(bench: LabBench, has_counts: b
         (batch.directory.state / "about.json").write_text(json.dumps(metadata))
     bench.restart()
     (program,) = bench.status().programs
-    assert (program.state, program.cancelled) == ("cancelled, 1 result to fetch", 2)
+    assert (program.state, program.jobs["cancelled"]) == ("cancelled, 1 result to fetch", 2)
     fetch_results(batch, "*.out")
     assert (bench.status().programs, bench.status().earlier_programs) == ([], 1)
 
@@ -164,7 +164,7 @@ def test_end_of_a_program_is_logged_once(bench: LabBench, log_file: Path) -> Non
     for step in (bench.wait, bench.wait, bench.restart, bench.wait):
         step()
     events = [line.partition(f"{batch} ")[2] for line in log_file.read_text().splitlines()]
-    assert [*filter(None, events)] == ["has begun", "has finished: 1 done, 0 failed, 0 cancelled"]
+    assert [*filter(None, events)] == ["has begun", "has finished: 1 done"]
 
 
 def test_only_its_owner_sees_why_a_program_is_paused(
