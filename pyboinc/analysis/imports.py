@@ -10,6 +10,7 @@ import ast
 from collections.abc import Iterator
 from contextlib import suppress
 from importlib.util import resolve_name
+from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.analysis.path_evaluator import PathEvaluator
@@ -45,6 +46,15 @@ def imports_in(tree: ast.Module, package: str, outer_package: str = "") -> list[
             if module := _absolute_name(imported.module, anchors):
                 imports.append(imported._replace(module=module, is_deferred=is_deferred))
     return imports
+
+
+def top_level_imports(file: Path) -> set[str]:
+    """Return the first part of each absolute name that *file* imports; none if it isn't Python."""
+    with suppress(OSError, SyntaxError, ValueError):
+        if file.suffix == ".py":
+            imports = imports_in(ast.parse(file.read_bytes()), "")
+            return {each.module.partition(".")[0] for each in imports}
+    return set()
 
 
 def _imports_by(node: ast.AST, evaluator: PathEvaluator) -> Iterator[Import]:

@@ -250,11 +250,9 @@ def fingerprint(record: str) -> str:
     files = set()
     for member, digest, *_ in filter(None, csv.reader(record.splitlines())):
         path = installed_path(member)
-        if path and not path.partition("/")[0].endswith(("..", ".dist-info")):
+        if path and not re.match(r"(\.\.|bin|[^/]+\.dist-info)/|.*\.pyc$", path):
             files.add((path, digest))
-    return sha256(
-        repr(sorted(row for row in files if not row[0].endswith(".pyc"))).encode()
-    ).hexdigest()
+    return sha256(repr(sorted(files)).encode()).hexdigest()
 
 
 def marker_environment(platform: str, python: str) -> dict[str, str]:

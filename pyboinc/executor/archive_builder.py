@@ -111,7 +111,7 @@ class ArchiveBuilder:
         self.function.add_package_settings(stored.manifest["package_settings"])
         self.store.guard.check(packing.find_credentials(self.function, needs))
         revision = self.function.definitions_revision
-        bundle = packing.load_bundle(self.function, stored.path)
+        bundle = packing.load_bundle(self.function, needs, stored.path)
         return VolunteerArchive(self.function, revision, needs, bundle) if bundle else None
 
     def time_sample(self, calls: Sequence[VolunteerCall]) -> None:

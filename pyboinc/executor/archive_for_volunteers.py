@@ -141,7 +141,7 @@ def pack_bundle(
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
         "environment": list(manifest["environment"]),
         "each call": ["the files that it names"] if needs.sends_named_files else [],
-        "they need": function.packages(),
+        "they need": function.packages(needs.reads),
     }
     summary = _format_summary(f"{function.name}() takes this to {destination}", sections)
     members = {
@@ -159,7 +159,9 @@ def pack_bundle(
     for name, content in shared_values.items():
         members[_SHARED_PREFIX + name] = content
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
-    return _bundle(function, uncompressed_zip(members), shared_values, Remark(summary), *notes)
+    return _bundle(
+        function, needs, uncompressed_zip(members), shared_values, Remark(summary), *notes
+    )
 
 
 def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[FoundCredential]:
@@ -194,17 +196,21 @@ def _environment(needs: Needs) -> dict[str, str]:
     return variables | {"TZ": os.environ.get("TZ") or _time_zone()}
 
 
-def load_bundle(function: FunctionForVolunteers, path: Path) -> Bundle | None:
+def load_bundle(function: FunctionForVolunteers, needs: Needs, path: Path) -> Bundle | None:
     """Load the archive of an earlier run from *path*; None if its definitions are out of date."""
     with ZipFile(path) as archive:
         if archive.read(layout.DEFINITIONS_FILE) != function.pickled_definitions:
             return None
         shared = [name for name in archive.namelist() if name.startswith(_SHARED_PREFIX)]
-    return _bundle(function, path.read_bytes(), map(os.path.basename, shared))
+    return _bundle(function, needs, path.read_bytes(), map(os.path.basename, shared))
 
 
 def _bundle(
-    function: FunctionForVolunteers, data: bytes, shared_values: Iterable[str], *notes: str
+    function: FunctionForVolunteers,
+    needs: Needs,
+    data: bytes,
+    shared_values: Iterable[str],
+    *notes: str,
 ) -> Bundle:
     return replace(
         function.local_archive,
@@ -212,7 +218,7 @@ def _bundle(
         data=data,
         slave=_entry_script_name(function),
         modules=tuple(sorted(function.program.modules)),
-        external=tuple(function.packages()),
+        external=tuple(function.packages(needs.reads)),
         preload=function.program.modules_to_preload(),
         notes=notes,
         parts=frozenset(shared_values),

@@ -7,6 +7,7 @@ call is encoded twice, for volunteers and for a local fork, so that a test can c
 
 from __future__ import annotations
 
+import builtins
 import inspect
 import os
 import posixpath
@@ -15,12 +16,14 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from importlib.machinery import PathFinder
 from itertools import zip_longest
 from pathlib import Path
 from threading import Lock
 from types import FunctionType, ModuleType
 from typing import Any
 
+from pyboinc.analysis.imports import top_level_imports
 from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
@@ -175,12 +178,22 @@ class FunctionForVolunteers(FunctionSnapshot):
     def classes(self) -> list[type]:
         return [*self.encoder.classes(), *self._result_classes]
 
-    def packages(self) -> list[str]:
-        """Return the installed packages that the function, its variables and its calls need."""
+    def packages(self, files_read: Iterable[str]) -> list[str]:
+        """Return the installed packages that the function, its variables and its calls need.
+
+        *files_read* by the first call include the user's modules that only calls import.
+        """
         names = names_in_pickle(self.pickled_variables + self.pickled_definitions)
         names |= self.live.dependencies.packages | self.encoder.packages
-        names -= {"pyboinc", *sys.stdlib_module_names}
-        return sorted(name for name in names if not is_users_module(name) and name in sys.modules)
+        names = {name for name in names if name in sys.modules and not is_users_module(name)}
+        late = {name.partition(".")[0] for name in self.live.dependencies.unbound_names}
+        for name in set(files_read) - self.program.sources.keys():
+            late |= top_level_imports(Path(self.program.job_directory, name))
+        for name in late - vars(builtins).keys():
+            spec = PathFinder.find_spec(name)
+            if spec and spec.origin and not is_users_file(os.path.abspath(spec.origin)):
+                names.add(name)
+        return sorted(names - {"pyboinc", *sys.stdlib_module_names})
 
     def sent_variables(self) -> dict[VariableName, Any]:
         variables = self.live.dependencies.variables

@@ -78,6 +78,7 @@ class Dependencies:
         self.variables: dict[tuple[str, str], Any] = {}  # by module and name
         self.packages: set[str] = set()  # third-party only
         self.modules: set[str] = set()  # those packages, and modules of the standard library
+        self.unbound_names: set[str] = set()  # built-ins, and modules that only calls will import
 
         # Objects whose state is not hashed.  Each call gets random streams of its own.
         self.generators: dict[str, Any] = {}  # by the name of the variable that holds each
@@ -260,6 +261,7 @@ class Dependencies:
             # Fall back to sys.modules, because a function may import a module locally.
             value: Any = namespace.get(name, sys.modules.get(name))
             if name not in namespace and value is None:
+                self.unbound_names.add(name)
                 continue
             if is_notebook and name in namespace:
                 self.variables[module_name, name] = value

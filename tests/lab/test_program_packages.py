@@ -97,7 +97,8 @@ class Site:
                 wheel.writestr(name, content)
 
     def install(self, files: Mapping[str, str], directory: str = "site-packages") -> None:
-        write(self.path / directory, files)
+        added = "../../bin/a,sha256=0,1\nbin/b,sha256=0,1\na/__pycache__/a.pyc,,\n"  # by installers
+        write(self.path / directory, {x: files[x] + added * x.endswith("RECORD") for x in files})
         self._monkeypatch.syspath_prepend(self.path / directory)
 
     def submit(self, *imports: str, person: str = "ann") -> LabBatch:

@@ -6,14 +6,13 @@ A package is an installed distribution, or a module that is in no distribution's
 
 from __future__ import annotations
 
-import ast
 import csv
 import json
 import os
 import re
 import sys
 import sysconfig
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -27,7 +26,7 @@ from urllib.request import url2pathname
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
-from pyboinc.analysis.imports import imports_in
+from pyboinc.analysis.imports import top_level_imports
 from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app_versions.wheels import fingerprint, marker_environment
 from pyboinc.user_code import is_users_file
@@ -210,15 +209,8 @@ def _read_module(path: Path) -> Package:
     is_users = is_users_file(str(path))
     package = Package(path.name.partition(".")[0], "", {**files}, _tags_of(files, is_users))
     if is_users:  # a source tree, which may not declare what it imports
-        package.imports = {name for file in files.values() for name in _imports_of(file)}
+        package.imports = {name for file in files.values() for name in top_level_imports(file)}
     return package
-
-
-def _imports_of(file: Path) -> Iterator[str]:
-    if file.suffix == ".py":
-        with suppress(SyntaxError, ValueError):
-            for each in imports_in(ast.parse(file.read_bytes()), ""):
-                yield each.module.partition(".")[0]
 
 
 def _tags_of(paths: Iterable[str], is_self_contained: bool) -> list[str]:

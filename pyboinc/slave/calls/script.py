@@ -83,7 +83,6 @@ class ImportedProgram:
             time.tzset()
         sys.argv[:] = [script, *self.manifest["arguments"]]
         sys.path[:0] = map(self.path_of, self.manifest["import_path"])
-        sys.dont_write_bytecode = True
 
 
 def _add_late_imports(imports: Mapping[str, Sequence[str]]) -> None:
@@ -218,7 +217,7 @@ class _StandInFinder:
         package, dot, _ = name.partition(".")
         # An installed package finds its own modules, perhaps with a finder that comes after this.
         is_installed = dot and not isinstance(sys.modules.get(package), _StandIn)
-        if is_installed or package not in self._packages:
+        if is_installed or package not in self._packages or _importer() in self._packages:
             return None
         return ModuleSpec(name, self)  # type: ignore[arg-type]  # it has a loader's methods
 
@@ -227,6 +226,17 @@ class _StandInFinder:
 
     def exec_module(self, module: ModuleType) -> None:
         pass
+
+
+def _importer() -> str:
+    """Return the top-level package whose import has reached a finder.
+
+    An installed one must learn that its optional dependency is missing, or it would use that later.
+    """
+    frame: Any = sys._getframe(2)
+    while "importlib" in frame.f_globals.get("__name__", "").partition(".")[0]:
+        frame = frame.f_back
+    return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
 @contextmanager

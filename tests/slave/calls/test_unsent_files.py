@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import sqlite3
+import sys
 from contextlib import closing
 from pathlib import Path
 
@@ -87,3 +88,31 @@ def test_open_database_and_imports_under_main_are_available(tmp_path: Path) -> N
 def test_installed_package_gets_no_stand_in_modules(module: str, gets_stand_in: bool) -> None:
     """Cantera, for one, finds its modules with a finder that it appends to ``sys.meta_path``."""
     assert (_StandInFinder(["absent", "pytest"]).find_spec(module) is not None) == gets_stand_in
+
+
+def test_optional_import_of_an_installed_package_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Scikit-learn tries to import pandas, and uses it in every fit if that has worked."""
+    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, _StandInFinder(["absent", "learn"])])
+    with pytest.raises(ModuleNotFoundError):
+        exec("import absent", {"__name__": "learn.utils"})
+
+
+LATE_PACKAGES = """
+from pyboinc import Executor
+
+def label(number):
+    import helper
+    if number < 0:
+        from tqdm.std import tqdm
+    return helper.NAME
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(pool.submit(label, 1).result())
+"""
+
+
+@pytest.mark.slow
+def test_packages_that_only_calls_import_are_needed(tmp_path: Path) -> None:
+    files = {"fit.py": LATE_PACKAGES, "helper.py": "import simpy\nNAME = simpy.__name__\n"}
+    assert "  they need     simpy, tqdm\n" in run(Workdir(tmp_path, files), "fit.py").stderr
