@@ -164,17 +164,18 @@ class BatchManager:
         """Look after each batch; this is due every second."""
         self.space.check()
         for batch in self.all():
-            with suppress(OSError):  # a disk that fails has deleted nothing
-                if batch.last_used is None and self._path.is_dir():
-                    await batch.in_thread(self.forget, batch)
-                    log.info(
-                        "%s/%s was deleted, so its tasks are aborted", batch.person, batch.token
-                    )
+            await self.forget_if_deleted(batch)
         for batch, retry_time in list(self._retry_times.items()):
             if time.monotonic() > retry_time and self._retry_times.pop(batch, 0.0):
                 await self._attempt(batch, batch.open)
         for batch in self.open_batches():
             await self._attempt(batch, partial(self._poll_batch, batch))
+
+    async def forget_if_deleted(self, batch: LabBatch) -> None:
+        with suppress(OSError):  # a disk that fails has deleted nothing
+            if batch.metadata and batch.last_used is None and self._path.is_dir():
+                await batch.in_thread(self.forget, batch)
+                log.info("%s/%s was deleted, so its tasks are aborted", batch.person, batch.token)
 
     def forget(self, batch: LabBatch) -> None:
         """In the thread of *batch*: drop it for good.  Computers abort tasks that nobody knows."""

@@ -116,7 +116,9 @@ class MasterApi:
                     "upgrade it"
                 )
             if "token" in request.match_info:
-                batch = self._batches.get_or_create(person, request.match_info["token"])
+                token = request.match_info["token"]
+                await self._batches.forget_if_deleted(self._batches.get_or_create(person, token))
+                batch = self._batches.get_or_create(person, token)
                 body = await self._dispatch(request, batch, fields, data)
             else:
                 body = pack(self._capabilities())
@@ -160,7 +162,8 @@ class MasterApi:
             case "begin":
                 metadata = {name: fields[name] for name in _METADATA_FIELDS}
                 metadata["max_backups"] = fields.get("max_backups")  # None for the default
-                stored = await call(session.begin, self._new_record(batch, fields), metadata)
+                record, revision = self._new_record(batch, fields), int(fields.get("revision", 0))
+                stored = await call(session.begin, record, metadata, revision)
                 await batch.make_jobs()
                 stored["takes_packages"] = self._packages.is_offered_to(batch)
                 if fields["compare"] == OWN_FUNCTION and not batch.is_in_own_project:
@@ -191,7 +194,8 @@ class MasterApi:
             case "news":
                 await call(session.acknowledge, fields["received"], fields.get("answers", {}))
                 await _wait_for_updates(session, fields["counts"], fields["seconds"])
-                if not batch.metadata and fields.get("session"):  # it was deleted meanwhile
+                await self._batches.forget_if_deleted(batch)
+                if not batch.metadata and fields.get("session"):
                     return pack({"expired": True})
                 counts = await call(session.count)
                 updates, chunks = await asyncio.to_thread(session.read_updates, counts)

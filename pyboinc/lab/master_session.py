@@ -99,10 +99,14 @@ class MasterSession:
         """Let another master claim the batch at once."""
         self._master = None
 
-    def begin(self, record: RunRecord, metadata: Mapping[str, Any]) -> dict[str, Any]:
+    def begin(
+        self, record: RunRecord, metadata: Mapping[str, Any], revision: int
+    ) -> dict[str, Any]:
         """Begin or resume the batch, and return how many calls the lab has."""
         self._batch.begin(record, metadata)
         spool = self._directory.spool
+        if not spool:  # then nothing here is outdated, whatever the master's *revision*
+            self._save_history(max(self.revision, revision), set())
         return {
             "session": self.id,
             "revision": self.revision,

@@ -26,7 +26,7 @@ from pyboinc.backends.boinc.batch_registration import LAB_COMPARISON
 from pyboinc.backends.boinc.batch_table import find_owner_id
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.project import Project, find_project
-from pyboinc.backends.boinc.setup.account import weak_key
+from pyboinc.backends.boinc.setup.account import own_computers_key, weak_key
 from pyboinc.backends.lab import OWN_FUNCTION
 from pyboinc.errors import ConfigurationError, RejectedArchive
 from pyboinc.jobdir import JobDirectory
@@ -116,7 +116,10 @@ class RealProject:
         }
 
     def account(self, lab_directory: Path) -> ProjectAccount:
-        """Return the project's URL, with the weak key of the account that owns the batches."""
+        """Return the project's URL, with the weak key of the account that owns the batches.
+
+        If they have no owner, it is the key of the account that ``pyboinc setup`` has created.
+        """
         project = self._find(lab_directory)
         url = project.read_config().value("master_url")
         if not url:
@@ -130,6 +133,8 @@ class RealProject:
                 "select authenticator, passwd_hash from user where id=%s", owner
             )
             host_count = database.count("host where userid=%s", owner)
+        if not rows and (key := own_computers_key(project)):
+            return ProjectAccount(url, authenticator=key)
         if not rows:
             raise ConfigurationError(
                 f"computers need an account at the project {project.root}: register one on its web "

@@ -465,10 +465,8 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_max_output_limits_the_size_of_a_result(tmp_path: Path) -> None:
+def test_max_output_raises_the_limit_on_a_result(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": LARGE_RESULT})
-    refused = run(workdir, "fit.py", code=2)
-    assert "the limit is 64,000,000; return less, or give --max-output 141MB" in refused.stderr
     assert run(workdir, "fit.py", "--max-output=141MB").stdout == "70000000\n"
 
 

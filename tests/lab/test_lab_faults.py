@@ -18,6 +18,7 @@ from masters import Workdir, finish
 from served_masters import pause, square
 from starter import Process
 
+from pyboinc.backends import Counts
 from pyboinc.errors import BackendError, JobDirectoryError
 from pyboinc.lab import disk_space, master_session
 from pyboinc.lab.master_session import MasterSession
@@ -86,27 +87,11 @@ def repairs(lab: LabSite) -> int:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("loss", "keeps_running"), [("older", True), ("deleted", False)])
-def test_master_repairs_what_the_lab_has_lost(
-    lab: LabSite, tmp_path: Path, loss: str, keeps_running: bool
-) -> None:
-    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 8)
-    if loss == "missing":
-        back_up(lab)
-    master = begin(workdir, ann)
-    wait_until((workdir / "pyboinc_checkpoint").exists, master)
-    if loss == "older":
-        back_up(lab)
+def test_running_master_resends_a_deleted_batch(lab: LabSite, tmp_path: Path) -> None:
+    workdir = program(tmp_path / "job", 8)
+    master = begin(workdir, lab.invite("ann"))
     earlier = compute_some(lab, workdir, master)
-    if not keeps_running:
-        kill(master)
-    if loss == "deleted":
-        (lab.workdir / "people/ann").rename(tmp_path / "deleted")
-        wait_until(lambda: "was deleted" in (lab.workdir / "log").read_text(), lab.process)
-    else:
-        restore(lab)
-    if not keeps_running:
-        master = begin(workdir, ann)
+    (lab.workdir / "people/ann").rename(tmp_path / "deleted")
     wait_until(lambda: repairs(lab), master)
     assert compute_the_rest(lab, master) == sorted(set(range(8)) - earlier)
     run = finish(master)
@@ -132,10 +117,14 @@ def test_restored_lab_does_not_deliver_outcomes_of_jobs_that_were_rerun(
     assert "8 jobs will be done again" in rerun.stdout
     master = begin(workdir, ann)
     earlier = compute_some(lab, workdir, master)
+    kill(master)
     restore(lab)
+    master = begin(workdir, ann)
+    wait_until(lambda: repairs(lab), master)
     assert compute_the_rest(lab, master) == sorted(set(range(8)) - earlier)
     run = finish(master)
     assert (run.stdout, run.code) == (ANSWER, 0), run
+    assert "the lab has an older state of this batch" in run.stderr
 
 
 def test_job_that_was_skipped_is_computed_if_the_master_loses_its_output(bench: LabBench) -> None:
@@ -148,12 +137,26 @@ def test_job_that_was_skipped_is_computed_if_the_master_loses_its_output(bench: 
     assert (counts.done, counts.failed, counts.queued) == (1, 0, 2)
 
 
+def test_batch_without_jobs_is_never_outdated(bench: LabBench) -> None:
+    """Otherwise, after a finished batch was cleaned, its next jobs would be computed twice."""
+    for jobs, revision in ((0, 3), (1, 0)):
+        batch = bench.submit("ann", jobs)
+        reply = bench.call(MasterSession(batch).begin, batch.directory.record, {}, 3)
+        assert reply["revision"] == revision
+
+
 def test_older_master_is_told_to_resend_lost_jobs(bench: LabBench) -> None:
     session = MasterSession(bench.submit("ann", 3))
     with pytest.raises(BackendError, match="run the same command again"):
         bench.call(session.execute, 1, "reissue", [[3], True])
     with pytest.raises(BackendError, match="run the same command again"):
         bench.call(session.add_calls, 4, 5, 999, b"", {})
+
+
+def test_counts_include_outcomes_that_were_handled_before_they_were_counted() -> None:
+    counts = Counts(total=5, queued=3, running=1, done=1)
+    assert counts.including(handled=5, failures=1) == Counts(total=5, done=4, failed=1)
+    assert counts.including(handled=0, failures=0) == counts
 
 
 def test_large_outcome_is_sent_alone_and_in_chunks(

@@ -23,7 +23,7 @@ from pyboinc import disk
 from pyboinc.archive.bundle import FUNCTION_SUFFIX
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.lab.door_client import DoorClient, LabUnreachable, Message, unpack
-from pyboinc.backends.lab.lost_state import LostState, save_revision
+from pyboinc.backends.lab.lost_state import LostState, load_revision, save_revision
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.codec.agreement import CloseTo, bitwise
@@ -130,6 +130,7 @@ class LabBackend(Backend):
             "compare": _encode_comparison(self._directory.path),
             "max_output": record.max_output,
             "max_backups": self._max_backups,
+            "revision": load_revision(self._directory),
         }
         # For a new batch, fail instead of retrying: the lab's address may be wrong.
         request = self._client.request_with_retries if record.batch else self._client.request

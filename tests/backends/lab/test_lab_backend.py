@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 import threading
+import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from http.server import BaseHTTPRequestHandler, HTTPServer
@@ -99,6 +100,39 @@ def test_a_batch_that_differs_at_the_lab_is_refused_each_time(
             for _ in range(2):
                 with pytest.raises(CheckpointMismatch, match="older backup"):
                     backend.begin_batch("token")
+
+
+def test_jobs_count_as_queued_before_the_lab_has_counted_them(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Otherwise the master takes them for finished jobs whose outcomes are gone."""
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
+    reply = {"batch": "1", "bytes": 0, "checksum": "00000000", "archives": ["a"], "platforms": []}
+    reply |= {"outcomes": [], "errors": [], "answer": [1, 60.0], **Counts(1, done=1).to_message()}
+    with lab_that_answers(200, pack(reply)) as lab, closing(JobDirectory(tmp_path)) as directory:
+        save_membership(lab)
+        directory.lock()
+        directory.begin(RunRecord("token", "lab", 1, "m.py"))
+        for _ in range(2):
+            directory.spool.append("app_slave.py", "a", 1, {}, b"")
+        with closing(LabBackend(directory, config.load(tmp_path, environ={}))) as backend:
+            backend.wait(20)
+            backend.submit(1, 2)
+            assert backend.counts() == Counts(total=2, queued=1, done=1)
+            job, start_time = backend.longest_running()
+            assert (job, start_time <= time.time() - 60) == (1, True)
+
+
+def test_paused_lab_is_reported_once_with_the_cause(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(door_client, "_RETRY_SECONDS", 0.0)
+    body = pack({"kind": "JobDirectoryError", "message": "its disk is full"})
+    with lab_that_answers(503, body) as lab:
+        client = DoorClient(lab, "me")
+        assert [client.poll("/news", {}, 20) for _ in range(2)] == [None, None]
+    (line,) = capsys.readouterr().err.splitlines()
+    assert "has paused this program: its disk is full; tell its administrator" in line
 
 
 def test_lab_forwards_errors_added_later(tmp_path: Path) -> None:

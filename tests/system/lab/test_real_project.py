@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import signal
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest.mock import Mock, call
 
 import pytest
 from boinc_project import mariadb
@@ -15,7 +17,14 @@ from boinc_project.world import World
 from lab_site import LabSite, OfficeComputer, begin
 from masters import Workdir, finish
 
+from pyboinc.backends import Counts
+from pyboinc.backends.boinc.backend import BoincBackend
+from pyboinc.backends.boinc.project import Project
+from pyboinc.backends.boinc.setup.account import CreateAccount, own_computers_key
 from pyboinc.errors import ConfigurationError
+from pyboinc.jobdir import JobDirectory, RunRecord
+from pyboinc.lab import real_project
+from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.real_project import RealProject
 
 # BOINC's formula, "ID_" + md5(authenticator + passwd_hash), for user 3 with "key 3" and "hash 3"
@@ -55,8 +64,8 @@ def project(tmp_path: Path) -> Iterator[StandIn]:
 
 
 def key_for_computers(project: StandIn, lab_directory: Path) -> str:
-    real_project = RealProject(project.root, "ada@example.org", project.key)
-    return real_project.account(lab_directory).authenticator
+    real = RealProject(project.root, "ada@example.org", project.key)
+    return real.account(lab_directory).authenticator
 
 
 def test_office_computers_get_the_weak_key(
@@ -66,6 +75,51 @@ def test_office_computers_get_the_weak_key(
     project.execute("insert ignore into host (userid) values (3)")
     assert key_for_computers(project, tmp_path) == WEAK_KEY
     assert capfd.readouterr().err == ""
+
+
+def test_lab_without_owner_or_key_uses_the_account_of_setup_and_warns(
+    project: StandIn, tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
+    CreateAccount(Project(project.root, "pyboinc")).do(project.root)
+    key = RealProject(project.root, None, None).account(tmp_path).authenticator
+    assert key == own_computers_key(Project(project.root, "pyboinc")) != WEAK_KEY
+    assert "restart it with --signing-key FILE" in capfd.readouterr().err
+
+
+def test_packages_are_those_of_the_projects_newest_versions(
+    project: StandIn, tmp_path: Path
+) -> None:
+    for version, modules in (("1.0", "scipy"), ("1.1", "numpy")):
+        path = project.root / "apps/pyboinc" / version / "x86_64-pc-linux-gnu"
+        path.mkdir(parents=True)
+        (path / "version.xml").write_text(f"<!-- Modules of packages in it: {modules} -->")
+    found = RealProject(project.root, None, None).capabilities(tmp_path)
+    assert (found["platforms"], found["modules"]) == (["x86_64-pc-linux-gnu"], ["numpy"])
+    assert found["add_package"] == "pyboinc build --with numpy --version 1.2 --with"
+
+
+def test_daemons_of_another_user_may_enter_a_batch_but_not_list_the_lab(
+    project: StandIn, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    lab = tmp_path / "lab"
+    path = lab / "people/ann/token"
+    path.mkdir(0o700, parents=True)
+    lab.chmod(0o700)
+    monkeypatch.setattr(real_project, "os", Mock(wraps=os, geteuid=lambda: -1))
+    with closing(JobDirectory(path)) as directory:
+        directory.lock()
+        directory.begin(RunRecord("token", "boinc", 1, "app.py"))
+        RealProject(project.root, None, None).open_backend(directory, "own", None).close()
+    assert [each.stat().st_mode & 0o777 for each in (lab, path)] == [0o710, 0o710]
+
+
+def test_idle_batch_ends_at_the_project(tmp_path: Path) -> None:
+    backend = Mock(BoincBackend)
+    batch = LabBatch(tmp_path, Mock(), None)
+    batch.directory.state.mkdir()
+    batch.backend, batch.counts = backend, Counts(total=1, done=1)
+    batch.retire()
+    assert backend.method_calls == [call.retire(), call.close()]
 
 
 def test_administrator_is_warned_of_computers_with_the_full_key(

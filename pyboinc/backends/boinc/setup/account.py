@@ -29,15 +29,21 @@ def weak_key(user_id: int, full_key: str, password_hash: str) -> str:
 
 def attach_command(project: Project) -> str | None:
     """Return the command that attaches a computer; None if the account can't be found."""
+    if key := own_computers_key(project):
+        url = project.read_config().value("master_url")
+        return shell_quote("boinccmd", "--project_attach", url, key)
+    return None
+
+
+def own_computers_key(project: Project) -> str | None:
+    """Return the account's weak key; None if the account can't be found."""
     query = "select id, authenticator, passwd_hash from user where email_addr=%s"
     with (
         suppress(BackendError, ConfigurationError, FileNotFoundError),
         closing(Database(project.login, timeout=0)) as database,
     ):
         for user_id, full_key, password_hash in database.execute(query, _address(project)):
-            key = weak_key(int(user_id), as_text(full_key), as_text(password_hash))
-            url = project.read_config().value("master_url")
-            return shell_quote("boinccmd", "--project_attach", url, key)
+            return weak_key(int(user_id), as_text(full_key), as_text(password_hash))
     return None
 
 
