@@ -39,9 +39,9 @@ class LoadHistory:
             return
         for person, added in ended.items():
             self.totals[person] += added
-        if 0 < seconds <= _MAX_GAP_SECONDS:
-            used = {person: count * seconds for person, count in cores.items() if count}
-            self._intervals.setdefault(number, Counter()).update(used)
+        if seconds <= _MAX_GAP_SECONDS:
+            for second in range(int(now) - seconds, int(now)):
+                self._intervals.setdefault(second // INTERVAL_SECONDS, Counter()).update(cores)
         self._intervals = {n: used for n, used in self._intervals.items() if n > number - INTERVALS}
         value = json.dumps([self.totals, self._intervals])
         self._store.stage_statement("load", "replace into served values ('load', ?)", (value,))
@@ -51,7 +51,7 @@ class LoadHistory:
         last, begun = divmod(int(now), INTERVAL_SECONDS)
         return [
             {
-                person: seconds / (begun + 1 if number == last else INTERVAL_SECONDS)
+                person: seconds / (max(1, begun) if number == last else INTERVAL_SECONDS)
                 for person, seconds in self._intervals.get(number, {}).items()
             }
             for number in range(last - INTERVALS + 1, last + 1)

@@ -61,7 +61,7 @@ class Monitor:
             cores[program.person] += len(hosted.running)
             ended[program.person] += seconds - self._recorded_seconds.get(hosted, 0.0)
             self._recorded_seconds[hosted] = seconds
-        self._project.history.record(time.time(), cores, ended)
+        self._project.history.record(time.time(), +cores, ended)
 
     def _log_end(self, batch: LabBatch) -> None:
         end, logged = (batch.counts.done, batch.counts.failed), self._logged_ends.get(batch)

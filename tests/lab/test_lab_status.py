@@ -19,6 +19,7 @@ from pyboinc.lab.access_keys import KeyOwner
 from pyboinc.lab.account_manager import parse_request
 from pyboinc.lab.dashboard import dashboard
 from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.load_history import INTERVAL_SECONDS
 
 SUSPENDED_PROJECT = "<project><url>/{name}/</url><suspended_via_gui>1</suspended_via_gui></project>"
 PREFERENCES = (
@@ -144,6 +145,13 @@ def test_load_is_kept_for_a_day_and_processor_time_for_good(bench: LabBench) -> 
     bench.wait(86_400.0)
     status = bench.status()
     assert (status.people[0].seconds, any(status.load)) == (110, False)
+
+
+def test_load_is_divided_at_the_start_of_an_interval(bench: LabBench) -> None:
+    history, start = bench.project.history, 1000 * INTERVAL_SECONDS
+    for now in (start - 20, start + 10):
+        history.record(now, {"ann": 9}, {})
+    assert history.last_day(start + 10)[-2:] == [{"ann": 9 * 20 / INTERVAL_SECONDS}, {"ann": 9}]
 
 
 def test_endless_job_is_shown_and_logged_once(bench: LabBench, log_file: Path) -> None:
