@@ -264,7 +264,7 @@ def marker_environment(platform: str, python: str) -> dict[str, str]:
         "os_name": target.os_name,
         "platform_machine": target.machine,
         "platform_python_implementation": "CPython",
-        "platform_release": "",
+        "platform_release": "0",  # markers compare it as a version
         "platform_system": target.system,
         "platform_version": "",
         "python_full_version": python,

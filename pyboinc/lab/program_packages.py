@@ -94,7 +94,9 @@ class ProgramPackages:
                 wanted = await self._add_packages(packages, fields["python"], platforms)
             if wanted:
                 return {"wanted": wanted}
-            notes = self._notes(fields["description"], platforms)
+            hosts = await self._project.run(self._project.computers.all)
+            present = {host.platform for host in hosts if not host.is_removed} & platforms.keys()
+            notes = self._notes(fields["description"], platforms, present)
         except TimeoutError:
             return {"fetching": fetching}
         except ConfigurationError as error:
@@ -245,11 +247,16 @@ class ProgramPackages:
                 platform.wheels[wheel.digest] = wheel
                 pending += wheel.requires
 
-    def _notes(self, description: str, platforms: Mapping[str, _Platform]) -> list[str]:
-        """Return a line about the computers that get no jobs, and one about substitutes."""
+    def _notes(
+        self, description: str, platforms: Mapping[str, _Platform], present: set[str]
+    ) -> list[str]:
+        """Return a line about the computers that get no jobs, and one about substitutes.
+
+        Raises ``ConfigurationError`` if that is all of them: those *present*, or else any to come.
+        """
         excluded = {name: each.obstacles for name, each in platforms.items() if each.obstacles}
         reasons = "; ".join(dict.fromkeys(x for each in excluded.values() for x in each))
-        if len(excluded) == len(platforms):
+        if excluded.keys() >= (present or platforms.keys()):
             raise ConfigurationError(
                 printable_line(
                     f"no computer of the lab can run {description}: {reasons}; use a version that "

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import time
+from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
 
@@ -164,9 +165,10 @@ def unused_files(lab: Path) -> list[Path]:
         for digest, _, _ in wheels
     }
     for path in lab.glob(f"{WHEELS}/*"):
-        name = path.name
-        if path.suffix == ".json":  # it goes with the wheel that it describes
-            name = wheel_name(json.loads(path.read_bytes())["digest"])
-        if name not in needed and path.stat().st_mtime < time.time() - _FETCHING_SECONDS:
-            unused.append(path)
+        with suppress(FileNotFoundError):  # a temporary of a download that has just ended
+            name = path.name
+            if path.suffix == ".json":  # it goes with the wheel that it describes
+                name = wheel_name(json.loads(path.read_bytes())["digest"])
+            if name not in needed and path.stat().st_mtime < time.time() - _FETCHING_SECONDS:
+                unused.append(path)
     return sorted(unused)

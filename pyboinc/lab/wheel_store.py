@@ -114,7 +114,9 @@ class WheelStore:
                     except (BadZipFile, KeyError, ValueError) as error:
                         errors = repr(error)
                 disk.check_space(self._directory)
-        log.info("pip finds no wheel for %s: %s", " ".join(words[:3]), " ".join(errors.split()))
+        log.info(
+            "pip finds no wheel for %s: %s", " ".join(words[:3]), errors.strip().rpartition("\n")[2]
+        )
         is_unreachable = UNREACHABLE in errors
         reason = (
             "the lab can't reach its index for" if is_unreachable else "the index has no wheel of"

@@ -24,16 +24,21 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from hashlib import sha256
-from io import BytesIO
 from shutil import rmtree
 from zipfile import BadZipFile, ZipFile
 
 from pyboinc.errors import RejectedArchive
 from pyboinc.slave.files import member_path, read_bytes, write_bytes
 
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
+    from typing import IO
+
 CACHE = "pyboinc..cache"
 SOURCE_FILE = ".source"
 _SIZES_FILE = ".sizes"
+
+_CHUNK_BYTES = 1 << 20  # a large wheel would exceed the job's memory limit
 
 _BUSY_SECONDS = 5.0
 """A job that has unpacked no file for this long was killed or suspended; nobody waits for it."""
@@ -110,25 +115,34 @@ def _entry(wheel: str, digest: str, cache: str) -> str:
 
 
 def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
+    def copy(source: IO[bytes], target: str, observe: Callable[[bytes], object] = len) -> None:
+        with source, open(target, "wb") as file:
+            while chunk := source.read(_CHUNK_BYTES):
+                file.write(chunk)
+                observe(chunk)
+                with suppress(OSError):
+                    os.utime(busy_file)
+
     write_bytes(busy_file, b"")
-    data = read_bytes(wheel)  # once, so that the bytes that are checked are those that are unpacked
-    if sha256(data).hexdigest() != digest:
+    # The server could replace the download between the check and the unpacking, but not our copy.
+    checked, found, sizes = os.path.join(directory, ".wheel"), sha256(), {}
+    with open(wheel, "rb") as download:
+        copy(download, checked, found.update)
+    if found.hexdigest() != digest:
         raise RejectedArchive(
             f"the package {os.path.basename(wheel)} is not the one that the signed archive names: "
             "it was changed or damaged"
         )
-    sizes = {}
-    with ZipFile(BytesIO(data)) as members:
+    with ZipFile(checked) as members:
         for member in members.infolist():
             if name := installed_path(member.filename):
                 path = member_path(directory, name)
                 os.makedirs(os.path.dirname(path), exist_ok=True)
-                write_bytes(path, members.read(member))
+                copy(members.open(member), path)
                 if member.external_attr >> 16 & 0o100:
                     os.chmod(path, 0o755)
                 sizes[name] = member.file_size
-                with suppress(OSError):
-                    os.utime(busy_file)
+    os.unlink(checked)
     source = os.path.relpath(os.path.realpath(wheel), os.path.dirname(directory))
     write_bytes(os.path.join(directory, SOURCE_FILE), os.fsencode(source))
     write_bytes(os.path.join(directory, _SIZES_FILE), json.dumps(sizes).encode())

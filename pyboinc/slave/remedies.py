@@ -69,7 +69,8 @@ def _advice_on_module(name: str) -> str | None:
     if name in getattr(sys, "stdlib_module_names", ()):  # since Python 3.10
         return f"Python has no {name} on this host ({sys.platform}): do without it"
     return (
-        "a slave has only the modules of the job directory and those installed on its computer: "
+        "a slave has only the modules of the job directory and those installed on its computer, "
+        "or in a lab the packages that your own code imports: "
         f"if {name} is your own file, put it beside the slave; if it is a package, pip install "
         f"{name} installs it locally, and pyboinc build --with {name} brings it to volunteers"
     )

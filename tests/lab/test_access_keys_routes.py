@@ -53,6 +53,7 @@ PERSON = f"?email_addr=a%40b.c&passwd_hash={'5' * 32}"
 SCHEDULER = "<scheduler_request>\n<authenticator>{key}</authenticator>\n</scheduler_request>\n"
 UPLOAD = "<file_upload><name>1_0_0_r0</name><xml_signature>{key}</xml_signature>\n<data>\n"
 NEW_CALLS = f"/door/{'0' * 32}/calls"
+NEW_WHEEL = f"/door/{'0' * 32}/wheel"
 COMMAND = '{{"what": "counts", "arguments": []}}\n'
 
 
@@ -84,6 +85,7 @@ TABLE = [
     ),
     # This batch does not exist, so an invited person is told that a field is missing.
     Row("POST /door/{token}/{action}", INVITED, None, NEW_CALLS, COMMAND, 1 << 30, "KeyError"),
+    Row("POST /door/{token}/{action}", INVITED, None, NEW_WHEEL, COMMAND, 1 << 30, "started"),
     Row("GET /get_project_config.php", ALL, None),
     Row("GET {L}", ALL, None),
     Row("POST {L}cgi", ACCOUNT, None, body=SCHEDULER, limit=10**7, proof="<hostid>"),

@@ -234,6 +234,10 @@ def test_platform_without_a_wheel_is_named_and_gets_no_jobs(
     assert "_runtime.gz</gzipped_url>" in reply
     assert reply.count("<name>pyb_wheel_") == 1
 
+    site.bench.host(linux).is_removed = True
+    with pytest.raises(ConfigurationError, match="no computer of the lab can run app_slave"):
+        site.submit("waves")
+
 
 def test_with_stands_in_for_packages_that_cannot_be_sent(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Iterator
+from hashlib import sha256
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
@@ -27,6 +28,8 @@ from pyboinc import close_to, codec
 from pyboinc.app_versions import version_xml
 from pyboinc.archive import signing
 from pyboinc.archive.bundle import pack
+from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.slave.package_cache import CACHE, wheel_name
 
 pytestmark = [wine.needs_wine, pytest.mark.unmeasured]
 
@@ -85,6 +88,22 @@ def stands_still(client: Client) -> bool:
     while time.process_time() < began + 0.1:
         pass
     return sum(map(cpu_seconds, processes)) < used + 0.05
+
+
+def test_wheels_are_unpacked_once_beside_the_slots(system: Wine, client: WindowsClient) -> None:
+    """Volunteers: in the project's directory, a server could reach the cache by its short name."""
+    wheel = uncompressed_zip({"waves/__init__.py": b"height = 7\n"})
+    digest = sha256(wheel).hexdigest()
+    out = client.give_job("")
+    program = f"{HEAD}import waves\npyboinc_return_output(waves.height)\n"
+    zipped = uncompressed_zip({"app_slave.py": program.encode()})
+    client.give("slave.zip", signing.sign_archive(zipped, "app_slave.py", system.key, [digest]))
+    for content in wheel, b"not read again":
+        client.give(wheel_name(digest), content, wheel_name(digest))
+        assert client.ended(client.begin()) == (0, "")
+        assert decoded(out) == 7
+        out.unlink()
+    assert (client.slot.parent / CACHE / digest[:32] / "waves").is_dir()
 
 
 def test_an_example_gives_the_same_bytes_as_on_linux(
