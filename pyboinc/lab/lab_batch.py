@@ -2,7 +2,7 @@
 
 The copy is an ordinary job directory, so the lab recovers from a crash the same way a master does.
 While the batch is *open*, the lab holds the directory's lock and a backend runs its jobs.  An idle
-batch is *retired*: it is closed, and stays so until its master comes back.
+batch is *retired*: it is closed, and stays so until its master or a browser comes back.
 
 Methods may block on I/O, so the event loop calls them through :meth:`LabBatch.in_thread`.
 """
@@ -13,56 +13,94 @@ import asyncio
 import json
 import time
 from collections.abc import Callable, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, TypeVar
 
 from pyboinc import disk
-from pyboinc.backends import Backend, Counts
+from pyboinc.backends import Backend, Counts, failure_from_bytes
+from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.pace import RateEstimator, time_left
-from pyboinc.backends.served.attaching import ProjectAccess
-from pyboinc.errors import BackendError
-from pyboinc.jobdir import JobDirectory, RunRecord
+from pyboinc.errors import BackendError, RejectedResult
+from pyboinc.formatting import pluralize, printable_line
+from pyboinc.jobdir import ERROR, JobDirectory, RunRecord, read_outcome
 from pyboinc.lab.fair_share import LabProgram
-from pyboinc.lab.project_process import ProjectBackend
+from pyboinc.lab.hosted_batch import HostedBatch
+from pyboinc.lab.lab_project import LabProject
+from pyboinc.log import log
 
 _T = TypeVar("_T")
 
+_SECONDS_PER_TURN = 0.1
+
 
 def cancellation_file(path: Path) -> Path:
-    """Return the file that, while it exists, asks the lab to cancel the batch in *path*."""
+    """Return the file that, while it exists, asks the lab to cancel the batch in *path*.
+
+    It contains the name of whoever has asked; without one, the batch's person is withdrawn.
+    """
     return path / ".pyboinc" / "withdrawn"
 
 
 class LabBatch:
-    """The batch in the directory *path*, which ends in ``people/PERSON/TOKEN``."""
+    """The batch in the directory *path*, which ends in ``people/PERSON/TOKEN``.
 
-    def __init__(self, path: Path, make_backend: Callable[[JobDirectory, str], Backend]) -> None:
+    It runs in the lab's own *project*, or at a real one if that is None.
+    """
+
+    def __init__(
+        self, path: Path, make_backend: Callable[[LabBatch], Backend], project: LabProject | None
+    ) -> None:
+        self._project = project
         self.token = path.name
         self.person = path.parent.name
+        self.id = f"{self.person}/{self.token[:8]}"
+        """What the administrator calls it."""
         self.program = LabProgram(f"{self.person}/{self.token}", self.person)
         self.directory = JobDirectory(path)
         self.backend: Backend | None = None
         """None unless the batch is open."""
-        self.counts = Counts()
+        self.problem = ""
+        """Why the batch is paused, if it is."""
+        self.first_errors: list[str] = []
+        """Those of the backend, until the master fetches them."""
         self._metadata_file = self.directory.state / "about.json"
         self.metadata: dict[str, Any] = {}
         """Who runs the batch, how outputs are compared, and whether it is started or retired."""
         if self._metadata_file.exists():
             self.metadata = json.loads(self._metadata_file.read_bytes())
+        self.counts = Counts(**self.metadata.get("counts", {})) if self.is_retired else Counts()
+        self.cancelled: int = self.metadata.get("cancelled", 0)
+        """How many of the jobs that :attr:`counts` calls failed were cancelled."""
         self._make_backend = make_backend
         self._lock = asyncio.Lock()
         self._rate = RateEstimator()
         self._last_busy_time = time.monotonic()
 
+    def __str__(self) -> str:
+        return f"{self.person}'s {self.title} ({self.id})"
+
     async def in_thread(self, function: Callable[..., _T], *arguments: Any) -> _T:
-        """Call a *function* that uses this batch in a worker thread, one call at a time."""
+        """Call a *function* that uses this batch in its thread, one call at a time."""
+        if self._project is not None:
+            return await self._project.run(function, *arguments)
+        # A real project may keep a call waiting, which must not stop other batches.
         async with self._lock:
             return await asyncio.to_thread(function, *arguments)
 
+    async def make_jobs(self) -> None:
+        """Wait until all submitted calls have their jobs; computers are answered meanwhile."""
+        if hosted := self.hosted:
+            has_more = True
+            while has_more:
+                has_more = await self.in_thread(hosted.make_jobs, _SECONDS_PER_TURN)
+            await self.in_thread(self.poll)
+
     def begin(self, record: RunRecord, metadata: Mapping[str, Any]) -> None:
         """Store the batch with this *record* if it is new, update its *metadata*, and open it."""
-        if not self.metadata:
+        is_new = not self.metadata
+        if is_new:
             disk.make_private_directory(self.directory.path)
             with closing(self.directory) as directory:
                 directory.lock()
@@ -72,6 +110,8 @@ class LabBatch:
         if metadata.get("max_backups") != self.metadata.get("max_backups"):
             self.close()  # a backend reads its settings when it starts
         self._update_metadata(**metadata)
+        if is_new:
+            log.info("%s has begun", self)
         self.open()
 
     def open(self) -> Backend:
@@ -80,7 +120,10 @@ class LabBatch:
             self._cancel_if_requested(self.backend)
             return self.backend
         if not self.metadata:
-            raise BackendError("this batch has not been started at the lab")
+            raise BackendError(
+                "this batch has not been started at the lab, or the lab no longer has it (it was "
+                "restored or cleaned); run the program again to send its jobs"
+            )
         self.directory.lock()
         try:
             self.directory.load()
@@ -94,11 +137,13 @@ class LabBatch:
     def _start_backend(self) -> Backend:
         """Start a backend and resubmit all calls, in case a crash left jobs unmade."""
         directory, record = self.directory, self.directory.run_record
-        backend = self._make_backend(directory, self.metadata["compare"])
+        backend = self._make_backend(self)
         if record.replacements:
             backend.use_archives(record.replacement_archives())
         batch_id = backend.begin_batch(self.token)
         self.backend = backend
+        if hosted := self.hosted:
+            self._update_metadata(name=hosted.name)
         if batch_id != record.batch:
             directory.name_batch(batch_id)
         if directory.spool:
@@ -111,8 +156,19 @@ class LabBatch:
     def _cancel_if_requested(self, backend: Backend) -> None:
         request = cancellation_file(self.directory.path)
         if request.exists():
-            backend.cancel()
+            self._cancel(backend, request.read_text() or "the administrator's --withdraw")
             disk.remove(request)
+
+    def cancel(self, person: str) -> int:
+        """Cancel the unfinished jobs on behalf of *person*, and return their number."""
+        count = self._cancel(self.open(), person)
+        self.poll()
+        return count
+
+    def _cancel(self, backend: Backend, person: str) -> int:
+        count = backend.cancel()
+        log.info("%s is cancelled by %s: %s", self, person, pluralize(count, "job"))
+        return count
 
     def release_jobs(self) -> None:
         """Let the backend send out the jobs, now and whenever the batch is opened again."""
@@ -120,15 +176,54 @@ class LabBatch:
         self._update_metadata(is_started=True)
 
     def poll(self) -> None:
-        """Update the job counts, and restart the project's process if it has died."""
+        """Let the backend do what is due, and update the job counts."""
         if self.backend is None:
             return
         self._cancel_if_requested(self.backend)
         self.backend.wait(0.0)
-        self.counts = self.backend.counts()
+        earlier, self.counts = self.counts, self.backend.counts()
+        if hosted := self.hosted:
+            self.cancelled = hosted.count_cancelled()
+        elif self.counts.failed != earlier.failed:
+            _, self.cancelled = self.count_on_disk()
         self._rate.observe(time.monotonic(), self.counts.done + self.counts.failed)
         if self.counts.total and not self.is_finished:
             self._last_busy_time = time.monotonic()
+        self._take_errors(self.backend)
+
+    def _take_errors(self, backend: Backend) -> None:
+        """Log the first error of each kind, and keep it for the master."""
+        for error in backend.first_errors:
+            log.info("%s: first error of its kind, in task %s", self, printable_line(error))
+        self.first_errors += backend.first_errors
+        backend.first_errors.clear()  # the backend keeps adding to this very list
+
+    def note_done_elsewhere(self, count: int) -> None:
+        """Record how many jobs were cancelled only because the master has their results."""
+        self._update_metadata(done_elsewhere=count)
+
+    def jobs_by_state(self) -> dict[str, int]:
+        """Return the number of jobs in each state, as people are to see them."""
+        counts, cancelled = self.counts, min(self.cancelled, self.counts.failed)
+        elsewhere: int = min(self.metadata.get("done_elsewhere", 0), cancelled)
+        running = counts.running if self.backend else 0
+        return {
+            "done": counts.done + elsewhere,
+            "failed": counts.failed - cancelled,
+            "cancelled": cancelled - elsewhere,
+            "running": running,
+            "queued": counts.queued + counts.running - running,
+        }
+
+    def count_on_disk(self) -> tuple[Counts, int]:
+        """Count the outcomes, and the cancelled jobs among them; slow, but safe in any thread."""
+        path, cancelled = self.directory.path, 0
+        with closing(JobDirectory(path, read_only=True)) as directory:
+            directory.load()
+            for name in (each.file for each in directory.outcomes() if each.kind == ERROR):
+                with suppress(RejectedResult):
+                    cancelled += failure_from_bytes(read_outcome(path, name) or b"").cancelled
+            return Counts.of_outcomes(directory), cancelled
 
     def close(self) -> None:
         """Stop the backend.  Clients can't report results until the batch is opened again."""
@@ -138,27 +233,43 @@ class LabBatch:
                 backend.close()
 
     def retire(self) -> None:
-        """Close the batch, and record that its project's clients are to detach."""
-        url = self.project.url if self.project else ""
+        """Close the batch, and record that it need not be opened at the lab's next start."""
+        if isinstance(self.backend, BoincBackend) and self.is_finished:
+            self.backend.retire()
         self.close()
-        self._update_metadata(is_over=True, url=url)
+        self._update_metadata(is_over=True, counts=asdict(self.counts), cancelled=self.cancelled)
 
     @property
-    def retired_url(self) -> str | None:
-        """The URL that the batch's project had; None unless the batch is retired."""
-        return self.metadata["url"] if self.metadata.get("is_over") else None
+    def last_used(self) -> float | None:
+        """When the batch was last opened or retired; None if its directory has been deleted."""
+        try:
+            return self._metadata_file.stat().st_mtime
+        except FileNotFoundError:
+            return None
 
     @property
-    def project(self) -> ProjectAccess | None:
-        """The URLs and key of the batch's own project; None if it has none, or that is starting."""
+    def is_retired(self) -> bool:
+        return bool(self.metadata.get("is_over"))
+
+    @property
+    def title(self) -> str:
+        return printable_line(f"{self.metadata.get('program')} in {self.metadata.get('folder')}")
+
+    @property
+    def name(self) -> str:
+        """The name in its page's URL and in its tasks; empty if it has none yet."""
+        earlier_url: str = self.metadata.get("url", "")  # all that earlier versions stored
+        return self.metadata.get("name") or earlier_url.rstrip("/").rpartition("/")[2]
+
+    @property
+    def is_in_own_project(self) -> bool:
+        return self._project is not None
+
+    @property
+    def hosted(self) -> HostedBatch | None:
+        """The backend, if the batch is open and working in the lab's own project."""
         backend = self.backend  # read once, because another thread may close the batch
-        return backend.access if isinstance(backend, ProjectBackend) else None
-
-    @property
-    def reader_key(self) -> str:
-        """The key that shows the batch at its own project; empty if it has none."""
-        backend = self.backend
-        return backend.reader_key if isinstance(backend, ProjectBackend) else ""
+        return backend if isinstance(backend, HostedBatch) and backend.failure is None else None
 
     @property
     def is_finished(self) -> bool:

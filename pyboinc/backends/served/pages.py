@@ -19,11 +19,11 @@ from collections.abc import Callable
 from html import escape
 from importlib.resources import files
 from typing import Any
-from urllib.parse import parse_qs
+from urllib.parse import parse_qs, urljoin
 
 from aiohttp import web
 
-from pyboinc.backends.served.access_control import COOKIE, guard, may_read, set_key_cookie
+from pyboinc.backends.served.access_control import COOKIE, set_key_cookie
 from pyboinc.backends.served.page_jobs import JobQueries, JobState
 from pyboinc.backends.served.page_overview import Overview
 from pyboinc.backends.served.routes import Audience, Route
@@ -46,15 +46,25 @@ SECURITY_HEADERS = {
 }
 _CONTENT_TYPES = {"page.js": "text/javascript", "page.css": "text/css"}
 
+_BACK_TO_LAB = '<nav><a href="{lab}">Back to the lab</a></nav>\n'
+_FOOTER = """<p>{name}. To lend a computer to this project:
+<code>boinccmd --project_attach {url} ACCOUNT_KEY</code></p>"""
+
 
 class Pages:
     """The request handlers for browsers."""
 
     def __init__(
-        self, project: ServedProject, transfers: Transfers, wrong_passwords: WrongPasswords
+        self,
+        project: ServedProject,
+        transfers: Transfers,
+        wrong_passwords: WrongPasswords,
+        jobs: JobQueries | None = None,
+        is_in_lab: bool = False,
     ) -> None:
-        self.jobs = JobQueries(project.directory, project.emulator.batch)
-        self.overview = Overview(self.jobs)
+        self._is_in_lab = is_in_lab
+        self.jobs = jobs or JobQueries(project.directory, project.emulator.batch)
+        self.overview = Overview(self.jobs, project.registry.host_named)
         self._project = project
         self._transfers = transfers
         self._wrong_passwords = wrong_passwords
@@ -67,7 +77,7 @@ class Pages:
         methods, visitors, readers = ("GET", "HEAD"), Audience.VISITORS, Audience.READERS
         sequence = "{sequence:[0-9]{1,12}}"
         return [
-            Route(methods, path, self._get_front_page, Audience.ANYBODY),
+            Route(methods, path, self._get_page, Audience.ANYBODY),
             Route(methods, f"{path}jobs/{sequence}", self._get_page, visitors),
             *(Route(methods, f"{path}{name}", self._get_file, visitors) for name in _CONTENT_TYPES),
             Route(("POST",), f"{path}login", self._log_in, visitors, MAX_LOGIN_FORM_BYTES),
@@ -77,11 +87,6 @@ class Pages:
         ]
 
     # The HTML holds no secrets.  BOINC clients read it too, to find the scheduler's URL.
-
-    async def _get_front_page(self, request: web.Request) -> web.Response:
-        if "text/html" in request.headers.get("Accept", ""):  # a browser, which needs the assets
-            await guard(self._project, request, Audience.VISITORS)
-        return await self._get_page(request)
 
     async def _get_page(self, request: web.Request) -> web.Response:
         path = escape(self._project.public_path)
@@ -108,11 +113,14 @@ class Pages:
 
     def _render(self, assets: str) -> str:
         project = self._project
+        name, path, url = map(escape, (project.name, project.public_path, project.url))
+        back = footer = ""
+        if self._is_in_lab:
+            back = _BACK_TO_LAB.format(lab=urljoin(path, ".."))
+        else:
+            footer = _FOOTER.format(name=name, url=url)
         return self._template.format(
-            name=escape(project.name),
-            path=escape(project.public_path),
-            url=escape(project.url),
-            assets=assets,
+            name=name, path=path, url=url, assets=assets, back=back, footer=footer
         )
 
     async def _get_file(self, request: web.Request) -> web.Response:
@@ -125,7 +133,7 @@ class Pages:
         async with self._transfers.read_body(request) as body:
             form = parse_qs(body.decode(errors="replace"))
         key = form.get("key", [""])[0]
-        if not may_read(self._project, key):
+        if not self._project.registry.is_valid_key(key):
             if key:
                 await self._wrong_passwords.log_and_delay(request, "account key")
             raise web.HTTPForbidden(text="this is not an account key of the project\n")
