@@ -156,7 +156,9 @@ def first_job(office: Office) -> str:
         ((job_start, *_),) = rows_of(office.submit(1, 0))
         waits.append((job_start - start, time.time() - start))
         sizes.append(office.downloaded_bytes() - before)
-    starts, ends = (", ".join(f"{seconds:.0f}" for seconds in each) for each in zip(*waits, strict=True))
+    starts, ends = (
+        ", ".join(f"{seconds:.0f}" for seconds in each) for each in zip(*waits, strict=True)
+    )
     return f"started after {starts} s, answered after {ends} s; at most {max(sizes) / 1e6:.2f} MB"
 
 
