@@ -146,8 +146,9 @@ class HostedBatch(Backend):
             self._emulator.commit()
 
     def commit(self) -> None:
-        with self.transaction():
-            pass
+        if self.failure is not None or self._emulator.store.has_staged_changes:
+            with self.transaction():
+                pass
 
     @contextmanager
     def recording_failure(self) -> Iterator[None]:

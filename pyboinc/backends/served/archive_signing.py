@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -69,12 +70,18 @@ class ArchiveSigner:
 
     def _find_private_key(self, wanted_id: str) -> RSAPrivateKey | None:
         if wanted_id == key_id(self.public_key):
-            return signing.load(self._project_key_path)
+            return _load_project_key(self._project_key_path, wanted_id)
         if self._user_key_path is not None:
             user_key = signing.load(self._user_key_path)
             if wanted_id == key_id(signing.public_key(user_key)):
                 return user_key
         return None
+
+
+@lru_cache(maxsize=1)
+def _load_project_key(path: Path, _key_id: str) -> RSAPrivateKey:
+    """Loading a key takes a tenth of a second, and all of a lab's batches have the same."""
+    return signing.load(path)
 
 
 def _generate_key_pair(private_path: Path, public_path: Path) -> None:

@@ -35,6 +35,9 @@ _MAX_COUNTED_CORES = 512  # of one host, which may claim any number
 _PLAN_SECONDS_PER_100 = 0.05
 """A plan is reused this long for every hundred jobs and hosts, to bound the time spent planning."""
 
+_CAPACITY_SECONDS_PER_20 = 0.5
+"""Likewise for the hosts' total capacity, which one host among so many hardly changes."""
+
 # The intervals between a client's routine requests.
 _REQUEST_SECONDS = 5.0  # if it works only for this project
 _REQUEST_SECONDS_OF_SHARED_HOST = 10.0  # otherwise, divided by our resource share
@@ -92,6 +95,7 @@ class Dispatcher:
         self._hosts: dict[str, HostActivity] = {}  # by name
         self._stragglers = Stragglers(emulator, self._hosts, self._times, options.max_backups)
         self._plan, self._plan_expiry = BackupPlan({}, set()), 0.0
+        self._known_capacity, self._capacity_expiry = (0, 0.0), 0.0
         self._idle_workers = 0
         self._last_sent_at = emulator.now()
         for host in self._registry.all_hosts():
@@ -298,13 +302,26 @@ class Dispatcher:
         held = len(host.tasks) + host.other_tasks
         return HostLoad(name, host.cores, held - ending * host.cores, job_seconds)
 
+    def _capacity(self) -> tuple[int, float]:
+        """Return the cores of the working hosts, and the jobs per second that they can do."""
+        now = self._emulator.now()
+        if now >= self._capacity_expiry:
+            for name in [name for name in self._hosts if self._registry.host_named(name) is None]:
+                del self._hosts[name]  # evicted
+            loads = self._loads()
+            jobs_per_second = sum(load.cores / load.job_seconds for load in loads)
+            self._known_capacity = sum(load.cores for load in loads), jobs_per_second
+            self._capacity_expiry = now + min(
+                len(loads) // 20 * _CAPACITY_SECONDS_PER_20, _REQUEST_SECONDS
+            )
+        return self._known_capacity
+
     def _backlog(self) -> Backlog:
-        loads = self._loads()
-        cores = sum(load.cores for load in loads)
+        cores, jobs_per_second = self._capacity()
         return Backlog(
             unsent=len(self._emulator.unsent),
             cores=cores,
-            job_seconds=cores / _jobs_per_second(loads),
+            job_seconds=cores / jobs_per_second,
             stalled_seconds=self._emulator.now() - self._last_sent_at,
             request_seconds=_REQUEST_SECONDS,
         )
@@ -314,12 +331,10 @@ class Dispatcher:
     def review(self, idle_workers: int = 0) -> None:
         """Do what no request prompts: give backups to idle workers, and publish the capacity."""
         emulator = self._emulator
-        for name in [name for name in self._hosts if self._registry.host_named(name) is None]:
-            del self._hosts[name]  # evicted
+        cores, jobs_per_second = self._capacity()
         if not self._options.workers:
-            loads = self._loads()
-            is_known = self._times.is_measured or not loads
-            emulator.set_capacity(float(f"{_jobs_per_second(loads):.2g}") if is_known else None)
+            is_known = self._times.is_measured or not cores
+            emulator.set_capacity(float(f"{jobs_per_second:.2g}") if is_known else None)
             return
         if emulator.tally.done and not self._times.is_measured:
             self._times.restore(emulator.store, emulator.batch)
@@ -420,7 +435,3 @@ class Dispatcher:
             and self._can_agree_with_quorum(host.platform, job)
             for host in self._registry.all_hosts()
         )
-
-
-def _jobs_per_second(loads: list[HostLoad]) -> float:
-    return sum(load.cores / load.job_seconds for load in loads)
