@@ -42,9 +42,6 @@ from pyboinc.project.policy import DEFAULT_MAX_BACKUPS
 
 _T = TypeVar("_T")
 
-_QUEUE_SECONDS = 20.0
-"""The work that a core may have waiting.  A new program's first job waits behind it."""
-
 
 class Hosting(NamedTuple):
     """The parts of the lab that a :class:`HostedBatch` uses."""
@@ -119,7 +116,7 @@ class HostedBatch(Backend):
             lab_hosts=lab.computers.registry,
         )
         self.name = project.path.strip("/")
-        options = DispatchOptions(max_backups, queue_seconds=_QUEUE_SECONDS)
+        options = DispatchOptions(max_backups, has_short_queues=True)
         self.dispatcher = Dispatcher(project, self._comparer.tolerates_rounding, options)
         # The batch's own scheduler URL remains for computers that an earlier lab attached to it.
         clients = ClientRoutes(

@@ -27,6 +27,9 @@ DEFAULT_MAX_BACKUPS = 8
 QUEUE_SECONDS = 120.0
 """The work that a core may have waiting, so that short jobs don't wait for the server."""
 
+SHORT_QUEUE_SECONDS = 20.0
+"""The same in a lab, where a new program's first job waits behind that work."""
+
 _SLOW_HOST_FACTOR = 1.5
 """The last jobs are kept from hosts that need this many times as long as the average core."""
 
@@ -84,9 +87,7 @@ class Backlog(NamedTuple):
     request_seconds: float = 0.0
 
 
-def holding_limit(
-    cores: int, job_seconds: float, backlog: Backlog, max_queue_seconds: float = QUEUE_SECONDS
-) -> int:
+def holding_limit(cores: int, job_seconds: float, backlog: Backlog) -> int:
     """Return how many instances a host may hold, if a job takes it *job_seconds*.
 
     A host gets only what it can finish at about the time when all hosts together would have emptied
@@ -98,8 +99,21 @@ def holding_limit(
     if job_seconds > seconds_to_empty + last_job_seconds:
         return 0
     until_next_request = min(seconds_to_empty, request_seconds)
-    queue_seconds = min(max(seconds_to_empty / 2, until_next_request), max_queue_seconds)
+    queue_seconds = min(max(seconds_to_empty / 2, until_next_request), QUEUE_SECONDS)
     return cores + int(cores * queue_seconds / job_seconds)
+
+
+def short_holding_limit(cores: int, job_seconds: float, backlog: Backlog, held: int) -> int:
+    """Return the limit in a lab, where hosts have *held* instances of the batch altogether.
+
+    Other people's jobs wait behind a host's queue, so it is short.  Within that, a host gets its
+    whole share of the batch at once: a client takes longer to fetch more than such a queue lasts.
+    """
+    if not holding_limit(cores, job_seconds, backlog):
+        return 0
+    seconds_to_finish = (backlog.unsent + held) * backlog.job_seconds / backlog.cores
+    share = ceil(cores * seconds_to_finish / job_seconds)
+    return max(cores, min(share, cores + int(cores * SHORT_QUEUE_SECONDS / job_seconds)))
 
 
 class Running(NamedTuple):

@@ -15,6 +15,7 @@ from pyboinc.project.policy import (
     add_backup,
     holding_limit,
     plan_backups,
+    short_holding_limit,
     successes_needed,
 )
 
@@ -149,3 +150,14 @@ def test_first_result_is_delivered_once_and_both_hosts_get_credit():
     assert delivered == [(1, b"42", 0)]
     assert [row.credited for row in results] == [True, True]
     assert not workunit.error_mask
+
+
+@pytest.mark.parametrize(
+    ("job_seconds", "unsent", "held", "limit"),
+    [(2.0, 18, 6, 8), (2.0, 6, 18, 8), (2.0, 1, 0, 2), (2.0, 9000, 0, 22), (60.0, 9000, 0, 2)],
+)
+def test_a_labs_host_gets_its_share_at_once_but_no_long_queue(
+    job_seconds: float, unsent: int, held: int, limit: int
+) -> None:
+    assert short_holding_limit(2, job_seconds, Backlog(unsent, 6, job_seconds), held) == limit
+    assert short_holding_limit(2, 1e6, Backlog(unsent, 6, job_seconds), held) == 0

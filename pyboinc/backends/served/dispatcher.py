@@ -50,7 +50,7 @@ _START_SECONDS = _REQUEST_SECONDS + GRACE_SECONDS
 class DispatchOptions(NamedTuple):
     max_backups: int = policy.DEFAULT_MAX_BACKUPS
     workers: int = 0  # that run emulated hosts beside the clients
-    queue_seconds: float = policy.QUEUE_SECONDS
+    has_short_queues: bool = False  # because other batches share the hosts
 
 
 class Usage(NamedTuple):
@@ -234,9 +234,10 @@ class Dispatcher:
         if not self._times.is_measured:  # no queue on the strength of a guess
             return cores
         job_seconds = self._times.seconds_on(host.name)
-        return policy.holding_limit(
-            cores, job_seconds, self._backlog(), self._options.queue_seconds
-        )
+        if self._options.has_short_queues:
+            held = self._held_results.count()
+            return policy.short_holding_limit(cores, job_seconds, self._backlog(), held)
+        return policy.holding_limit(cores, job_seconds, self._backlog())
 
     def is_working(self, host: Host) -> bool:
         activity = self._hosts.get(host.name)

@@ -59,6 +59,9 @@ class HeldResults:
     def at(self, host: Host) -> list[Result]:
         return list(self._by_host[host.name].values())
 
+    def count(self) -> int:
+        return sum(map(len, self._by_host.values()))
+
     def job_ids(self) -> Counter[int]:
         """Return how many results of each job are in progress."""
         return Counter(
