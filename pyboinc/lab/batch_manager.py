@@ -154,9 +154,6 @@ class BatchManager:
     async def resume(self) -> None:
         """Open the batches on disk that are not retired."""
         self.load()
-        for batch in self.all():
-            if not batch.is_retired:
-                await self._attempt(batch, batch.open)
         await self.poll()  # cancels withdrawn people's jobs before any computer can fetch one
         self.ready.set()
 
@@ -165,8 +162,9 @@ class BatchManager:
         self.space.check()
         for batch in self.all():
             await self.forget_if_deleted(batch)
-        for batch, retry_time in list(self._retry_times.items()):
-            if time.monotonic() > retry_time and self._retry_times.pop(batch, 0.0):
+        for batch in self.all():
+            is_due = time.monotonic() > self._retry_times.get(batch, 0.0)
+            if batch.backend is None and not batch.is_retired and is_due:
                 await self._attempt(batch, batch.open)
         for batch in self.open_batches():
             await self._attempt(batch, partial(self._poll_batch, batch))

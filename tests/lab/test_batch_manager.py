@@ -63,6 +63,13 @@ def test_a_reopened_batch_is_not_retired_at_once(manager: BatchManager, clock: M
     assert manager.open_batches() == [batch]
 
 
+def test_a_batch_that_a_failed_request_left_closed_is_opened_again(manager: BatchManager) -> None:
+    batch = begin(manager, "ann")
+    batch.close()
+    asyncio.run(manager.poll())
+    assert manager.open_batches() == [batch]
+
+
 def test_a_full_disk_does_not_end_the_polling(
     manager: BatchManager, clock: Mock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
