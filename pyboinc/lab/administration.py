@@ -181,6 +181,8 @@ class Administration:
 
     def _forget_computers(self, cutoff: float) -> int:
         """Forget the silent ones; not those that were removed, which could then return."""
+        if self._batches.has_closed_work():  # nobody knows which computers hold its tasks
+            return 0
         computers, cutoff = self._project.computers, min(cutoff, time.time() - SILENT_SECONDS)
         silent = [host for host in computers.all() if host.last_rpc < cutoff]
         count = sum(computers.forget(host) for host in silent if not host.is_removed)

@@ -2,7 +2,8 @@
 
 A computer works for the lab's project or, with ``--project``, for a real one.  It may still have
 others that a lab gave it: the lab's project at an earlier address, or one for each batch, as
-earlier versions of PyBOINC made.  It leaves those as soon as that loses no result.
+earlier versions of PyBOINC made.  It leaves a batch's project once it has reported its tasks
+there.  One at an earlier address may be out of reach, so its tasks are given to others.
 """
 
 from __future__ import annotations

@@ -104,6 +104,11 @@ class BatchManager:
             for batch in self.all()
         )
 
+    def has_closed_work(self) -> bool:
+        """Whether a batch of the lab's own project is paused, as all are in a stopped lab."""
+        own = [batch for batch in self.all() if batch.is_in_own_project]
+        return any(batch.hosted is None and not batch.is_retired for batch in own)
+
     def is_paused(self, name: str) -> bool:
         """Whether the batch *name* can't take reports now, but computers should keep them."""
         batch = self.find(name)
@@ -203,11 +208,13 @@ class BatchManager:
         """Call a *method* of *batch*.  On failure, close the batch and open it again later."""
         try:
             await batch.in_thread(method)
-        except (PyboincError, OSError) as error:
+        except Exception as error:  # noqa: BLE001  # one batch must not stop the lab
+            if not isinstance(error, PyboincError | OSError) and not batch.problem:
+                log.exception("internal error in %s", batch)
             self.space.check()
             if batch.problem in ("", FULL) and not self.space.is_full:
                 say(f"pyboinc: {batch} is paused, and computers keep its results: {error}")
-            batch.problem = FULL if self.space.is_full else str(error)
+            batch.problem = FULL if self.space.is_full else str(error) or repr(error)
             self._retry_times[batch] = time.monotonic() + _RETRY_SECONDS
             await batch.in_thread(_close_or_warn, batch)
 

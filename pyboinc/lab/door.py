@@ -161,7 +161,8 @@ class MasterApi:
         match action:
             case "begin":
                 metadata = {name: fields[name] for name in _METADATA_FIELDS}
-                metadata["max_backups"] = fields.get("max_backups")  # None for the default
+                max_backups = fields.get("max_backups")  # None for the default
+                metadata["max_backups"] = None if max_backups is None else int(max_backups)
                 record, revision = self._new_record(batch, fields), int(fields.get("revision", 0))
                 stored = await call(session.begin, record, metadata, revision)
                 await batch.make_jobs()

@@ -38,6 +38,7 @@ from pyboinc.jobdir.spool import read_calls
 from pyboinc.lab.lab_project import LabProject
 from pyboinc.lab.output_comparison import OutputComparer, Verdicts
 from pyboinc.lab.software import BatchCatalogue
+from pyboinc.log import log
 from pyboinc.project.policy import DEFAULT_MAX_BACKUPS
 
 _T = TypeVar("_T")
@@ -161,6 +162,10 @@ class HostedBatch(Backend):
         except OSError as error:
             path = error.filename or self._directory.path
             self.failure = disk.job_directory_error("use", path, error)
+            raise self.failure from error
+        except Exception as error:  # a bug must not stop other people's batches
+            log.exception("internal error in %s", self._directory.path)
+            self.failure = BackendError(f"the lab met an internal error, {error!r}; see its log")
             raise self.failure from error
 
     async def run(self, action: Callable[[], _T]) -> _T:

@@ -26,6 +26,7 @@ from typing import Any
 
 from pyboinc import disk
 from pyboinc.backends import Counts
+from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, DirectoryBusy, JobDirectoryError, RejectedRequest
 from pyboinc.jobdir import ERROR, OUTPUT, OutcomeFile, RunRecord
 from pyboinc.jobdir.compact import as_ranges, jobs_in
@@ -136,7 +137,8 @@ class MasterSession:
     def set_limits(self, limits: dict[str, Any], in_program: list[str], max_output: int) -> None:
         """Store the limits of the jobs; *in_program* names those that the program's code set."""
         self._batch.open()
-        record = self._directory.run_record
+        Limits(**limits)  # raises, so that nothing is stored with which the batch can't be opened
+        record, max_output = self._directory.run_record, int(max_output)
         stored = record.limits, record.limits_in_program, record.max_output
         if stored != (limits, in_program, max_output):
             record.limits, record.limits_in_program = limits, in_program

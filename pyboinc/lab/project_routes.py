@@ -19,6 +19,7 @@ from pyboinc.backends.served.connections import service_unavailable
 from pyboinc.backends.served.routes import Audience, Route
 from pyboinc.backends.served.scheduler_reply import Reply
 from pyboinc.backends.served.scheduler_request import MAX_REQUEST_SIZE, Request
+from pyboinc.backends.served.transfers import FilePart
 from pyboinc.errors import PyboincError
 from pyboinc.lab.access_keys import KeyOwner
 from pyboinc.lab.batch_manager import BatchManager
@@ -110,6 +111,12 @@ class ProjectRoutes:
         if is_browser:
             await self.check_reader(request)
         await self._batches.ready.wait()
+        # A client keeps one URL for a file that all batches share, so it must outlive its batch.
+        if name == "download/{name}" and (
+            path := self._project.software.find_file(request.match_info["name"])
+        ):
+            send = partial(self._transfers.send_file, part=FilePart(path, 0, path.stat().st_size))
+            return await Route(_GET, name, send, Audience.CLIENTS).handle(request)
         batch = self._batches.find(request.match_info["batch"])
         if batch is not None and (is_browser or _BATCH_ROUTES[name][1] is Audience.READERS):
             try:

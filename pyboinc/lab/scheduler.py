@@ -56,7 +56,7 @@ class LabScheduler:
     def answer(self, request: Request, reply: Reply) -> Reply:
         """Fill in the empty *reply*.  Whatever it says about a job is durable by then."""
         project = self._project
-        if not project.account_keys.is_valid(request.authenticator):
+        if not self._is_authorized(request):
             reason = "Invalid account key. Attach this computer with the lab's account manager"
             reply.refuse(reason, DELAY_AFTER_REFUSAL)
         elif host := project.computers.record_scheduler_request(request):
@@ -66,6 +66,14 @@ class LabScheduler:
         else:
             reply.refuse("There are too many hosts now; try again later", DELAY_AFTER_REFUSAL)
         return reply
+
+    def _is_authorized(self, request: Request) -> bool:
+        """A key from an earlier office password counts only for the computer that the lab knows."""
+        keys, key = self._project.account_keys, request.authenticator
+        if keys.is_current(key):
+            return True
+        host = self._project.computers.registry.hosts.get(request.hostid)
+        return keys.is_valid(key) and host is not None and host.resembles(request)
 
     def _answer_host(self, host: Host, request: Request, reply: Reply) -> None:
         reply.account_name, reply.max_delay = "office", request_interval(request.resource_share)
@@ -83,7 +91,7 @@ class LabScheduler:
             own = by_prefix.pop(batch.project.task_prefix, None)
             if own or batch.is_unfinished or batch.project.held_results.at(host):
                 parts[program] = part = _Part(batch, host, own or without_tasks)
-                part.synchronize(may_resend=no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD))
+                part.synchronize(is_trusted=no_work not in (NoWork.REMOVED, NoWork.OLD_PASSWORD))
         self._project.computers.presence(host).no_work = no_work or self._fill(parts)
         for part in parts.values():
             part.commit_into(reply)
@@ -161,16 +169,30 @@ class _Part:
         with suppress(PyboincError), self.batch.recording_failure():
             yield
 
-    def synchronize(self, may_resend: bool) -> None:
-        """Record the host's reports, and resend the tasks that it has lost."""
+    def synchronize(self, is_trusted: bool) -> None:
+        """Record the host's reports, and if it *is_trusted*, resend the tasks that it has lost."""
         with self._unless_failing():
+            if not is_trusted:
+                self._ignore_foreign_reports()
             if self._request.hostid == 0 and not self._request.unfinished_tasks:
                 self.batch.project.held_results.detach(self._host)  # it has lost its state file
             lost = self.batch.scheduler.synchronize(self._host, self._request, self._reply)
-            if lost and may_resend:
+            if lost and is_trusted:
                 sendable = self._dispatcher.check_sendable
                 lost = lost[:MAX_RESULTS_PER_REPLY]
                 self._send(lambda version: [each for each in lost if sendable(each, version)])
+
+    def _ignore_foreign_reports(self) -> None:
+        """All computers have one account, so each could otherwise report the tasks of others."""
+
+        def is_own(name: str) -> bool:
+            result = self.batch.project.find_result(name)
+            return result is not None and result.host == self._host.name
+
+        finished = self._request.finished_tasks
+        self._reply.received_results += [task.name for task in finished if not is_own(task.name)]
+        own = tuple(task for task in finished if is_own(task.name))
+        self._request = replace(self._request, finished_tasks=own, trickles=())
 
     @property
     def task_count(self) -> int:

@@ -133,9 +133,6 @@ class BatchCatalogue(Catalogue):
             raise RejectedArchive("the lab has lost one of its packages; run the program again")
         return DownloadFile(name, f"download/{name}", size, md5, sticky=True)
 
-    def find_file(self, name: str) -> Path | None:
-        return super().find_file(name) or self._software.find_file(name)
-
 
 def _apps_in(lab: Path) -> list[str]:
     return [APP, *(path.name for path in lab.glob(f"apps/{APP}_py*"))]

@@ -128,6 +128,15 @@ def test_clean_forgets_silent_computers_without_reusing_ids(bench: LabBench) -> 
     assert [each.name for each in bench.status().computers][:3] == ["pc3#6", "pc4#4", "pc5#5"]
 
 
+def test_clean_keeps_computers_that_may_hold_tasks_of_a_closed_batch(bench: LabBench) -> None:
+    batch, client = bench.submit("ann", 1, delay_bound=90 * DAY), bench.client()
+    client.ask()
+    bench.call(batch.close)
+    bench.now += 31 * DAY
+    bench.administer("clean", "30")
+    assert [each.name for each in bench.status().computers] == ["pc1#1"]
+
+
 def test_batch_deleted_by_hand_is_forgotten(bench: LabBench, log_file: Path) -> None:
     batch, client = bench.submit("ann", 1), bench.client()
     client.ask()

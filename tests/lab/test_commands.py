@@ -97,7 +97,7 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
     """The copy is started after the original has gone further; nobody else does anything."""
     lab = LabSite(tmp_path)
     try:
-        master = begin(program(tmp_path / "job", 40), lab.invite("ann"))
+        master = begin(program(tmp_path / "job", 100), lab.invite("ann"))
         computer = OfficeComputer(lab.address, lab.password, 1)
         computer.client_with_tasks(master)
         computer.work()
@@ -109,8 +109,8 @@ def test_backup_of_running_lab_finishes_its_batch(tmp_path: Path) -> None:
         lab.start()
         while pause(master):
             computer.work()
-        assert finish(master).stdout == "The answer is 20540\n"
-        assert re.search("finished +40 done\n", administer(lab, "--status"))
+        assert finish(master).stdout == "The answer is 328350\n"
+        assert re.search("finished +100 done\n", administer(lab, "--status"))
     finally:
         lab.kill(signal.SIGTERM)
 

@@ -156,7 +156,7 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
     Computers that ask meanwhile are told to come again soon, and their transfers wait.  A lab
     without Pythons says which computers can work.
     """
-    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 40)
+    ann, workdir = lab.invite("ann"), program(tmp_path / "job", 200)
     other = OfficeComputer(lab.address, lab.password, 9)
     with lab.office(1) as (computer,), ThreadPoolExecutor() as threads:
         master = begin(workdir, ann)
@@ -170,9 +170,9 @@ def test_killed_lab_resumes_without_duplicate_jobs(lab: LabSite, tmp_path: Path)
         assert transfer.result()[0] == 404, "it is sent on to the lab, which has no x"
         assert (other.lab.url, "Lab at" in other.ask_lab()) == (lab.address.url, True)
         run = finish(master)
-    check(workdir, run, "The answer is 20540\n")
+    check(workdir, run, "The answer is 2646700\n")
     assert "does not answer" in run.stderr
-    assert sum(computer.done.values()) == 40
+    assert sum(computer.done.values()) == 200
     assert "only computers with Linux or macOS work" in lab.kill(signal.SIGTERM).stderr
     with pytest.raises(URLError, match="refused"):
         other.ask_lab()

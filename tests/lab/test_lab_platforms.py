@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from pathlib import Path
 
@@ -39,6 +40,8 @@ def check_downloads(lab: LabSite, job: Path, version: str) -> None:
             url = next(iter(client.tasks.values())).files[""]
             original = folder / url.rpartition("/")[2]
             assert Address(url, ()).get("") == (200, original.read_bytes())
+            ended_batch = re.sub("pyboinc_[0-9a-f]+/", "pyboinc_0/", url)
+            assert Address(ended_batch, ()).get("")[0] == 200, "other batches need this file too"
             (served,) = (lab.workdir / "downloads").rglob(original.name)
             assert served.samefile(original), "a copy of every Python takes too much room"
     finally:

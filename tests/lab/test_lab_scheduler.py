@@ -206,3 +206,36 @@ def test_the_code_of_ended_programs_is_deleted_from_computers(bench: LabBench) -
     assert "<delete_file_info>" not in client.ask()
     bench.call(batch.retire)
     assert f"<delete_file_info>{name}<" in client.ask()
+
+
+@pytest.mark.parametrize("claims_other_id", [False, True])
+def test_a_computer_with_the_old_password_cannot_fail_the_tasks_of_others(
+    bench: LabBench, claims_other_id: bool
+) -> None:
+    stolen = bench.client()
+    stolen.ask()
+    bench.password = "new"
+    batch, honest = bench.submit("ann", 1), bench.client()
+    honest.ask()
+    if claims_other_id:
+        stolen.hostid, stolen.seqno = honest.hostid, 100
+    stolen.fail(min(honest.tasks))
+    stolen.ask()
+    finish_all(honest)
+    honest.ask()
+    bench.wait()
+    assert (batch.counts.done, batch.counts.retries) == (1, 0)
+
+
+def test_a_bug_in_one_batch_stops_no_other(bench: LabBench) -> None:
+    ann, bob, client = bench.submit("ann", 1), bench.submit("bob", 1), bench.client()
+    ann.hosted.dispatcher.observe = Mock(side_effect=TypeError)
+    client.ask()
+    assert list(client.tasks) == tasks_of(bob, client) != []
+    ann.directory.run_record.limits = {"unknown": 1}
+    bench.call(ann.directory.save, ann.directory.run_record)
+    bench.restart()
+    assert {batch.person: bool(batch.problem) for batch in bench.batches.all()} == {
+        "ann": True,
+        "bob": False,
+    }

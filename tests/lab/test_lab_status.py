@@ -113,7 +113,9 @@ def test_each_computer_has_a_state(bench: LabBench) -> None:
     bench.submit("ann", 1)
     bench.client(more=NO_ACTIVE_TIME).ask()
     bench.client(cpus=4).ask()
-    outdated, bench.password = bench.client(), "another"
+    outdated = bench.client()
+    outdated.ask()
+    bench.password = "another"
     outdated.ask()
     bench.wait()
     computers = bench.status().computers

@@ -125,7 +125,12 @@ class Site:
         if version is None:
             return None
         files = catalogue.job_files(DIGEST, "app_slave.py", version)
-        archive, *wheels = (catalogue.find_file(file.name).read_bytes() for file in files)
+        archive, *wheels = (
+            (
+                catalogue.find_file(file.name) or catalogue._software.find_file(file.name)
+            ).read_bytes()
+            for file in files
+        )
         signed = json.loads(archive.split(b"\n")[3]).get("wheels", [])
         assert signed == [sha256(wheel).hexdigest() for wheel in wheels]
         return {
