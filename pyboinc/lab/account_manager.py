@@ -30,6 +30,9 @@ MAX_REQUEST_BYTES = 1_000_000
 
 _MAX_CORES = 10_000
 
+_SHARE, _FINISHING_SHARE = 100, 10_000
+"""With equal shares, a client would run a newer project's jobs for days before those to finish."""
+
 _IDLE_MINUTES = 3
 """How long after the last keystroke a computer counts as not in use."""
 
@@ -165,7 +168,7 @@ def _account_xml(account: ProjectAccount, signing_key: Key) -> str:
         f"<account>\n<url>{url}</url>\n"
         f"<url_signature>\n{signing_key.sign(account.url.encode())}</url_signature>\n"
         f"<authenticator>{escape(account.authenticator)}</authenticator>\n"
-        "<resource_share>100</resource_share>\n"
+        f"<resource_share>{_FINISHING_SHARE if finishes else _SHARE}</resource_share>\n"
         f"<dont_request_more_work>{finishes}</dont_request_more_work>\n"
         f"<detach_when_done>{finishes}</detach_when_done>\n"
         f"{'<update>1</update>' if account.must_update else ''}\n</account>\n"

@@ -51,6 +51,8 @@ def test_reply_has_signed_project_urls() -> None:
     for flag in ("dont_request_more_work", "detach_when_done"):
         assert [each.findtext(flag) for each in accounts] == ["0", "1", None]
     assert [each.findtext("detach") for each in accounts] == [None, None, "1"]
+    working, finishing = (int(each.findtext("resource_share")) for each in accounts[:2])
+    assert finishing > working > 0
 
 
 def test_preferences_set_working_hours_and_idle_use() -> None:
