@@ -19,12 +19,14 @@ from typing import NamedTuple
 
 HIDDEN = "***"
 
-BETWEEN_PEM_LINES = r"""\s|\\[nr]|["',#;%>*]|&#\w{1,4};|//\s"""
+_BETWEEN_PEM_LINES = r"""\s|\\[nr]|["',#;%>*]|&#\w{1,4};|//\s"""
 """Matches a piece of what separates the lines of a key in JSON, XML, a notebook or a comment."""
+
+_PEM_HEADER = r"[A-Za-z-]{1,30}: (?:(?!\\n|&#).){0,200}+"  # ends at an escaped newline too
 
 PRIVATE_KEY_PATTERN = (
     r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY(?: BLOCK)?-----"
-    rf"(?:{BETWEEN_PEM_LINES}|[A-Za-z-]{{1,30}}: .{{0,200}}+){{0,200}}+"
+    rf"(?:{_BETWEEN_PEM_LINES}|{_PEM_HEADER}){{0,200}}+"
     r"""(?P<secret>[A-Za-z0-9+/]{40}[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000})"""
 )
 
@@ -135,8 +137,6 @@ _BEFORE_SETTING = r"|-|export|set|[\w.-]+\."
 _SETTING = rf"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?{_BARE}(?=[ \t\r]*(#|$|\n| ;))"
 _CONNECTION_STRING = r"(?i)\b(uid|user|user id|server|host|dsn|driver|dbname|database)="
 
-_APOSTROPHE = r"(?<=\w)'(?=(?:s|t|d|m|re|ve|ll) )"  # as in "Ada's job can't log in"
-
 _MAX_CONTEXT = 200
 _MIN_RANDOM_LENGTH = 8
 
@@ -151,17 +151,19 @@ class Credential(NamedTuple):
 
 def find_credentials(text: str, *, is_python: bool = False) -> list[Credential]:
     """Return the credentials in *text*, in order.  In Python, an unquoted word is not a value."""
-    found = [*_find_by_form(text), *_find_by_name(text, is_python)]
-    return sorted(found, key=lambda credential: credential.start)
+    return _find(text, is_python, counts_quotes=True)
 
 
 def redact(text: str) -> str:
-    """Return *text* with each credential replaced by ``***``."""
+    """Return *text* with each credential replaced by ``***``.
+
+    Quotes are not counted, because prose has apostrophes, and hiding too much does little harm.
+    """
     for value in credentials_in_environment().values():
         text = text.replace(value, HIDDEN)
     parts: list[str] = []
     position = 0
-    for start, end, _ in find_credentials(text):
+    for start, end, _ in _find(text, is_python=False, counts_quotes=False):
         if start >= position:
             parts += text[position:start], HIDDEN
         position = max(position, end)
@@ -249,6 +251,11 @@ def _positions(word: str, text: str) -> Iterator[int]:
         position = text.find(word, position + len(word))
 
 
+def _find(text: str, is_python: bool, counts_quotes: bool) -> list[Credential]:
+    found = [*_find_by_form(text), *_find_by_name(text, is_python, counts_quotes)]
+    return sorted(found, key=lambda credential: credential.start)
+
+
 def _find_by_form(text: str) -> Iterator[Credential]:
     for kind, words, pattern in _FORMS:
         for word in words:
@@ -258,21 +265,26 @@ def _find_by_form(text: str) -> Iterator[Credential]:
                     yield Credential(*match.span("secret"), kind)
 
 
-def _find_by_name(text: str, is_python: bool) -> Iterator[Credential]:
+def _find_by_name(text: str, is_python: bool, counts_quotes: bool) -> Iterator[Credential]:
     lower = text.replace("\u0130", "I").lower()  # the only letter whose lower case is longer
     for word in _WORDS_IN_NAMES:
         for position in _positions(word, lower) if word in lower else ():
             rest = re.compile(r"""[\w-]{1,60}+(?=[ \t]{0,40}[=:<]|["'>]| \S)""").match(
                 text, position
             )
-            if rest and (credential := _credential_after(text, position, rest.end(), is_python)):
+            if rest is None:
+                continue
+            if credential := _credential_after(
+                text, position, rest.end(), is_python, counts_quotes
+            ):
                 yield credential
 
 
-def _credential_after(text: str, inside: int, end: int, is_python: bool) -> Credential | None:
+def _credential_after(
+    text: str, inside: int, end: int, is_python: bool, counts_quotes: bool
+) -> Credential | None:
     """Return the credential that follows the name which includes *inside* and stops at *end*."""
     line = text[max(0, inside - _MAX_CONTEXT) : inside].rpartition("\n")[2]
-    line = re.sub(_APOSTROPHE, "", line)  # it would be taken for the start of a string
     before = line.rstrip("abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789_")
     if flag := re.search(r"(?<![\w-])--[\w-]*$", line) if "--" in line else None:
         before = line[: flag.start() + 2]
@@ -303,13 +315,7 @@ def _credential_after(text: str, inside: int, end: int, is_python: bool) -> Cred
         if match is None:
             continue
         quote = match.groupdict().get("quote")
-        # A list of arguments may itself be in quotes, as in the text of CalledProcessError.
-        is_argument = pattern == _NEXT_ARGUMENT and before.endswith("--")
-        if (
-            quote
-            and not is_argument
-            and (before + text[end : match.start("quote")]).count(quote) % 2
-        ):
+        if counts_quotes and quote and (before + text[end : match.start("quote")]).count(quote) % 2:
             continue  # the quote ends a string, as in print("password: ", word, "!")
         if kind := kind_of_named_value(name, match["secret"]):
             return Credential(*match.span("secret"), kind)

@@ -206,6 +206,31 @@ def test_password_after_an_apostrophe_is_redacted() -> None:
     assert redact("ada's job: DB_PASSWORD='swordfish'") == "ada's job: DB_PASSWORD='***'"
 
 
+def test_object_that_cannot_be_scanned_gets_one_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    class Opaque:
+        def __getstate__(self) -> None:
+            raise NotImplementedError
+
+    assert found_in([Opaque(), URL, Opaque()]) == ["a password in a URL"]
+    (warning,) = capsys.readouterr().err.splitlines()
+    assert "of type Opaque that could not be scanned for credentials" in warning
+
+
+def test_objects_of_numpy_and_pandas_get_no_warning(capsys: pytest.CaptureFixture[str]) -> None:
+    dates = pd.date_range("2020-01-01", periods=2, tz="UTC")
+    table = pd.DataFrame({"date": dates, "kind": pd.Categorical(["a", "b"]), "n": [1, None]})
+    table = table.convert_dtypes()
+    values = [
+        *(np.random.default_rng(0), np.random.RandomState(0), np.random.SeedSequence(0)),
+        *(np.dtype("U3"), np.sin, np.mean, np.poly1d([1, 2]), np.polynomial.Polynomial([1])),
+        *(np.ma.array(["a"]), np.rec.array([(1, "a")]), np.datetime64("2020")),
+        *(table, table.groupby("n"), table["kind"].array, table["n"].array, table.dtypes),
+        *(dates, dates[0], dates.freq, pd.NA, pd.NaT, pd.Interval(0, 1), pd.RangeIndex(3)),
+    ]
+    assert found_in(values) == []
+    assert capsys.readouterr().err == ""
+
+
 def test_harmless_values_pass() -> None:
     cycle: list[Any] = ["token", "password", "swordfish"]
     cycle.append(cycle)

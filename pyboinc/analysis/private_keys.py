@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import re
+import warnings
 from pathlib import Path
 
-from pyboinc.credentials import BETWEEN_PEM_LINES
+from pyboinc.credentials import PRIVATE_KEY_PATTERN
 
 #: How much of a file is searched for a private key, which may follow a chain of certificates.
 _BYTES_SEARCHED = 1 << 16
 
-_PEM_OR_PUTTY_PATTERN = re.compile(
-    rb"-----BEGIN [A-Z0-9 ]*PRIVATE KEY( BLOCK)?-----(%s|[A-Za-z-]+: .*)*[A-Za-z0-9+/]{40}"
-    rb"|PuTTY-User-Key-File-" % BETWEEN_PEM_LINES.encode()
-)
+_PEM_OR_PUTTY_PATTERN = re.compile(f"{PRIVATE_KEY_PATTERN}|PuTTY-User-Key-File-".encode())
 
 # The number of bits, lines of hex digits, and a line with a dot (BOINC's lib/crypt.cpp).
 _BOINC_KEY_PATTERN = re.compile(rb"(?m)^\d{3,4}\r?\n((?:[0-9a-f]{64}\r?\n){8,22})\.\r?$")
@@ -70,7 +68,8 @@ def _is_der_private_key(data: bytes) -> bool:
     from cryptography.hazmat.primitives.serialization import load_der_private_key
 
     try:
-        load_der_private_key(data, None, unsafe_skip_rsa_key_validation=True)
+        with warnings.catch_warnings(action="ignore"):  # that a kind of key is deprecated
+            load_der_private_key(data, None, unsafe_skip_rsa_key_validation=True)
     except ValueError:
         return False
     except (TypeError, UnsupportedAlgorithm):

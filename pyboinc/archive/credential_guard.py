@@ -27,6 +27,7 @@ from pyboinc.credentials import (
 )
 from pyboinc.errors import ConfigurationError
 from pyboinc.formatting import printable_line, shell_quote, shorten_list
+from pyboinc.log import say
 
 MAX_BYTES_SEARCHED = 1 << 20
 """How much of a data file or of a single string is searched.  Python files are searched whole."""
@@ -54,6 +55,7 @@ class CredentialSearch:
 
     def __init__(self) -> None:
         self._seen: dict[int, Any] = {}  # holds each object, so that its id stays taken
+        self._unsearched_types: set[type] = set()
 
     @cached_property
     def _environment(self) -> dict[str, str]:
@@ -93,8 +95,19 @@ class CredentialSearch:
             elif is_copy_of_environment(item):
                 yield FoundCredential(name, place, "a copy of the environment")
             else:
-                with suppress(Exception):  # the user's classes may raise anything
+                try:
                     pending += _parts_of(label, item)
+                except Exception as error:  # noqa: BLE001  # the user's classes may raise anything
+                    self._warn_unsearched(place, type(item), error)
+
+    def _warn_unsearched(self, place: str, kind: type, error: Exception) -> None:
+        if kind not in self._unsearched_types:
+            self._unsearched_types.add(kind)
+            say(
+                f"pyboinc: warning: {redact(place)} holds an object of type {kind.__name__} "
+                f"that could not be "
+                f"scanned for credentials ({type(error).__name__}); make sure that it has none"
+            )
 
     def in_pickle(self, name: str, place: str, data: bytes) -> Iterator[FoundCredential]:
         """Search the text in *data*, such as the source of a notebook's cell."""
@@ -190,15 +203,28 @@ def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
             label = "password"
         return [(label, item) for item in items]
     if isinstance(value, FunctionType):
-        cells = [cell.cell_contents for cell in value.__closure__ or ()]
-        return zip(value.__code__.co_freevars, cells, strict=True)
+        return _closure_of(value)
     if isinstance(value, MethodType):
         return [("", value.__self__)]
     if isinstance(value, partial):
         return [("", value.func), ("", value.args), ("", value.keywords)]
-    if type(value).__module__.partition(".")[0] in ("numpy", "pandas"):
+    if _is_table(value):
         return _parts_of_table(label, value)
     return [("", value.__getstate__())]
+
+
+def _closure_of(function: FunctionType) -> Iterator[tuple[str, Any]]:
+    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
+        with suppress(ValueError):  # the variable has no value yet
+            yield name, cell.cell_contents
+
+
+def _is_table(value: Any) -> bool:
+    """Whether *value* is an array or a table of NumPy or pandas, unlike a date or a generator."""
+    kind = type(value)
+    if kind.__module__.partition(".")[0] not in ("numpy", "pandas"):
+        return False
+    return hasattr(kind, "__array__") and (hasattr(kind, "dtype") or hasattr(kind, "iloc"))
 
 
 def _parts_of_table(label: str, table: Any) -> Iterator[tuple[str, Any]]:

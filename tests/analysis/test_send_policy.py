@@ -167,6 +167,7 @@ def test_boinc_private_keys_are_detected_but_not_public_ones(tmp_path: Path, lin
     assert found == ["code_sign", "code_sign_private"]
 
 
+@pytest.mark.filterwarnings("error")
 def test_der_private_keys_are_detected_but_not_public_ones(tmp_path: Path) -> None:
     def is_detected(content: bytes) -> bool:
         (tmp_path / "data").write_bytes(content)
@@ -201,6 +202,17 @@ def test_including_a_private_key_is_never_advised(tmp_path: Path, name: str) -> 
 @pytest.mark.parametrize("separator", ['\\n",\n    "', "\n# ", "\n// ", "&#10;"])
 def test_key_in_a_notebook_or_a_comment_is_detected(tmp_path: Path, separator: str) -> None:
     write(tmp_path / "notes", KEY.replace("\n", separator))
+    assert has_private_key(tmp_path / "notes")
+
+
+@pytest.mark.parametrize("newline", ["\n", "\\n", "&#10;"])
+def test_encrypted_key_with_headers_is_detected(tmp_path: Path, newline: str) -> None:
+    key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
+        serialization.Encoding.PEM,
+        serialization.PrivateFormat.TraditionalOpenSSL,
+        serialization.BestAvailableEncryption(b"x"),
+    )
+    write(tmp_path / "notes", key.decode().replace("\n", newline))
     assert has_private_key(tmp_path / "notes")
 
 
