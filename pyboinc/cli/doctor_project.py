@@ -275,7 +275,9 @@ def check_keys(project: InspectedProject) -> Iterator[Finding]:
     if os.path.exists(project.server_key_file):
         yield Finding.note(
             f"PyBOINC's private key {project.server_key_file.name} is stored on this server",
-            "for a public project, move it to another computer and use pyboinc sign there",
+            "delete it: the project uses another key now"
+            if _is_server_key_replaced(project)
+            else "for a public project, move it to another computer and use pyboinc sign there",
         )
     try:
         key = slave_archive.key_id(signing.read_public_key(project.public_key_file))
@@ -288,6 +290,14 @@ def check_keys(project: InspectedProject) -> Iterator[Finding]:
         yield Finding.fault("pyboinc/public_key cannot be used", str(error))
     else:
         yield Finding.ok(f"slaves are signed with key {key}")
+
+
+def _is_server_key_replaced(project: InspectedProject) -> bool:
+    try:
+        server_key = signing.public_key(signing.load(project.server_key_file))
+        return server_key != signing.read_public_key(project.public_key_file)
+    except (OSError, PyboincError):
+        return False  # it can't be told, so deleting is not advised
 
 
 def check_interpreters(project: InspectedProject) -> Iterator[Finding]:

@@ -101,6 +101,12 @@ def _check_keys(
         row = registered.versions[version.id]  # the database has the files' signatures
         if trusts_other_key or not files_match(row, directories[version.id], boinc_key):
             mismatched.append(str(version.id))
+    replaced = registered.active - {version.id for version in newest}
+    if stale := app_versions.versions_of_other_keys(replaced, project, project_key):
+        yield Finding.note(
+            f"{', '.join(map(str, stale))}: replaced, but still active and trusting another key",
+            "deprecate them on the project's manage_app_versions.php page",
+        )
     if not mismatched:
         yield Finding.ok(f"volunteers run what the key {project_key} has signed")
         return

@@ -83,11 +83,14 @@ class VersionPlanner:
         if self._registered is not None:
             self._plan_retirements(list(newest.values()))
             if public_key and built:
-                trusted = (None, key_id(public_key))
-                kept = (each for each in current.values() if each is newest[each.id.platform])
-                if stale := [each.id for each in kept if each.key_id not in trusted]:
-                    reason = "it trusts another key, and would refuse every job"
-                    self._plan.steps.append(RetireVersions(self._project, stale, reason))
+                earlier = self._registered.active - set(map(VersionId.of, built))
+                self._plan_key_retirements(earlier, key_id(public_key))
+
+    def _plan_key_retirements(self, ids: set[VersionId], key: str) -> None:
+        """Plan to retire replaced versions too: hosts get one again if a newer one is retired."""
+        if stale := app_versions.versions_of_other_keys(ids, self._project, key):
+            reason = "it trusts another key, and would refuse every job"
+            self._plan.steps.append(RetireVersions(self._project, stale, reason))
 
     def _read_current_versions(self) -> dict[str, VersionContents]:
         """Return the version that hosts currently get, by platform."""

@@ -14,6 +14,8 @@ from click.testing import Result
 from project_directory import cached_key
 
 from pyboinc.app_versions import AppVersion, slave_half, version_xml, write_version
+from pyboinc.archive import signing
+from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.served import keys
 from pyboinc.slave.archive import key_id
 
@@ -185,13 +187,37 @@ def test_doctor_reports_wrong_key_and_missing_packages(site: Site) -> None:
     assert f"FAIL  1.0/{LINUX}: built with another key" in doctor(site)
 
 
+def test_new_key_retires_every_version_of_the_old_key(site: Site) -> None:
+    flags = ("--public-key", site.key("old"), "--apps")
+    assert site.setup(*flags, site.build("old", "1.0", LINUX, I686)).exit_code == 0
+    assert site.setup(*flags, site.build("old", "1.1", LINUX, I686)).exit_code == 0
+    flags = ("--public-key", site.key("new"), "--apps", site.build("new", "2.0"), "--force")
+    assert site.setup(*flags).exit_code == 0
+    assert site.rows() == [f"200 {LINUX}"]
+    assert "another key" not in doctor(site)
+
+    site.stand_in.execute("update app_version set deprecated=0")
+    assert f"1.1/{LINUX}: replaced, but still active and trusting another key" in doctor(site)
+
+
+def test_doctor_advises_deleting_a_server_key_only_if_it_was_replaced(site: Site) -> None:
+    server_key = Project(site.root, "pyboinc").server_key_file
+    assert site.setup("--public-key", site.key("key")).exit_code == 0
+    key = signing.generate()
+    signing.save(key, server_key, "")
+    assert "delete it: the project uses another key now" in doctor(site)
+
+    (site.root / "pyboinc/public_key").write_text(signing.public_key(key))
+    assert "move it to another computer" in doctor(site)
+
+
 def test_advised_version_has_the_packages_of_the_versions_in_use(site: Site) -> None:
     """They are not the newest ones on disk, if those were deprecated."""
     flags = ("--public-key", site.key("old"), "--apps", site.build("old", "1.0", brings=("numpy",)))
     assert site.setup(*flags).exit_code == 0
     flags = ("--public-key", site.key("new"), "--apps", site.build("new", "2.0"), "--force")
     assert site.setup(*flags).exit_code == 0
-    site.stand_in.execute("update app_version set deprecated=1 where version_num=200")
+    site.stand_in.execute("update app_version set deprecated=(version_num=200)")
 
     assert re.search("to replace them: pyboinc build --version 2.1 .* --with numpy ", doctor(site))
     assert site.setup("--apps", site.build("new", "2.1", brings=("numpy",))).exit_code == 0
