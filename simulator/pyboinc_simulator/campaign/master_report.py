@@ -108,8 +108,8 @@ class MasterObserver:
             return
         try:
             self._observe(event, arguments)
-        except (OSError, RecursionError):
-            pass  # the program has removed its working directory, or used up its stack
+        except RecursionError:  # describing it would need more of the stack
+            self._error = self._error or "RecursionError: the stack is full"
         except Exception as error:  # noqa: BLE001  # it must not surface in the program
             self._error = self._error or describe_error(error)
 

@@ -234,7 +234,7 @@ def _explain_local_difference(
 
 def _run_locally(experiments: Experiments) -> Run:
     local = experiments.campaign.run_locally()
-    experiments.note_new_run()
+    experiments.record_runs(local)
     return local
 
 

@@ -143,7 +143,7 @@ class Experiments:
         self.repeats: list[Run] = []
         self.explanation_errors = list(self.baseline.observer_errors)
         """PyBOINC's own failures to explain a finding, until a check reports them."""
-        self.doubts: list[str] = []
+        self.incomplete_reasons: list[str] = []
         """The differences that could not be judged, until a check reports them."""
         self.budget = options.time_budget or max(MIN_TIME_BUDGET, self.baseline.seconds)
         self._deadline = time.monotonic() + self.budget
@@ -197,10 +197,10 @@ class Experiments:
         finally:
             self._is_explaining = before
 
-    def note_doubt(self, reason: str) -> None:
+    def mark_incomplete(self, reason: str) -> None:
         """Make the current check incomplete, unless it is only explaining a finding."""
         if not self._is_explaining:
-            self.doubts.append(reason)
+            self.incomplete_reasons.append(reason)
 
     def begin_check(self) -> None:
         self._check_began = time.monotonic()
@@ -245,13 +245,17 @@ class Experiments:
             with self._bounded(), self.debugging(scenario == self.options.scenario and not undone):
                 self._runs[key] = self.campaign.run_scenario(scenario, undone)
             self._run_seconds = self._runs[key].seconds
-            self.explanation_errors += self._runs[key].observer_errors
-            self.note_new_run()
+            self.record_runs(self._runs[key])
         return self._runs[key]
 
-    def note_new_run(self) -> None:
-        """Note that a run has ended, so that the clock has advanced since the latest repeat."""
+    def record_runs(self, *runs: Run) -> None:
+        """Note our failures in finished *runs*, and that time has passed since the last repeat."""
+        for run in runs:
+            self.explanation_errors += run.observer_errors
         self._has_new_run = True
+
+    def has_baseline_exit_code(self, run: Run) -> bool:
+        return run.last_exit.exit_code == self.baseline.last_exit.exit_code
 
     @contextmanager
     def _bounded(self) -> Iterator[None]:
@@ -298,7 +302,8 @@ class Experiments:
             repeat = self.campaign.run_scenario(scenario)
             if repeat.failures.keys() != self.baseline.failures.keys():  # it allows no retry
                 repeat = self.campaign.run_scenario(Scenario())
-        has_worked = repeat.last_exit.exit_code == self.baseline.last_exit.exit_code
+        self.record_runs(repeat)
+        has_worked = self.has_baseline_exit_code(repeat)
         # Only the latest plain repeat is needed: it is the one that came after all other runs.
         self.repeats[len(_NOISE) :] = [repeat if has_worked else self.baseline]
         self._has_new_run = False

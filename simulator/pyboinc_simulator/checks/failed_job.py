@@ -40,12 +40,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         result.add(finding)
         result.exercised.append(f"job {job} fails for good")
         # An early failure matters only to a program that continues after one.
-        if finding is not None or not ends_normally(experiments, experiments.run(scenario)):
+        if finding is not None or not experiments.has_baseline_exit_code(experiments.run(scenario)):
             return
-
-
-def ends_normally(experiments: Experiments, run: Run) -> bool:
-    return run.last_exit.exit_code == experiments.baseline.last_exit.exit_code
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
@@ -53,7 +49,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         run = experiments.run(scenario)
         require_observed(scenario, run)
         crash = run.last_exit.crash
-        if not ends_normally(experiments, run):
+        if not experiments.has_baseline_exit_code(run):
             if crash is None or crash.is_deliberate:
                 return None
         elif _mentions_failure(experiments.baseline, run):

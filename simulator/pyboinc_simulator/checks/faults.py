@@ -123,7 +123,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
         runs = dict(
             run_in_forks(tasks, options.processes, experiments.campaign.in_a_fork, on_progress)
         )
-    experiments.note_new_run()
+    experiments.record_runs(*runs.values())
     verdicts = [
         Verdict(case, runs[index], experiments.judge(runs[index]))
         for index, case in enumerate(cases)
@@ -133,7 +133,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
     ):
         with experiments.outside_budget():
             extra = run_case(experiments, Case(seed))
-        experiments.note_new_run()
+        experiments.record_runs(extra)
         verdicts.append(Verdict(Case(seed), extra, experiments.judge(extra), is_extra=True))
     return verdicts
 
@@ -204,7 +204,7 @@ def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckR
 
 def _only_drops(experiments: Experiments, run: Run) -> bool:
     """Whether *run* differs only by failed jobs, which the program drops as *failed-job* allows."""
-    if run.wrong or not failed_job.ends_normally(experiments, run):
+    if run.wrong or not experiments.has_baseline_exit_code(run):
         return False
     late = sorted(run.late_successes)
     choices = (jobs for count in range(len(late), -1, -1) for jobs in combinations(late, count))
@@ -272,9 +272,7 @@ def _smallest_scenario(experiments: Experiments, run: Run) -> Scenario | None:
         return experiments.still_shows(Scenario.of(*events), ChangeKind.VALUE)
 
     events = list(_experienced(run))
-    if run.wrong and failed_job.ends_normally(
-        experiments, run
-    ):  # it may drop failed jobs on purpose
+    if run.wrong and experiments.has_baseline_exit_code(run):  # it may drop failed jobs on purpose
         events = [event for event in events if event.kind is not Kind.FAILS]
     without_order = [event for event in events if event.kind not in ORDER_KINDS]
     for candidates in (without_order, events):

@@ -13,9 +13,15 @@ from pyboinc.formatting import excerpt_line
 from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
-from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines, is_scaled
+from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
+from pyboinc_simulator.checks.clock_variants import (
+    TwoOutputs,
+    vary_clock_dependent,
+    vary_durations,
+    vary_timestamps,
+)
 from pyboinc_simulator.checks.experiments import (
     Experiments,
     NotObserved,
@@ -24,7 +30,6 @@ from pyboinc_simulator.checks.experiments import (
     exit_text,
 )
 from pyboinc_simulator.checks.findings import CheckResult
-from pyboinc_simulator.probes.clocks import FASTER_CLOCK_RATIO
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import CLOCK_TRAITS, FOREIGN_TRAITS, Probe, Sharing, Step, Trait
 
@@ -189,7 +194,7 @@ class JobExperiments:
         trial = self.confirm(job, probe, base, expected)
         if trial.doubt:
             change = excerpt_line(" ".join(line.strip() for line in trial.doubt[1:3]))
-            self._experiments.note_doubt(
+            self._experiments.mark_incomplete(
                 f"job {job} returns another value ({change}), but that value also depends on the "
                 "clock; if it may vary, set a tolerance"
             )
@@ -216,9 +221,11 @@ class JobExperiments:
                     outputs = (self.probe(job, base._replace(repetition=n)).output for n in numbers)
                     repeats += [lines_of_output(output or expected) for output in outputs]
                 if repetition == 1 and result.observed(Step.CLOCK):
-                    repeats.append(self._with_other_durations(job, expected_lines))
+                    with_fast_clocks = self._lines_with_fast_clocks(job)
+                    repeats.append(vary_durations(expected_lines, with_fast_clocks))
                 if repetition == 1 and base.traits:  # a fast clock makes timestamps steady
-                    repeats.append(self._with_real_times(job, expected_lines))
+                    with_real_clock = self._lines_with_real_clock(job)
+                    repeats.append(vary_timestamps(expected_lines, with_real_clock))
             except OutOfTime:
                 break
             difference = compare_lines(expected_lines, actual, repeats, allows_residuals=False)
@@ -229,7 +236,7 @@ class JobExperiments:
         # If the user has said what the same answer is, that rule judges the difference.
         is_declared = self._experiments.options.sameness.is_declared
         if trial.evidence and result.observed(Step.CLOCK) and not is_declared:
-            repeats.append(self._with_other_clock(job, expected_lines))
+            repeats.append(vary_clock_dependent(expected_lines, self._lines_with_fast_clocks(job)))
             if _is_negligible(
                 compare_lines(expected_lines, actual, repeats, allows_residuals=False)
             ):
@@ -239,38 +246,15 @@ class JobExperiments:
     def _lines_of(self, job: int, probe: Probe) -> list[str]:
         return lines_of_output(self.probe(job, probe).output or b"")
 
-    def _with_real_times(self, job: int, lines: list[str]) -> list[str]:
-        """Return the *lines* of an output, with those changed that vary under the real clock."""
-        first, second = (self._lines_of(job, Probe(repetition=number)) for number in (0, 1))
-        if not len(lines) == len(first) == len(second):
-            return lines
-        rows = zip(lines, first, second, strict=True)
-        return [line if one == other else other for line, one, other in rows]
+    def _lines_with_real_clock(self, job: int) -> TwoOutputs:
+        first = self._lines_of(job, Probe())
+        second = self._lines_of(job, Probe(repetition=1))
+        return first, second
 
-    def _lines_with_fast_clocks(self, job: int) -> tuple[list[str], list[str]]:
+    def _lines_with_fast_clocks(self, job: int) -> TwoOutputs:
         fast = self._lines_of(job, Probe((Trait.FAST_CLOCK,)))
         faster = self._lines_of(job, Probe((Trait.FASTER_CLOCK,)))
         return fast, faster
-
-    def _with_other_durations(self, job: int, lines: list[str]) -> list[str]:
-        """Return the *lines* of an output, with those changed that scale with the clock's speed."""
-        fast, faster = self._lines_with_fast_clocks(job)
-        if not len(lines) == len(fast) == len(faster):
-            return lines
-        return [
-            quick if slow != quick and is_scaled(slow, quick, FASTER_CLOCK_RATIO) else line
-            for line, slow, quick in zip(lines, fast, faster, strict=True)
-        ]
-
-    def _with_other_clock(self, job: int, lines: list[str]) -> list[str]:
-        """Return the *lines* of an output, with those changed that depend on the clock's speed."""
-        fast, faster = self._lines_with_fast_clocks(job)
-        if not len(lines) == len(fast) == len(faster):
-            return lines
-        if lines == fast:
-            return faster
-        rows = zip(lines, fast, faster, strict=True)
-        return [quick if line != slow != quick else line for line, slow, quick in rows]
 
     def show(self, job: int, difference: LineDifference) -> tuple[str, ...]:
         heading = f"{self.describe(job)} (- expected, + actual):"

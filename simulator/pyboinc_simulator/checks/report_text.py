@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 
 from pyboinc.formatting import excerpt_line, pluralize, printable_line
+from pyboinc_simulator.checks import failed_job
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity, Status
 from pyboinc_simulator.checks.session import Report
 
@@ -102,6 +103,9 @@ def summary(report: Report) -> str:
         text += f"; not fully tested: {', '.join(result.name for result in report.incomplete)}"
     elif not report.findings and all(one.is_same for one in report.verdicts):
         text += "; every run gave the same answer as without faults"
+        lost_jobs = report.results.get(failed_job.NAME)
+        if lost_jobs is not None and lost_jobs.exercised:
+            text += ", unless a job failed for good"
     if report.findings and report.options.scenario is None:
         text += "\nA repeat stops at a breakpoint(); add --keep DIR to keep the files of its runs."
     return text

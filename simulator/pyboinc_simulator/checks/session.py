@@ -189,8 +189,8 @@ def _checking(report: Report, name: str, experiments: Experiments) -> Iterator[C
     except Exception as error:  # noqa: BLE001  # a bug in one check says nothing of the program
         _note_internal_error(result, describe_error(error))
     result.seconds += time.monotonic() - began
-    result.incomplete += experiments.doubts[:1]
-    experiments.doubts.clear()
+    result.incomplete += experiments.incomplete_reasons[:1]
+    experiments.incomplete_reasons.clear()
     for message in experiments.explanation_errors:
         title = "causes or locations may be missing, through a fault of PyBOINC"
         if not any(finding.is_advisory for finding in report.findings):

@@ -60,13 +60,13 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     else:
         result.not_checked.append("the outputs have no numbers that these rules check")
     for events in accepted.values():
-        if _is_ignored_duration(experiments, events[0]):
+        if _is_ignored_clock_reading(experiments, events[0]):
             continue
         findings = (examine(experiments, Scenario.of(event)) for event in events)
         result.add(next(filter(None, findings), None))
 
 
-def _is_ignored_duration(experiments: Experiments, event: Event) -> bool:
+def _is_ignored_clock_reading(experiments: Experiments, event: Event) -> bool:
     """Whether ``compare`` ignores a number that differs between honest hosts by the clock alone."""
     jobs = JobExperiments(experiments)
     job = jobs.job_of(Scenario.of(event))

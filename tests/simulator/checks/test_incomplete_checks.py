@@ -124,6 +124,19 @@ def test_failure_of_the_masters_observer_is_reported_and_keeps_the_verdict(tmp_p
     assert finding["evidence"][0].startswith("TypeError")
 
 
+BREAKS_THE_OBSERVER_AFTER_A_KILL = """\
+import os, sys
+if os.path.exists("started"):
+    sys.modules["pyboinc_simulator.campaign.master_report"].MasterObserver._on_write = None
+open("started", "w").close()"""
+
+
+def test_failure_of_the_masters_observer_in_a_run_with_faults_is_reported(tmp_path: Path) -> None:
+    master = write(tmp_path, program(before=BREAKS_THE_OBSERVER_AFTER_A_KILL, jobs=2))
+    (finding,) = simulate(master, "--select=faults", "--master-crashes=1")["findings"]
+    assert "fault of PyBOINC" in finding["title"]
+
+
 STOPS_AT_A_TIME_LIMIT = """\
 began = time.time()
 start, output = pyboinc_load_checkpoint() or (0, 0)
