@@ -18,7 +18,7 @@ from pyboinc.backends.served.access_control import key_of, set_key_cookie
 from pyboinc.backends.served.keys import same_secret
 from pyboinc.backends.served.pages import SECURITY_HEADERS
 from pyboinc.backends.served.routes import Audience, Route
-from pyboinc.backends.served.schemas import Fields, Form, Login, Url
+from pyboinc.backends.served.schemas import Fields, Form, Login, Url, matching
 from pyboinc.errors import ConfigurationError, PyboincError
 from pyboinc.lab.access_keys import AccessKeys, KeyOwner
 from pyboinc.lab.administration import Action, Administration
@@ -72,6 +72,7 @@ _QUESTIONS = {
 
 
 _Target = Annotated[str, Meta(max_length=256)]
+_Days = Annotated[str, matching(r"([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?", 32)]
 
 
 class ActionLink(Fields, frozen=True):
@@ -81,7 +82,7 @@ class ActionLink(Fields, frozen=True):
     delete: _Target | None = None
     remove: _Target | None = None
     readmit: _Target | None = None
-    clean: _Target | None = None
+    clean: _Days | None = None
 
 
 class ActionForm(ActionLink, frozen=True):

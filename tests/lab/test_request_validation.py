@@ -217,6 +217,8 @@ def test_browsers_get_400_and_clients_get_boincs_error_reply(lab: Server) -> Non
     ):
         status, text = lab.send("GET", batch + path, None, owner)
         assert (status, name in text) == (400, True), text
+    status, text = lab.send("GET", "/?clean=abc", None, owner)
+    assert (status, "clean" in text) == (400, True), text
     status, text = lab.send("POST", "/login", b"name=x", {})
     assert (status, "`name`" in text) == (400, True), text
 
