@@ -22,12 +22,13 @@ HIDDEN = "***"
 _BETWEEN_PEM_LINES = r"""\s|\\[nr]|["',#;%>*]|&#\w{1,4};|//\s"""
 """Matches a piece of what separates the lines of a key in JSON, XML, a notebook or a comment."""
 
-_PEM_HEADER = r"[A-Za-z-]{1,30}: (?:(?!\\n|&#).){0,200}+"  # ends at an escaped newline too
+# Stopping at the next boundary keeps the time linear in the number of keys.
+_PEM_HEADERS = r"[A-Za-z-]{1,30}: (?:(?!-----)(?s:.)){0,2000}?"
 
 PRIVATE_KEY_PATTERN = (
     r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY(?: BLOCK)?-----"
-    rf"(?:{_BETWEEN_PEM_LINES}|{_PEM_HEADER}){{0,200}}+"
-    r"""(?P<secret>[A-Za-z0-9+/]{40}[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000})"""
+    rf"(?:{_BETWEEN_PEM_LINES})*+(?:{_PEM_HEADERS})?"
+    r"""(?P<secret>[A-Za-z0-9+/\\]{40}[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000})"""
 )
 
 _TOKEN = "an access token"
@@ -216,7 +217,7 @@ def kind_of_named_value(name: str, value: str) -> str | None:
     if re.search(_TOKEN_NAME, name):
         is_token = re.fullmatch(r"(?i)((bearer|basic|token|apikey) )?\S{8,}", value)
         return _TOKEN if is_token else None
-    if re.search(_AMBIGUOUS_NAME, name) and looks_random(value):
+    if re.search(_AMBIGUOUS_NAME, name) and _looks_random(value):
         return _PASSWORD if "pass" in name or "pwd" in name else _TOKEN
     is_mixed = all(re.search(characters, value) for characters in ("[a-z]", "[A-Z]", "[0-9]"))
     is_key = re.search("(^|_)key$", name)
@@ -235,7 +236,7 @@ def _is_placeholder(value: str) -> bool:
     return len(value) <= _MAX_CONTEXT and re.fullmatch(_PLACEHOLDER, value) is not None
 
 
-def looks_random(value: str) -> bool:
+def _looks_random(value: str) -> bool:
     if len(value) < _MIN_RANDOM_LENGTH or not re.fullmatch(r"[\w.~+/=:!@#$%^&*-]+", value):
         return False
     if re.fullmatch(r"[\d.eETZ+:-]+", value):  # a number or a time

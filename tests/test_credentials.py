@@ -173,8 +173,7 @@ def test_credentials_are_found_inside_values() -> None:
         closure_over("swordfish"),
         np.array([URL]),
         pd.DataFrame({"n": [1], "password": ["swordfish"]}),
-        pd.DataFrame({"value": ["0.5", "sw0rdfish"]}, index=["rate", "password"]),
-        pd.Series({"password": "sw0rdfish"}),
+        pd.Series([1], index=pd.MultiIndex.from_tuples([(1, URL)])),
         pd.Series([1], index=[URL]),
         pd.Series({"columns": "a,b", "source": URL}),
         pd.DataFrame({URL: [1]}),
@@ -194,7 +193,16 @@ def table_from(source: str) -> pd.DataFrame:
 def test_numbers_and_words_in_a_table_pass() -> None:
     counts = pd.Series({"password": 1234, "token": 5678})
     words = pd.DataFrame({"fr": ["mot de passe"], "added": ["2020-01-03"]}, index=["password"])
-    assert found_in([counts, words, pd.MultiIndex.from_product([[1], ["a"]])]) == []
+    tables = [
+        counts,
+        words,
+        pd.MultiIndex.from_product([[1], ["a"]]),
+        pd.Series({"secret": "secret.n.01", "token": "cluster_12"}),
+        pd.Series([1], index=pd.MultiIndex.from_tuples([("password", "doc1")])),
+        pd.Series(1, index=["default", "login", "page", "password", "reset"]),
+        np.array([("cl100k_base",)], dtype=[("token", "U20")]),
+    ]
+    assert found_in(tables) == []
 
 
 def test_password_in_the_arguments_of_a_failed_command_is_redacted() -> None:

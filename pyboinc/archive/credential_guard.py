@@ -22,7 +22,6 @@ from pyboinc.credentials import (
     environment,
     find_credentials,
     kind_of_named_value,
-    looks_random,
     redact,
 )
 from pyboinc.errors import ConfigurationError
@@ -37,6 +36,7 @@ MAX_ITEMS_SEARCHED = 10_000
 
 _MAX_PLACES_SHOWN = 10
 _MAX_SHORT_TEXT = 200
+_BETWEEN_LABELS = "\n\0\n"  # no credential's pattern matches across it
 _NUMBER_TYPES = frozenset({int, float, complex, bool, type(None)})
 
 
@@ -228,23 +228,23 @@ def _is_table(value: Any) -> bool:
 
 
 def _parts_of_table(label: str, table: Any) -> Iterator[tuple[str, Any]]:
-    """Yield the parts of an array, a Series or a DataFrame.  Rows and columns name their values."""
+    """Yield the parts of an array, a Series or a DataFrame.
+
+    Only columns name their values.  In a lexicon, the row "password" holds a translation or a tag.
+    """
     if not hasattr(table, "iloc"):
         fields = getattr(table.dtype, "names", None) or ()
-        yield from ((name, table[name]) for name in fields)
+        yield from (("", table[name]) for name in fields)
         yield label, _texts_in(table)
         return
     yield "", table.attrs
     for axis in table.axes:
-        yield "", "\n".join(map(str, _texts_in(axis)))  # one text is searched much faster
+        for level in getattr(axis, "levels", [axis]):
+            # One text is searched much faster than many.
+            yield "", _BETWEEN_LABELS.join(map(str, _texts_in(level[:MAX_ITEMS_SEARCHED])))
     columns = table.items() if table.ndim == 2 else [(label, table)]
     for name, column in columns:
-        items = _texts_in(column)
-        yield str(name), items
-        for row, item in zip(table.index, items, strict=False) if items else ():
-            # In a lexicon, the row "password" holds a translation, a tag or a date.
-            if isinstance(row, str) and isinstance(item, str) and looks_random(item):
-                yield row, item
+        yield str(name), _texts_in(column)
 
 
 def _texts_in(values: Any) -> list[Any]:

@@ -205,7 +205,7 @@ def test_key_in_a_notebook_or_a_comment_is_detected(tmp_path: Path, separator: s
     assert has_private_key(tmp_path / "notes")
 
 
-@pytest.mark.parametrize("newline", ["\n", "\\n", "&#10;"])
+@pytest.mark.parametrize("newline", ["\n", "\\n", "&#10;", "", "\n" + " " * 72], ids=range(5))
 def test_encrypted_key_with_headers_is_detected(tmp_path: Path, newline: str) -> None:
     key = ec.generate_private_key(ec.SECP256R1()).private_bytes(
         serialization.Encoding.PEM,
@@ -213,6 +213,12 @@ def test_encrypted_key_with_headers_is_detected(tmp_path: Path, newline: str) ->
         serialization.BestAvailableEncryption(b"x"),
     )
     write(tmp_path / "notes", key.decode().replace("\n", newline))
+    assert has_private_key(tmp_path / "notes")
+
+
+def test_key_in_json_with_escaped_slashes_is_detected(tmp_path: Path) -> None:
+    body = "aB3dE6gH9j\\/" * 20
+    write(tmp_path / "notes", f'"{KEY.splitlines()[0]}\\n{body}"')
     assert has_private_key(tmp_path / "notes")
 
 
