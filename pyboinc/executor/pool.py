@@ -204,7 +204,8 @@ class Pool(multiprocessing.pool.Pool):
             raise ValueError("Pool is still running")
         if self._state == _stdlib.CLOSE:
             self._executor._exit_signal = None
-        sys.audit("pyboinc.join")  # a simulation holds results back until they are waited for
+        # A simulation holds results back until they are waited for.
+        sys.audit("pyboinc.pool_join", list(self._cache.copy().values()), self._results.is_idle)
         self._results.wait_until_idle()
         self._results.stop()
 
@@ -264,11 +265,12 @@ class _ResultHandler:
         with self._changed:
             self._changed.wait_for(lambda: self.is_stopped or self._unfinished < _MAX_CALLS_AHEAD)
 
+    def is_idle(self) -> bool:
+        return self.is_stopped or self._unfinished == self._feeders == 0
+
     def wait_until_idle(self) -> None:
         with self._changed:
-            self._changed.wait_for(
-                lambda: self.is_stopped or self._unfinished == self._feeders == 0
-            )
+            self._changed.wait_for(self.is_idle)
 
     def request_stop(self) -> None:
         """Drop all outcomes from now on.  Takes no lock, so the garbage collector may call it."""

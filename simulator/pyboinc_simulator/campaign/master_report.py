@@ -17,6 +17,7 @@ from pyboinc.executor.exceptions import SlaveTraceback
 from pyboinc.user_code import is_users_file
 from pyboinc_simulator.campaign.result_timeouts import ResultTimeouts
 from pyboinc_simulator.probes.observer import describe_error
+from pyboinc_simulator.probes.paths import path_of
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
 _MAX_FILES = 1000
@@ -69,7 +70,7 @@ class MasterReport(NamedTuple):
     """The first failure of the :class:`MasterObserver` itself."""
     has_released_early: bool = False
     """See :class:`ResultTimeouts`, also for the next field."""
-    submits_without_waiting: bool = False
+    may_overlap_calls: bool = False
 
 
 class _EmptyInput(io.RawIOBase):
@@ -134,8 +135,8 @@ class MasterObserver:
             self._handler = self._location(code.co_filename, code.co_firstlineno)
 
     def _on_write(self, path: Any, appends: bool) -> None:
-        if len(self._written) < _MAX_FILES and (location := self._callers_location()):
-            name = os.path.abspath(os.fsdecode(path))
+        name = path_of(path)
+        if name and len(self._written) < _MAX_FILES and (location := self._callers_location()):
             has_appended = name in self._written and self._written[name].is_appended
             self._written[name] = FileUse(location, appends or has_appended)
 
@@ -179,7 +180,7 @@ class MasterObserver:
         outside: Iterable[str],
         timeouts: ResultTimeouts,
     ) -> MasterReport:
-        read = set(map(os.path.abspath, list(self._read)))
+        read = set(map(path_of, list(self._read)))
         files = {
             path: tuple(use._replace(is_read=path in read))
             for path, use in list(self._written.items())
@@ -198,7 +199,7 @@ class MasterObserver:
             {location: float(timeout) for location, timeout in list(timeouts.waits.items())},
             self._error,
             timeouts.has_released_early,
-            timeouts.submits_without_waiting,
+            timeouts.may_overlap_calls,
         )
 
 

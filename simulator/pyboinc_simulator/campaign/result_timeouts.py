@@ -40,13 +40,15 @@ class ResultTimeouts:
         self.waits: dict[str, float] = {}
         """The timeout of each line that waits with one; where results are slow, if it expired."""
         self.has_released_early = False
-        """Whether a slow result has arrived although the program was not waiting for it."""
-        self.submits_without_waiting = False
+        """Whether a slow result has arrived before the program waited for that result."""
+        self.may_overlap_calls = False
         """Whether the program polls, or has submitted twice without an untimed wait in between."""
         self._hold_seconds = hold_seconds
         self._locate = locate
         self._elapsed = 0.0
         self._futures: WeakSet[concurrent.futures.Future[Any]] = WeakSet()
+        self._awaited: WeakSet[object] = WeakSet()
+        """The futures and result objects that the program has waited for without a timeout."""
         self._has_pool = False
         self._submitters: set[int] = set()
         """The threads that have submitted calls since they last asked for a result."""
@@ -86,20 +88,21 @@ class ResultTimeouts:
 
         @wraps(real)
         def poll(result: object) -> Any:
-            if not self.submits_without_waiting:
+            if not self.may_overlap_calls:
                 caller = sys._getframe(1).f_code.co_filename
-                self.submits_without_waiting |= is_users_file(caller)
+                self.may_overlap_calls |= is_users_file(caller)
             return real(result)
 
         setattr(owner, name, poll)
 
     def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "pyboinc.join":
-            self._untimed_waits[event] = lambda: True
+        if event == "pyboinc.pool_join":
+            results, is_idle = arguments
+            self._awaited.update(results)
+            self._untimed_waits[object()] = lambda: not is_idle()
         elif event == "pyboinc.futures":
-            self._untimed_waits.pop("pyboinc.join", None)
             self._has_pool = True
-            self.submits_without_waiting |= threading.get_ident() in self._submitters
+            self.may_overlap_calls |= threading.get_ident() in self._submitters
             self._submitters.add(threading.get_ident())
             self._futures.update(arguments[0])
 
@@ -107,8 +110,7 @@ class ResultTimeouts:
         return future in self._futures and not future.done()
 
     def _awaits_futures(self, futures: Any) -> bool:
-        # An iterator can be read only once.
-        return iter(futures) is not futures and any(map(self._awaits_future, list(futures)))
+        return any(map(self._awaits_future, _peek(futures)))
 
     def _patch(self, owner: object, name: str, is_awaiting: Callable[[Any], bool]) -> None:
         """Wrap a function whose first argument is what it awaits, and whose second a timeout."""
@@ -118,7 +120,7 @@ class ResultTimeouts:
         def timed(*arguments: Any, **keywords: Any) -> Any:
             awaited = arguments[0] if arguments else keywords.get("fs", ())
             timeout = arguments[1] if len(arguments) > 1 else keywords.get("timeout")
-            if timeout is None:
+            if timeout is None or (isinstance(timeout, int | float) and timeout > DELAY_SECONDS):
                 self._submitters.discard(threading.get_ident())
             still_awaits = partial(is_awaiting, awaited)
             if self._expires(timeout, still_awaits):
@@ -129,13 +131,29 @@ class ResultTimeouts:
                 return real(*arguments, **keywords)
             if self._hold_seconds is None:
                 return real(*arguments, **keywords)
+            takes_many = owner is concurrent.futures._base
+            if self._could_expire(timeout):
+                self._note_early_results(_peek(awaited) if takes_many else [awaited])
+            elif not takes_many and timeout != 0 and self._locate():  # not PyBOINC's own look
+                self._awaited.add(awaited)
             with self._waiting(still_awaits):
                 result = real(*arguments, **keywords)
-            # as_completed() waits whenever its next item is asked for.
-            is_lazy = name == "as_completed"
-            return self._waiting_for_each(result, still_awaits) if is_lazy else result
+            if name == "as_completed":  # it waits whenever its next item is asked for
+                return self._waiting_for_each(result, still_awaits)
+            if takes_many:
+                self._awaited.update(result.done)
+            return result
 
         setattr(owner, name, timed)
+
+    def _note_early_results(self, results: list[Any]) -> None:
+        """Note if a timeout is not tested because *results* arrived during a wait for others."""
+        for result in results:
+            is_foreign = (
+                isinstance(result, concurrent.futures.Future) and result not in self._futures
+            )
+            if not is_foreign and result not in self._awaited:
+                self.has_released_early = True
 
     @contextmanager
     def _waiting(self, is_awaiting: Callable[[], bool]) -> Iterator[None]:
@@ -154,10 +172,14 @@ class ResultTimeouts:
                 future = next(futures, None)
             if future is None:
                 return
+            self._awaited.add(future)
             yield future
 
+    def _could_expire(self, timeout: object) -> bool:
+        return isinstance(timeout, int | float) and 0 < timeout <= DELAY_SECONDS - self._elapsed
+
     def _expires(self, timeout: object, is_awaiting: Callable[[], bool]) -> bool:
-        is_timed = isinstance(timeout, int | float) and 0 < timeout <= DELAY_SECONDS - self._elapsed
+        is_timed = self._could_expire(timeout)
         seconds = cast("float", timeout)
         if self._hold_seconds is None:
             if is_timed and self._has_pool and (location := self._locate()):
@@ -168,6 +190,11 @@ class ResultTimeouts:
         self.waits.setdefault(self._locate(), seconds)
         self._elapsed += max(seconds, self._elapsed * _OVERSLEEP)
         return True
+
+
+def _peek(futures: Any) -> list[Any]:
+    """Return the items of a collection; none of an iterator, which can be read only once."""
+    return [] if iter(futures) is futures else list(futures)
 
 
 def _awaits_pool(result: Any) -> bool:

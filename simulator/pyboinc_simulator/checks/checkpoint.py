@@ -27,7 +27,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     tried: list[int] = []
     slaves_with_checkpoints: set[str] = set()
     is_declared = experiments.options.sameness.is_declared
-    resumed_many: set[bool] = set()  # once for a changed output, and once for one that only varies
+    tried_on_many_jobs: set[str] = set()  # the kinds of difference
     for job in jobs.each(result):
         tried.append(job)
         slave = jobs.calls[job].job.slave
@@ -42,11 +42,11 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.exercised[:] = [
                 f"{pluralize(len(kills), 'job')} killed and resumed, {times} in all"
             ]
-            is_changed = bool(trial.evidence)
-            is_new = (is_changed or trial.varies) and is_changed not in resumed_many
+            difference = "changed" if trial.evidence else "varies" if trial.varies else ""
+            is_new = difference and difference not in tried_on_many_jobs
             if finding is None and is_declared and is_new:
                 # One job's error may vanish in the tolerance, but volunteers interrupt many.
-                resumed_many.add(is_changed)
+                tried_on_many_jobs.add(difference)
                 many = Event(Kind.ALIKE, job, min(len(jobs.calls), _MAX_JOBS_RESUMED))
                 finding = examine(experiments, Scenario.of(*scenario, many))
             elif trial.varies and not is_declared:

@@ -52,7 +52,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 
 
 def _report_same_order(run: Run, result: CheckResult) -> None:
-    if run.last_exit.report.submits_without_waiting:
+    if run.last_exit.report.may_overlap_calls:
         result.incomplete.append(
             "each result arrived before the next call was submitted, and the program polls, "
             "pauses or has a timeout there; submit several calls at once when you simulate"

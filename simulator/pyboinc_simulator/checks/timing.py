@@ -28,8 +28,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.add(examine(experiments, slow))
         elif run.last_exit.report.has_released_early:
             result.incomplete.append(
-                "no timeout could expire, because the program polled for its results, or paused "
-                "for long before it waited for them"
+                "no timeout could expire, because the results arrived while the program polled, "
+                "paused, or waited for other results"
             )
         result.exercised.append("results are held back, so that timeouts can expire")
     if middle := experiments.baseline.last_exit.results_handled // 2:

@@ -20,7 +20,8 @@ from typing import Any
 from pyboinc.slave.files import copy_or_link
 from pyboinc.user_code import is_shared_folder, is_users_file
 from pyboinc_simulator.probes import windows
-from pyboinc_simulator.probes.observer import Observer, path_of
+from pyboinc_simulator.probes.observer import Observer
+from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import Step, Trait
 
 _INEXACT_FUNCTIONS = (

@@ -16,7 +16,8 @@ from typing import Any
 from pyboinc.slave import CHECKPOINT, OUTPUT
 from pyboinc.slave.files_left import files_in
 from pyboinc_simulator.probes import variables
-from pyboinc_simulator.probes.observer import Observer, path_of
+from pyboinc_simulator.probes.observer import Observer
+from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import CLOCK_READINGS, Step
 
 EVENTS = "open", "os.rename", "sqlite3.connect", "subprocess.Popen", "os.system"

@@ -124,10 +124,3 @@ def describe_error(error: BaseException) -> str:
     """Return an internal *error* on one line, with the place at which it was raised."""
     frame = traceback.extract_tb(error.__traceback__)[-1]
     return f"{type(error).__name__}: {error} ({os.path.basename(frame.filename)}:{frame.lineno})"
-
-
-def path_of(argument: object) -> str | None:
-    """Return the absolute path in an *argument* of a file operation; None for a descriptor."""
-    if isinstance(argument, str | bytes | os.PathLike):
-        return os.path.abspath(os.fsdecode(argument))
-    return None

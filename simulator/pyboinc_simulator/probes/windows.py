@@ -19,7 +19,8 @@ from types import ModuleType
 from typing import Any, NoReturn
 
 from pyboinc.user_code import is_users_file
-from pyboinc_simulator.probes.observer import Observer, path_of
+from pyboinc_simulator.probes.observer import Observer
+from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import Trait
 
 _INVALID_NAME_PATTERN = re.compile(

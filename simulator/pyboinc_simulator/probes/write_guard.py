@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc.errors import ConfigurationError
+from pyboinc_simulator.probes.paths import path_of
 
 LARGE_FILE_BYTES = 1 << 20
 """Larger files are hard-linked and copied only on write, because most are only read."""
@@ -50,9 +51,9 @@ class WriteGuard:
                 self._before_removal(source)
                 self._before_write(target, in_place=False)
 
-    def _before_write(self, path: object, in_place: bool = True) -> None:
-        if not isinstance(path, str | bytes | os.PathLike):
-            return  # a descriptor
+    def _before_write(self, path: Any, in_place: bool = True) -> None:
+        if path_of(path) is None:
+            return
         file = Path(os.path.realpath(os.fsdecode(path)))
         if file.is_relative_to(self._scratch):
             if in_place:
@@ -63,6 +64,8 @@ class WriteGuard:
             self.files_outside[str(file)] = None
 
     def _before_removal(self, path: Any) -> None:
+        if path_of(path) is None:
+            return
         directory, name = os.path.split(os.fsdecode(path))
         file = Path(os.path.realpath(directory), name)  # a link is removed, not its target
         if file.is_relative_to(self._original) and not file.is_relative_to(self._scratch):

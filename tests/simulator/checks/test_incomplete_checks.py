@@ -137,6 +137,21 @@ def test_failure_of_the_masters_observer_in_a_run_with_faults_is_reported(tmp_pa
     assert "fault of PyBOINC" in finding["title"]
 
 
+REMOVES_ITS_WORKING_DIRECTORY = """\
+import os, tempfile
+home = os.getcwd()
+with tempfile.TemporaryDirectory() as outer:
+    open(f"{outer}/table.txt", "w").close()
+    with tempfile.TemporaryDirectory() as inner:
+        os.chdir(inner)
+os.chdir(home)"""
+
+
+def test_master_may_remove_its_working_directory(tmp_path: Path) -> None:
+    master = write(tmp_path, program(before=REMOVES_ITS_WORKING_DIRECTORY, jobs=2))
+    assert simulate(master, "--select=baseline")["findings"] == []
+
+
 STOPS_AT_A_TIME_LIMIT = """\
 began = time.time()
 start, output = pyboinc_load_checkpoint() or (0, 0)
@@ -381,6 +396,26 @@ from pyboinc import Pool
         other.join()
         print(result.get(timeout=1))"""
 
+JOINS_ANOTHER_POOL = """\
+from pyboinc import Pool
+        future = pool.submit(square, 2)
+        other = Pool()
+        other.close()
+        other.join()
+        time.sleep(0.3)  # other work of the program
+        print(future.result(timeout=120))"""
+
+WAITS_FOR_A_LATER_RESULT = """\
+first = pool.submit(square, 2)
+        for number in range(3, 6):
+            pool.submit(square, number).result()
+        print(first.result(timeout=120))"""
+
+WAITS_FOR_THE_SAME_RESULT = """\
+from concurrent.futures import as_completed
+        futures = [pool.submit(square, number) for number in range(3)]
+        print(sum(future.result(timeout=1) for future in as_completed(futures)))"""
+
 SAVES_BY_THE_CLOCK_UNTIL_A_LIMIT = """\
 began = saved = time.time()
 start, output = pyboinc_load_checkpoint() or (0, 0)
@@ -410,6 +445,10 @@ def pool_program(body: str) -> dict[str, str]:
         ("timing", pool_program(POLLS), "incomplete"),
         ("timing", pool_program(WAITS_AFTER_THE_FIRST), "warning"),
         ("timing", pool_program(JOINS), "ok"),
+        ("timing", pool_program(JOINS_ANOTHER_POOL), "incomplete"),
+        ("timing", pool_program(WAITS_FOR_A_LATER_RESULT), "incomplete"),
+        ("timing", pool_program(WAITS_FOR_THE_SAME_RESULT), "ok"),
+        ("order", pool_program(WAITS_FOR_EACH.replace("result()", "result(1e6)")), "skipped"),
         ("checkpoint", WITH_A_TOLERANCE, "error"),
         ("checkpoint", WITH_A_TOLERANCE | program(SAVES_BY_THE_CLOCK_UNTIL_A_LIMIT), "incomplete"),
         ("order", pool_program(COLLECTS_WHAT_IS_DONE), "incomplete"),
@@ -423,6 +462,10 @@ def pool_program(body: str) -> dict[str, str]:
         "timeout after polling",
         "timeout after as_completed",
         "timeout after join",
+        "timeout after joining another pool",
+        "timeout after waiting for other results",
+        "timeout after as_completed",
+        "timeout of many days",
         "change beyond a tolerance",
         "change by the clock alone",
         "order with polling",
