@@ -158,6 +158,11 @@ with open(path, "w") as file:
     file.write(str(number))
 output = int(open(path).read())"""
 
+SCRATCH_OF_A_SUBPROCESS = """\
+path = os.path.join(os.environ["TMPDIR"], "deck")
+subprocess.run(["/bin/sh", "-c", f"echo {number} > {path}"])
+output = int(open(path).read())"""
+
 TIMEOUT = """\
 from concurrent.futures import TimeoutError
 from pyboinc import ProcessPoolExecutor
@@ -254,6 +259,11 @@ BUGS = {
     "one scratch file for all jobs": Bug(
         *("shared-host", "warning", program(SHARED_SCRATCH, jobs=2), ('"deck"', 'f"deck{number}"')),
         *("job 1 runs beside job 0", '"w"'),
+    ),
+    "one scratch file for all subprocesses": Bug(
+        *("shared-host", "warning", program(SCRATCH_OF_A_SUBPROCESS, jobs=2)),
+        ('"deck"', 'f"deck{number}"'),
+        *("job 1 runs beside job 0", "open(path)"),
     ),
     "seed from the clock": Bug(
         *("timing", "warning", program("output = random.Random(int(time.time())).random()")),

@@ -42,7 +42,7 @@ _MEANINGS: dict[str, _Meaning] = {
         "Fetch the data in the master, and put it into the input",
     ),
     Trait.NO_PROGRAMS: _Meaning(
-        "it starts the program {}, which is not sent with it",
+        "it starts {}, which a volunteer's computer may be unable to run",
         "Do that step in Python, or send the program with include",
     ),
     Trait.ENCODING: _Meaning(

@@ -8,10 +8,11 @@ from __future__ import annotations
 from pyboinc.formatting import shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
-from pyboinc_simulator.checks.experiments import Experiments
+from pyboinc_simulator.checks.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import JobExperiments
-from pyboinc_simulator.probes.probe import Probe, Sharing, Step
+from pyboinc_simulator.probes.launcher import ProbeResult
+from pyboinc_simulator.probes.probe import Observation, Probe, Sharing, Step
 
 NAME = "shared-host"
 
@@ -21,12 +22,18 @@ _MAX_FILES_SHOWN = 3
 def run(experiments: Experiments, result: CheckResult) -> None:
     jobs = JobExperiments(experiments)
     for earlier, *others in jobs.sample():
-        if not others or not jobs.observe(earlier).observed(Step.SHARED_WRITE):
+        if not others:
             continue
-        events = [
-            Event(kind, others[0], earlier) for kind in (Kind.AFTER_JOB, Kind.AFTER_KILLED_JOB)
-        ]
-        if jobs.observe(earlier).observed(Step.SHARED_USE):
+        alone = jobs.observe(earlier)
+        if not _shared_writes(alone):
+            continue
+        events = [Event(Kind.AFTER_JOB, others[0], earlier)]
+        if alone.observed(Step.SHARED_WRITE):
+            events.append(Event(Kind.AFTER_KILLED_JOB, others[0], earlier))
+        if unseen := alone.observed(Step.UNSEEN_SHARED_WRITE):
+            names = _names_of(unseen)
+            result.not_checked.append(f"a kill while a C library or another process writes {names}")
+        if alone.observed(Step.SHARED_USE):
             events.append(Event(Kind.BESIDE_JOB, earlier, others[0]))
         for scenario in map(Scenario.of, events):
             finding = examine(experiments, scenario)
@@ -43,8 +50,9 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     jobs = JobExperiments(experiments)
     job = jobs.job_of(scenario)
-    trial = jobs.attempt(job, scenario.probe_of(job) or Probe())
-    if not trial.evidence or trial.result.other_job is None:
+    probe = scenario.probe_of(job) or Probe()
+    trial = jobs.attempt(job, probe)
+    if not trial.evidence or probe.other_job is None:
         return None
     severity = Severity.WARNING
     effect = "fails"
@@ -58,10 +66,12 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         # A finished job may leave a cache on purpose, and the answer may count its hits.
         if _needs_the_kill(jobs, job, scenario):
             severity = Severity.ERROR
-    writes = trial.result.other_job.observed(Step.SHARED_WRITE)
+    writes = _shared_writes(jobs.observe(probe.other_job.job))
     if not writes:
-        return None  # so the job differs by chance
-    names = shorten_list(list(dict.fromkeys(one.subject for one in writes)), _MAX_FILES_SHOWN)
+        raise NotObserved(
+            f"job {job} {effect}, but job {probe.other_job.job} was not seen to write a shared file"
+        )
+    names = _names_of(writes)
     return Finding(
         NAME,
         severity,
@@ -72,6 +82,14 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         cause=f"the other job writes {names}; on a host of its own the output is right",
         fix="Keep a job's files in its working directory, by relative paths",
     )
+
+
+def _shared_writes(result: ProbeResult) -> list[Observation]:
+    return [*result.observed(Step.SHARED_WRITE), *result.observed(Step.UNSEEN_SHARED_WRITE)]
+
+
+def _names_of(writes: list[Observation]) -> str:
+    return shorten_list(list(dict.fromkeys(one.subject for one in writes)), _MAX_FILES_SHOWN)
 
 
 def _needs_the_kill(jobs: JobExperiments, job: int, scenario: Scenario) -> bool:

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from pyboinc.formatting import excerpt_line
 from pyboinc.slave.files import copy_or_link
 from pyboinc.user_code import is_shared_folder, is_users_file
 from pyboinc_simulator.probes import windows
@@ -157,8 +158,14 @@ def _hide_programs(observer: Observer) -> None:
         program = os.path.abspath(shutil.which(name) or name)
         is_own = program == sys.executable or program.startswith(own)
         # Libraries ask programs such as uname about the system, and know how to do that on each.
-        if not is_own and observer.is_called_by_user("subprocess", "os"):
-            observer.refuse(Trait.NO_PROGRAMS, name, _no_such_file(name))
+        if is_own or not observer.is_called_by_user("subprocess", "os"):
+            return
+        if is_shell:  # its first word may be built into the shell, and others may follow
+            error = FileNotFoundError(errno.ENOENT, "The programs of a shell command are missing")
+            observer.refuse(
+                Trait.NO_PROGRAMS, f"the shell command `{excerpt_line(command)}`", error
+            )
+        observer.refuse(Trait.NO_PROGRAMS, f"the program {name}", _no_such_file(name))
 
     observer.add_hook(("subprocess.Popen", "os.system"), on_event)
 

@@ -11,6 +11,9 @@ import sys
 import time
 from _thread import get_ident
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import suppress
+from os import scandir  # the real one: a host's trait may replace os.scandir
 from typing import Any
 
 from pyboinc.slave import CHECKPOINT, OUTPUT
@@ -37,11 +40,19 @@ class Interrupter:
         self._counts: Counter[str] = Counter()
         self._written: set[str] = set()
         self._shared: set[str] = set()
+        order = observer.order
+        directories = {order.home: "~", order.temporary_directory: "$TMPDIR"}
+        self._shared_directories = {
+            directory: name
+            for directory, name in directories.items()
+            if not directory.startswith(order.slot)
+        }
         self._process = os.getpid()
         self._main_thread = get_ident()
 
     def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event in ("subprocess.Popen", "os.system"):
+            self._find_unseen_shared_writes()
             self._pause()  # the program may read any shared file
             return
         path = path_of(arguments[event == "os.rename"])
@@ -63,10 +74,13 @@ class Interrupter:
         if not flags & (os.O_WRONLY | os.O_RDWR):
             if path == self._checkpoint:
                 self._observer.record_once(Step.LOAD)
-            elif path in self._shared:
+            elif self._shared_name(path) and not self._observer.is_importing():
+                self._note_if_unseen(path)
+            if path in self._shared:
                 self._pause()
         elif path == self._output:
             self._record_unseen_writes()
+            self._find_unseen_shared_writes()
             self._take(Step.OUTPUT, "", {})
         elif flags & os.O_APPEND:
             self._on_write(path, "append")
@@ -86,16 +100,32 @@ class Interrupter:
 
     def _on_shared_write(self, path: str, mode: str) -> None:
         observer = self._observer
-        order = self._observer.order
         if path.startswith(observer.working_directory) or observer.is_importing():
             return
         caller = observer.caller()
         if caller is None or caller.f_globals.get("__name__") == "tempfile":  # a unique name
             return
-        for name, directory in (("~", order.home), ("$TMPDIR", order.temporary_directory)):
-            if path.startswith(directory + os.sep) and observer.location():
-                self._shared.add(path)
-                self._take(Step.SHARED_WRITE, name + path.removeprefix(directory), {"mode": mode})
+        if (name := self._shared_name(path)) and observer.location():
+            self._shared.add(path)
+            self._take(Step.SHARED_WRITE, name, {"mode": mode})
+
+    def _shared_name(self, path: str) -> str:
+        """Return *path* as in ``$TMPDIR/state``; "" if the jobs of a host do not share it."""
+        for directory, name in self._shared_directories.items():
+            if path.startswith(directory + os.sep):
+                return name + path.removeprefix(directory)
+        return ""
+
+    def _find_unseen_shared_writes(self) -> None:
+        for directory in self._shared_directories:
+            for path in _files_under(directory):
+                self._note_if_unseen(path)
+
+    def _note_if_unseen(self, path: str) -> None:
+        """Record a shared file that exists, although no audit event has shown its creation."""
+        if path not in self._written and path not in self._shared and os.path.isfile(path):
+            self._shared.add(path)
+            self._observer.record(Step.UNSEEN_SHARED_WRITE, self._shared_name(path))
 
     def _pause(self) -> None:
         """Let another job run, once, if this one is about to use a shared file that it wrote."""
@@ -130,6 +160,15 @@ class Interrupter:
             sys.setprofile(_die)
         else:
             _die()
+
+
+def _files_under(directory: str) -> Iterator[str]:
+    with suppress(OSError), scandir(directory) as entries:  # a subprocess may remove it meanwhile
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                yield from _files_under(entry.path)
+            else:
+                yield entry.path
 
 
 def _die(*_: object) -> None:

@@ -47,6 +47,8 @@ class Step(StrEnum):
     """It writes a file in the home or the temporary directory, which all jobs of a host share."""
     UNSEEN_WRITE = "unseen write"
     """It has a file that a C library or another process has written."""
+    UNSEEN_SHARED_WRITE = "unseen shared write"
+    """Likewise in the home or the temporary directory."""
     CLOCK = "clock"
     """It reads a clock."""
     LOAD = "load"
