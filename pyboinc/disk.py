@@ -106,6 +106,11 @@ def make_private_directory(path: Path) -> None:
             path.chmod(stat.S_IMODE(status.st_mode) & ~group_and_others)
 
 
+def private_opener(path: str, flags: int) -> int:
+    """An *opener* for ``open``, with which only its owner can read a new file."""
+    return os.open(path, flags, 0o600)
+
+
 def sync_directory(path: Path | str) -> None:
     """Make the names in the directory *path* durable, which an fsync of the files does not do."""
     with wrap_os_errors("sync the directory", path):

@@ -22,11 +22,13 @@ import sys
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
+from io import FileIO
 from pathlib import Path
 from typing import Any
 from zlib import crc32
 
 from pyboinc import disk
+from pyboinc.disk import private_opener
 from pyboinc.executor.call_reads import (
     ANY_STATE,
     APPENDED_MARK,
@@ -57,13 +59,16 @@ class FileJournal:
     def append(self, kind: str, paths: Iterable[str], *fields: str) -> None:
         lines = [json.dumps([kind, path.removeprefix(self._root), *fields]) for path in paths]
         if lines:
-            with suppress(FileNotFoundError), open(self._path, "ab", buffering=0) as file:
+            with suppress(FileNotFoundError), self._open_for_append() as file:
                 file.write("\n".join([*lines, ""]).encode())
+
+    def _open_for_append(self) -> FileIO:
+        return FileIO(self._path, "a", opener=private_opener)
 
     def record_write(self, path: str) -> str:
         """Record and return the state in which a call leaves *path*."""
         try:
-            with open(self._path, "ab", buffering=0) as file:
+            with self._open_for_append() as file:
                 # The last line about a file must have its latest state.
                 fcntl.lockf(file, fcntl.LOCK_EX, 1, crc32(os.fsencode(path)))
                 state = quick_state(path) or MISSING

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 
 from pyboinc import disk
+from pyboinc.disk import private_opener
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.function_snapshot import FunctionSnapshot, changed_dependencies
 from pyboinc.executor.job_output import JobOutput
@@ -134,7 +135,7 @@ class ResultMatcher:
         return is_trusted
 
     def _link_editions(self, old_digest: str, new_digest: str) -> None:
-        with self._checks_path.open("a", encoding="ascii") as file:
+        with open(self._checks_path, "a", encoding="ascii", opener=private_opener) as file:
             file.write(f"{old_digest} {new_digest}\n")
 
     def end_check(self) -> list[Call]:

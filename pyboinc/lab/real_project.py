@@ -132,7 +132,7 @@ class RealProject:
             say(f"pyboinc: {NO_SIGNING_KEY}")
         else:
             say(
-                f"pyboinc: this lab signs its members' code with the project's key "
+                f"pyboinc: this lab signs its members' code with the key "
                 f"{self.signing_key or project.server_key_file}, so every member can run code on "
                 f"all computers of {url}"
             )

@@ -110,7 +110,7 @@ def test_lab_says_at_its_start_that_it_signs_members_code(
 ) -> None:
     RealProject(project.root, "ada@example.org", project.key).account(tmp_path)
     said = capfd.readouterr().err
-    assert f"signs its members' code with the project's key {project.key}" in said
+    assert f"signs its members' code with the key {project.key}" in said
 
 
 def test_daemons_of_another_user_may_enter_a_batch_but_not_list_the_lab(
