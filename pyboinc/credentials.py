@@ -22,13 +22,22 @@ HIDDEN = "***"
 _BETWEEN_PEM_LINES = r"""\s|\\[nr]|["',#;%>*]|&#\w{1,4};|//\s"""
 """Matches a piece of what separates the lines of a key in JSON, XML, a notebook or a comment."""
 
-# Stopping at the next boundary keeps the time linear in the number of keys.
-_PEM_HEADERS = r"[A-Za-z-]{1,30}: (?:(?!-----)(?s:.)){0,2000}?"
+_BASE64 = r"[A-Za-z0-9+/\\]"  # JSON may escape a slash
 
+# Letters of both cases tell a line of a key from a hash or a DNA sequence.
+_LINE_OF_KEY = rf"(?<!{_BASE64})(?={_BASE64}{{0,63}}[a-z])(?={_BASE64}{{0,63}}[A-Z]){_BASE64}{{64}}"
+
+# A header ends with its line, or where the key begins if the newlines were removed.
+_PEM_HEADER = rf"[A-Za-z-]{{1,30}}: (?:(?!\\n|&#|-----BEGIN |{_LINE_OF_KEY}).)*+"
+
+_UP_TO_END_OF_PEM = r"(?:(?!-----(?:BEGIN|END) )(?s:.))*+(?=-----END )"
+_REST_OF_TRUNCATED_PEM = r"""[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000}"""
+
+# Nothing reads past the next BEGIN, so the time is linear.
 PRIVATE_KEY_PATTERN = (
     r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY(?: BLOCK)?-----"
-    rf"(?:{_BETWEEN_PEM_LINES})*+(?:{_PEM_HEADERS})?"
-    r"""(?P<secret>[A-Za-z0-9+/\\]{40}[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000})"""
+    rf"(?:{_BETWEEN_PEM_LINES}|{_PEM_HEADER})*+"
+    rf"(?P<secret>{_BASE64}{{40}}(?:{_UP_TO_END_OF_PEM}|{_REST_OF_TRUNCATED_PEM}))"
 )
 
 _TOKEN = "an access token"

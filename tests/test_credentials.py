@@ -5,6 +5,7 @@ All credentials here are made up.  Tokens are assembled, so that no scanner repo
 
 from __future__ import annotations
 
+import logging
 import os
 import subprocess
 import sys
@@ -210,6 +211,24 @@ def test_password_in_the_arguments_of_a_failed_command_is_redacted() -> None:
     assert "'--password', '***']" in redact(str(error))
 
 
+@pytest.mark.parametrize("newline", ["\n", "\\n", " "])
+@pytest.mark.parametrize(
+    "comment", ["9f86d081" * 5, "----- lab key -----", "Ada, " * 500, RANDOM * 2], ids=range(4)
+)
+def test_key_is_redacted_whatever_its_comments(comment: str, newline: str) -> None:
+    boundary = f"PGP {'PRIVATE'} KEY BLOCK-----"
+    body = RANDOM.swapcase() * 2
+    headers = f"Comment: {comment}", "Comment: Ada <ada@example.org>"
+    lines = f"-----BEGIN {boundary}", *headers, "", body, f"-----END {boundary}"
+    assert body not in redact(newline.join(lines))
+
+
+@pytest.mark.parametrize("value", ["9f86d081" * 5, "9f86d081" * 8, "GATTACA" * 20], ids=range(3))
+def test_mention_of_a_key_before_a_hash_passes(value: str) -> None:
+    text = f'marker: "-----BEGIN {"PRIVATE"} KEY-----"\nlabel: x\nrevision: {value}\n'
+    assert find_credentials(text) == []
+
+
 def test_password_after_an_apostrophe_is_redacted() -> None:
     assert redact("ada's job: DB_PASSWORD='swordfish'") == "ada's job: DB_PASSWORD='***'"
 
@@ -224,7 +243,7 @@ def test_object_that_cannot_be_scanned_gets_one_warning(capsys: pytest.CaptureFi
     assert "of type Opaque that could not be scanned for credentials" in warning
 
 
-def test_objects_of_numpy_and_pandas_get_no_warning(capsys: pytest.CaptureFixture[str]) -> None:
+def test_objects_of_common_libraries_get_no_warning(capsys: pytest.CaptureFixture[str]) -> None:
     dates = pd.date_range("2020-01-01", periods=2, tz="UTC")
     table = pd.DataFrame({"date": dates, "kind": pd.Categorical(["a", "b"]), "n": [1, None]})
     table = table.convert_dtypes()
@@ -235,7 +254,7 @@ def test_objects_of_numpy_and_pandas_get_no_warning(capsys: pytest.CaptureFixtur
         *(table, table.groupby("n"), table["kind"].array, table["n"].array, table.dtypes),
         *(dates, dates[0], dates.freq, pd.NA, pd.NaT, pd.Interval(0, 1), pd.RangeIndex(3)),
     ]
-    assert found_in(values) == []
+    assert found_in([*values, list[float], logging.getLogger()]) == []
     assert capsys.readouterr().err == ""
 
 

@@ -14,7 +14,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property, partial
 from itertools import islice
-from types import FunctionType, MethodType, ModuleType
+from logging import Logger
+from types import FunctionType, GenericAlias, MethodType, ModuleType
 from typing import Any, NamedTuple
 
 from pyboinc.credentials import (
@@ -187,7 +188,8 @@ def _decode(data: bytes | bytearray) -> str:
 
 def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
     """Return what is serialized with *value*, each part with the name that the program gives it."""
-    if isinstance(value, ModuleType | type) or value is os.environ:  # these are sent by name
+    is_sent_by_name = isinstance(value, ModuleType | type | GenericAlias | Logger)
+    if is_sent_by_name or value is os.environ:
         return ()
     if isinstance(value, Mapping):
         items = list(islice(value.items(), MAX_ITEMS_SEARCHED))
