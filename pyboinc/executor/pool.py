@@ -205,7 +205,7 @@ class Pool(multiprocessing.pool.Pool):
         if self._state == _stdlib.CLOSE:
             self._executor._exit_signal = None
         # A simulation holds results back until they are waited for.
-        sys.audit("pyboinc.pool_join", list(self._cache.copy().values()), self._results.is_idle)
+        sys.audit("pyboinc.pool_join", self, self._results.is_idle)
         self._results.wait_until_idle()
         self._results.stop()
 

@@ -160,6 +160,7 @@ output = int(open(path).read())"""
 
 SCRATCH_OF_A_SUBPROCESS = """\
 path = os.path.join(os.environ["TMPDIR"], "deck")
+subprocess.run(["/bin/sh", "-c", "echo > $HOME/.settings"])
 subprocess.run(["/bin/sh", "-c", f"echo {number} > {path}"])
 output = int(open(path).read())"""
 
@@ -263,7 +264,7 @@ BUGS = {
     "one scratch file for all subprocesses": Bug(
         *("shared-host", "warning", program(SCRATCH_OF_A_SUBPROCESS, jobs=2)),
         ('"deck"', 'f"deck{number}"'),
-        *("job 1 runs beside job 0", "open(path)"),
+        *("job 1 runs beside job 0", "echo {number}"),
     ),
     "seed from the clock": Bug(
         *("timing", "warning", program("output = random.Random(int(time.time())).random()")),

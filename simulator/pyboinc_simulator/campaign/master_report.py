@@ -68,7 +68,7 @@ class MasterReport(NamedTuple):
     """The timeout with which the master has waited for a result, by the line that waited."""
     observer_error: str = ""
     """The first failure of the :class:`MasterObserver` itself."""
-    has_released_early: bool = False
+    has_untested_timeout: bool = False
     """See :class:`ResultTimeouts`, also for the next field."""
     may_overlap_calls: bool = False
 
@@ -198,7 +198,7 @@ class MasterObserver:
             self._stdin.was_read,
             {location: float(timeout) for location, timeout in list(timeouts.waits.items())},
             self._error,
-            timeouts.has_released_early,
+            timeouts.has_untested_timeout,
             timeouts.may_overlap_calls,
         )
 

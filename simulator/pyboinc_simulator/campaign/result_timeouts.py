@@ -16,7 +16,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial, wraps
 from typing import Any, cast
-from weakref import WeakSet
+from weakref import WeakKeyDictionary, WeakSet
 
 from pyboinc.backends.simulated import SimulatedBackend
 from pyboinc.user_code import is_users_file
@@ -39,8 +39,8 @@ class ResultTimeouts:
     def __init__(self, hold_seconds: float | None, locate: Callable[[], str]) -> None:
         self.waits: dict[str, float] = {}
         """The timeout of each line that waits with one; where results are slow, if it expired."""
-        self.has_released_early = False
-        """Whether a slow result has arrived before the program waited for that result."""
+        self.has_untested_timeout = False
+        """Whether a timed wait has found a slow result that had arrived by chance."""
         self.may_overlap_calls = False
         """Whether the program polls, or has submitted twice without an untimed wait in between."""
         self._hold_seconds = hold_seconds
@@ -49,6 +49,8 @@ class ResultTimeouts:
         self._futures: WeakSet[concurrent.futures.Future[Any]] = WeakSet()
         self._awaited: WeakSet[object] = WeakSet()
         """The futures and result objects that the program has waited for without a timeout."""
+        self._joins: WeakKeyDictionary[object, threading.Event] = WeakKeyDictionary()
+        """For each ``pyboinc.Pool`` and each of its result objects, whether it was joined."""
         self._has_pool = False
         self._submitters: set[int] = set()
         """The threads that have submitted calls since they last asked for a result."""
@@ -61,7 +63,9 @@ class ResultTimeouts:
         for name in ("result", "exception"):
             self._patch(concurrent.futures.Future, name, self._awaits_future)
         self._patch(multiprocessing.pool.ApplyResult, "wait", _awaits_pool)
-        self._patch(multiprocessing.pool.IMapIterator, "next", _awaits_pool)
+        self._patch(multiprocessing.pool.IMapIterator, "next", _awaits_item)
+        self._watch_creation(multiprocessing.pool.ApplyResult)
+        self._watch_creation(multiprocessing.pool.IMapIterator)
         self._watch_polls(concurrent.futures.Future, "done")
         self._watch_polls(multiprocessing.pool.ApplyResult, "ready")
         for name in ("wait", "as_completed"):
@@ -75,13 +79,24 @@ class ResultTimeouts:
             nonlocal seconds_left
             while not any(is_awaiting() for is_awaiting in list(self._untimed_waits.values())):
                 if seconds_left <= 0:
-                    self.has_released_early = True
                     break
                 time.sleep(_POLL_SECONDS)
                 seconds_left -= _POLL_SECONDS
             real_wait(backend, timeout)
 
         SimulatedBackend.wait = wait  # type: ignore[method-assign, assignment]  # for this process alone
+
+    def _watch_creation(self, result_class: Any) -> None:
+        """Remember the pool of each result object, which forgets it once it is ready."""
+        real = result_class.__init__
+
+        @wraps(real)
+        def create(result: object, pool: object, *arguments: Any, **keywords: Any) -> None:
+            real(result, pool, *arguments, **keywords)
+            if _is_pyboincs_pool(pool):
+                self._joins[result] = self._joins.setdefault(pool, threading.Event())
+
+        result_class.__init__ = create
 
     def _watch_polls(self, owner: object, name: str) -> None:
         real = getattr(owner, name)
@@ -97,8 +112,8 @@ class ResultTimeouts:
 
     def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event == "pyboinc.pool_join":
-            results, is_idle = arguments
-            self._awaited.update(results)
+            pool, is_idle = arguments
+            self._joins.setdefault(pool, threading.Event()).set()
             self._untimed_waits[object()] = lambda: not is_idle()
         elif event == "pyboinc.futures":
             self._has_pool = True
@@ -133,7 +148,8 @@ class ResultTimeouts:
                 return real(*arguments, **keywords)
             takes_many = owner is concurrent.futures._base
             if self._could_expire(timeout):
-                self._note_early_results(_peek(awaited) if takes_many else [awaited])
+                results = _peek(awaited) if takes_many else [awaited]
+                self.has_untested_timeout |= any(map(self._has_arrived_by_chance, results))
             elif not takes_many and timeout != 0 and self._locate():  # not PyBOINC's own look
                 self._awaited.add(awaited)
             with self._waiting(still_awaits):
@@ -146,14 +162,15 @@ class ResultTimeouts:
 
         setattr(owner, name, timed)
 
-    def _note_early_results(self, results: list[Any]) -> None:
-        """Note if a timeout is not tested because *results* arrived during a wait for others."""
-        for result in results:
-            is_foreign = (
-                isinstance(result, concurrent.futures.Future) and result not in self._futures
-            )
-            if not is_foreign and result not in self._awaited:
-                self.has_released_early = True
+    def _has_arrived_by_chance(self, result: Any) -> bool:
+        """Whether a finished *result* is a pool's, and the program can't know that it is there."""
+        if isinstance(result, concurrent.futures.Future):
+            return result in self._futures and result not in self._awaited
+        if result not in self._joins or self._joins[result].is_set():
+            return False
+        if isinstance(result, multiprocessing.pool.IMapIterator):
+            return bool(vars(result)["_items"])  # a wait for one item says nothing of the next
+        return result not in self._awaited
 
     @contextmanager
     def _waiting(self, is_awaiting: Callable[[], bool]) -> Iterator[None]:
@@ -197,7 +214,15 @@ def _peek(futures: Any) -> list[Any]:
     return [] if iter(futures) is futures else list(futures)
 
 
+def _is_pyboincs_pool(pool: object) -> bool:
+    module = sys.modules.get("pyboinc.executor.pool")
+    return module is not None and isinstance(pool, module.Pool)
+
+
 def _awaits_pool(result: Any) -> bool:
     """Whether *result* is a result object that still belongs to a ``pyboinc.Pool``."""
-    module = sys.modules.get("pyboinc.executor.pool")
-    return module is not None and isinstance(getattr(result, "_pool", None), module.Pool)
+    return _is_pyboincs_pool(getattr(result, "_pool", None))
+
+
+def _awaits_item(iterator: Any) -> bool:
+    return _awaits_pool(iterator) and not iterator._items

@@ -218,7 +218,7 @@ class Slaves:
         results: list[ProbeResult] = []
 
         def run_other_job() -> None:
-            results.append(self._run_other_job(other, host))
+            results.append(self._run_other_job(other, host / f"other{len(results)}", host))
 
         if other.sharing is Sharing.CONCURRENT:
             probed = replace(probed, meanwhile=run_other_job)
@@ -226,14 +226,14 @@ class Slaves:
             run_other_job()
         return replace(probed.run(probe, host, host), other_job=next(iter(results), None))
 
-    def _run_other_job(self, other: OtherJob, host: Path) -> ProbeResult:
+    def _run_other_job(self, other: OtherJob, directory: Path, host: Path) -> ProbeResult:
         """Run a further job on *host*.  One that is killed leaves as many files as it can."""
         job = self.baseline_jobs[other.job]
         probe = Probe()
         if other.sharing is Sharing.KILLED:
             writes = len(self.probe(job, probe).observed(Step.SHARED_WRITE))
             probe = Probe(interruptions=(Interruption(Step.SHARED_WRITE, writes, writes == 1),))
-        return replace(self._probed_job(job), is_resumed=False).run(probe, host / "other", host)
+        return replace(self._probed_job(job), is_resumed=False).run(probe, directory, host)
 
     def _probed_job(self, job: DistinctJob) -> ProbedJob:
         timeout = _PROBE_START_SECONDS + _PROBE_SLOWDOWN * self.exit_of(job).seconds

@@ -12,7 +12,7 @@ from pyboinc_simulator.checks.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import JobExperiments
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import Observation, Probe, Sharing, Step
+from pyboinc_simulator.probes.probe import MAX_PAUSES, Observation, Probe, Sharing, Step
 
 NAME = "shared-host"
 
@@ -33,8 +33,12 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         if unseen := alone.observed(Step.UNSEEN_SHARED_WRITE):
             names = _names_of(unseen)
             result.not_checked.append(f"a kill while a C library or another process writes {names}")
-        if alone.observed(Step.SHARED_USE):
+        if uses := len(alone.observed(Step.SHARED_USE)):
             events.append(Event(Kind.BESIDE_JOB, earlier, others[0]))
+        if uses > MAX_PAUSES:
+            result.not_checked.append(
+                f"another job at the last {uses - MAX_PAUSES} of {uses} uses of shared files"
+            )
         for scenario in map(Scenario.of, events):
             finding = examine(experiments, scenario)
             result.exercised.append(str(scenario))

@@ -24,12 +24,13 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         slow = Scenario.of(Event(Kind.SLOW))
         # A timeout can't expire if the program always knows by then that the result is there.
         run = experiments.attempt(slow).run
-        if run is None or run.last_exit.report.timeouts:
-            result.add(examine(experiments, slow))
-        elif run.last_exit.report.has_released_early:
+        has_expired = run is None or run.last_exit.report.timeouts
+        finding = examine(experiments, slow) if has_expired else None
+        result.add(finding)
+        if finding is None and run is not None and run.last_exit.report.has_untested_timeout:
             result.incomplete.append(
-                "no timeout could expire, because the results arrived while the program polled, "
-                "paused, or waited for other results"
+                "a timeout could not expire, because its result had arrived while the program "
+                "polled, paused, or waited for other results"
             )
         result.exercised.append("results are held back, so that timeouts can expire")
     if middle := experiments.baseline.last_exit.results_handled // 2:

@@ -17,6 +17,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from pyboinc.credentials import redact
 from pyboinc.formatting import excerpt_line
 from pyboinc.slave.files import copy_or_link
 from pyboinc.user_code import is_shared_folder, is_users_file
@@ -162,9 +163,8 @@ def _hide_programs(observer: Observer) -> None:
             return
         if is_shell:  # its first word may be built into the shell, and others may follow
             error = FileNotFoundError(errno.ENOENT, "The programs of a shell command are missing")
-            observer.refuse(
-                Trait.NO_PROGRAMS, f"the shell command `{excerpt_line(command)}`", error
-            )
+            shown = excerpt_line(redact(command))
+            observer.refuse(Trait.NO_PROGRAMS, f"the shell command `{shown}`", error)
         observer.refuse(Trait.NO_PROGRAMS, f"the program {name}", _no_such_file(name))
 
     observer.add_hook(("subprocess.Popen", "os.system"), on_event)

@@ -21,9 +21,9 @@ from pyboinc.slave.files_left import files_in
 from pyboinc_simulator.probes import variables
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.paths import path_of
-from pyboinc_simulator.probes.probe import CLOCK_READINGS, Step
+from pyboinc_simulator.probes.probe import CLOCK_READINGS, MAX_PAUSES, Step
 
-EVENTS = "open", "os.rename", "sqlite3.connect", "subprocess.Popen", "os.system"
+EVENTS = "open", "os.rename", "sqlite3.connect", "subprocess.Popen", "os.system", "tempfile.mkdtemp"
 
 _POLL_SECONDS = 0.01
 
@@ -40,6 +40,8 @@ class Interrupter:
         self._counts: Counter[str] = Counter()
         self._written: set[str] = set()
         self._shared: set[str] = set()
+        self._shared_at_last_pause = 0
+        self._unique_directories: set[str] = set()
         order = observer.order
         directories = {order.home: "~", order.temporary_directory: "$TMPDIR"}
         self._shared_directories = {
@@ -60,6 +62,8 @@ class Interrupter:
             return
         if event == "open":
             self._on_open(path, arguments[2])
+        elif event == "tempfile.mkdtemp":
+            self._unique_directories.add(path)
         elif event == "sqlite3.connect":
             self._written.discard(path)  # from now on, SQLite writes it
             self._on_shared_write(path, "open")
@@ -113,7 +117,9 @@ class Interrupter:
         """Return *path* as in ``$TMPDIR/state``; "" if the jobs of a host do not share it."""
         for directory, name in self._shared_directories.items():
             if path.startswith(directory + os.sep):
-                return name + path.removeprefix(directory)
+                inner = path.removeprefix(directory)
+                top = directory + os.sep + inner.split(os.sep)[1]
+                return "" if top in self._unique_directories else name + inner
         return ""
 
     def _find_unseen_shared_writes(self) -> None:
@@ -123,16 +129,19 @@ class Interrupter:
 
     def _note_if_unseen(self, path: str) -> None:
         """Record a shared file that exists, although no audit event has shown its creation."""
-        if path not in self._written and path not in self._shared and os.path.isfile(path):
+        is_known = path in self._written or path in self._shared
+        if not is_known and (name := self._shared_name(path)) and os.path.isfile(path):
             self._shared.add(path)
-            self._observer.record(Step.UNSEEN_SHARED_WRITE, self._shared_name(path))
+            self._observer.record(Step.UNSEEN_SHARED_WRITE, name)
 
     def _pause(self) -> None:
-        """Let another job run, once, if this one is about to use a shared file that it wrote."""
-        if not self._shared or self._counts[Step.SHARED_USE]:
+        """Let another job run, if this one has written further shared files and may use them."""
+        if len(self._shared) == self._shared_at_last_pause:
             return
+        self._shared_at_last_pause = len(self._shared)
         self._take(Step.SHARED_USE, "", {})
-        if (marker := self._observer.order.pause_marker) is not None:
+        marker = self._observer.order.pause_marker
+        if marker is not None and self._counts[Step.SHARED_USE] <= MAX_PAUSES:
             os.mkdir(marker)
             while os.access(marker, os.F_OK):
                 time.sleep(_POLL_SECONDS)

@@ -77,7 +77,7 @@ class ProbedJob:
     is_resumed: bool = True
     """Whether the job starts again after an interruption."""
     meanwhile: Callable[[], object] | None = None
-    """Called while the job waits before its first use of a shared file."""
+    """Called while the job waits before a use of a shared file."""
 
     def run(self, probe: Probe, directory: Path, host: Path | None = None) -> ProbeResult:
         """Run the job as *probe* says, in a new slot in *directory*.
@@ -157,7 +157,7 @@ class ProbedJob:
             )
         try:
             if order.pause_marker is not None:
-                self._serve_pause(process, Path(order.pause_marker))
+                self._serve_pauses(process, Path(order.pause_marker))
             return process.wait(self.timeout)
         except subprocess.TimeoutExpired:
             return None
@@ -166,14 +166,14 @@ class ProbedJob:
                 os.killpg(process.pid, signal.SIGKILL)  # with what the slave has started
             process.wait()
 
-    def _serve_pause(self, process: subprocess.Popen[bytes], marker: Path) -> None:
-        """Call ``meanwhile`` if the job pauses before it ends or times out."""
+    def _serve_pauses(self, process: subprocess.Popen[bytes], marker: Path) -> None:
+        """Call ``meanwhile`` whenever the job pauses, until it ends or times out."""
         deadline = time.monotonic() + (self.timeout or math.inf)
         while process.poll() is None and time.monotonic() < deadline:
             if self.meanwhile is not None and marker.exists():
                 self.meanwhile()
                 marker.rmdir()
-                return
+                deadline = time.monotonic() + (self.timeout or math.inf)
             time.sleep(_POLL_SECONDS)
 
 

@@ -57,7 +57,7 @@ class Step(StrEnum):
     """It looks for a file that it does not have, and that the program's directory has."""
     KILLED = "killed"
     SHARED_USE = "shared use"
-    """It first reads a shared file that it has written, or starts a program that may."""
+    """It reads a shared file, or starts a program that may, after it has written a new one."""
     STARTED = "started"
     """The probe is set up, and runs the user's code."""
     INTERNAL_ERROR = "internal error"
@@ -83,6 +83,10 @@ class Sharing(StrEnum):
     KILLED = "killed"
     CONCURRENT = "concurrent"
     """It runs after the probed job has written a shared file, and before that job uses it."""
+
+
+MAX_PAUSES = 4
+"""How often a probed job lets a concurrent job run."""
 
 
 class OtherJob(NamedTuple):
@@ -139,4 +143,4 @@ class ProbeOrder(NamedTuple):
     clock_readings: int
     """How often the job's earlier processes have read its fast clock."""
     pause_marker: str | None
-    """A directory that the job creates before its shared use, and whose removal it awaits."""
+    """A directory that the job creates before a shared use, and whose removal it awaits."""

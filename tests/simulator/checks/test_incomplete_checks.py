@@ -392,6 +392,7 @@ JOINS = """\
 from pyboinc import Pool
         other = Pool()
         result = other.apply_async(square, [2])
+        other.map(square, range(3, 6))
         other.close()
         other.join()
         print(result.get(timeout=1))"""
@@ -410,6 +411,29 @@ first = pool.submit(square, 2)
         for number in range(3, 6):
             pool.submit(square, number).result()
         print(first.result(timeout=120))"""
+
+ALSO_HAS_A_HARMLESS_TIMEOUT = """\
+from concurrent.futures import wait
+        first = pool.submit(square, 2)
+        for number in range(3, 6):
+            future = pool.submit(square, number)
+            wait([future], timeout=1)
+            future.result()
+        print(first.result(timeout=120))"""
+
+WAITS_FOR_A_LATER_ITEM = """\
+from pyboinc import Pool
+        other = Pool()
+        items = other.imap(square, range(2))
+        items.next()
+        for number in range(3, 6):
+            other.apply(square, [number])
+        print(items.next(timeout=120))"""
+
+WAITS_FOR_A_THREAD = """\
+from multiprocessing.pool import ThreadPool
+        print(pool.submit(square, 2).result())
+        print(ThreadPool(1).apply_async(abs, [-1]).get(timeout=60))"""
 
 WAITS_FOR_THE_SAME_RESULT = """\
 from concurrent.futures import as_completed
@@ -447,6 +471,9 @@ def pool_program(body: str) -> dict[str, str]:
         ("timing", pool_program(JOINS), "ok"),
         ("timing", pool_program(JOINS_ANOTHER_POOL), "incomplete"),
         ("timing", pool_program(WAITS_FOR_A_LATER_RESULT), "incomplete"),
+        ("timing", pool_program(ALSO_HAS_A_HARMLESS_TIMEOUT), "incomplete"),
+        ("timing", pool_program(WAITS_FOR_A_LATER_ITEM), "incomplete"),
+        ("timing", pool_program(WAITS_FOR_A_THREAD), "ok"),
         ("timing", pool_program(WAITS_FOR_THE_SAME_RESULT), "ok"),
         ("order", pool_program(WAITS_FOR_EACH.replace("result()", "result(1e6)")), "skipped"),
         ("checkpoint", WITH_A_TOLERANCE, "error"),
@@ -464,7 +491,10 @@ def pool_program(body: str) -> dict[str, str]:
         "timeout after join",
         "timeout after joining another pool",
         "timeout after waiting for other results",
-        "timeout after as_completed",
+        "untested timeout beside a tested one",
+        "timeout for an item of imap",
+        "timeout for a thread",
+        "timeout for a completed future",
         "timeout of many days",
         "change beyond a tolerance",
         "change by the clock alone",
