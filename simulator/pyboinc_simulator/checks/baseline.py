@@ -8,7 +8,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.formatting import pluralize, shorten_list
 from pyboinc.master.slave_reports import note_on_seeds
 from pyboinc_simulator.answers.as_lines import lines_of_output
-from pyboinc_simulator.answers.compare import compare
+from pyboinc_simulator.answers.compare import compare, is_compared
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
@@ -85,7 +85,8 @@ def _advice(run: Run) -> list[str]:
 
 def run(experiments: Experiments, result: CheckResult) -> None:
     baseline = experiments.baseline
-    compared = shorten_list(compare(baseline.answer, baseline.answer).compared, _MAX_NAMES_SHOWN)
+    parts = compare(baseline.answer, baseline.answer).compared
+    compared = shorten_list(list(filter(is_compared, parts)), _MAX_NAMES_SHOWN)
     result.exercised.append(f"{pluralize(len(baseline.calls), 'job')} without faults")
     result.add(_failed_job(experiments) or _failed_program(baseline))
     experiments.campaign.slaves.finish_seed_records()
@@ -98,6 +99,9 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         return
     if compared:
         result.exercised.append(f"compares {compared}")
+    elif parts:
+        names = shorten_list(parts, _MAX_NAMES_SHOWN)
+        result.not_checked.append(f"{names}: logs and pictures may differ between runs")
     else:
         title = "the program prints and writes nothing, so no check can compare its answer"
         result.add(

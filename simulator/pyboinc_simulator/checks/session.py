@@ -117,6 +117,7 @@ class Report:
                 for finding in self.findings
             ],
             "runs": [one.as_dict(self.options) for one in self.verdicts if not one.is_extra],
+            "extra_runs": [one.as_dict(self.options) for one in self.verdicts if one.is_extra],
         }
 
 

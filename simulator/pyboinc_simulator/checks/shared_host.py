@@ -5,7 +5,7 @@ Each job has its own working directory, but all jobs of a host share its home an
 
 from __future__ import annotations
 
-from pyboinc.formatting import shorten_list
+from pyboinc.formatting import pluralize, shorten_list
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, NotObserved
@@ -17,6 +17,7 @@ from pyboinc_simulator.probes.probe import MAX_PAUSES, Observation, Probe, Shari
 NAME = "shared-host"
 
 _MAX_FILES_SHOWN = 3
+_MAX_PARTNERS_TRIED = 16
 
 
 def run(experiments: Experiments, result: CheckResult) -> None:
@@ -27,14 +28,15 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         alone = jobs.observe(earlier)
         if not _shared_writes(alone):
             continue
-        events = [Event(Kind.AFTER_JOB, others[0], earlier)]
+        partner = _choose_partner(jobs, earlier, others, result)
+        events = [Event(Kind.AFTER_JOB, partner, earlier)]
         if alone.observed(Step.SHARED_WRITE):
-            events.append(Event(Kind.AFTER_KILLED_JOB, others[0], earlier))
+            events.append(Event(Kind.AFTER_KILLED_JOB, partner, earlier))
         if unseen := alone.observed(Step.UNSEEN_SHARED_WRITE):
             names = _names_of(unseen)
             result.not_checked.append(f"a kill while a C library or another process writes {names}")
         if uses := len(alone.observed(Step.SHARED_USE)):
-            events.append(Event(Kind.BESIDE_JOB, earlier, others[0]))
+            events.append(Event(Kind.BESIDE_JOB, earlier, partner))
         if uses > MAX_PAUSES:
             result.not_checked.append(
                 f"another job at the last {uses - MAX_PAUSES} of {uses} uses of shared files"
@@ -49,6 +51,27 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         result.not_checked.append(
             "no two jobs were seen to write into a home or temporary directory"
         )
+
+
+def _choose_partner(jobs: JobExperiments, job: int, sample: list[int], result: CheckResult) -> int:
+    """Return a job that writes a shared file of the same name as *job*, or else a sampled one."""
+
+    def names(number: int) -> set[str]:
+        return {write.subject for write in _shared_writes(jobs.observe(number))}
+
+    slave = jobs.calls[job].job.slave
+    alike = (one for one in jobs.succeeded() if one != job and jobs.calls[one].job.slave == slave)
+    neighbours = sorted(alike, key=lambda one: abs(one - job))
+    candidates = list(dict.fromkeys([*sample, *neighbours]))
+    for candidate in candidates[:_MAX_PARTNERS_TRIED]:
+        if names(candidate) & names(job):
+            return candidate
+    if len(candidates) > 1:
+        tried = pluralize(min(len(candidates), _MAX_PARTNERS_TRIED), "other job")
+        result.not_checked.append(
+            f"two jobs that write the same file: job {job} shares none with the {tried} tried"
+        )
+    return sample[0]
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:

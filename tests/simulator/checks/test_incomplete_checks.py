@@ -152,6 +152,32 @@ def test_master_may_remove_its_working_directory(tmp_path: Path) -> None:
     assert simulate(master, "--select=baseline")["findings"] == []
 
 
+def test_json_has_the_run_that_was_added_because_no_fault_struck(tmp_path: Path) -> None:
+    master = write(tmp_path, program(jobs=2))
+    report = simulate(master, "--select=faults", "--failure-rate=0.01", "--seed=1")
+    assert [bool(run["faults"]) for run in report["runs"] + report["extra_runs"]] == [False, True]
+
+
+CACHE_KEY_LACKS_A_PARAMETER = """\
+path = os.path.join(os.environ["TMPDIR"], f"cache{number // 2}")
+if not os.path.exists(path):
+    with open(path, "w") as file:
+        file.write(str(number))
+output = int(open(path).read())"""
+
+
+def test_shared_host_pairs_jobs_that_write_the_same_file(tmp_path: Path) -> None:
+    master = write(tmp_path, program(CACHE_KEY_LACKS_A_PARAMETER, jobs=6))
+    (finding,) = simulate(master, "--select=shared-host")["findings"]
+    assert finding["scenario"] == "job 1 runs where job 2 has run"
+
+
+def test_baseline_does_not_claim_to_compare_a_log(tmp_path: Path) -> None:
+    master = write(tmp_path, program(before='open("run.log", "w").close()', jobs=2))
+    (check,) = simulate(master, "--select=baseline")["checks"]
+    assert check["exercised"][-1] == "compares what it printed"
+
+
 STOPS_AT_A_TIME_LIMIT = """\
 began = time.time()
 start, output = pyboinc_load_checkpoint() or (0, 0)
