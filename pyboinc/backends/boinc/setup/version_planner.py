@@ -17,6 +17,7 @@ from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, OwnedProject
 from pyboinc.backends.boinc.setup.registration import (
+    AppRegistration,
     ForgetRetiredVersions,
     Register,
     RetireVersions,
@@ -63,8 +64,10 @@ class VersionPlanner:
         built = _find_built_versions(build_directory, self._project.app) if build_directory else {}
         current = self._read_current_versions()
         newest = dict(current)
+        added = []
         for version, source in built.items():
             contents = app_versions.read_contents(version, source)
+            added.append(contents)
             self._check_number(version)
             if public_key and not self._force:
                 self._check_key(contents, source, public_key)
@@ -82,15 +85,24 @@ class VersionPlanner:
         self._plan_registration(sorted(self._installed.union(built)))
         if self._registered is not None:
             self._plan_retirements(list(newest.values()))
-            if public_key and built:
-                earlier = self._registered.active - set(map(VersionId.of, built))
-                self._plan_key_retirements(earlier, key_id(public_key))
+            if public_key:
+                self._plan_key_retirements(self._registered, added, key_id(public_key))
 
-    def _plan_key_retirements(self, ids: set[VersionId], key: str) -> None:
-        """Plan to retire replaced versions too: hosts get one again if a newer one is retired."""
-        if stale := app_versions.versions_of_other_keys(ids, self._project, key):
+    def _plan_key_retirements(
+        self, registered: AppRegistration, added: list[VersionContents], key: str
+    ) -> None:
+        """Plan to retire every version of another key, once one is *added* that trusts *key*.
+
+        Replaced versions count too: hosts get one again if a newer one is retired.
+        """
+        foreign = {version.id for version in added if version.key_id not in (None, key)}
+        if len(foreign) == len(added):
+            return
+        stale = foreign - registered.versions.keys()
+        stale.update(app_versions.versions_of_other_keys(registered.active, self._project, key))
+        if stale:
             reason = "it trusts another key, and would refuse every job"
-            self._plan.steps.append(RetireVersions(self._project, stale, reason))
+            self._plan.steps.append(RetireVersions(self._project, sorted(stale), reason))
 
     def _read_current_versions(self) -> dict[str, VersionContents]:
         """Return the version that hosts currently get, by platform."""

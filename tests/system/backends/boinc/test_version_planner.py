@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -191,13 +192,17 @@ def test_new_key_retires_every_version_of_the_old_key(site: Site) -> None:
     flags = ("--public-key", site.key("old"), "--apps")
     assert site.setup(*flags, site.build("old", "1.0", LINUX, I686)).exit_code == 0
     assert site.setup(*flags, site.build("old", "1.1", LINUX, I686)).exit_code == 0
-    flags = ("--public-key", site.key("new"), "--apps", site.build("new", "2.0"), "--force")
+    built = site.build("new", "2.0")
+    for old in (site.path / "old-1.1", site.build("old", "1.2")):  # as if built into one directory
+        shutil.copytree(old, built, dirs_exist_ok=True)
+    flags = ("--public-key", site.key("new"), "--apps", built, "--force")
     assert site.setup(*flags).exit_code == 0
+    assert "There is nothing to do." in site.setup(*flags).output
     assert site.rows() == [f"200 {LINUX}"]
     assert "another key" not in doctor(site)
 
     site.stand_in.execute("update app_version set deprecated=0")
-    assert f"1.1/{LINUX}: replaced, but still active and trusting another key" in doctor(site)
+    assert f"1.2/{LINUX}: replaced, but still active and trusting another key" in doctor(site)
 
 
 def test_doctor_advises_deleting_a_server_key_only_if_it_was_replaced(site: Site) -> None:
