@@ -216,7 +216,7 @@ class Backend(Protocol):
         return
 
     def unwritten_failures(self) -> Sequence[Failure]:
-        """Return the reports of cancelled jobs that only a master will write into new/."""
+        """Return the reports of failed jobs that only a master will write into new/."""
         return ()
 
     def all_is_handled(self) -> None:

@@ -147,7 +147,7 @@ class StoredBatch:
 
     @cached_property
     def unwritten_failures(self) -> dict[int, Failure]:
-        """The reports of cancelled jobs that are still at the project, keyed by sequence."""
+        """The reports of failed jobs that are still at the project, keyed by sequence."""
         if len(self.directory.outcomes()) >= self.journal.job_count:
             return {}  # there is no need to contact the project
         failures = self.ask_project(lambda backend: backend.unwritten_failures()) or ()

@@ -342,7 +342,7 @@ class BoincBackend(Backend):
         return ((name, self.describe(name)) for name in names)
 
     def unwritten_failures(self) -> list[Failure]:
-        return list(self._session.delivery.undelivered_cancellations())
+        return list(self._session.delivery.undelivered_failures())
 
     def last_trickle(self) -> tuple[str, float, str] | None:
         with suppress(BackendError):

@@ -215,11 +215,9 @@ class BatchRows:
         query = f"select id from {OPEN_WORKUNITS_SQL} and batch=%s and {condition}"
         return [key for (key,) in self.database.execute(query, self.app_id, self.id, *values)]
 
-    def cancelled_sequences(self) -> list[int]:
-        """Return the jobs whose latest workunit was cancelled."""
-        query = f"""
-            select name from workunit force index (name)
-            where name like %s and {FAILED_SQL} and error_mask&{ErrorMask.CANCELLED:d}"""
+    def failed_sequences(self) -> list[int]:
+        """Return the jobs whose latest workunit has failed, or was cancelled."""
+        query = f"select name from workunit force index (name) where name like %s and {FAILED_SQL}"
         rows = self.database.execute(query, self.name_pattern)
         names = filter(None, (parse_workunit_name(str(name)) for (name,) in rows))
         return sorted(name.sequence for name in names if self.is_latest(name))

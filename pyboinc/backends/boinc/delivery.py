@@ -145,9 +145,9 @@ class Delivery:
         """Deliver the failures of these workunits, unless the master has received them."""
         self._deliver_failures(self._find_undelivered_failures(names))
 
-    def undelivered_cancellations(self) -> Iterator[Failure]:
-        """Yield the reports of cancelled jobs that have no outcome in the job directory."""
-        names = map(self._batch.latest_name, self._batch.cancelled_sequences())
+    def undelivered_failures(self) -> Iterator[Failure]:
+        """Yield the reports of failed jobs that have no outcome in the job directory."""
+        names = map(self._batch.latest_name, self._batch.failed_sequences())
         return self._make_failures(self._find_undelivered_failures(names))
 
     def _find_undelivered_failures(self, names: Iterable[WorkunitName]) -> list[Workunit]:

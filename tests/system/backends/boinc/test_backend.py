@@ -1246,6 +1246,29 @@ def test_large_cancel_writes_no_reports_but_commands_and_master_see_them(
     assert [side.failure(name).cancelled for name in "02"] == [True, True]
 
 
+def test_commands_see_a_job_that_failed_while_the_master_was_stopped(make: Make) -> None:
+    side = make(2, max_errors=1)
+    side.directory.run_record.project = {"project_dir": str(side.project.root)}
+    side.world.fate = lambda name: "error"
+    side.open()
+    side.submit()
+    side.backend.close()
+    side.directory.close()
+    side.world.settle()
+
+    assert json.loads(run_cli("errors", side.path, "--json").stdout)["failed"] == 1
+    assert "1 job will be done again" in run_cli("rerun", "--failed", side.path).output
+
+    side.world.fate = lambda name: "run"
+    side.directory.lock()
+    side.directory.load()
+    side.open()
+    side.submit()
+    reissue_reruns(side.directory, side.backend)
+    side.until(1)
+    assert side.outcomes() == {"0.out": 4}
+
+
 def test_cancelled_jobs_do_not_block_assimilator(make: Make) -> None:
     """Cancelling: the assimilator, one for all batches, starts no script for any of the jobs."""
     side, other = make(*range(20, 40)), make(2)
