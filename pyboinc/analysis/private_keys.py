@@ -25,6 +25,7 @@ _DER_START_PATTERN = re.compile(
     rb"\x30([\0-\x7f]|\x81.|\x82..)(\x02\x01|\x30..?\x06.\x2a\x86\x48\x86\xf7\x0d\x01[\x05\x0c])",
     re.DOTALL,
 )
+_DER_LONG_LENGTH = 0x80  # plus the number of bytes that hold the length
 
 
 def has_private_key(path: Path) -> bool:
@@ -69,9 +70,17 @@ def _is_der_private_key(data: bytes) -> bool:
 
     try:
         with warnings.catch_warnings(action="ignore"):  # that a kind of key is deprecated
-            load_der_private_key(data, None, unsafe_skip_rsa_key_validation=True)
+            load_der_private_key(_first_der_value(data), None, unsafe_skip_rsa_key_validation=True)
     except ValueError:
         return False
     except (TypeError, UnsupportedAlgorithm):
         pass  # it needs a passphrase, or is of a kind that the library cannot use
     return True
+
+
+def _first_der_value(data: bytes) -> bytes:
+    """Cut off what follows the value, such as a newline, which OpenSSL ignores."""
+    if data[1] < _DER_LONG_LENGTH:
+        return data[: 2 + data[1]]
+    start = 2 + data[1] - _DER_LONG_LENGTH
+    return data[: start + int.from_bytes(data[2:start], "big")]

@@ -183,6 +183,7 @@ def test_der_private_keys_are_detected_but_not_public_ones(tmp_path: Path) -> No
     for key in [*older_keys, ed25519.Ed25519PrivateKey.generate()]:
         assert is_detected(key.private_bytes(der, formats.PKCS8, plain))
         assert is_detected(key.private_bytes(der, formats.PKCS8, encrypted))
+        assert is_detected(key.private_bytes(der, formats.PKCS8, plain) + b"\n")
         public = key.public_key().public_bytes(der, serialization.PublicFormat.SubjectPublicKeyInfo)
         assert not is_detected(public)
     for data in (b"", b"0", b"0\n0.5,1.5,2\n", b"0\x03\x02\x01\x00", b"0\x82" + bytes(999)):
