@@ -223,6 +223,12 @@ def test_key_is_redacted_whatever_its_comments(comment: str, newline: str) -> No
     assert body not in redact(newline.join(lines))
 
 
+@pytest.mark.parametrize("comment", ["C:\\Users\\nina\\key.asc", "Ren&#233; Dupont"])
+def test_comment_of_a_key_may_look_like_an_escaped_newline(comment: str) -> None:
+    text = f"-----BEGIN PGP {'PRIVATE'} KEY BLOCK-----\nComment: {comment}\n\n{RANDOM * 2}\n"
+    assert find_credentials(text)
+
+
 @pytest.mark.parametrize("value", ["9f86d081" * 5, "9f86d081" * 8, "GATTACA" * 20], ids=range(3))
 def test_mention_of_a_key_before_a_hash_passes(value: str) -> None:
     text = f'marker: "-----BEGIN {"PRIVATE"} KEY-----"\nlabel: x\nrevision: {value}\n'
