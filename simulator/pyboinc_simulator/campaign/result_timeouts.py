@@ -2,7 +2,7 @@
 
 Simulated results arrive within moments of real time, so ``future.result(timeout=120)`` would never
 expire, although volunteers take hours.  Where results are slow, such a wait returns at once, as if
-its timeout had passed, until the timeouts add up to the delay.
+its timeout had passed, until the timeouts of that line add up to the delay.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial, wraps
-from typing import Any, cast
+from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
 from pyboinc.backends.simulated import SimulatedBackend
@@ -45,7 +45,8 @@ class ResultTimeouts:
         """Whether the program polls, or has submitted twice without an untimed wait in between."""
         self._hold_seconds = hold_seconds
         self._locate = locate
-        self._elapsed = 0.0
+        self._elapsed: dict[str, float] = {}
+        """How long each line has waited, in virtual seconds."""
         self._futures: WeakSet[concurrent.futures.Future[Any]] = WeakSet()
         self._awaited: WeakSet[object] = WeakSet()
         """The futures and result objects that the program has waited for without a timeout."""
@@ -125,35 +126,33 @@ class ResultTimeouts:
         return future in self._futures and not future.done()
 
     def _awaits_futures(self, futures: Any) -> bool:
-        return any(map(self._awaits_future, _peek(futures)))
+        return any(map(self._awaits_future, futures))
 
     def _patch(self, owner: object, name: str, is_awaiting: Callable[[Any], bool]) -> None:
         """Wrap a function whose first argument is what it awaits, and whose second a timeout."""
         real = getattr(owner, name)
+        takes_many = owner is concurrent.futures._base
 
         @wraps(real)
-        def timed(*arguments: Any, **keywords: Any) -> Any:
-            awaited = arguments[0] if arguments else keywords.get("fs", ())
-            timeout = arguments[1] if len(arguments) > 1 else keywords.get("timeout")
+        def timed(fs: Any, timeout: Any = None, *arguments: Any, **keywords: Any) -> Any:
+            awaited = list(fs) if takes_many else fs  # a generator may submit the calls
             if timeout is None or (isinstance(timeout, int | float) and timeout > DELAY_SECONDS):
                 self._submitters.discard(threading.get_ident())
-            still_awaits = partial(is_awaiting, awaited)
-            if self._expires(timeout, still_awaits):
-                if len(arguments) > 1:
-                    arguments = awaited, 0, *arguments[2:]
-                else:
-                    keywords["timeout"] = 0
-                return real(*arguments, **keywords)
             if self._hold_seconds is None:
-                return real(*arguments, **keywords)
-            takes_many = owner is concurrent.futures._base
+                if self._has_pool and self._could_expire(timeout) and (location := self._locate()):
+                    self.waits.setdefault(location, timeout)
+                return real(awaited, timeout, *arguments, **keywords)
             if self._could_expire(timeout):
-                results = _peek(awaited) if takes_many else [awaited]
+                if is_awaiting(awaited):
+                    self._let_expire(timeout)
+                    return real(awaited, 0, *arguments, **keywords)
+                results = awaited if takes_many else [awaited]
                 self.has_untested_timeout |= any(map(self._has_arrived_by_chance, results))
             elif not takes_many and timeout != 0 and self._locate():  # not PyBOINC's own look
                 self._awaited.add(awaited)
+            still_awaits = partial(is_awaiting, awaited)
             with self._waiting(still_awaits):
-                result = real(*arguments, **keywords)
+                result = real(awaited, timeout, *arguments, **keywords)
             if name == "as_completed":  # it waits whenever its next item is asked for
                 return self._waiting_for_each(result, still_awaits)
             if takes_many:
@@ -193,25 +192,15 @@ class ResultTimeouts:
             yield future
 
     def _could_expire(self, timeout: object) -> bool:
-        return isinstance(timeout, int | float) and 0 < timeout <= DELAY_SECONDS - self._elapsed
-
-    def _expires(self, timeout: object, is_awaiting: Callable[[], bool]) -> bool:
-        is_timed = self._could_expire(timeout)
-        seconds = cast("float", timeout)
-        if self._hold_seconds is None:
-            if is_timed and self._has_pool and (location := self._locate()):
-                self.waits.setdefault(location, seconds)
+        if not isinstance(timeout, int | float) or timeout <= 0:
             return False
-        if not is_timed or not is_awaiting():
-            return False
-        self.waits.setdefault(self._locate(), seconds)
-        self._elapsed += max(seconds, self._elapsed * _OVERSLEEP)
-        return True
+        return timeout <= DELAY_SECONDS - self._elapsed.get(self._locate(), 0.0)
 
-
-def _peek(futures: Any) -> list[Any]:
-    """Return the items of a collection; none of an iterator, which can be read only once."""
-    return [] if iter(futures) is futures else list(futures)
+    def _let_expire(self, timeout: float) -> None:
+        location = self._locate()
+        self.waits.setdefault(location, timeout)
+        elapsed = self._elapsed.get(location, 0.0)
+        self._elapsed[location] = elapsed + max(timeout, elapsed * _OVERSLEEP)
 
 
 def _is_pyboincs_pool(pool: object) -> bool:

@@ -218,6 +218,8 @@ class Slaves:
         results: list[ProbeResult] = []
 
         def run_other_job() -> None:
+            if results and results[-1].exit_code is None:
+                return  # it has timed out, as when the paused job holds a lock
             results.append(self._run_other_job(other, host / f"other{len(results)}", host))
 
         if other.sharing is Sharing.CONCURRENT:

@@ -13,7 +13,7 @@ from _thread import get_ident
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import suppress
-from os import scandir  # the real one: a host's trait may replace os.scandir
+from os import scandir, stat  # the real ones, which a host's traits replace in os
 from typing import Any
 
 from pyboinc.slave import CHECKPOINT, OUTPUT
@@ -40,7 +40,7 @@ class Interrupter:
         self._counts: Counter[str] = Counter()
         self._written: set[str] = set()
         self._shared: set[str] = set()
-        self._shared_at_last_pause = 0
+        self._state_after_pause: dict[str, tuple[int, int]] = {}
         self._unique_directories: set[str] = set()
         order = observer.order
         directories = {order.home: "~", order.temporary_directory: "$TMPDIR"}
@@ -135,16 +135,25 @@ class Interrupter:
             self._observer.record(Step.UNSEEN_SHARED_WRITE, name)
 
     def _pause(self) -> None:
-        """Let another job run, if this one has written further shared files and may use them."""
-        if len(self._shared) == self._shared_at_last_pause:
+        """Let another job run, if this one may be about to use shared files that it changed."""
+        if self._state_of_shared_files().items() <= self._state_after_pause.items():
             return
-        self._shared_at_last_pause = len(self._shared)
         self._take(Step.SHARED_USE, "", {})
         marker = self._observer.order.pause_marker
         if marker is not None and self._counts[Step.SHARED_USE] <= MAX_PAUSES:
             os.mkdir(marker)
             while os.access(marker, os.F_OK):
                 time.sleep(_POLL_SECONDS)
+            self._find_unseen_shared_writes()  # the other job's files are no change of this one's
+        self._state_after_pause = self._state_of_shared_files()
+
+    def _state_of_shared_files(self) -> dict[str, tuple[int, int]]:
+        state = {}
+        for path in list(self._shared):
+            with suppress(OSError):  # it was renamed or removed
+                status = stat(path)
+                state[path] = status.st_size, status.st_mtime_ns
+        return state
 
     def _record_unseen_writes(self) -> None:
         directory = self._observer.working_directory

@@ -57,7 +57,7 @@ class Step(StrEnum):
     """It looks for a file that it does not have, and that the program's directory has."""
     KILLED = "killed"
     SHARED_USE = "shared use"
-    """It reads a shared file, or starts a program that may, after it has written a new one."""
+    """It reads a shared file, or starts a program that may, after it has changed one."""
     STARTED = "started"
     """The probe is set up, and runs the user's code."""
     INTERNAL_ERROR = "internal error"

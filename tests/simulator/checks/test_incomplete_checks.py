@@ -172,6 +172,22 @@ def test_shared_host_pairs_jobs_that_write_the_same_file(tmp_path: Path) -> None
     assert finding["scenario"] == "job 1 runs where job 2 has run"
 
 
+COPIES_TO_A_FIXED_NAME = """\
+own = os.path.join(os.environ["TMPDIR"], f"deck{number}")
+common = os.path.join(os.environ["TMPDIR"], "result")
+with open(own, "w") as file:
+    file.write(str(number))
+subprocess.run(["true"])
+subprocess.run(["cp", own, common])
+output = int(open(common).read())"""
+
+
+def test_other_job_runs_again_after_a_file_of_its_own_was_overwritten(tmp_path: Path) -> None:
+    master = write(tmp_path, program(COPIES_TO_A_FIXED_NAME, jobs=2))
+    (finding,) = simulate(master, "--select=shared-host")["findings"]
+    assert finding["scenario"] == "job 1 runs beside job 0"
+
+
 def test_baseline_does_not_claim_to_compare_a_log(tmp_path: Path) -> None:
     master = write(tmp_path, program(before='open("run.log", "w").close()', jobs=2))
     (check,) = simulate(master, "--select=baseline")["checks"]
@@ -456,6 +472,18 @@ from pyboinc import Pool
             other.apply(square, [number])
         print(items.next(timeout=120))"""
 
+WAITS_AFTER_A_LOOP_OF_WAITS = """\
+from concurrent.futures import wait
+        future = pool.submit(square, 2)
+        while not wait([future], timeout=600).done:
+            pass
+        print(pool.submit(square, 3).result(timeout=6 * 3600))"""
+
+WAITS_FOR_A_GENERATOR = """\
+from concurrent.futures import as_completed
+        futures = (pool.submit(square, number) for number in range(2))
+        print(sum(future.result() for future in as_completed(futures, timeout=120)))"""
+
 WAITS_FOR_A_THREAD = """\
 from multiprocessing.pool import ThreadPool
         print(pool.submit(square, 2).result())
@@ -499,6 +527,8 @@ def pool_program(body: str) -> dict[str, str]:
         ("timing", pool_program(WAITS_FOR_A_LATER_RESULT), "incomplete"),
         ("timing", pool_program(ALSO_HAS_A_HARMLESS_TIMEOUT), "incomplete"),
         ("timing", pool_program(WAITS_FOR_A_LATER_ITEM), "incomplete"),
+        ("timing", pool_program(WAITS_AFTER_A_LOOP_OF_WAITS), "warning"),
+        ("timing", pool_program(WAITS_FOR_A_GENERATOR), "warning"),
         ("timing", pool_program(WAITS_FOR_A_THREAD), "ok"),
         ("timing", pool_program(WAITS_FOR_THE_SAME_RESULT), "ok"),
         ("order", pool_program(WAITS_FOR_EACH.replace("result()", "result(1e6)")), "skipped"),
@@ -519,6 +549,8 @@ def pool_program(body: str) -> dict[str, str]:
         "timeout after waiting for other results",
         "untested timeout beside a tested one",
         "timeout for an item of imap",
+        "timeout after a loop of waits",
+        "timeout for a generator",
         "timeout for a thread",
         "timeout for a completed future",
         "timeout of many days",
