@@ -20,6 +20,8 @@ NAME = "checkpoint"
 _MAX_JOBS_RESUMED = 30
 _MAX_FILES_SHOWN = 3
 
+_UNSEEN_STEPS = Step.UNSEEN_WRITE, Step.UNSEEN_SHARED_WRITE
+
 
 def run(experiments: Experiments, result: CheckResult) -> None:
     jobs = JobExperiments(experiments)
@@ -88,7 +90,7 @@ def _scenarios(
             points, further_points = _points(job, step, count)
             essential += points if is_thorough else points[:1]
             extra += further_points if is_thorough else []
-    unseen = [one.subject for one in observed.observed(Step.UNSEEN_WRITE)]
+    unseen = [one.subject for step in _UNSEEN_STEPS for one in observed.observed(step)]
     if jobs.exit_of(job).saved_checkpoint and not observed.observed(Step.CHECKPOINT):
         result.incomplete.append(
             f"job {job} has saved a checkpoint in the baseline, but none was seen when it ran alone"
@@ -97,7 +99,7 @@ def _scenarios(
         names = shorten_list(unseen, _MAX_FILES_SHOWN)
         _note(result, f"a kill while a C library or another process writes {names}")
     # A file that is opened once is still empty at all other points.
-    if unseen or any(one.details["mode"] == "append" for one in observed.observed(Step.WRITE)):
+    if unseen or observed.observed(Step.WRITE) or observed.observed(Step.SHARED_WRITE):
         essential.append((Event(Kind.RESUMED_BEFORE, job, 1, Step.OUTPUT),))
     extra = [events for events in dict.fromkeys(extra) if events not in essential]
     for events in dict.fromkeys(essential):
@@ -174,6 +176,15 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     return replace(finding, location=location, cause=cause, fix=fix)
 
 
+def _appends(result: ProbeResult) -> bool:
+    """Whether a job appends to a file in its working directory, or may do so unseen."""
+    return any(
+        one.kind == Step.UNSEEN_WRITE
+        or (one.kind == Step.WRITE and one.details["mode"] == "append")
+        for one in result.processes[0]  # to a resumed process, all earlier files are unseen
+    )
+
+
 def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Finding | None:
     if trial.has_failed:
         # Few jobs are killed in their last moments, and a shared file may be a library's cache.
@@ -183,8 +194,9 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
     answer = experiments.attempt(scenario)
     if answer.change is not ChangeKind.VALUE and experiments.options.sameness.is_declared:
         return None
-    # A shared file may be a cache, whose hits the answer counts.
-    is_cache = any(event.name == Step.SHARED_WRITE for event in scenario)
+    # A shared file or a finished one may be a cache, whose hits the answer counts.
+    steps = {event.name for event in scenario}
+    is_cache = Step.SHARED_WRITE in steps or (Step.OUTPUT in steps and not _appends(trial.result))
     return Finding(
         NAME,
         Severity.WARNING if is_cache else answer.severity,

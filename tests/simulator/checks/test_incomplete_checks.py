@@ -188,6 +188,35 @@ def test_other_job_runs_again_after_a_file_of_its_own_was_overwritten(tmp_path: 
     assert finding["scenario"] == "job 1 runs beside job 0"
 
 
+APPENDS_IN_TMPDIR = """\
+path = os.path.join(os.environ["TMPDIR"], f"samples{number}")
+with open(path, "a") as file:
+    file.write("x")
+output = open(path).read()"""
+
+SUBPROCESS_APPENDS_IN_TMPDIR = """\
+path = os.path.join(os.environ["TMPDIR"], f"samples{number}")
+subprocess.run(["/bin/sh", "-c", f"echo x >> {path}"])
+output = open(path).read()"""
+
+ADDS_IN_PLACE = """\
+descriptor = os.open("total", os.O_RDWR | os.O_CREAT)
+output = int(os.pread(descriptor, 9, 0) or 0) + number
+os.pwrite(descriptor, b"%d" % output, 0)"""
+
+
+@pytest.mark.parametrize(
+    "slave",
+    [APPENDS_IN_TMPDIR, SUBPROCESS_APPENDS_IN_TMPDIR, ADDS_IN_PLACE],
+    ids=["append", "subprocess", "in place"],
+)
+def test_job_that_writes_any_file_is_killed_before_its_output(tmp_path: Path, slave: str) -> None:
+    master = write(tmp_path, program(slave, jobs=1))
+    (finding,) = simulate(master, "--select=checkpoint")["findings"]
+    assert finding["scenario"] == "job 0 is resumed before output 1"
+    assert finding["severity"] == "warning"
+
+
 def test_baseline_does_not_claim_to_compare_a_log(tmp_path: Path) -> None:
     master = write(tmp_path, program(before='open("run.log", "w").close()', jobs=2))
     (check,) = simulate(master, "--select=baseline")["checks"]
