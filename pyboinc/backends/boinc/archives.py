@@ -106,10 +106,14 @@ class Archives:
         path = self.directory.bundle_path(digest)
         try:
             signed = read_signed(path)
-            fields, _ = open_archive(signed, public_key)
-            if fields["slave"] == script:
+            fields, zipped = open_archive(signed, public_key)
+            name = path.with_suffix(".signed").name
+            if fields["slave"] != script:
+                reason = f"{name} is signed for {fields['slave']}"
+            elif sha256(zipped).hexdigest() != digest:
+                reason = f"{name} holds another archive"
+            else:
                 return signed
-            reason = f"{path.with_suffix('.signed').name} is signed for {fields['slave']}"
         except FileNotFoundError:
             reason = "it is not signed yet"
         except (RejectedArchive, RejectedResult) as error:

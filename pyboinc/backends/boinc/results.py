@@ -111,12 +111,13 @@ def _read_results(
 
 
 def find_retried_jobs(batch: BatchRows) -> list[int]:
-    """Return the sequences of jobs that have not failed, despite a bad or inconclusive result."""
+    """Return the sequences of jobs that have not failed, despite a bad or outvoted result."""
     query = f"""
         select distinct w.name from workunit w force index (name)
         straight_join result r force index (res_wuid) on r.workunitid=w.id
         where w.name like %s and w.error_mask=0 and not {IS_WITHDRAWN_SQL} and (
-            r.validate_state={ValidateState.INCONCLUSIVE:d} or r.outcome in (
+            r.validate_state in ({ValidateState.INCONCLUSIVE:d}, {ValidateState.INVALID:d})
+            or r.outcome in (
                 {Outcome.CLIENT_ERROR:d}, {Outcome.NO_REPLY:d},
                 {Outcome.VALIDATE_ERROR:d}, {Outcome.CLIENT_DETACHED:d}))"""
     rows = batch.database.execute(query, batch.name_pattern)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import re
+import shutil
 import stat
 import subprocess
 from collections.abc import Callable, Iterator
@@ -12,6 +13,7 @@ from contextlib import closing
 from hashlib import md5
 from pathlib import Path
 from typing import Any
+from zipfile import ZipFile
 
 import pytest
 from boinc_project import mariadb
@@ -40,6 +42,7 @@ from pyboinc.backends.pace import counts_text
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.jobdir import ERROR, OUTPUT
+from pyboinc.master.failures_text import failures_before_success
 from pyboinc.master.uncalled import reissue_reruns
 
 Make = Callable[..., BoincSide]
@@ -1246,6 +1249,19 @@ def test_large_cancel_writes_no_reports_but_commands_and_master_see_them(
     assert [side.failure(name).cancelled for name in "02"] == [True, True]
 
 
+def test_outvoted_instance_counts_as_retried(make: Make) -> None:
+    side = make(2)
+    side.open()
+    side.submit()
+    side.until(1)
+    assert list(side.backend.retried()) == []
+    side.project.execute("update result set validate_state=2 order by id limit 1")
+    ((name, attempts),) = side.backend.retried()
+    assert [failure.reason for failure in failures_before_success(0, name, attempts)] == [
+        "outvoted; done again"
+    ]
+
+
 def test_commands_see_a_job_that_failed_while_the_master_was_stopped(make: Make) -> None:
     side = make(2, max_errors=1)
     side.directory.run_record.project = {"project_dir": str(side.project.root)}
@@ -1329,6 +1345,14 @@ def test_unsigned_archive_creates_no_jobs(make: Make) -> None:
         signing.sign_archive(path.read_bytes(), "app_slave.py", other)
     )
     with pytest.raises(BackendError, match="is signed by the key"):
+        side.open()
+    older = Path(shutil.copyfile(path, side.path / "older.zip"))
+    with ZipFile(older, "a") as archive:
+        archive.writestr("notes.txt", "")
+    path.with_suffix(".signed").write_bytes(
+        signing.sign_archive(older.read_bytes(), "app_slave.py", signing.load(side.project.key))
+    )
+    with pytest.raises(BackendError, match="holds another archive"):
         side.open()
     assert side.project.select("select id from batch") == []
     assert list((side.project.ours / "batches").iterdir()) == []
