@@ -270,6 +270,14 @@ def test_private_packages_are_sent_and_never_looked_up(site: Site) -> None:
     assert site.lookups == []
 
 
+def test_files_left_out_of_a_source_tree_are_named(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
+    site.install({"grids/__init__.py": "", "grids/.zarray": "{}"}, "src")
+    site.submit("grids")
+    assert "hidden or may be secret: grids/.zarray;" in capsys.readouterr().err
+
+
 def test_package_with_a_credential_is_not_sent(site: Site) -> None:
     site.install({"leaky.py": f"token = 'ghp_{'aB3dE6gH9' * 4}'"}, "src")
     with pytest.raises(ConfigurationError, match=r"leaky\.py, line 1 holds"):

@@ -50,6 +50,8 @@ class Package:
     requires: list[Requirement] = field(default_factory=list)
     #: the top-level modules that it needs, if its requirements don't cover them
     imports: set[str] = field(default_factory=set)
+    #: the files of a source tree that are not sent, because they are hidden or may be secret
+    withheld: list[str] = field(default_factory=list)
 
     @property
     def modules(self) -> list[str]:
@@ -201,13 +203,18 @@ def _read_distribution(name: str, distribution: Distribution) -> Package:
 def _read_module(path: Path) -> Package:
     """Return the package of a module's file or directory, which no installer has recorded."""
     files = {}
+    withheld = []
     for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
         name = file.relative_to(path.parent).as_posix()
-        is_source = file.is_file() and "__pycache__" not in file.parts
-        if is_source and not reason_not_to_send(name, file, RequestedBy.PATTERN):
+        if not file.is_file() or "__pycache__" in file.parts:
+            continue
+        if reason_not_to_send(name, file, RequestedBy.PATTERN):
+            withheld.append(name)
+        else:
             files[name] = file
     is_users = is_users_file(str(path))
     package = Package(path.name.partition(".")[0], "", {**files}, _tags_of(files, is_users))
+    package.withheld = withheld
     if is_users:  # a source tree, which may not declare what it imports
         package.imports = {name for file in files.values() for name in top_level_imports(file)}
     return package

@@ -17,7 +17,7 @@ from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 from pyboinc.app_versions.wheels import NeededPackage
 from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch
 from pyboinc.backends.lab.installed_packages import InstalledPackages, Package
-from pyboinc.formatting import shorten_list
+from pyboinc.formatting import printable_line, shorten_list
 from pyboinc.log import say
 
 _FIRST_POLL_SECONDS = 2.0
@@ -90,7 +90,14 @@ class PackageSender:
             self._say(f"sending {package.name} from this computer to the lab")
             self._post("wheel", {}, self._packed[package][1])
             return
-        packed, search = BytesIO(), CredentialSearch()
+        if package.withheld:
+            names = printable_line(shorten_list(package.withheld, _MAX_NAMES_SHOWN))
+            self._say(
+                f"not sent with {package.name}, because they are hidden or may be secret: {names}; "
+                "if jobs need them, install the package without -e"
+            )
+        packed = BytesIO()
+        search = CredentialSearch()
         with ZipFile(packed, "w") as wheel:
             for name, file in sorted(package.files.items()):
                 data = file if isinstance(file, bytes) else file.read_bytes()
