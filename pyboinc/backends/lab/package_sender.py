@@ -94,7 +94,7 @@ class PackageSender:
             names = printable_line(shorten_list(package.withheld, _MAX_NAMES_SHOWN))
             self._say(
                 f"not sent with {package.name}, because they are hidden or may be secret: {names}; "
-                "if jobs need them, install the package without -e"
+                "a package that is installed from a wheel is sent whole, for every host to read"
             )
         packed = BytesIO()
         search = CredentialSearch()

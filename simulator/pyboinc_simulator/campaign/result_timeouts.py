@@ -2,7 +2,7 @@
 
 Simulated results arrive within moments of real time, so ``future.result(timeout=120)`` would never
 expire, although volunteers take hours.  Where results are slow, such a wait returns at once, as if
-its timeout had passed, until the timeouts of that line add up to the delay.
+its timeout had passed, until the delay has passed since the call was submitted.
 """
 
 from __future__ import annotations
@@ -45,9 +45,9 @@ class ResultTimeouts:
         """Whether the program polls, or has submitted twice without an untimed wait in between."""
         self._hold_seconds = hold_seconds
         self._locate = locate
-        self._elapsed: dict[str, float] = {}
-        """How long each line has waited, in virtual seconds."""
-        self._futures: WeakSet[concurrent.futures.Future[Any]] = WeakSet()
+        self._now = 0.0
+        self._due: WeakKeyDictionary[object, float] = WeakKeyDictionary()
+        """The virtual time at which each of a pool's futures and result objects is finished."""
         self._awaited: WeakSet[object] = WeakSet()
         """The futures and result objects that the program has waited for without a timeout."""
         self._joins: WeakKeyDictionary[object, threading.Event] = WeakKeyDictionary()
@@ -96,6 +96,7 @@ class ResultTimeouts:
             real(result, pool, *arguments, **keywords)
             if _is_pyboincs_pool(pool):
                 self._joins[result] = self._joins.setdefault(pool, threading.Event())
+                self._due[result] = self._now + DELAY_SECONDS
 
         result_class.__init__ = create
 
@@ -120,10 +121,10 @@ class ResultTimeouts:
             self._has_pool = True
             self.may_overlap_calls |= threading.get_ident() in self._submitters
             self._submitters.add(threading.get_ident())
-            self._futures.update(arguments[0])
+            self._due.update(dict.fromkeys(arguments[0], self._now + DELAY_SECONDS))
 
     def _awaits_future(self, future: Any) -> bool:
-        return future in self._futures and not future.done()
+        return future in self._due and not future.done()
 
     def _awaits_futures(self, futures: Any) -> bool:
         return any(map(self._awaits_future, futures))
@@ -139,14 +140,15 @@ class ResultTimeouts:
             if timeout is None or (isinstance(timeout, int | float) and timeout > DELAY_SECONDS):
                 self._submitters.discard(threading.get_ident())
             if self._hold_seconds is None:
-                if self._has_pool and self._could_expire(timeout) and (location := self._locate()):
+                is_timed = self._has_pool and _is_within(timeout, DELAY_SECONDS)
+                if is_timed and (location := self._locate()):
                     self.waits.setdefault(location, timeout)
                 return real(awaited, timeout, *arguments, **keywords)
-            if self._could_expire(timeout):
+            results = awaited if takes_many else [awaited]
+            if self._could_expire(timeout, results):
                 if is_awaiting(awaited):
                     self._let_expire(timeout)
                     return real(awaited, 0, *arguments, **keywords)
-                results = awaited if takes_many else [awaited]
                 self.has_untested_timeout |= any(map(self._has_arrived_by_chance, results))
             elif not takes_many and timeout != 0 and self._locate():  # not PyBOINC's own look
                 self._awaited.add(awaited)
@@ -164,7 +166,7 @@ class ResultTimeouts:
     def _has_arrived_by_chance(self, result: Any) -> bool:
         """Whether a finished *result* is a pool's, and the program can't know that it is there."""
         if isinstance(result, concurrent.futures.Future):
-            return result in self._futures and result not in self._awaited
+            return result in self._due and result not in self._awaited
         if result not in self._joins or self._joins[result].is_set():
             return False
         if isinstance(result, multiprocessing.pool.IMapIterator):
@@ -191,16 +193,18 @@ class ResultTimeouts:
             self._awaited.add(future)
             yield future
 
-    def _could_expire(self, timeout: object) -> bool:
-        if not isinstance(timeout, int | float) or timeout <= 0:
-            return False
-        return timeout <= DELAY_SECONDS - self._elapsed.get(self._locate(), 0.0)
+    def _could_expire(self, timeout: object, results: list[Any]) -> bool:
+        """Whether *timeout* ends before one of the *results* is due."""
+        due = max((self._due.get(result, 0.0) for result in results), default=0.0)
+        return _is_within(timeout, due - self._now)
 
     def _let_expire(self, timeout: float) -> None:
-        location = self._locate()
-        self.waits.setdefault(location, timeout)
-        elapsed = self._elapsed.get(location, 0.0)
-        self._elapsed[location] = elapsed + max(timeout, elapsed * _OVERSLEEP)
+        self.waits.setdefault(self._locate(), timeout)
+        self._now += max(timeout, self._now * _OVERSLEEP)
+
+
+def _is_within(timeout: object, seconds: float) -> bool:
+    return isinstance(timeout, int | float) and 0 < timeout <= seconds
 
 
 def _is_pyboincs_pool(pool: object) -> bool:

@@ -20,6 +20,7 @@ NAME = "checkpoint"
 _MAX_JOBS_RESUMED = 30
 _MAX_FILES_SHOWN = 3
 
+_WRITING_STEPS = Step.WRITE, Step.HIDDEN_WRITE, Step.SHARED_WRITE
 _UNSEEN_STEPS = Step.UNSEEN_WRITE, Step.UNSEEN_SHARED_WRITE
 
 
@@ -74,7 +75,9 @@ def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: Chec
             "let it save more often, or make it larger"
         )
     elif not result.exercised:
-        result.not_checked.append("the jobs that were tried save no checkpoint and write no file")
+        result.not_checked.append(
+            "the jobs that were tried were not seen to save a checkpoint or a file"
+        )
 
 
 def _scenarios(
@@ -99,7 +102,7 @@ def _scenarios(
         names = shorten_list(unseen, _MAX_FILES_SHOWN)
         _note(result, f"a kill while a C library or another process writes {names}")
     # A file that is opened once is still empty at all other points.
-    if unseen or observed.observed(Step.WRITE) or observed.observed(Step.SHARED_WRITE):
+    if unseen or any(map(observed.observed, _WRITING_STEPS)):
         essential.append((Event(Kind.RESUMED_BEFORE, job, 1, Step.OUTPUT),))
     extra = [events for events in dict.fromkeys(extra) if events not in essential]
     for events in dict.fromkeys(essential):

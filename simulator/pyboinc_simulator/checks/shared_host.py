@@ -37,6 +37,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.not_checked.append(f"a kill while a C library or another process writes {names}")
         if uses := len(alone.observed(Step.SHARED_USE)):
             events.append(Event(Kind.BESIDE_JOB, earlier, partner))
+        else:
+            result.not_checked.append(
+                f"a job beside job {earlier}, which was not seen to open its shared files again"
+            )
         if uses > MAX_PAUSES:
             result.not_checked.append(
                 f"another job at the last {uses - MAX_PAUSES} of {uses} uses of shared files"

@@ -65,6 +65,8 @@ class Interrupter:
         elif event == "tempfile.mkdtemp":
             self._unique_directories.add(path)
         elif event == "sqlite3.connect":
+            if path in self._shared:
+                self._pause()
             self._written.discard(path)  # from now on, SQLite writes it
             self._on_shared_write(path, "open")
         elif path == self._checkpoint:
@@ -88,8 +90,13 @@ class Interrupter:
             self._take(Step.OUTPUT, "", {})
         elif flags & os.O_APPEND:
             self._on_write(path, "append")
+        elif flags & os.O_TRUNC:
+            self._on_write(path, "truncate")
         else:
-            self._on_write(path, "truncate" if flags & os.O_TRUNC else "open")
+            self._note_if_unseen(path)
+            if path in self._shared:  # it may read the file too
+                self._pause()
+            self._on_write(path, "open")
 
     def _on_write(self, path: str, mode: str) -> None:
         self._written.add(path)
@@ -97,9 +104,11 @@ class Interrupter:
         if not self._observer.location() and get_ident() == self._main_thread:
             return
         name = path.removeprefix(self._observer.working_directory)
-        # Hidden files are libraries' caches, where the working directory is also the home.
-        if name != path and name[:1] == "/" and "/." not in name and "__pycache__" not in name:
-            self._take(Step.WRITE, name[1:], {"mode": mode})
+        if name != path and name[:1] == "/" and "__pycache__" not in name:
+            if "/." not in name:
+                self._take(Step.WRITE, name[1:], {"mode": mode})
+            else:  # often a library's cache or lock, so it is no point for a kill
+                self._observer.record_once(Step.HIDDEN_WRITE)
         self._on_shared_write(path, mode)
 
     def _on_shared_write(self, path: str, mode: str) -> None:

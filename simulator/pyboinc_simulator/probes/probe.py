@@ -41,6 +41,8 @@ class Step(StrEnum):
     CHECKPOINT = "checkpoint"
     WRITE = "write"
     """It opens a file in its working directory for writing, or renames one."""
+    HIDDEN_WRITE = "hidden write"
+    """Likewise for a hidden file."""
     OUTPUT = "output"
     """It returns its output."""
     SHARED_WRITE = "shared write"

@@ -182,8 +182,12 @@ subprocess.run(["cp", own, common])
 output = int(open(common).read())"""
 
 
-def test_other_job_runs_again_after_a_file_of_its_own_was_overwritten(tmp_path: Path) -> None:
-    master = write(tmp_path, program(COPIES_TO_A_FIXED_NAME, jobs=2))
+@pytest.mark.parametrize("mode", ["r", "r+"])
+def test_other_job_runs_again_after_a_file_of_its_own_was_overwritten(
+    tmp_path: Path, mode: str
+) -> None:
+    slave = COPIES_TO_A_FIXED_NAME.replace("open(common)", f"open(common, {mode!r})")
+    master = write(tmp_path, program(slave, jobs=2))
     (finding,) = simulate(master, "--select=shared-host")["findings"]
     assert finding["scenario"] == "job 1 runs beside job 0"
 
@@ -207,8 +211,13 @@ os.pwrite(descriptor, b"%d" % output, 0)"""
 
 @pytest.mark.parametrize(
     "slave",
-    [APPENDS_IN_TMPDIR, SUBPROCESS_APPENDS_IN_TMPDIR, ADDS_IN_PLACE],
-    ids=["append", "subprocess", "in place"],
+    [
+        APPENDS_IN_TMPDIR,
+        SUBPROCESS_APPENDS_IN_TMPDIR,
+        ADDS_IN_PLACE,
+        ADDS_IN_PLACE.replace("total", ".total"),
+    ],
+    ids=["append", "subprocess", "in place", "hidden"],
 )
 def test_job_that_writes_any_file_is_killed_before_its_output(tmp_path: Path, slave: str) -> None:
     master = write(tmp_path, program(slave, jobs=1))
@@ -508,6 +517,25 @@ from concurrent.futures import wait
             pass
         print(pool.submit(square, 3).result(timeout=6 * 3600))"""
 
+WAITS_IN_A_HELPER = """\
+def fetch(future):
+            return future.result(timeout=600)
+        first = pool.submit(square, 2)
+        while True:
+            try:
+                fetch(first)
+                break
+            except TimeoutError:
+                pass
+        print(fetch(pool.submit(square, 3)))"""
+
+WAITS_TWO_DAYS = """\
+future = pool.submit(square, 2)
+        try:
+            print(future.result(timeout=86400))
+        except TimeoutError:
+            print(future.result(timeout=86400))"""
+
 WAITS_FOR_A_GENERATOR = """\
 from concurrent.futures import as_completed
         futures = (pool.submit(square, number) for number in range(2))
@@ -557,6 +585,8 @@ def pool_program(body: str) -> dict[str, str]:
         ("timing", pool_program(ALSO_HAS_A_HARMLESS_TIMEOUT), "incomplete"),
         ("timing", pool_program(WAITS_FOR_A_LATER_ITEM), "incomplete"),
         ("timing", pool_program(WAITS_AFTER_A_LOOP_OF_WAITS), "warning"),
+        ("timing", pool_program(WAITS_IN_A_HELPER), "warning"),
+        ("timing", pool_program(WAITS_TWO_DAYS), "ok"),
         ("timing", pool_program(WAITS_FOR_A_GENERATOR), "warning"),
         ("timing", pool_program(WAITS_FOR_A_THREAD), "ok"),
         ("timing", pool_program(WAITS_FOR_THE_SAME_RESULT), "ok"),
@@ -579,6 +609,8 @@ def pool_program(body: str) -> dict[str, str]:
         "untested timeout beside a tested one",
         "timeout for an item of imap",
         "timeout after a loop of waits",
+        "timeout in a helper",
+        "timeouts of two days in all",
         "timeout for a generator",
         "timeout for a thread",
         "timeout for a completed future",
