@@ -175,7 +175,14 @@ def redact(text: str) -> str:
         text = text.replace(value, HIDDEN)
     parts: list[str] = []
     position = 0
-    for start, end, _ in _find(text, is_python=False, counts_quotes=False):
+    # Text is often shown as a repr, whose escapes would join a credential to the word before it.
+    unescaped = text.replace("\\n", " \n").replace("\\r", "  ").replace("\\t", "  ")
+    found = [
+        credential
+        for variant in {text, unescaped}  # they have the same length
+        for credential in _find(variant, is_python=False, counts_quotes=False)
+    ]
+    for start, end, _ in sorted(found):
         if start >= position:
             parts += text[position:start], HIDDEN
         position = max(position, end)

@@ -139,6 +139,13 @@ def test_token_is_found_under_any_name(token: str) -> None:
     assert find_credentials(f'x = """{token}"""', is_python=True)
 
 
+@pytest.mark.parametrize("separator", ["\n", "\r\n", "\t"], ids=repr)
+def test_credential_after_an_escape_is_redacted(separator: str) -> None:
+    for token in TOKENS:
+        assert "***" in redact(repr(f"a{separator}{token}"))
+    assert SECRET not in redact(repr(f"a{separator}token={SECRET}{separator}b"))
+
+
 @pytest.mark.parametrize("source", HARMLESS_PYTHON)
 def test_harmless_source_passes(source: str) -> None:
     assert find_credentials(source, is_python=True) == []
