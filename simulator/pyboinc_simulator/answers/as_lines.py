@@ -8,10 +8,8 @@ PyBOINC's own loader, which runs and imports nothing of the program.
 from __future__ import annotations
 
 import ast
-import gzip
 import json
 import re
-import zipfile
 import zlib
 from collections.abc import Iterable, Iterator
 from io import BytesIO
@@ -21,11 +19,9 @@ import numpy as np
 
 from pyboinc.errors import RejectedResult
 from pyboinc.validation.placeholders import attributes_of, decode_for_display
-
-MAX_UNPACKED_BYTES = 64 << 20
+from pyboinc_simulator.answers.archives import UNPACKING_ERRORS, decompress, members_of
 
 _PICKLE_START = b"\x80"
-_ARCHIVE_START = b"PK\3\4"
 _ARRAY_START = b"\x93NUMPY"
 _CONTAINER_PATTERN = re.compile(r"[\[{].*[\]}]")
 _NUMPY_NUMBER_PATTERN = re.compile(r"np\.\w+\(([^()]*)\)")
@@ -35,18 +31,15 @@ _MAX_DEPTH = 50  # also ends a cycle
 def lines_of_file(data: bytes) -> list[str] | None:
     """Return the content of a file as lines; None if its format is unknown."""
     try:
-        if data.startswith(b"\x1f\x8b"):
-            with gzip.open(BytesIO(data)) as file:
-                unpacked = file.read(MAX_UNPACKED_BYTES + 1)
-            return lines_of_file(unpacked) if len(unpacked) <= MAX_UNPACKED_BYTES else None
-        if data.startswith(_ARCHIVE_START):
-            return _lines_of_archive(data)
+        data = decompress(data)
+        if (members := members_of(data)) is not None:
+            return _lines_of_archive(members)
         if data.startswith(_ARRAY_START):
             return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
         if data.startswith(_PICKLE_START):
             return list(lines_of_value(decode_for_display(data)))
         text = data.decode()
-    except (zipfile.BadZipFile, OSError, EOFError, zlib.error, ValueError, RuntimeError):
+    except (*UNPACKING_ERRORS, ValueError, RuntimeError):
         return None  # not in the format that its first bytes suggest, or encrypted
     try:
         return list(lines_of_value(json.loads(text)))
@@ -54,17 +47,14 @@ def lines_of_file(data: bytes) -> list[str] | None:
         return expand_containers(text.splitlines())
 
 
-def _lines_of_archive(data: bytes) -> list[str] | None:
-    """Return the members of a .zip, .npz or .xlsx file, each line with the member's name."""
+def _lines_of_archive(members: list[tuple[str, bytes]]) -> list[str]:
+    """Return the lines of an archive's *members*, each with the member's name."""
     lines = []
-    with zipfile.ZipFile(BytesIO(data)) as archive:
-        if sum(member.file_size for member in archive.infolist()) > MAX_UNPACKED_BYTES:
-            return None
-        for member in archive.infolist():
-            content = lines_of_file(archive.read(member))
-            if content is None:
-                content = [f"checksum {member.CRC}"]
-            lines += [f"{member.filename}: {line}" for line in content]
+    for name, data in members:
+        content = lines_of_file(data)
+        if content is None:
+            content = [f"checksum {zlib.crc32(data)}"]
+        lines += [f"{name}: {line}" for line in content]
     return lines
 
 
@@ -73,14 +63,18 @@ def _lines_of_array(array: Any) -> list[str]:
 
 
 def rows_of_arrays(data: bytes) -> list[str]:
-    """Return the rows of the arrays in an .npy or .npz file that has lines, with their indices."""
+    """Return the rows of the arrays in a file that has lines, with their indices."""
+    data = decompress(data)
     if data.startswith(_ARRAY_START):
         return [f"[{index}] = {row}" for index, row in enumerate(lines_of_file(data) or ())]
-    if not data.startswith(_ARCHIVE_START):
-        return []
-    with zipfile.ZipFile(BytesIO(data)) as archive:
-        names = (name for name in archive.namelist() if name.endswith(".npy"))
-        return [name + row for name in sorted(names) for row in rows_of_arrays(archive.read(name))]
+    members = sorted(members_of(data) or ())
+    arrays = ((name, content) for name, content in members if name.endswith((".npy", ".npz")))
+    return [
+        name + row
+        for name, content in arrays
+        if lines_of_file(content) is not None
+        for row in rows_of_arrays(content)
+    ]
 
 
 def expand_containers(lines: Iterable[str]) -> list[str]:

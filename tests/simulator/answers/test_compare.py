@@ -18,7 +18,7 @@ import numpy as np
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from pyboinc_simulator.answers import as_lines, files_written
+from pyboinc_simulator.answers import archives, as_lines, files_written
 from pyboinc_simulator.answers.compare import PRINTED, Answer, Comparison, compare, final_lines
 from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
 
@@ -297,7 +297,7 @@ def test_large_file_is_compared_without_being_kept(
 
 @pytest.mark.parametrize("name", ["zip", "gzip"])
 def test_large_archive_is_not_unpacked(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(as_lines, "MAX_UNPACKED_BYTES", 3)
+    monkeypatch.setattr(archives, "MAX_UNPACKED_BYTES", 3)
     data = FORMATS[name]({"a": 12345})
     assert isinstance(data, bytes) and as_lines.lines_of_file(data) is None
 

@@ -1,0 +1,58 @@
+"""Unpacks compressed files and archives in memory, whose own bytes vary with dates and order."""
+
+from __future__ import annotations
+
+import gzip
+import tarfile
+import zipfile
+import zlib
+from collections.abc import Iterable
+from io import BytesIO
+
+MAX_UNPACKED_BYTES = 64 << 20
+
+_GZIP_START = b"\x1f\x8b"
+_ZIP_START = b"PK\3\4"
+_TAR_MAGIC = b"ustar"
+_TAR_MAGIC_OFFSET = 257
+
+
+class TooLarge(Exception):
+    """The unpacked content would take too much memory."""
+
+
+UNPACKING_ERRORS = TooLarge, zipfile.BadZipFile, tarfile.TarError, zlib.error, OSError, EOFError
+
+
+def decompress(data: bytes) -> bytes:
+    """Return the content of a gzip file, or else *data* itself."""
+    if not data.startswith(_GZIP_START):
+        return data
+    with gzip.open(BytesIO(data)) as file:
+        content = file.read(MAX_UNPACKED_BYTES + 1)
+    _require_room([len(content)])
+    return content
+
+
+def members_of(data: bytes) -> list[tuple[str, bytes]] | None:
+    """Return the names and contents in a zip (also .npz, .xlsx) or tar file; None for another."""
+    if data.startswith(_ZIP_START):
+        with zipfile.ZipFile(BytesIO(data)) as zip_file:
+            entries = zip_file.infolist()
+            _require_room(entry.file_size for entry in entries)
+            return [(entry.filename, zip_file.read(entry)) for entry in entries]
+    if data.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET):
+        with tarfile.open(fileobj=BytesIO(data), mode="r:") as tar_file:
+            _require_room(member.size for member in tar_file)
+            return [(member.name, _content_of(tar_file, member)) for member in tar_file]
+    return None
+
+
+def _content_of(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
+    file = archive.extractfile(member) if member.isfile() else None
+    return file.read() if file else member.linkname.encode()
+
+
+def _require_room(sizes: Iterable[int]) -> None:
+    if sum(sizes) > MAX_UNPACKED_BYTES:
+        raise TooLarge
