@@ -13,7 +13,7 @@ MAX_UNPACKED_BYTES = 64 << 20
 
 _GZIP_START = b"\x1f\x8b"
 _ZIP_START = b"PK\3\4"
-_TAR_MAGIC = b"ustar"
+_TAR_MAGIC = b"ustar\0", b"ustar  \0"  # POSIX and GNU
 _TAR_MAGIC_OFFSET = 257
 
 
@@ -34,6 +34,10 @@ def decompress(data: bytes) -> bytes:
     return content
 
 
+def is_tar(data: bytes) -> bool:
+    return data.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET)
+
+
 def members_of(data: bytes) -> list[tuple[str, bytes]] | None:
     """Return the names and contents in a zip (also .npz, .xlsx) or tar file; None for another."""
     if data.startswith(_ZIP_START):
@@ -41,7 +45,7 @@ def members_of(data: bytes) -> list[tuple[str, bytes]] | None:
             entries = zip_file.infolist()
             _require_room(entry.file_size for entry in entries)
             return [(entry.filename, zip_file.read(entry)) for entry in entries]
-    if data.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET):
+    if is_tar(data):
         with tarfile.open(fileobj=BytesIO(data), mode="r:") as tar_file:
             _require_room(member.size for member in tar_file)
             return [(member.name, _content_of(tar_file, member)) for member in tar_file]

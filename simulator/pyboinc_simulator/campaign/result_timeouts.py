@@ -26,7 +26,7 @@ DELAY_SECONDS = 86_400.0
 _POLL_SECONDS = 0.002
 
 _OVERSLEEP = 0.1
-"""A short wait lasts this share of the time so far, so that a polling loop needs few turns."""
+"""A short wait lasts this share of its result's age, so that a polling loop needs few turns."""
 
 
 class ResultTimeouts:
@@ -145,9 +145,10 @@ class ResultTimeouts:
                     self.waits.setdefault(location, timeout)
                 return real(awaited, timeout, *arguments, **keywords)
             results = awaited if takes_many else [awaited]
-            if self._could_expire(timeout, results):
+            time_left = self._time_left(results)
+            if _is_within(timeout, time_left):
                 if is_awaiting(awaited):
-                    self._let_expire(timeout)
+                    self._let_expire(timeout, time_left)
                     return real(awaited, 0, *arguments, **keywords)
                 self.has_untested_timeout |= any(map(self._has_arrived_by_chance, results))
             elif not takes_many and timeout != 0 and self._locate():  # not PyBOINC's own look
@@ -193,14 +194,13 @@ class ResultTimeouts:
             self._awaited.add(future)
             yield future
 
-    def _could_expire(self, timeout: object, results: list[Any]) -> bool:
-        """Whether *timeout* ends before one of the *results* is due."""
-        due = max((self._due.get(result, 0.0) for result in results), default=0.0)
-        return _is_within(timeout, due - self._now)
+    def _time_left(self, results: list[Any]) -> float:
+        """Return the virtual seconds until the last of the *results* is due."""
+        return max((self._due.get(result, 0.0) for result in results), default=0.0) - self._now
 
-    def _let_expire(self, timeout: float) -> None:
+    def _let_expire(self, timeout: float, time_left: float) -> None:
         self.waits.setdefault(self._locate(), timeout)
-        self._now += max(timeout, self._now * _OVERSLEEP)
+        self._now += max(timeout, (DELAY_SECONDS - time_left) * _OVERSLEEP)
 
 
 def _is_within(timeout: object, seconds: float) -> bool:

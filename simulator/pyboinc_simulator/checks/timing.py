@@ -88,7 +88,12 @@ def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | 
     if trial.change is not ChangeKind.VALUE:
         return None
     run = trial.run or experiments.baseline
-    location, seconds = next(iter(run.last_exit.report.timeouts.items()), ("", 0.0))
+    timeouts = run.last_exit.report.timeouts
+    location, seconds = next(iter(timeouts.items()), ("", 0.0))
+    expired = f"its timeout of {span_text(seconds)} expires"
+    if len(timeouts) > 1:  # any of them may be the one that matters
+        expired = f"its timeouts expire at {', '.join(timeouts)}"
+        location = trial.location
     return Finding(
         NAME,
         Severity.WARNING,
@@ -96,7 +101,7 @@ def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | 
         scenario,
         trial.evidence,
         location,
-        cause=f"its timeout of {span_text(seconds)} expires; if none does, the answer is right",
+        cause=f"{expired}; if none does, the answer is right",
         fix="Wait without a timeout, and limit a job's time with delay_bound",
     )
 

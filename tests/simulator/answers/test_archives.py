@@ -13,12 +13,16 @@ from pyboinc_simulator.answers.as_lines import lines_of_file, rows_of_arrays
 def tar_of(values: list[int], mode: str, mtime: float = 0.0) -> bytes:
     array = BytesIO()
     np.save(array, values)
-    member = tarfile.TarInfo("out/grid.npy")
-    member.size = array.tell()
+    return tar_with("out/grid.npy", array.getvalue(), mode, mtime)
+
+
+def tar_with(name: str, content: bytes, mode: str = "w", mtime: float = 0.0) -> bytes:
+    member = tarfile.TarInfo(name)
+    member.size = len(content)
     member.mtime = mtime
     packed = BytesIO()
     with tarfile.open(fileobj=packed, mode=mode) as archive:
-        archive.addfile(member, BytesIO(array.getvalue()))
+        archive.addfile(member, BytesIO(content))
     return packed.getvalue()
 
 
@@ -28,6 +32,15 @@ def test_tar_file_is_compared_by_its_members(mode: str) -> None:
     assert lines_of_file(original) == ["out/grid.npy: 1", "out/grid.npy: 2"]
     assert lines_of_file(tar_of([1, 2], mode, mtime=1.5)) == lines_of_file(original)
     assert rows_of_arrays(tar_of([2, 1], mode)) != rows_of_arrays(original)
+
+
+def test_empty_member_counts_by_its_name() -> None:
+    assert lines_of_file(tar_with("best_1", b"")) != lines_of_file(tar_with("best_2", b""))
+
+
+def test_tar_file_with_a_log_or_a_binary_member_has_no_lines() -> None:
+    assert lines_of_file(tar_with("run.log", b"started")) is None
+    assert lines_of_file(tar_with("results.h5", b"\x89HDF")) is None
 
 
 def test_truncated_tar_file_has_no_lines() -> None:

@@ -226,6 +226,24 @@ def test_job_that_writes_any_file_is_killed_before_its_output(tmp_path: Path, sl
     assert finding["severity"] == "warning"
 
 
+RETRIES_AFTER_MANY_DAYS = """\
+from concurrent.futures import wait
+        for number in range(8):
+            future = pool.submit(square, number)
+            while not wait([future], timeout=600).done:
+                pass
+        future = pool.submit(square, 9)
+        for _ in range(3):
+            wait([future], timeout=60)
+        print(future.done())"""
+
+
+def test_late_timeouts_expire_and_none_is_singled_out(tmp_path: Path) -> None:
+    master = write(tmp_path, pool_program(RETRIES_AFTER_MANY_DAYS))
+    (finding,) = simulate(master, "--select=timing")["findings"]
+    assert finding["cause"].count("app_master.py:") == 2
+
+
 def test_baseline_does_not_claim_to_compare_a_log(tmp_path: Path) -> None:
     master = write(tmp_path, program(before='open("run.log", "w").close()', jobs=2))
     (check,) = simulate(master, "--select=baseline")["checks"]
