@@ -205,7 +205,7 @@ def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
             label = "password"
         return [(label, item) for item in items]
     if isinstance(value, FunctionType):
-        return _closure_of(value)
+        return closure_of(value)
     if isinstance(value, MethodType):
         return [("", value.__self__)]
     if isinstance(value, partial):
@@ -215,7 +215,8 @@ def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
     return [("", value.__getstate__())]
 
 
-def _closure_of(function: FunctionType) -> Iterator[tuple[str, Any]]:
+def closure_of(function: FunctionType) -> Iterator[tuple[str, Any]]:
+    """Yield the name and the value of each variable that *function* has captured."""
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
         with suppress(ValueError):  # the variable has no value yet
             yield name, cell.cell_contents

@@ -136,7 +136,7 @@ def pack_bundle(
             "one on another computer may not be noticed, so name those it needs with include"
         )
     sizes = {program.display_name(name): len(files[name]) for name in files}
-    variables = _describe_variables(function.sent_variables())
+    variables = _describe_variables(function.bound_values() | function.sent_variables())
     sections = {
         "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
         "variables": [name + description for name, description in variables.items()],

@@ -24,7 +24,7 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from pyboinc.analysis.imports import top_level_imports
-from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
+from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential, closure_of
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
@@ -199,6 +199,20 @@ class FunctionForVolunteers(FunctionSnapshot):
         variables = self.live.dependencies.variables
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
+
+    def bound_values(self) -> dict[VariableName, Any]:
+        """Return the data in the closures of the function and the initializer, and ``initargs``."""
+        functions = [self._plain_function]
+        values = {}
+        if (initializer := self.live.runner.initializer) is not None:
+            plain_initializer, arguments, keywords = split_callable(initializer)
+            functions.append(plain_initializer)
+            for index, value in enumerate([*arguments, *keywords.values()]):
+                values["__main__", f"initargs[{index}]"] = value
+        for function in functions:
+            for name, value in closure_of(function) if type(function) is FunctionType else ():
+                values["__main__", name] = value
+        return values
 
     def credentials_in_variables(self) -> Iterator[FoundCredential]:
         """Yield the credentials in the pickles of the variables and definitions."""

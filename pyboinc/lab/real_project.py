@@ -130,9 +130,14 @@ class RealProject:
         _check_gui_urls(project)
         if self.signing_key is None and not _has_server_key(project):
             say(f"pyboinc: {NO_SIGNING_KEY}")
+        elif self.signing_key and (problem := _why_key_is_unusable(self.signing_key, project)):
+            say(
+                f"pyboinc: warning: this lab cannot sign its members' code: {problem}; restart it "
+                "with --signing-key FILE, where FILE is the project's key without a passphrase"
+            )
         else:
             say(
-                f"pyboinc: this lab signs its members' code with the key "
+                f"pyboinc: this lab signs its members' code with the project's key "
                 f"{self.signing_key or project.server_key_file}, so every member can run code on "
                 f"all computers of {url}"
             )
@@ -156,6 +161,15 @@ class RealProject:
                 _warn_of_full_key(owner, url)
             disk.publish(marker, b"")
         return ProjectAccount(url, authenticator=weak_key(owner, *rows[0]))
+
+
+def _why_key_is_unusable(key_file: Path, project: Project) -> str | None:
+    try:
+        key = signing.public_key(signing.load(key_file))
+        projects_key = signing.read_public_key(project.public_key_file)
+    except (ConfigurationError, FileNotFoundError, RejectedArchive) as error:
+        return str(error)
+    return None if key == projects_key else f"{key_file} is not the project's key"
 
 
 def _has_server_key(project: Project) -> bool:

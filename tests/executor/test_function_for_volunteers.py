@@ -276,6 +276,29 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     assert "  files         fit.py (453 bytes), prices.csv (6 bytes)" in said(changed)
 
 
+CAPTURES = """
+from pyboinc import Executor
+
+def prepare(weights):
+    pass
+
+def main():
+    table = "patient-A,17"
+    with Executor(initializer=prepare, initargs=([1.0, 2.0],)) as pool:
+        print(pool.submit(lambda: len(table)).result())
+
+if __name__ == "__main__":
+    main()
+"""
+
+
+def test_closures_and_initargs_are_reported(tmp_path: Path) -> None:
+    ran = run(Workdir(tmp_path, {"fit.py": CAPTURES}), "fit.py")
+    (variables,) = (line for line in said(ran) if line.startswith("  variables"))
+    assert "initargs[0] (" in variables
+    assert "table " in variables
+
+
 FILES = """
 import subprocess, sys
 from glob import glob

@@ -17,6 +17,7 @@ from boinc_project.world import World
 from lab_site import LabSite, OfficeComputer, begin
 from masters import Workdir, finish
 
+from pyboinc.archive import signing
 from pyboinc.backends import Counts
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.project import Project
@@ -110,7 +111,23 @@ def test_lab_says_at_its_start_that_it_signs_members_code(
 ) -> None:
     RealProject(project.root, "ada@example.org", project.key).account(tmp_path)
     said = capfd.readouterr().err
-    assert f"signs its members' code with the key {project.key}" in said
+    assert f"signs its members' code with the project's key {project.key}" in said
+
+
+@pytest.mark.parametrize(
+    ("passphrase", "problem"), [("", "is not the project's key"), ("sesame", "has a passphrase")]
+)
+def test_lab_warns_at_its_start_of_a_key_that_it_cannot_use(
+    project: StandIn,
+    tmp_path: Path,
+    capfd: pytest.CaptureFixture[str],
+    passphrase: str,
+    problem: str,
+) -> None:
+    key_file = tmp_path / "other.pem"
+    signing.save(signing.generate(), key_file, passphrase)
+    RealProject(project.root, "ada@example.org", key_file).account(tmp_path)
+    assert f"{key_file} {problem}" in capfd.readouterr().err
 
 
 def test_daemons_of_another_user_may_enter_a_batch_but_not_list_the_lab(
