@@ -27,18 +27,20 @@ _BASE64 = r"[A-Za-z0-9+/\\]"  # JSON may escape a slash
 # Letters of both cases tell a line of a key from a hash or a DNA sequence.
 _LINE_OF_KEY = rf"(?<!{_BASE64})(?={_BASE64}{{0,63}}[a-z])(?={_BASE64}{{0,63}}[A-Z]){_BASE64}{{64}}"
 
-_PEM_HEADER = r"[A-Za-z-]{1,30}: (?:(?!-----(?:BEGIN|END) ).)*+"
+_PEM_HEADER = r"[A-Za-z-]{1,30}: (?>(?:(?!-----(?:BEGIN|END) ).)*)"
 
 # It ends at an escaped newline, or where the key begins if the newlines were removed.
-_INLINE_PEM_HEADER = rf"[A-Za-z-]{{1,30}}: (?:(?!\\n|&#|-----BEGIN |{_LINE_OF_KEY}).)*+"
+_INLINE_PEM_HEADER = rf"[A-Za-z-]{{1,30}}: (?>(?:(?!\\n|&#|-----BEGIN |{_LINE_OF_KEY}).)*)"
 
-_UP_TO_END_OF_PEM = r"(?:(?!-----(?:BEGIN|END) )(?s:.))*+(?=-----END )"
+_UP_TO_END_OF_PEM = r"(?>(?:(?!-----(?:BEGIN|END) )(?s:.))*)(?=-----END )"
 _REST_OF_TRUNCATED_PEM = r"""[A-Za-z0-9+/=\s\\"',#;%>*&]{0,20000}"""
 
-# Nothing reads past the next BEGIN, so the time is linear.
+# Nothing reads past the next BEGIN, so the time is linear.  Groups are atomic and not possessive,
+# because early releases of Python 3.11 match a possessive group wrongly.
 PRIVATE_KEY_PATTERN = (
     r"-----BEGIN [A-Z0-9 ]{0,30}PRIVATE KEY(?: BLOCK)?-----"
-    rf"(?:(?:{_BETWEEN_PEM_LINES}|{_PEM_HEADER})*+|(?:{_BETWEEN_PEM_LINES}|{_INLINE_PEM_HEADER})*+)"
+    rf"(?:(?>(?:{_BETWEEN_PEM_LINES}|{_PEM_HEADER})*)"
+    rf"|(?>(?:{_BETWEEN_PEM_LINES}|{_INLINE_PEM_HEADER})*))"
     rf"(?P<secret>{_BASE64}{{40}}(?:{_UP_TO_END_OF_PEM}|{_REST_OF_TRUNCATED_PEM}))"
 )
 
