@@ -200,7 +200,12 @@ def _compare_printed(
     # Lines that are printed as results arrive are the answer itself, if there is no other.
     has_values = any(None in shape_of(line) for line in final[0])
     has_other_answer = has_values or any(map(is_compared, expected.files))
-    comparison.add_lines(PRINTED, progress, is_progress=has_other_answer)
+    change = comparison.add_lines(PRINTED, progress, is_progress=has_other_answer)
+    is_forgiven = has_other_answer and not change and sorted(progress[0]) != sorted(progress[1])
+    if is_forgiven:
+        comparison.not_compared["the lines printed while results arrive"] = (
+            "they differ between runs, and are taken for progress; print results at the end"
+        )
 
 
 def _as_without_restart(expected: Answer, actual: Answer) -> Answer:

@@ -244,6 +244,20 @@ def test_late_timeouts_expire_and_none_is_singled_out(tmp_path: Path) -> None:
     assert finding["cause"].count("app_master.py:") == 2
 
 
+PRINTS_A_TABLE_AND_A_TOTAL = """\
+from concurrent.futures import as_completed
+        futures = [pool.submit(square, number) for number in range(4)]
+        for label, future in enumerate(as_completed(futures)):
+            print("row", label, future.result())
+        print("total", sum(future.result() for future in futures))"""
+
+
+def test_differing_lines_that_are_taken_for_progress_are_reported(tmp_path: Path) -> None:
+    master = write(tmp_path, pool_program(PRINTS_A_TABLE_AND_A_TOTAL))
+    baseline, _ = simulate(master, "--select=baseline,order")["checks"]
+    assert any("are taken for progress" in reason for reason in baseline["not_checked"])
+
+
 def test_baseline_does_not_claim_to_compare_a_log(tmp_path: Path) -> None:
     master = write(tmp_path, program(before='open("run.log", "w").close()', jobs=2))
     (check,) = simulate(master, "--select=baseline")["checks"]
