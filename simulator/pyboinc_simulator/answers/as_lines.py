@@ -18,9 +18,12 @@ from typing import Any
 import numpy as np
 
 from pyboinc.errors import RejectedResult
-from pyboinc.slave.files_left import LOG_FILE_NAME
 from pyboinc.validation.placeholders import attributes_of, decode_for_display
 from pyboinc_simulator.answers.archives import UNPACKING_ERRORS, decompress, is_tar, members_of
+from pyboinc_simulator.answers.ignored_files import is_compared
+
+NOT_COMPARED = ": (not compared)"
+"""Follows the name of an archive's member in place of its content."""
 
 _PICKLE_START = b"\x80"
 _ARRAY_START = b"\x93NUMPY"
@@ -34,7 +37,7 @@ def lines_of_file(data: bytes) -> list[str] | None:
     try:
         data = decompress(data)
         if (members := members_of(data)) is not None:
-            return _lines_of_archive(members, needs_all=is_tar(data))
+            return _lines_of_archive(members, is_lenient=is_tar(data))
         if data.startswith(_ARRAY_START):
             return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
         if data.startswith(_PICKLE_START):
@@ -48,16 +51,17 @@ def lines_of_file(data: bytes) -> list[str] | None:
         return expand_containers(text.splitlines())
 
 
-def _lines_of_archive(members: list[tuple[str, bytes]], needs_all: bool) -> list[str] | None:
+def _lines_of_archive(members: list[tuple[str, bytes]], is_lenient: bool) -> list[str]:
     """Return the lines of an archive's *members*, each with the member's name.
 
-    With *needs_all*, return None if a member is a log or binary, whose bytes may rightly differ.
+    If *is_lenient*, a member whose bytes may rightly differ counts only by its name.
     """
     lines = []
     for name, data in members:
         content = lines_of_file(data)
-        if needs_all and (content is None or LOG_FILE_NAME.search(name)):
-            return None
+        if is_lenient and (content is None or not is_compared(name)):
+            lines.append(name + NOT_COMPARED)
+            continue
         if content is None:
             content = [f"checksum {zlib.crc32(data)}"]
         lines += [f"{name}: {line}" for line in content or ["(empty)"]]

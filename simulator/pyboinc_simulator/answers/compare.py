@@ -12,14 +12,18 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from mimetypes import guess_type
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.formatting import excerpt_line
-from pyboinc.slave.files_left import LOG_FILE_NAME
-from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file, rows_of_arrays
+from pyboinc_simulator.answers.as_lines import (
+    NOT_COMPARED,
+    expand_containers,
+    lines_of_file,
+    rows_of_arrays,
+)
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
+from pyboinc_simulator.answers.ignored_files import is_compared, why_it_may_differ
 from pyboinc_simulator.answers.lines import (
     MASK,
     ChangeKind,
@@ -38,7 +42,6 @@ _CONTEXT_CHARACTERS = 40
 
 _GENERATED_PATTERN = re.compile(r"(?:[^\W_]*\d[^\W_]*[-_:]?)+")
 
-_PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
 _CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80")
 """The first bytes of formats in which equal data has many layouts."""
 
@@ -228,7 +231,7 @@ def _compare_file(
     old, new, *others = (one.files.get(path, REMOVED) for one in (expected, actual, *repeats))
     if old == new:
         comparison.compared.append(name)
-    elif reason := _why_it_may_differ(path):
+    elif reason := why_it_may_differ(path):
         comparison.not_compared[name] = reason
     elif REMOVED in (old, new):
         # Names such as out/1700000000.csv are generated; their directory and suffix give them away.
@@ -254,6 +257,10 @@ def _compare_contents(
     )
     if old_lines is not None and new_lines is not None:
         comparison.compared.append(name)
+        for line in old_lines:
+            if line.endswith(NOT_COMPARED):
+                member = excerpt_line(line.removesuffix(NOT_COMPARED))
+                comparison.not_compared[f"{member} in {name}"] = "it is a log, a picture or binary"
         versions = [old_lines, new_lines, *(lines or [] for lines in other_lines)]
         if not comparison.add_lines(name, versions) and all(
             one == old_lines for one in other_lines
@@ -286,19 +293,6 @@ def _compare_positions(name: str, old: bytes, new: bytes, comparison: Comparison
 
 def _kind_of_name(path: str) -> tuple[str, str]:
     return os.path.dirname(path), Path(path).suffix
-
-
-def is_compared(path: str) -> bool:
-    """Whether the file at *path* is part of the answer, unlike a log or a picture."""
-    return _why_it_may_differ(path) is None
-
-
-def _why_it_may_differ(path: str) -> str | None:
-    if LOG_FILE_NAME.search(path):
-        return "a log records what happened, which differs from run to run"
-    if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
-        return "the picture's bytes differ; check whether it looks the same"
-    return None
 
 
 def show_difference(difference: LineDifference) -> Iterator[str]:

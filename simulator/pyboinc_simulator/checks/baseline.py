@@ -8,8 +8,9 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.formatting import pluralize, shorten_list
 from pyboinc.master.slave_reports import note_on_seeds
 from pyboinc_simulator.answers.as_lines import lines_of_output
-from pyboinc_simulator.answers.compare import compare, is_compared
+from pyboinc_simulator.answers.compare import compare
 from pyboinc_simulator.answers.files_written import contents_of
+from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run

@@ -11,7 +11,8 @@ from decimal import Decimal
 import numpy as np
 
 from pyboinc_simulator.answers.as_lines import lines_of_file, lines_of_output
-from pyboinc_simulator.answers.compare import Answer, final_lines, is_compared
+from pyboinc_simulator.answers.compare import Answer, final_lines
+from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.answers.lines import FLOAT_PATTERN, ChangeKind, Shape, shape_of, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run

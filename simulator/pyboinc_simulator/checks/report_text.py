@@ -106,6 +106,8 @@ def summary(report: Report) -> str:
         lost_jobs = report.results.get(failed_job.NAME)
         if lost_jobs is not None and lost_jobs.exercised:
             text += ", unless a job failed for good"
+        if report.has_uncompared_differences:
+            text += "; see what was not checked"
     if report.findings and report.options.scenario is None:
         text += "\nA repeat stops at a breakpoint(); add --keep DIR to keep the files of its runs."
     return text

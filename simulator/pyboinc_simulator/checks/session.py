@@ -49,6 +49,7 @@ class Report:
     results: dict[str, CheckResult] = field(default_factory=dict)
     verdicts: list[faults.Verdict] = field(default_factory=list)
     scenario_run: Run | None = None
+    has_uncompared_differences: bool = False
 
     @property
     def findings(self) -> list[Finding]:
@@ -164,6 +165,7 @@ def run_checks(
             else:
                 _run_faults(experiments, result, report, partial(_on_share_done, on_progress, done))
         on_check(report)
+    report.has_uncompared_differences = bool(experiments.not_compared)
     if baseline.NAME not in options.ignore and (experiments.not_compared or experiments.masked):
         with _checking(report, baseline.NAME, experiments) as result:
             baseline.check_answer_was_compared(experiments, result)

@@ -8,6 +8,8 @@ from io import BytesIO
 import numpy as np
 import pytest
 from pyboinc_simulator.answers.as_lines import lines_of_file, rows_of_arrays
+from pyboinc_simulator.answers.compare import Answer, compare
+from pyboinc_simulator.answers.files_written import WrittenFile
 
 
 def tar_of(values: list[int], mode: str, mtime: float = 0.0) -> bytes:
@@ -38,9 +40,16 @@ def test_empty_member_counts_by_its_name() -> None:
     assert lines_of_file(tar_with("best_1", b"")) != lines_of_file(tar_with("best_2", b""))
 
 
-def test_tar_file_with_a_log_or_a_binary_member_has_no_lines() -> None:
-    assert lines_of_file(tar_with("run.log", b"started")) is None
-    assert lines_of_file(tar_with("results.h5", b"\x89HDF")) is None
+@pytest.mark.parametrize("name", ["run.log", "plot.svg", "results.h5"])
+def test_member_that_may_rightly_differ_is_reported_as_not_compared(name: str) -> None:
+    start = b"\x89HDF" if name.endswith(".h5") else b""
+    archives = (tar_with(name, start + content) for content in (b"1", b"2"))
+    answers = (
+        Answer(files={"out.tar": WrittenFile(archive.hex(), 1, archive)}) for archive in archives
+    )
+    comparison = compare(*answers)
+    assert not comparison.change
+    assert list(comparison.not_compared) == [f"{name} in out.tar"]
 
 
 def test_truncated_tar_file_has_no_lines() -> None:

@@ -1,0 +1,22 @@
+"""Says which of a program's files are no part of its answer."""
+
+from __future__ import annotations
+
+from mimetypes import guess_type
+
+from pyboinc.slave.files_left import LOG_FILE_NAME
+
+_PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
+
+
+def is_compared(path: str) -> bool:
+    """Whether the file at *path* is part of the answer, unlike a log or a picture."""
+    return why_it_may_differ(path) is None
+
+
+def why_it_may_differ(path: str) -> str | None:
+    if LOG_FILE_NAME.search(path):
+        return "a log records what happened, which differs from run to run"
+    if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
+        return "the picture's bytes differ; check whether it looks the same"
+    return None
