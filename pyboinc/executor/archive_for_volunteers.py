@@ -317,7 +317,8 @@ def _describe_value(name: str, value: Any) -> str:
         return f" = {value!r}"
     if isinstance(value, str):
         is_short = len(value) <= _MAX_CHARACTERS_SHOWN
-        is_shown = is_short and not _is_private(name, value)
+        has_telling_name = name.isidentifier()  # initargs[1] may be a password
+        is_shown = is_short and has_telling_name and not _is_private(name, value)
         return f" = {value!r}" if is_shown else f" (text, {len(value):,} characters)"
     if hasattr(value, "columns") and hasattr(value, "index"):  # a table
         return f" ({len(value):,} rows: {_shorten(value.columns)})"

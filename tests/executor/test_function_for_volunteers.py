@@ -279,12 +279,12 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
 CAPTURES = """
 from pyboinc import Executor
 
-def prepare(weights):
+def prepare(password):
     pass
 
 def main():
     table = "patient-A,17"
-    with Executor(initializer=prepare, initargs=([1.0, 2.0],)) as pool:
+    with Executor(initializer=prepare, initargs=("fish"[::-1],)) as pool:
         print(pool.submit(lambda: len(table)).result())
 
 if __name__ == "__main__":
@@ -295,7 +295,7 @@ if __name__ == "__main__":
 def test_closures_and_initargs_are_reported(tmp_path: Path) -> None:
     ran = run(Workdir(tmp_path, {"fit.py": CAPTURES}), "fit.py")
     (variables,) = (line for line in said(ran) if line.startswith("  variables"))
-    assert "initargs[0] (" in variables
+    assert "initargs[0] (text, 4 characters)" in variables
     assert "table " in variables
 
 
