@@ -25,7 +25,7 @@ _BETWEEN_PEM_LINES = r"""\s|\\[nr]|["',#;%>*]|&#\w{1,4};|//\s"""
 _BASE64 = r"[A-Za-z0-9+/\\]"  # JSON may escape a slash
 
 # Letters of both cases tell a line of a key from a hash or a DNA sequence.
-_LINE_OF_KEY = rf"(?<!{_BASE64})(?={_BASE64}{{0,63}}[a-z])(?={_BASE64}{{0,63}}[A-Z]){_BASE64}{{64}}"
+_LINE_OF_KEY = rf"(?<!{_BASE64})(?={_BASE64}{{0,63}}[a-z])(?={_BASE64}{{0,63}}[A-Z]){_BASE64}{{40}}"
 
 _PEM_HEADER = r"[A-Za-z-]{1,30}: (?>(?:(?!-----(?:BEGIN|END) ).)*)"
 
