@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.formatting import pluralize, shorten_list
+from pyboinc.formatting import excerpt_line, pluralize, shorten_list
 from pyboinc.master.slave_reports import note_on_seeds
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import compare
@@ -88,7 +88,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     baseline = experiments.baseline
     parts = compare(baseline.answer, baseline.answer).compared
     compared = shorten_list(list(filter(is_compared, parts)), _MAX_NAMES_SHOWN)
-    result.exercised.append(f"{pluralize(len(baseline.calls), 'job')} without faults")
+    result.exercised.append(_describe_run(baseline))
     result.add(_failed_job(experiments) or _failed_program(baseline))
     experiments.campaign.slaves.finish_seed_records()
     seeds = (
@@ -119,6 +119,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         with experiments.outside_budget():
             result.add(_compare_with_local_run(experiments))
         result.exercised.append("the same calls in a local pool")
+
+
+def _describe_run(baseline: Run) -> str:
+    return f"{pluralize(len(baseline.calls), 'job')} without faults"
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
@@ -252,7 +256,13 @@ def _without_calls(experiments: Experiments, local: Run) -> Run:
 
 def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
     """After all other checks: report it if what they had to leave out is the answer itself."""
-    result.not_checked += [f"{name}: {why}" for name, why in experiments.not_compared.items()]
+    if not result.exercised:  # the check was not selected, but its run took place
+        result.exercised.append(_describe_run(experiments.baseline))
+    files = set(map(excerpt_line, experiments.baseline.answer.files))
+    for name, why in experiments.not_compared.items():
+        is_whole_file = name in experiments.masked and name in files
+        reasons = result.incomplete if is_whole_file else result.not_checked
+        reasons.append(f"{name}: {why}")
     if not experiments.masked:
         return
     masked = tuple(experiments.masked)[:_MAX_NAMES_SHOWN]

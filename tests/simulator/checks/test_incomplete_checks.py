@@ -258,6 +258,12 @@ def test_differing_lines_that_are_taken_for_progress_are_reported(tmp_path: Path
     assert any("are taken for progress" in reason for reason in baseline["not_checked"])
 
 
+def test_file_that_is_left_out_whole_makes_the_baseline_incomplete(tmp_path: Path) -> None:
+    before = 'import time; open("a.mat", "wb").write(b"\\xff%d" % time.time_ns())'
+    report = simulate(write(tmp_path, program(before=before, jobs=2)), "--select=order")
+    assert [check["status"] for check in report["checks"]] == ["ok", "incomplete"]
+
+
 def test_baseline_does_not_claim_to_compare_a_log(tmp_path: Path) -> None:
     master = write(tmp_path, program(before='open("run.log", "w").close()', jobs=2))
     (check,) = simulate(master, "--select=baseline")["checks"]
