@@ -105,9 +105,9 @@ class CredentialSearch:
         if kind not in self._unsearched_types:
             self._unsearched_types.add(kind)
             say(
-                f"pyboinc: warning: {redact(place)} holds an object of type {kind.__name__} "
-                f"that could not be "
-                f"scanned for credentials ({type(error).__name__}); make sure that it has none"
+                f"pyboinc: warning: {redact(place)} holds an object of type {kind.__name__} that "
+                f"could not be scanned for credentials ({type(error).__name__}); make sure that it "
+                "has none"
             )
 
     def in_pickle(self, name: str, place: str, data: bytes) -> Iterator[FoundCredential]:

@@ -102,6 +102,8 @@ def _check_keys(
         if trusts_other_key or not files_match(row, directories[version.id], boinc_key):
             mismatched.append(str(version.id))
     replaced = registered.active - {version.id for version in newest}
+    for version_id in sorted(replaced - directories.keys()):
+        yield Finding.unchecked(f"cannot tell which key {version_id} trusts: it is not in {apps}")
     if stale := app_versions.versions_of_other_keys(replaced, project, project_key):
         yield Finding.note(
             f"{', '.join(map(str, stale))}: replaced, but still active and trusting another key",

@@ -136,7 +136,9 @@ def pack_bundle(
             "one on another computer may not be noticed, so name those it needs with include"
         )
     sizes = {program.display_name(name): len(files[name]) for name in files}
-    variables = _describe_variables(function.bound_values() | function.sent_variables())
+    # Only by their types: an argument or a local variable may be a password under any name.
+    variables = {name: f" ({kind.__name__})" for name, kind in function.bound_types().items()}
+    variables |= _describe_variables(function.sent_variables())
     sections = {
         "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
         "variables": [name + description for name, description in variables.items()],
@@ -317,8 +319,7 @@ def _describe_value(name: str, value: Any) -> str:
         return f" = {value!r}"
     if isinstance(value, str):
         is_short = len(value) <= _MAX_CHARACTERS_SHOWN
-        has_telling_name = name.isidentifier()  # initargs[1] may be a password
-        is_shown = is_short and has_telling_name and not _is_private(name, value)
+        is_shown = is_short and not _is_private(name, value)
         return f" = {value!r}" if is_shown else f" (text, {len(value):,} characters)"
     if hasattr(value, "columns") and hasattr(value, "index"):  # a table
         return f" ({len(value):,} rows: {_shorten(value.columns)})"

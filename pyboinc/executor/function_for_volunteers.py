@@ -200,19 +200,19 @@ class FunctionForVolunteers(FunctionSnapshot):
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
 
-    def bound_values(self) -> dict[VariableName, Any]:
-        """Return the data in the closures of the function and the initializer, and ``initargs``."""
+    def bound_types(self) -> dict[str, type]:
+        """Return the types of ``initargs``, and of the variables that closures have captured."""
         functions = [self._plain_function]
-        values = {}
+        types = {}
         if (initializer := self.live.runner.initializer) is not None:
             plain_initializer, arguments, keywords = split_callable(initializer)
             functions.append(plain_initializer)
             for index, value in enumerate([*arguments, *keywords.values()]):
-                values["__main__", f"initargs[{index}]"] = value
+                types[f"initargs[{index}]"] = type(value)
         for function in functions:
             for name, value in closure_of(function) if type(function) is FunctionType else ():
-                values["__main__", name] = value
-        return values
+                types[name] = type(value)
+        return types
 
     def credentials_in_variables(self) -> Iterator[FoundCredential]:
         """Yield the credentials in the pickles of the variables and definitions."""

@@ -284,8 +284,9 @@ def prepare(password):
 
 def main():
     table = "patient-A,17"
+    steps = range(2**64)  # len() fails for it
     with Executor(initializer=prepare, initargs=("fish"[::-1],)) as pool:
-        print(pool.submit(lambda: len(table)).result())
+        print(pool.submit(lambda: len(table) + steps[1]).result())
 
 if __name__ == "__main__":
     main()
@@ -295,8 +296,7 @@ if __name__ == "__main__":
 def test_closures_and_initargs_are_reported(tmp_path: Path) -> None:
     ran = run(Workdir(tmp_path, {"fit.py": CAPTURES}), "fit.py")
     (variables,) = (line for line in said(ran) if line.startswith("  variables"))
-    assert "initargs[0] (text, 4 characters)" in variables
-    assert "table " in variables
+    assert variables == "  variables     initargs[0] (str), steps (range), table (str)"
 
 
 FILES = """

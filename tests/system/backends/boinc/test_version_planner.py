@@ -204,6 +204,9 @@ def test_new_key_retires_every_version_of_the_old_key(site: Site) -> None:
     site.stand_in.execute("update app_version set deprecated=0")
     assert f"1.2/{LINUX}: replaced, but still active and trusting another key" in doctor(site)
 
+    shutil.rmtree(site.root / "apps/pyboinc/1.0")
+    assert f"cannot tell which key 1.0/{LINUX} trusts" in doctor(site)
+
 
 def test_doctor_advises_deleting_a_server_key_only_if_it_was_replaced(site: Site) -> None:
     server_key = Project(site.root, "pyboinc").server_key_file
