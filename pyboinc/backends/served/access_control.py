@@ -1,11 +1,12 @@
 """Access control for the routes of the project's web server.
 
 A *private* project is reachable only from this computer, and open to all local users.  It must
-still reject requests made by foreign web pages open in a local browser.  Three headers reveal them:
+still reject requests made by foreign web pages open in a local browser.  These headers reveal them:
 
 * ``Host`` holds the foreign page's domain instead of a loopback address if that page resolves its
   own name to 127.0.0.1 (DNS rebinding).
 * ``Origin`` and ``Sec-Fetch-Site`` are set by browsers to identify the requesting page.
+* ``Sec-Purpose`` marks a prefetch, for which a browser may not identify it.
 
 If other computers can reach the project, people and BOINC clients need an account key.  Clients
 also need a certificate for each upload, and the secret URL of each input.
@@ -58,6 +59,8 @@ def _refuse_cross_site_request(request: web.Request, audience: Audience, url: st
         raise web.HTTPForbidden(text="use a loopback address to reach this server\n")
     origin = request.headers.get("Origin")
     site = request.headers.get("Sec-Fetch-Site", "none")
+    if site == "none" and "Sec-Purpose" in request.headers:
+        site = "cross-site"  # "none" stands for a typed address, but any page can order a prefetch
     follows_link = (
         audience in (Audience.ANYBODY, Audience.VISITORS)
         and request.method != "POST"

@@ -23,6 +23,7 @@ FROM_OTHERS = {
     "a page of another server here": ["Origin: http://127.0.0.1:8888"],
     "a file that was opened": ["Origin: null"],
     "a picture on a page": ["Sec-Fetch-Site: cross-site", "Sec-Fetch-Mode: no-cors"],
+    "a page that prefetches": ["Sec-Fetch-Site: none", "Sec-Purpose: prefetch"],
     "a script of another server here": ["Sec-Fetch-Site: same-site", "Sec-Fetch-Mode: cors"],
 }
 
