@@ -15,6 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial, wraps
+from types import FrameType
 from typing import Any
 from weakref import WeakKeyDictionary, WeakSet
 
@@ -151,7 +152,7 @@ class ResultTimeouts:
                     self._let_expire(timeout, time_left)
                     return real(awaited, 0, *arguments, **keywords)
                 self.has_untested_timeout |= any(map(self._has_arrived_by_chance, results))
-            elif not takes_many and timeout != 0 and self._locate():  # not PyBOINC's own look
+            elif not takes_many and timeout != 0 and not _is_pyboincs(sys._getframe(1)):
                 self._awaited.add(awaited)
             still_awaits = partial(is_awaiting, awaited)
             with self._waiting(still_awaits):
@@ -201,6 +202,11 @@ class ResultTimeouts:
     def _let_expire(self, timeout: float, time_left: float) -> None:
         self.waits.setdefault(self._locate(), timeout)
         self._now += max(timeout, (DELAY_SECONDS - time_left) * _OVERSLEEP)
+
+
+def _is_pyboincs(frame: FrameType) -> bool:
+    """Whether *frame* runs PyBOINC's code, which looks at each result once it has arrived."""
+    return str(frame.f_globals.get("__name__")).startswith("pyboinc.")
 
 
 def _is_within(timeout: object, seconds: float) -> bool:
