@@ -22,10 +22,12 @@ HIDDEN = "***"
 _BETWEEN_PEM_LINES = r"""\s|\\[nr]|["',#;%>*]|&#\w{1,4};|//\s"""
 """Matches a piece of what separates the lines of a key in JSON, XML, a notebook or a comment."""
 
-_BASE64 = r"[A-Za-z0-9+/\\]"  # JSON may escape a slash
+_BASE64 = r"(?:[A-Za-z0-9+/]|\\/)"  # JSON may escape a slash
 
 # Letters of both cases tell a line of a key from a hash or a DNA sequence.
-_LINE_OF_KEY = rf"(?<!{_BASE64})(?={_BASE64}{{0,63}}[a-z])(?={_BASE64}{{0,63}}[A-Z]){_BASE64}{{40}}"
+_LINE_OF_KEY = (
+    rf"(?<![A-Za-z0-9+/])(?={_BASE64}{{0,63}}[a-z])(?={_BASE64}{{0,63}}[A-Z]){_BASE64}{{40}}"
+)
 
 _PEM_HEADER = r"[A-Za-z-]{1,30}: (?>(?:(?!-----(?:BEGIN|END) ).)*)"
 

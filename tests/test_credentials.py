@@ -108,6 +108,7 @@ HARMLESS_PYTHON = [
     "connect(password=password2, token=args.token1)",
     'password = getpass("Password: ")',
     'password = os.environ["DB_PASSWORD"]',
+    f'key = "-----BEGIN {"PRIVATE"} KEY-----\\n{"X" * 20}\\n{"X" * 22}\\n"',
     'password = ""; api_key = "<your key>"; API_KEY = "YOUR_API_KEY"',
     'url = f"postgresql://{user}:{password}@db/runs"',
     'url = "https://example.org:8080/people/ada@example.org"',

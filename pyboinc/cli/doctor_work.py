@@ -102,8 +102,12 @@ def _check_keys(
         if trusts_other_key or not files_match(row, directories[version.id], boinc_key):
             mismatched.append(str(version.id))
     replaced = registered.active - {version.id for version in newest}
-    for version_id in sorted(replaced - directories.keys()):
-        yield Finding.unchecked(f"cannot tell which key {version_id} trusts: it is not in {apps}")
+    for version in app_versions.read_versions(sorted(replaced), project):
+        if version.key_id is None:
+            yield Finding.unchecked(
+                f"cannot tell which key {version.id} trusts: no version.xml in {apps} names it",
+                "if it is of an old key, deprecate it on the manage_app_versions.php page",
+            )
     if stale := app_versions.versions_of_other_keys(replaced, project, project_key):
         yield Finding.note(
             f"{', '.join(map(str, stale))}: replaced, but still active and trusting another key",

@@ -91,16 +91,16 @@ def read_contents(version: Version, directory: Path) -> VersionContents:
 def read_newest_versions(ids: Iterable[VersionId], project: Project) -> list[VersionContents]:
     """Of the versions with these *ids*, read the one with the highest number for each platform."""
     newest = {version_id.platform: version_id for version_id in sorted(ids)}
-    return _read_versions((version_id for _, version_id in sorted(newest.items())), project)
+    return read_versions((version_id for _, version_id in sorted(newest.items())), project)
 
 
 def versions_of_other_keys(ids: Iterable[VersionId], project: Project, key: str) -> list[VersionId]:
     """Return those of the *ids* that are known to trust another key than the one named *key*."""
-    versions = _read_versions(sorted(ids), project)
+    versions = read_versions(sorted(ids), project)
     return [version.id for version in versions if version.key_id not in (None, key)]
 
 
-def _read_versions(ids: Iterable[VersionId], project: Project) -> list[VersionContents]:
+def read_versions(ids: Iterable[VersionId], project: Project) -> list[VersionContents]:
     directory = project.root / "apps" / project.app
     installed = {VersionId.of(version): version for version in versions_in(directory)}
     return [

@@ -132,7 +132,7 @@ def test_owners_key_and_versions_replace_those_of_a_bare_setup(
     result = setup(project, "--public-key", tmp_path / "public_key", "--apps", built)
     assert result.exit_code == 0, result.output
     assert (project.ours / "public_key").read_text() == cached_key("second")
-    assert active_versions(project) == ([1, 100] if platform == LINUX else [100])
+    assert active_versions(project) == [100]
 
 
 def test_account_for_own_computers_outlives_the_key(project: StandIn, tmp_path: Path) -> None:

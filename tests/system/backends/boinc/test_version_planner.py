@@ -204,7 +204,7 @@ def test_new_key_retires_every_version_of_the_old_key(site: Site) -> None:
     site.stand_in.execute("update app_version set deprecated=0")
     assert f"1.2/{LINUX}: replaced, but still active and trusting another key" in doctor(site)
 
-    shutil.rmtree(site.root / "apps/pyboinc/1.0")
+    (site.root / f"apps/pyboinc/1.0/{LINUX}/version.xml").unlink()
     assert f"cannot tell which key 1.0/{LINUX} trusts" in doctor(site)
 
 
