@@ -18,6 +18,7 @@ from logging import Logger
 from types import FunctionType, GenericAlias, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from pyboinc.closures import closure_of
 from pyboinc.credentials import (
     credentials_in_environment,
     environment,
@@ -205,7 +206,7 @@ def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
             label = "password"
         return [(label, item) for item in items]
     if isinstance(value, FunctionType):
-        return closure_of(value)
+        return closure_of(value).items()
     if isinstance(value, MethodType):
         return [("", value.__self__)]
     if isinstance(value, partial):
@@ -213,13 +214,6 @@ def _parts_of(label: str, value: Any) -> Iterable[tuple[str, Any]]:
     if _is_table(value):
         return _parts_of_table(label, value)
     return [("", value.__getstate__())]
-
-
-def closure_of(function: FunctionType) -> Iterator[tuple[str, Any]]:
-    """Yield the name and the value of each variable that *function* has captured."""
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError):  # the variable has no value yet
-            yield name, cell.cell_contents
 
 
 def _is_table(value: Any) -> bool:

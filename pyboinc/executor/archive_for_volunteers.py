@@ -137,7 +137,8 @@ def pack_bundle(
         )
     sizes = {program.display_name(name): len(files[name]) for name in files}
     # Only by their types: an argument or a local variable may be a password under any name.
-    variables = {name: f" ({kind.__name__})" for name, kind in function.bound_types().items()}
+    local_values = function.initargs_and_closures()
+    variables = {name: f" ({type(value).__name__})" for name, value in local_values.items()}
     variables |= _describe_variables(function.sent_variables())
     sections = {
         "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
@@ -329,6 +330,8 @@ def _describe_value(name: str, value: Any) -> str:
         return f" ({dimensions} {value.dtype})"
     if isinstance(value, Mapping):
         return f" ({_shorten(value)})"
+    if isinstance(value, range):  # its length may be too large for len()
+        return " (range)"
     if isinstance(value, Collection):
         return f" ({type(value).__name__}, {len(value):,} items)"
     if callable(value) or not getattr(value, "__dict__", None):

@@ -16,6 +16,7 @@ from collections import Counter, deque
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from functools import partial
 from importlib.machinery import PathFinder
 from itertools import zip_longest
 from pathlib import Path
@@ -24,7 +25,8 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 from pyboinc.analysis.imports import top_level_imports
-from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential, closure_of
+from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
+from pyboinc.closures import closure_of
 from pyboinc.codec.class_checks import is_result_class
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue
@@ -200,19 +202,18 @@ class FunctionForVolunteers(FunctionSnapshot):
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
 
-    def bound_types(self) -> dict[str, type]:
-        """Return the types of ``initargs``, and of the variables that closures have captured."""
+    def initargs_and_closures(self) -> dict[str, Any]:
+        """Return ``initargs``, and the variables that the function and the initializer capture."""
         functions = [self._plain_function]
-        types = {}
+        values = {}
         if (initializer := self.live.runner.initializer) is not None:
-            plain_initializer, arguments, keywords = split_callable(initializer)
-            functions.append(plain_initializer)
-            for index, value in enumerate([*arguments, *keywords.values()]):
-                types[f"initargs[{index}]"] = type(value)
+            functions.append(split_callable(initializer)[0])
+            initargs = initializer.args if isinstance(initializer, partial) else ()
+            values = {f"initargs[{index}]": value for index, value in enumerate(initargs)}
         for function in functions:
-            for name, value in closure_of(function) if type(function) is FunctionType else ():
-                types[name] = type(value)
-        return types
+            if type(function) is FunctionType:
+                values |= closure_of(function)
+        return values
 
     def credentials_in_variables(self) -> Iterator[FoundCredential]:
         """Yield the credentials in the pickles of the variables and definitions."""

@@ -22,9 +22,9 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
+from pyboinc.closures import closure_of
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
-from pyboinc.reuse.object_keys import closure_of
 from pyboinc.reuse.stand_ins import is_shared_memory
 from pyboinc.slave.calls.random_generators import is_generator
 from pyboinc.validation.shown_values import PICKLE_MARK, SEAL_BYTES

@@ -26,8 +26,9 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.archive.credential_guard import is_copy_of_environment
+from pyboinc.closures import closure_of
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, closure_of, is_importable
+from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
 from pyboinc.slave.program import names_in

@@ -22,11 +22,11 @@ import sys
 import types
 from collections import Counter, defaultdict
 from collections.abc import Iterable
-from contextlib import suppress
 from datetime import datetime
 from enum import Enum
 from typing import Any
 
+from pyboinc.closures import closure_of
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.reuse import compiled_code, stand_ins
 from pyboinc.reuse.hashing import DIGEST_BYTES, HashingFile, digest, text_of
@@ -429,12 +429,3 @@ def is_importable(module: str) -> bool:
     """Whether other processes can import *module*; they cannot import a notebook."""
     main = sys.modules["__main__"]
     return module != "__main__" or os.path.isfile(getattr(main, "__file__", None) or "")
-
-
-def closure_of(function: types.FunctionType) -> dict[str, Any]:
-    """Return the values that *function* takes from enclosing functions, by name."""
-    values = {}
-    for name, cell in zip(function.__code__.co_freevars, function.__closure__ or (), strict=True):
-        with suppress(ValueError):  # the variable is still unbound
-            values[name] = cell.cell_contents
-    return values

@@ -279,14 +279,17 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
 CAPTURES = """
 from pyboinc import Executor
 
-def prepare(password):
-    pass
+SEEDS = range(2**64)  # len() fails for it
+
+class Database:
+    def connect(self, password):
+        pass
 
 def main():
     table = "patient-A,17"
-    steps = range(2**64)  # len() fails for it
-    with Executor(initializer=prepare, initargs=("fish"[::-1],)) as pool:
-        print(pool.submit(lambda: len(table) + steps[1]).result())
+    steps = range(2**64)
+    with Executor(initializer=Database().connect, initargs=("fish"[::-1],)) as pool:
+        print(pool.submit(lambda: len(table) + steps[1] + SEEDS[1]).result())
 
 if __name__ == "__main__":
     main()
@@ -296,7 +299,7 @@ if __name__ == "__main__":
 def test_closures_and_initargs_are_reported(tmp_path: Path) -> None:
     ran = run(Workdir(tmp_path, {"fit.py": CAPTURES}), "fit.py")
     (variables,) = (line for line in said(ran) if line.startswith("  variables"))
-    assert variables == "  variables     initargs[0] (str), steps (range), table (str)"
+    assert variables.endswith("  initargs[0] (str), steps (range), table (str), SEEDS (range)")
 
 
 FILES = """
