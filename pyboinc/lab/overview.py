@@ -72,7 +72,7 @@ _QUESTIONS = {
 
 
 _Target = Annotated[str, Meta(max_length=256)]
-_Days = Annotated[str, matching(r"(([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?)?", 32)]
+_Days = Annotated[str, matching(r"(([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]{1,2})?)?", 32)]
 """A number, or nothing in a link whose form will ask for it."""
 
 

@@ -212,13 +212,17 @@ def test_browsers_get_400_and_clients_get_boincs_error_reply(lab: Server) -> Non
     owner = lab.bearer("owner")
     for path, name in (
         ("api/jobs?first=x", "first"),
+        ("api/jobs?first=1&first=x", "first"),
         ("api/jobs?state=x", "state"),
         ("?x=1", "`x`"),
     ):
         status, text = lab.send("GET", batch + path, None, owner)
         assert (status, name in text) == (400, True), text
-    status, text = lab.send("GET", "/?clean=abc", None, owner)
-    assert (status, "clean" in text) == (400, True), text
+    for days in ("abc", "1e999"):
+        status, text = lab.send("GET", f"/?clean={days}", None, owner)
+        assert (status, "clean" in text) == (400, True), text
+    status, text = lab.send("POST", "/login", b"key=x&key=y", {})
+    assert (status, "`key`" in text) == (400, True), text
     status, text = lab.send("POST", "/login", b"name=x", {})
     assert (status, "`name`" in text) == (400, True), text
 

@@ -16,7 +16,7 @@ own subclasses of :class:`Schema`.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Annotated, Any, Generic, TypeVar
 from urllib.parse import parse_qsl
@@ -77,10 +77,19 @@ def validate_url(request: web.Request, fields: type[_S]) -> _S:
 
     A route that has passed the request on may have further placeholders, which are left out.
     """
-    values = dict(request.query)
+    values = _by_name(request.query.items(), fields)
     for name in request.match_info.keys() & fields.__struct_fields__:
         values[name] = request.match_info[name]
     return validate(values, fields)
+
+
+def _by_name(pairs: Iterable[tuple[str, str]], fields: type[Struct]) -> dict[str, str]:
+    """Return the *pairs* of a query or a form, which must give each of the *fields* one value."""
+    values: dict[str, str] = {}
+    for name, value in pairs:
+        if values.setdefault(name, value) != value and name in fields.__struct_encode_fields__:
+            raise RejectedRequest(f"`{name}` has two different values")
+    return values
 
 
 class Schema(ABC, Generic[_T]):
@@ -125,8 +134,8 @@ class Form(Schema[_S]):
     async def read(self, request: web.Request) -> AsyncIterator[_S]:
         validate_url(request, self.url_fields)
         async with self._transfers.read_body(request) as body:
-            values = dict(parse_qsl(body.decode(errors="replace"), keep_blank_values=True))
-        yield validate(values, self.body_fields)
+            pairs = parse_qsl(body.decode(errors="replace"), keep_blank_values=True)
+        yield validate(_by_name(pairs, self.body_fields), self.body_fields)
 
 
 class PassThrough(Schema[_S]):
