@@ -11,9 +11,6 @@ import sys
 import time
 from _thread import get_ident
 from collections import Counter
-from collections.abc import Iterator
-from contextlib import suppress
-from os import scandir, stat  # the real ones, which a host's traits replace in os
 from typing import Any
 
 from pyboinc.slave import CHECKPOINT, OUTPUT
@@ -22,6 +19,7 @@ from pyboinc_simulator.probes import variables
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import CLOCK_READINGS, MAX_PAUSES, Step
+from pyboinc_simulator.probes.shared_files import SharedFiles
 
 EVENTS = "open", "os.rename", "sqlite3.connect", "subprocess.Popen", "os.system", "tempfile.mkdtemp"
 
@@ -39,22 +37,13 @@ class Interrupter:
         self._output = f"{observer.order.slot}/{OUTPUT}"
         self._counts: Counter[str] = Counter()
         self._written: set[str] = set()
-        self._shared: set[str] = set()
-        self._state_after_pause: dict[str, tuple[int, int]] = {}
-        self._unique_directories: set[str] = set()
-        order = observer.order
-        directories = {order.home: "~", order.temporary_directory: "$TMPDIR"}
-        self._shared_directories = {
-            directory: name
-            for directory, name in directories.items()
-            if not directory.startswith(order.slot)
-        }
+        self._shared = SharedFiles(observer, self._written)
         self._process = os.getpid()
         self._main_thread = get_ident()
 
     def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         if event in ("subprocess.Popen", "os.system"):
-            self._find_unseen_shared_writes()
+            self._shared.find_unseen_writes()
             self._pause()  # the program may read any shared file
             return
         path = path_of(arguments[event == "os.rename"])
@@ -63,7 +52,7 @@ class Interrupter:
         if event == "open":
             self._on_open(path, arguments[2])
         elif event == "tempfile.mkdtemp":
-            self._unique_directories.add(path)
+            self._shared.exclude_directory(path)
         elif event == "sqlite3.connect":
             if path in self._shared:
                 self._pause()
@@ -80,20 +69,20 @@ class Interrupter:
         if not flags & (os.O_WRONLY | os.O_RDWR):
             if path == self._checkpoint:
                 self._observer.record_once(Step.LOAD)
-            elif self._shared_name(path) and not self._observer.is_importing():
-                self._note_if_unseen(path)
+            elif self._shared.name_of(path) and not self._observer.is_importing():
+                self._shared.add_if_unseen(path)
             if path in self._shared:
                 self._pause()
         elif path == self._output:
             self._record_unseen_writes()
-            self._find_unseen_shared_writes()
+            self._shared.find_unseen_writes()
             self._take(Step.OUTPUT, "", {})
         elif flags & os.O_APPEND:
             self._on_write(path, "append")
         elif flags & os.O_TRUNC:
             self._on_write(path, "truncate")
         else:
-            self._note_if_unseen(path)
+            self._shared.add_if_unseen(path)
             if path in self._shared:  # it may read the file too
                 self._pause()
             self._on_write(path, "open")
@@ -118,34 +107,13 @@ class Interrupter:
         caller = observer.caller()
         if caller is None or caller.f_globals.get("__name__") == "tempfile":  # a unique name
             return
-        if (name := self._shared_name(path)) and observer.location():
+        if (name := self._shared.name_of(path)) and observer.location():
             self._shared.add(path)
             self._take(Step.SHARED_WRITE, name, {"mode": mode})
 
-    def _shared_name(self, path: str) -> str:
-        """Return *path* as in ``$TMPDIR/state``; "" if the jobs of a host do not share it."""
-        for directory, name in self._shared_directories.items():
-            if path.startswith(directory + os.sep):
-                inner = path.removeprefix(directory)
-                top = directory + os.sep + inner.split(os.sep)[1]
-                return "" if top in self._unique_directories else name + inner
-        return ""
-
-    def _find_unseen_shared_writes(self) -> None:
-        for directory in self._shared_directories:
-            for path in _files_under(directory):
-                self._note_if_unseen(path)
-
-    def _note_if_unseen(self, path: str) -> None:
-        """Record a shared file that exists, although no audit event has shown its creation."""
-        is_known = path in self._written or path in self._shared
-        if not is_known and (name := self._shared_name(path)) and os.path.isfile(path):
-            self._shared.add(path)
-            self._observer.record(Step.UNSEEN_SHARED_WRITE, name)
-
     def _pause(self) -> None:
         """Let another job run, if this one may be about to use shared files that it changed."""
-        if self._state_of_shared_files().items() <= self._state_after_pause.items():
+        if not self._shared.have_changed():
             return
         self._take(Step.SHARED_USE, "", {})
         marker = self._observer.order.pause_marker
@@ -153,16 +121,8 @@ class Interrupter:
             os.mkdir(marker)
             while os.access(marker, os.F_OK):
                 time.sleep(_POLL_SECONDS)
-            self._find_unseen_shared_writes()  # the other job's files are no change of this one's
-        self._state_after_pause = self._state_of_shared_files()
-
-    def _state_of_shared_files(self) -> dict[str, tuple[int, int]]:
-        state = {}
-        for path in list(self._shared):
-            with suppress(OSError):  # it was renamed or removed
-                status = stat(path)
-                state[path] = status.st_size, status.st_mtime_ns
-        return state
+            self._shared.find_unseen_writes()  # the other job's files are no change of this one's
+        self._shared.save_state()
 
     def _record_unseen_writes(self) -> None:
         directory = self._observer.working_directory
@@ -187,15 +147,6 @@ class Interrupter:
             sys.setprofile(_die)
         else:
             _die()
-
-
-def _files_under(directory: str) -> Iterator[str]:
-    with suppress(OSError), scandir(directory) as entries:  # a subprocess may remove it meanwhile
-        for entry in entries:
-            if entry.is_dir(follow_symlinks=False):
-                yield from _files_under(entry.path)
-            else:
-                yield entry.path
 
 
 def _die(*_: object) -> None:

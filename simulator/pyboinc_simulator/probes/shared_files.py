@@ -1,0 +1,87 @@
+"""Tracks the files that a slave writes into the directories that the jobs of a host share."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Container, Iterator
+from contextlib import suppress
+from os import scandir, stat  # the real ones, which a host's traits replace in os
+
+from pyboinc_simulator.probes.observer import Observer
+from pyboinc_simulator.probes.probe import Step
+
+
+class SharedFiles:
+    """The slave's files in the host's home and temporary directories.
+
+    *written* has every path for which an audit event has shown a write.
+    """
+
+    def __init__(self, observer: Observer, written: Container[str]) -> None:
+        self._observer = observer
+        self._written = written
+        self._paths: set[str] = set()
+        self._unique_directories: set[str] = set()
+        self._saved_state: dict[str, tuple[int, int]] = {}
+        order = observer.order
+        directories = {order.home: "~", order.temporary_directory: "$TMPDIR"}
+        self._directories = {
+            directory: name
+            for directory, name in directories.items()
+            if not directory.startswith(order.slot)
+        }
+
+    def __contains__(self, path: str) -> bool:
+        return path in self._paths
+
+    def add(self, path: str) -> None:
+        self._paths.add(path)
+
+    def exclude_directory(self, path: str) -> None:
+        """Leave out a directory with a unique name, which no other job can know."""
+        self._unique_directories.add(path)
+
+    def name_of(self, path: str) -> str:
+        """Return *path* as in ``$TMPDIR/state``; "" if the jobs of a host do not share it."""
+        for directory, name in self._directories.items():
+            if path.startswith(directory + os.sep):
+                inner = path.removeprefix(directory)
+                top = directory + os.sep + inner.split(os.sep)[1]
+                return "" if top in self._unique_directories else name + inner
+        return ""
+
+    def find_unseen_writes(self) -> None:
+        for directory in self._directories:
+            for path in _files_under(directory):
+                self.add_if_unseen(path)
+
+    def add_if_unseen(self, path: str) -> None:
+        """Record a shared file that exists, although no audit event has shown its creation."""
+        is_known = path in self._written or path in self._paths
+        if not is_known and (name := self.name_of(path)) and os.path.isfile(path):
+            self.add(path)
+            self._observer.record(Step.UNSEEN_SHARED_WRITE, name)
+
+    def save_state(self) -> None:
+        self._saved_state = self._state()
+
+    def have_changed(self) -> bool:
+        """Whether a file was added or modified since :meth:`save_state`."""
+        return not self._state().items() <= self._saved_state.items()
+
+    def _state(self) -> dict[str, tuple[int, int]]:
+        state = {}
+        for path in list(self._paths):
+            with suppress(OSError):  # it was renamed or removed
+                status = stat(path)
+                state[path] = status.st_size, status.st_mtime_ns
+        return state
+
+
+def _files_under(directory: str) -> Iterator[str]:
+    with suppress(OSError), scandir(directory) as entries:  # a subprocess may remove it meanwhile
+        for entry in entries:
+            if entry.is_dir(follow_symlinks=False):
+                yield from _files_under(entry.path)
+            else:
+                yield entry.path
