@@ -17,11 +17,18 @@ _TAR_MAGIC = b"ustar\0", b"ustar  \0"  # POSIX and GNU
 _TAR_MAGIC_OFFSET = 257
 
 
-class TooLarge(Exception):
+class UnpackedTooLarge(Exception):
     """The unpacked content would take too much memory."""
 
 
-UNPACKING_ERRORS = TooLarge, zipfile.BadZipFile, tarfile.TarError, zlib.error, OSError, EOFError
+UNPACKING_ERRORS = (
+    UnpackedTooLarge,
+    zipfile.BadZipFile,
+    tarfile.TarError,
+    zlib.error,
+    OSError,
+    EOFError,
+)
 
 
 def decompress(data: bytes) -> bytes:
@@ -59,4 +66,4 @@ def _content_of(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:
 
 def _require_room(sizes: Iterable[int]) -> None:
     if sum(sizes) > MAX_UNPACKED_BYTES:
-        raise TooLarge
+        raise UnpackedTooLarge

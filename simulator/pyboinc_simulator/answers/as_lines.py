@@ -54,7 +54,8 @@ def lines_of_file(data: bytes) -> list[str] | None:
 def _lines_of_archive(members: list[tuple[str, bytes]], is_lenient: bool) -> list[str]:
     """Return the lines of an archive's *members*, each with the member's name.
 
-    If *is_lenient*, a member whose bytes may rightly differ counts only by its name.
+    If *is_lenient*, a member whose bytes may rightly differ counts only by its name.  Tar files
+    need that: released versions did not unpack them, and correct programs must still pass.
     """
     lines = []
     for name, data in members:

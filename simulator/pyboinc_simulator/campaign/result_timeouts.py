@@ -12,12 +12,13 @@ import multiprocessing.pool
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import dataclass
 from functools import partial, wraps
 from types import FrameType
 from typing import Any
-from weakref import WeakKeyDictionary, WeakSet
+from weakref import WeakKeyDictionary
 
 from pyboinc.backends.simulated import SimulatedBackend
 from pyboinc.user_code import is_users_file
@@ -28,6 +29,18 @@ _POLL_SECONDS = 0.002
 
 _OVERSLEEP = 0.1
 """A short wait lasts this share of its result's age, so that a polling loop needs few turns."""
+
+
+@dataclass
+class _PoolResult:
+    """What is known about one of a pool's futures or result objects."""
+
+    due: float
+    """The virtual time at which it is finished."""
+    pool_joined: threading.Event | None = None
+    """Whether its ``pyboinc.Pool`` was joined; None for a future."""
+    was_awaited: bool = False
+    """Whether the program has waited for it without a timeout."""
 
 
 class ResultTimeouts:
@@ -47,12 +60,9 @@ class ResultTimeouts:
         self._hold_seconds = hold_seconds
         self._locate = locate
         self._now = 0.0
-        self._due: WeakKeyDictionary[object, float] = WeakKeyDictionary()
-        """The virtual time at which each of a pool's futures and result objects is finished."""
-        self._awaited: WeakSet[object] = WeakSet()
-        """The futures and result objects that the program has waited for without a timeout."""
+        self._results: WeakKeyDictionary[object, _PoolResult] = WeakKeyDictionary()
         self._joins: WeakKeyDictionary[object, threading.Event] = WeakKeyDictionary()
-        """For each ``pyboinc.Pool`` and each of its result objects, whether it was joined."""
+        """For each ``pyboinc.Pool``, whether it was joined."""
         self._has_pool = False
         self._submitters: set[int] = set()
         """The threads that have submitted calls since they last asked for a result."""
@@ -96,8 +106,8 @@ class ResultTimeouts:
         def create(result: object, pool: object, *arguments: Any, **keywords: Any) -> None:
             real(result, pool, *arguments, **keywords)
             if _is_pyboincs_pool(pool):
-                self._joins[result] = self._joins.setdefault(pool, threading.Event())
-                self._due[result] = self._now + DELAY_SECONDS
+                joined = self._joins.setdefault(pool, threading.Event())
+                self._results[result] = _PoolResult(self._now + DELAY_SECONDS, joined)
 
         result_class.__init__ = create
 
@@ -122,10 +132,11 @@ class ResultTimeouts:
             self._has_pool = True
             self.may_overlap_calls |= threading.get_ident() in self._submitters
             self._submitters.add(threading.get_ident())
-            self._due.update(dict.fromkeys(arguments[0], self._now + DELAY_SECONDS))
+            for future in arguments[0]:
+                self._results[future] = _PoolResult(self._now + DELAY_SECONDS)
 
     def _awaits_future(self, future: Any) -> bool:
-        return future in self._due and not future.done()
+        return future in self._results and not future.done()
 
     def _awaits_futures(self, futures: Any) -> bool:
         return any(map(self._awaits_future, futures))
@@ -153,27 +164,34 @@ class ResultTimeouts:
                     return real(awaited, 0, *arguments, **keywords)
                 self.has_untested_timeout |= any(map(self._has_arrived_by_chance, results))
             elif not takes_many and timeout != 0 and not _is_pyboincs(sys._getframe(1)):
-                self._awaited.add(awaited)
+                self._mark_awaited(results)
             still_awaits = partial(is_awaiting, awaited)
             with self._waiting(still_awaits):
                 result = real(awaited, timeout, *arguments, **keywords)
             if name == "as_completed":  # it waits whenever its next item is asked for
                 return self._waiting_for_each(result, still_awaits)
             if takes_many:
-                self._awaited.update(result.done)
+                self._mark_awaited(result.done)
             return result
 
         setattr(owner, name, timed)
 
     def _has_arrived_by_chance(self, result: Any) -> bool:
         """Whether a finished *result* is a pool's, and the program can't know that it is there."""
-        if isinstance(result, concurrent.futures.Future):
-            return result in self._due and result not in self._awaited
-        if result not in self._joins or self._joins[result].is_set():
+        record = self._results.get(result)
+        if record is None or (record.pool_joined is not None and record.pool_joined.is_set()):
             return False
         if isinstance(result, multiprocessing.pool.IMapIterator):
             return bool(vars(result)["_items"])  # a wait for one item says nothing of the next
-        return result not in self._awaited
+        return not record.was_awaited
+
+    def _records_of(self, results: Iterable[object]) -> list[_PoolResult]:
+        """Return the records of those *results* that belong to a pool of PyBOINC."""
+        return [self._results[result] for result in results if result in self._results]
+
+    def _mark_awaited(self, results: Iterable[object]) -> None:
+        for record in self._records_of(results):
+            record.was_awaited = True
 
     @contextmanager
     def _waiting(self, is_awaiting: Callable[[], bool]) -> Iterator[None]:
@@ -192,12 +210,12 @@ class ResultTimeouts:
                 future = next(futures, None)
             if future is None:
                 return
-            self._awaited.add(future)
+            self._mark_awaited([future])
             yield future
 
     def _time_left(self, results: list[Any]) -> float:
         """Return the virtual seconds until the last of the *results* is due."""
-        return max((self._due.get(result, 0.0) for result in results), default=0.0) - self._now
+        return max((record.due for record in self._records_of(results)), default=0.0) - self._now
 
     def _let_expire(self, timeout: float, time_left: float) -> None:
         self.waits.setdefault(self._locate(), timeout)

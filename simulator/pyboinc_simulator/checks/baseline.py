@@ -243,7 +243,7 @@ def _explain_local_difference(
 
 def _run_locally(experiments: Experiments) -> Run:
     local = experiments.campaign.run_locally()
-    experiments.record_runs(local)
+    experiments.after_runs(local)
     return local
 
 

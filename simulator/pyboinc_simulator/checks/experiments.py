@@ -39,7 +39,7 @@ TOLERANCE_HINT = (
 
 _T = TypeVar("_T")
 
-_EXTRAS_LEFT_OUT = "further experiments, for lack of time; --time-budget allows more"
+_EXTRAS_LEFT_OUT = "further experiments were left out for lack of time; --time-budget allows more"
 
 _STDERR_LINES_SHOWN = 20
 
@@ -245,11 +245,11 @@ class Experiments:
             with self._bounded(), self.debugging(scenario == self.options.scenario and not undone):
                 self._runs[key] = self.campaign.run_scenario(scenario, undone)
             self._run_seconds = self._runs[key].seconds
-            self.record_runs(self._runs[key])
+            self.after_runs(self._runs[key])
         return self._runs[key]
 
-    def record_runs(self, *runs: Run) -> None:
-        """Note our failures in finished *runs*, and that time has passed since the last repeat."""
+    def after_runs(self, *runs: Run) -> None:
+        """Collect the observer's errors in finished *runs*; the latest repeat is now outdated."""
         for run in runs:
             self.explanation_errors += run.observer_errors
         self._has_new_run = True
@@ -302,7 +302,7 @@ class Experiments:
             repeat = self.campaign.run_scenario(scenario)
             if repeat.failures.keys() != self.baseline.failures.keys():  # it allows no retry
                 repeat = self.campaign.run_scenario(Scenario())
-        self.record_runs(repeat)
+        self.after_runs(repeat)
         has_worked = self.has_baseline_exit_code(repeat)
         # Only the latest plain repeat is needed: it is the one that came after all other runs.
         self.repeats[len(_NOISE) :] = [repeat if has_worked else self.baseline]

@@ -123,7 +123,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
         runs = dict(
             run_in_forks(tasks, options.processes, experiments.campaign.in_a_fork, on_progress)
         )
-    experiments.record_runs(*runs.values())
+    experiments.after_runs(*runs.values())
     verdicts = [
         Verdict(case, runs[index], experiments.judge(runs[index]))
         for index, case in enumerate(cases)
@@ -133,7 +133,7 @@ def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> li
     ):
         with experiments.outside_budget():
             extra = run_case(experiments, Case(seed))
-        experiments.record_runs(extra)
+        experiments.after_runs(extra)
         verdicts.append(Verdict(Case(seed), extra, experiments.judge(extra), is_extra=True))
     return verdicts
 

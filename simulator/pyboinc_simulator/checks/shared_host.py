@@ -53,7 +53,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
                 break
     if not result.exercised:
         result.not_checked.append(
-            "no two jobs were seen to write into a home or temporary directory"
+            "no two jobs were seen to share a file in a home or temporary directory"
         )
 
 
