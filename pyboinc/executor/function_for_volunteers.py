@@ -203,13 +203,15 @@ class FunctionForVolunteers(FunctionSnapshot):
         return sent | self.package_settings
 
     def initargs_and_closures(self) -> dict[str, Any]:
-        """Return ``initargs``, and the variables that the function and the initializer capture."""
+        """Return the initializer's arguments, and what it and the function capture."""
         functions = [self._plain_function]
-        values = {}
+        values: dict[str, Any] = {}
         if (initializer := self.live.runner.initializer) is not None:
             functions.append(split_callable(initializer)[0])
-            initargs = initializer.args if isinstance(initializer, partial) else ()
-            values = {f"initargs[{index}]": value for index, value in enumerate(initargs)}
+        if isinstance(initializer, partial):  # `initargs`, after those of the user's own partial
+            for number, value in enumerate(initializer.args, 1):
+                values[f"initializer argument {number}"] = value
+            values |= initializer.keywords
         for function in functions:
             if type(function) is FunctionType:
                 values |= closure_of(function)

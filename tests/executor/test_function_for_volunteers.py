@@ -277,18 +277,20 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
 
 
 CAPTURES = """
+from functools import partial
 from pyboinc import Executor
 
 SEEDS = range(2**64)  # len() fails for it
 
 class Database:
-    def connect(self, password):
+    def connect(self, password, ports):
         pass
 
 def main():
     table = "patient-A,17"
     steps = range(2**64)
-    with Executor(initializer=Database().connect, initargs=("fish"[::-1],)) as pool:
+    connect = partial(Database().connect, ports=[1])
+    with Executor(initializer=connect, initargs=("fish"[::-1],)) as pool:
         print(pool.submit(lambda: len(table) + steps[1] + SEEDS[1]).result())
 
 if __name__ == "__main__":
@@ -299,7 +301,9 @@ if __name__ == "__main__":
 def test_closures_and_initargs_are_reported(tmp_path: Path) -> None:
     ran = run(Workdir(tmp_path, {"fit.py": CAPTURES}), "fit.py")
     (variables,) = (line for line in said(ran) if line.startswith("  variables"))
-    assert variables.endswith("  initargs[0] (str), steps (range), table (str), SEEDS (range)")
+    assert variables.endswith(
+        "  initializer argument 1 (str), ports (list), steps (range), table (str), SEEDS (range)"
+    )
 
 
 FILES = """
