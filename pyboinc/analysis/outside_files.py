@@ -134,7 +134,7 @@ def _warnings(slave: str, data: Mapping[str, Path], modules: Mapping[str, Path])
     ]
     notes += [
         f"{slave} imports {path}, which volunteers have only if it is installed there: put it,"
-        " or a copy, beside the slave (a lab gets it from this computer)"
+        " or a copy, beside the slave, unless you use a lab, which gets it from this computer"
         for path in sorted(map(_location, modules.values()))
     ]
     if len(notes) > _MAX_NOTES:

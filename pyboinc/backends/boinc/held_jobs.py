@@ -230,7 +230,7 @@ def _required_modules(archive: Path, slave: str) -> set[str]:
         queue = list(sources) if slave.endswith(FUNCTION_SUFFIX) else [slave]
         required: set[str] = set()
         while queue:
-            for module in _top_level_imports(sources.pop(queue.pop(), b"")):
+            for module in _unconditional_imports(sources.pop(queue.pop(), b"")):
                 required.add(module.partition(".")[0])
                 path = module.replace(".", "/")
                 queue += [f"{path}.py", f"{path}/__init__.py"]
@@ -238,7 +238,7 @@ def _required_modules(archive: Path, slave: str) -> set[str]:
     return set()
 
 
-def _top_level_imports(source: bytes) -> Iterator[str]:
+def _unconditional_imports(source: bytes) -> Iterator[str]:
     with suppress(SyntaxError, ValueError):
         for statement in ast.parse(source).body:
             if isinstance(statement, ast.Import):

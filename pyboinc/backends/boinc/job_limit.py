@@ -48,7 +48,7 @@ def write_job_limit(root: Path, app: str, jobs_per_core: int | None) -> bool:
     with disk.wrap_os_errors("write", path):
         before = path.read_bytes() if path.exists() else _NEW_FILE
         data = _with_limit(before, app, jobs_per_core, str(path))
-        if data == _NEW_FILE != before:
+        if data == _NEW_FILE and before != _NEW_FILE:
             path.unlink()
         elif data != before:
             _replace_file(path, data)

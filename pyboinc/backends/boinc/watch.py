@@ -136,7 +136,9 @@ class BatchWatcher:
         rows = read_jobs(self._batch, sequences)
         self._delivery.deliver_kept_outputs()
         self._delivery.deliver_logged_failures()
-        failed = [JobState.FAILED, *[JobState.FAILURE_ARRIVING] * self._has_ended]
+        failed = {JobState.FAILED}
+        if self._has_ended:
+            failed.add(JobState.FAILURE_ARRIVING)
         self._delivery.deliver_failures_of(row.name for row in rows if row.state in failed)
         self._tally.record(sequences, rows)
         return rows
