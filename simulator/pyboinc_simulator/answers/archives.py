@@ -41,22 +41,33 @@ def decompress(data: bytes) -> bytes:
     return content
 
 
-def is_tar(data: bytes) -> bool:
-    return data.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET)
+def members_of_zip(data: bytes) -> list[tuple[str, bytes]] | None:
+    """Return the names and contents in a zip file (also .npz, .xlsx); None for another file."""
+    if not data.startswith(_ZIP_START):
+        return None
+    with zipfile.ZipFile(BytesIO(data)) as archive:
+        entries = archive.infolist()
+        _require_room(entry.file_size for entry in entries)
+        return [(entry.filename, archive.read(entry)) for entry in entries]
 
 
-def members_of(data: bytes) -> list[tuple[str, bytes]] | None:
-    """Return the names and contents in a zip (also .npz, .xlsx) or tar file; None for another."""
-    if data.startswith(_ZIP_START):
-        with zipfile.ZipFile(BytesIO(data)) as zip_file:
-            entries = zip_file.infolist()
-            _require_room(entry.file_size for entry in entries)
-            return [(entry.filename, zip_file.read(entry)) for entry in entries]
-    if is_tar(data):
-        with tarfile.open(fileobj=BytesIO(data), mode="r:") as tar_file:
-            _require_room(member.size for member in tar_file)
-            return [(member.name, _content_of(tar_file, member)) for member in tar_file]
-    return None
+def members_of_tar(data: bytes) -> dict[str, bytes] | None:
+    """Return the contents in a tar file by name; None for another file, or a damaged one."""
+    try:
+        data = decompress(data)
+        if not data.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET):
+            return None
+        with tarfile.open(fileobj=BytesIO(data), mode="r:") as archive:
+            _require_room(member.size for member in archive)
+            contents: dict[str, bytes] = {}
+            for member in archive:
+                name = member.name
+                while name in contents:  # a restarted program may append a member again
+                    name += " (again)"
+                contents[name] = _content_of(archive, member)
+            return contents
+    except UNPACKING_ERRORS:
+        return None
 
 
 def _content_of(archive: tarfile.TarFile, member: tarfile.TarInfo) -> bytes:

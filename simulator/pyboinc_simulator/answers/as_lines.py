@@ -19,11 +19,7 @@ import numpy as np
 
 from pyboinc.errors import RejectedResult
 from pyboinc.validation.placeholders import attributes_of, decode_for_display
-from pyboinc_simulator.answers.archives import UNPACKING_ERRORS, decompress, is_tar, members_of
-from pyboinc_simulator.answers.ignored_files import is_compared
-
-NOT_COMPARED = ": (not compared)"
-"""Follows the name of an archive's member in place of its content."""
+from pyboinc_simulator.answers.archives import UNPACKING_ERRORS, decompress, members_of_zip
 
 _PICKLE_START = b"\x80"
 _ARRAY_START = b"\x93NUMPY"
@@ -36,8 +32,8 @@ def lines_of_file(data: bytes) -> list[str] | None:
     """Return the content of a file as lines; None if its format is unknown."""
     try:
         data = decompress(data)
-        if (members := members_of(data)) is not None:
-            return _lines_of_archive(members, is_lenient=is_tar(data))
+        if (members := members_of_zip(data)) is not None:
+            return _lines_of_archive(members)
         if data.startswith(_ARRAY_START):
             return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
         if data.startswith(_PICKLE_START):
@@ -51,18 +47,11 @@ def lines_of_file(data: bytes) -> list[str] | None:
         return expand_containers(text.splitlines())
 
 
-def _lines_of_archive(members: list[tuple[str, bytes]], is_lenient: bool) -> list[str]:
-    """Return the lines of an archive's *members*, each with the member's name.
-
-    If *is_lenient*, a member whose bytes may rightly differ counts only by its name.  Tar files
-    need that: released versions did not unpack them, and correct programs must still pass.
-    """
+def _lines_of_archive(members: list[tuple[str, bytes]]) -> list[str]:
+    """Return the lines of an archive's *members*, each with the member's name."""
     lines = []
     for name, data in members:
         content = lines_of_file(data)
-        if is_lenient and (content is None or not is_compared(name)):
-            lines.append(name + NOT_COMPARED)
-            continue
         if content is None:
             content = [f"checksum {zlib.crc32(data)}"]
         lines += [f"{name}: {line}" for line in content or ["(empty)"]]
@@ -78,7 +67,7 @@ def rows_of_arrays(data: bytes) -> list[str]:
     data = decompress(data)
     if data.startswith(_ARRAY_START):
         return [f"[{index}] = {row}" for index, row in enumerate(lines_of_file(data) or ())]
-    members = sorted(members_of(data) or ())
+    members = sorted(members_of_zip(data) or ())
     arrays = ((name, content) for name, content in members if name.endswith((".npy", ".npz")))
     return [
         name + row

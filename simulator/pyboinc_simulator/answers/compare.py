@@ -12,16 +12,14 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from hashlib import sha256
+from itertools import compress
 from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.formatting import excerpt_line
-from pyboinc_simulator.answers.as_lines import (
-    NOT_COMPARED,
-    expand_containers,
-    lines_of_file,
-    rows_of_arrays,
-)
+from pyboinc_simulator.answers.archives import members_of_tar
+from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file, rows_of_arrays
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.answers.ignored_files import is_compared, why_it_may_differ
 from pyboinc_simulator.answers.lines import (
@@ -52,12 +50,14 @@ class Answer:
 
     The first ``progress_lines`` of ``printed`` appeared before the last result was handled.
     ``printed_earlier`` has the lines of killed masters, and is None if there was no restart.
+    If ``is_archive``, the ``files`` are the members of a tar file that the run wrote.
     """
 
     printed: tuple[str, ...] = ()
     files: Mapping[str, WrittenFile] = field(default_factory=dict)
     progress_lines: int = 0
     printed_earlier: tuple[str, ...] | None = None
+    is_archive: bool = False
 
 
 class Difference(NamedTuple):
@@ -67,8 +67,6 @@ class Difference(NamedTuple):
     change: ChangeKind
     lines: tuple[str, ...]
     is_small: bool = False
-    is_beside_noise: bool = False
-    """Whether each line that differs also has a value that varies even without faults."""
 
 
 @dataclass
@@ -80,6 +78,8 @@ class Comparison:
     not_compared: dict[str, str] = field(default_factory=dict)
     masked: list[str] = field(default_factory=list)
     """Those keys of ``not_compared`` that vary even without faults."""
+    masked_files: set[str] = field(default_factory=set)
+    """Those of them that are whole files of the expected answer."""
     varying: set[str] = field(default_factory=set)
     """The texts, by the names in ``compared``, of which a part varies even without faults."""
     tolerance: Tolerance | None = None
@@ -101,6 +101,10 @@ class Comparison:
         self.not_compared[what] = _VARIES
         self.masked.append(what)
 
+    def mask_file(self, name: str) -> None:
+        self.mask(name)
+        self.masked_files.add(name)
+
     def add_lines(
         self, where: str, versions: Sequence[Sequence[str]], is_progress: bool = False
     ) -> ChangeKind:
@@ -119,10 +123,8 @@ class Comparison:
         if difference.change:
             heading = f"{where} (- expected, + actual):"
             lines = heading, *(f"  {line}" for line in show_difference(difference))
-            changed = (*difference.missing, *difference.added)
-            is_noisy = difference.masked is not None and all(MASK in line for line in changed)
             self.differences.append(
-                Difference(where, difference.change, lines, is_small(difference), is_noisy)
+                Difference(where, difference.change, lines, is_small(difference))
             )
 
 
@@ -137,10 +139,16 @@ def compare(
         comparison.compared.append(PRINTED)
         if expected.printed != actual.printed:
             _compare_printed(expected, actual, repeats, comparison)
+    _compare_files(expected, actual, repeats, comparison)
+    return comparison
+
+
+def _compare_files(
+    expected: Answer, actual: Answer, repeats: Sequence[Answer], comparison: Comparison
+) -> None:
     expected, actual, *repeats = _with_stable_names(expected, actual, repeats)
     for path in sorted({*expected.files, *actual.files}):
         _compare_file(path, expected, actual, repeats, comparison)
-    return comparison
 
 
 def _with_stable_names(expected: Answer, actual: Answer, repeats: Sequence[Answer]) -> list[Answer]:
@@ -237,37 +245,48 @@ def _compare_file(
         # Names such as out/1700000000.csv are generated; their directory and suffix give them away.
         varying = [name for one in repeats for name in expected.files.keys() ^ one.files.keys()]
         if _kind_of_name(path) in map(_kind_of_name, varying):
-            comparison.mask(name)
+            mask = comparison.mask if old == REMOVED else comparison.mask_file
+            mask(name)
         else:
             text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
             is_leftover = old == REMOVED and actual.printed_earlier is not None
             change = ChangeKind.LEFTOVER if is_leftover else ChangeKind.VALUE
             comparison.compared.append(name)
             comparison.differences.append(Difference(name, change, (text,)))
+    elif (old_members := _unpack_tar(expected, path)) and (
+        new_members := _unpack_tar(actual, path)
+    ):
+        other_members = [_unpack_tar(repeat, path) or Answer() for repeat in repeats]
+        _compare_files(old_members, new_members, other_members, comparison)
     else:
-        _compare_contents(name, old, new, others, comparison)
+        _compare_contents(name, [old, new, *others], expected.is_archive, comparison)
+
+
+def _unpack_tar(answer: Answer, path: str) -> Answer | None:
+    """Return the members of the tar file at *path* like files in a directory of that name."""
+    members = members_of_tar(answer.files.get(path, REMOVED).content or b"")
+    if members is None:
+        return None
+    files = {
+        f"{path}/{name}": WrittenFile(sha256(content).hexdigest(), len(content), content)
+        for name, content in members.items()
+    }
+    return replace(answer, files=files, is_archive=True)
 
 
 def _compare_contents(
-    name: str, old: WrittenFile, new: WrittenFile, others: list[WrittenFile], comparison: Comparison
+    name: str, versions: list[WrittenFile], is_member: bool, comparison: Comparison
 ) -> None:
-    old_lines, new_lines, *other_lines = (
-        None if file.content is None else lines_of_file(file.content)
-        for file in (old, new, *others)
-    )
-    if old_lines is not None and new_lines is not None:
+    """Compare the expected and the actual version of a file; the others are those of repeats."""
+    old, new, *others = versions
+    texts = [None if file.content is None else lines_of_file(file.content) for file in versions]
+    if None not in texts[:2]:
         comparison.compared.append(name)
-        for line in old_lines:
-            if line.endswith(NOT_COMPARED):
-                member = excerpt_line(line.removesuffix(NOT_COMPARED))
-                comparison.not_compared[f"{member} in {name}"] = "it is a log, a picture or binary"
-        versions = [old_lines, new_lines, *(lines or [] for lines in other_lines)]
-        if not comparison.add_lines(name, versions) and all(
-            one == old_lines for one in other_lines
-        ):
-            _compare_positions(name, old.content or b"", new.content or b"", comparison)
+        if not comparison.add_lines(name, [lines or [] for lines in texts]):
+            readable = compress(versions, (lines is not None for lines in texts))
+            _compare_positions(name, readable, comparison)
     elif any(other != old for other in others):
-        comparison.mask(name)
+        comparison.mask_file(name)
     elif old.content and new.content and Counter(old.content) == Counter(new.content):
         # The records of a binary file are unknown, but reordering them keeps each byte's count.
         comparison.not_compared[name] = "it has the same bytes in another order"
@@ -275,17 +294,17 @@ def _compare_contents(
         is_container = all(
             (one.content or b"").startswith(_CONTAINER_FORMATS) for one in (old, new)
         )
-        change = ChangeKind.LAYOUT if is_container else ChangeKind.VALUE
+        # A member may be a database, which is read by its content only where it is a file.
+        change = ChangeKind.LAYOUT if is_container or is_member else ChangeKind.VALUE
         text = f"{name} has other bytes: {new.size:,}, and {old.size:,} were expected"
         comparison.compared.append(name)
         comparison.differences.append(Difference(name, change, (text,)))
 
 
-def _compare_positions(name: str, old: bytes, new: bytes, comparison: Comparison) -> None:
+def _compare_positions(name: str, versions: Iterable[WrittenFile], comparison: Comparison) -> None:
     """Note it if arrays that have the same rows have them in other places."""
-    old_rows = rows_of_arrays(old)
-    new_rows = rows_of_arrays(new)
-    moved = compare_lines(old_rows, new_rows, tolerance=comparison.tolerance)
+    old_rows, new_rows, *repeats = (rows_of_arrays(file.content or b"") for file in versions)
+    moved = compare_lines(old_rows, new_rows, repeats, tolerance=comparison.tolerance)
     if moved.change:
         moved.change = ChangeKind.POSITION
         comparison.add(name, moved)

@@ -138,7 +138,7 @@ class Campaign:
         project = Project(self.slaves, faults, volunteers, self._max_output, scenario)
         first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
         is_slow = bool(scenario and scenario.find(Kind.SLOW))
-        new_days = scenario.find(Kind.NEW_DAY) if scenario else []
+        time_changes = scenario.find(Kind.NEW_DAY, Kind.NEW_HOUR) if scenario else []
         with self._copied_program(title, is_baseline) as directory:
             for name, content in (files or {}).items():
                 (directory / name).parent.mkdir(parents=True, exist_ok=True)
@@ -167,7 +167,8 @@ class Campaign:
                     temporary_directory=str(self._directory / "tmp"),
                     counts_steps=backend == "simulated",
                     hold_seconds=self.baseline().seconds if is_slow else None,
-                    results_before_new_day=new_days[0].number if new_days else None,
+                    results_before_time_change=time_changes[0].number if time_changes else None,
+                    keeps_date=all(event.kind is Kind.NEW_HOUR for event in time_changes),
                 )
                 server = self._fork_servers[entropy]
                 master = Master(self.program, server, directory, start, self.slaves.debugger)

@@ -53,6 +53,7 @@ class Kind(Enum):
     NEW_DAY = "the date changes after {number} results"
     # These show what in an answer varies by itself, and whether the rest depends on the results.
     OTHER_HOSTS = "jobs run later and on other hosts"
+    NEW_HOUR = "the time of day changes after {number} results"
     OTHER_SEEDS = "the master draws other random numbers"
     ALL_WRONG = "every job returns other numbers"
 
@@ -75,7 +76,7 @@ _NAMES: dict[Kind, Iterable[str]] = {
     Kind.HOST: tuple(Trait),
 }
 
-_EVENT_START = r"job |(?:the )?master |the first |the date |results |every |jobs "
+_EVENT_START = r"job |(?:the )?master |the first |the date |the time |results |every |jobs "
 _SEPARATOR_PATTERN = re.compile(rf"\s*(?:[;,]|\bthen\b)\s*(?={_EVENT_START}|then |$)")
 _SPELLINGS = {
     r"^master ": "the master ",

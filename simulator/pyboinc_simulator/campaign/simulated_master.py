@@ -29,7 +29,7 @@ from pyboinc.reuse.random_states import restore_initial_random_states
 from pyboinc.worker.channel import Channel
 from pyboinc_simulator.campaign.entropy import fix_entropy
 from pyboinc_simulator.campaign.kill_points import END_STEP, KillPoint
-from pyboinc_simulator.campaign.local_date import change_date
+from pyboinc_simulator.campaign.local_date import change_local_time
 from pyboinc_simulator.campaign.master_report import MasterObserver
 from pyboinc_simulator.campaign.original_tree import OriginalTreeFinder
 from pyboinc_simulator.campaign.result_timeouts import ResultTimeouts
@@ -60,7 +60,9 @@ class Start(NamedTuple):
     counts_steps: bool = True
     hold_seconds: float | None = None
     """If results are slow, the real time for which they are held back at most, in all."""
-    results_before_new_day: int | None = None
+    results_before_time_change: int | None = None
+    keeps_date: bool = False
+    """Whether only the time of day changes then."""
 
 
 class StartRequest(NamedTuple):
@@ -93,10 +95,13 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         channel.send([LAST_MESSAGE, *report])
 
     kill_point = KillPoint(*start.kill_point) if start.kill_point else None
-    steps = _StepCounter(kill_point, send_report, observer.mark_progress)
-    if start.results_before_new_day == 0:
-        change_date()
-    steps.results_before_new_day = start.results_before_new_day
+
+    def on_results(count: int) -> None:
+        if count == start.results_before_time_change:
+            change_local_time(start.keeps_date)
+
+    on_results(0)
+    steps = _StepCounter(kill_point, send_report, observer.mark_progress, on_results)
     if start.counts_steps:
         disk.before_step = steps.count
         _make_calls_steps()
@@ -140,13 +145,14 @@ class _StepCounter:
         kill_point: KillPoint | None,
         send_report: Callable[[str | None, list[tuple[str, str, int]]], None],
         mark_progress: Callable[[], None],
+        on_results: Callable[[int], None],
     ) -> None:
         self._kill_point = kill_point
         self._send_report = send_report
         self._mark_progress = mark_progress
         self._root = os.path.join(os.path.realpath(os.curdir), "")
         self._counts: Counter[tuple[str, str]] = Counter()
-        self.results_before_new_day: int | None = None
+        self._on_results = on_results
         self._results = 0
         self._matches = 0  # the steps so far that match the kill point's patterns
 
@@ -164,8 +170,7 @@ class _StepCounter:
             self._mark_progress()
         if step == "handled":
             self._results += 1
-            if self._results == self.results_before_new_day:
-                change_date()
+            self._on_results(self._results)
         if (point := self._kill_point) is not None:
             if fnmatchcase(step, point.step) and fnmatchcase(subject, point.subject):
                 self._matches += 1

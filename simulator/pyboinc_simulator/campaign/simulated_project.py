@@ -170,7 +170,9 @@ class Project:
         spool_size = None
         while not master.wait(POLL_SECONDS):
             # A master records all calls of make_calls before it submits any.
-            if spool_size != (spool_size := self._spool_size()):
+            previous_size = spool_size
+            spool_size = self._spool_size()
+            if spool_size != previous_size:
                 active_at = time.monotonic()
             seconds = time.monotonic() - silent_since
             is_calling = time.monotonic() - active_at < NOTICE_SECONDS - 2 * POLL_SECONDS

@@ -80,7 +80,8 @@ class Watchdog:
             cause = (
                 f"the program has not submitted or awaited a job for {span_text(seconds)}{where}"
             )
-            self._raise_or_notify(seconds, cause, "If it is stuck, look there" * is_late)
+            advice = "If it is stuck, look there" if is_late else ""
+            self._raise_or_notify(seconds, cause, advice)
 
     def job_is_running(
         self, slave: str, seconds: float, fraction_done: float, progressed_after: float = 0.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.formatting import excerpt_line, pluralize, shorten_list
+from pyboinc.formatting import pluralize, shorten_list
 from pyboinc.master.slave_reports import note_on_seeds
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import compare
@@ -33,6 +33,8 @@ _DIFFERS, _NOT_COMPARED = UNSTEADY_TITLES = (
     "the answer differs from one run to the next",
     "the answer could not be compared",
 )
+
+_LOCAL_DIFFERS = "the local answer differs from that on volunteers"
 
 _MAX_NAMES_SHOWN = 5
 _MAX_JOBS_SEARCHED = 30
@@ -117,7 +119,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         )
     if baseline.uses_executor:
         with experiments.outside_budget():
-            result.add(_compare_with_local_run(experiments))
+            result.add(_compare_with_local_run(experiments, result))
         result.exercised.append("the same calls in a local pool")
 
 
@@ -185,7 +187,7 @@ def _failed_program(baseline: Run) -> Finding | None:
     )
 
 
-def _compare_with_local_run(experiments: Experiments) -> Finding | None:
+def _compare_with_local_run(experiments: Experiments, result: CheckResult) -> Finding | None:
     """Compare a pool on volunteers with a local one, whose calls have the user's files."""
     whole_local = _run_locally(experiments)
     local = _without_calls(experiments, whole_local)
@@ -200,21 +202,35 @@ def _compare_with_local_run(experiments: Experiments) -> Finding | None:
     comparison = experiments.compare(
         local.answer, replace(baseline, printed_earlier=local.answer.printed), [again]
     )
-    if comparison.change is not ChangeKind.VALUE:
+    if comparison.change is not ChangeKind.VALUE and not comparison.masked:
         return None
     # Locally, calls end in any order: that is for another check.
     if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is ChangeKind.VALUE:
+        result.not_checked.append(f"{_LOCAL_DIFFERS}, but it also depends on the order of results")
         return None
-    title = "the answer on volunteers is not the one that you get locally"
-    finding = Finding(NAME, Severity.ERROR, title, evidence=tuple(comparison.lines))
-    with experiments.explaining():
-        if explained := _explain_local_difference(experiments, finding, whole_local):
-            return explained
-    jobs = JobExperiments(experiments)
-    for job, *_ in jobs.sample():
-        if jobs.probe(job, Probe()).output != jobs.output_of(job):
-            return None  # its calls return something else each time, wherever they run
+    finding = None
+    if comparison.change is ChangeKind.VALUE:
+        title = "the answer on volunteers is not the one that you get locally"
+        evidence = "the local answer is the expected one:", *comparison.lines
+        finding = Finding(NAME, Severity.ERROR, title, evidence=evidence)
+        with experiments.explaining():
+            if explained := _explain_local_difference(experiments, finding, whole_local):
+                return explained
+    if _calls_vary(experiments):
+        result.not_checked.append(f"{_LOCAL_DIFFERS}, but calls return something else each time")
+        return None
+    if finding is None:
+        result.incomplete.append(
+            f"{_LOCAL_DIFFERS}, and from one local run to the next: {comparison.masked[0]}; "
+            "check whether a call changes a variable that later calls read"
+        )
     return finding
+
+
+def _calls_vary(experiments: Experiments) -> bool:
+    """Whether calls return something else each time, wherever they run."""
+    jobs = JobExperiments(experiments)
+    return any(jobs.probe(job, Probe()).output != jobs.output_of(job) for job, *_ in jobs.sample())
 
 
 def _explain_local_difference(
@@ -258,10 +274,8 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
     """After all other checks: report it if what they had to leave out is the answer itself."""
     if not result.exercised:  # the check was not selected, but its run took place
         result.exercised.append(_describe_run(experiments.baseline))
-    files = set(map(excerpt_line, experiments.baseline.answer.files))
     for name, why in experiments.not_compared.items():
-        is_whole_file = name in experiments.masked and name in files
-        reasons = result.incomplete if is_whole_file else result.not_checked
+        reasons = result.incomplete if name in experiments.masked_files else result.not_checked
         reasons.append(f"{name}: {why}")
     if not experiments.masked:
         return

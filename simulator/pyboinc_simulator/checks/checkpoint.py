@@ -13,14 +13,15 @@ from pyboinc_simulator.checks.experiments import Experiments
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import JobExperiments, JobTrial, line_at_fault
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import SAVING_STEPS, Probe, Step, Trait
+from pyboinc_simulator.probes.probe import SAVING_STEPS, SLOT_WRITES, Probe, Step, Trait
 
 NAME = "checkpoint"
 
 _MAX_JOBS_RESUMED = 30
 _MAX_FILES_SHOWN = 3
 
-_WRITING_STEPS = Step.WRITE, Step.HIDDEN_WRITE, Step.SHARED_WRITE
+_WRITING_STEPS = *SLOT_WRITES, Step.SHARED_WRITE
+_CACHE_STEPS = frozenset({Step.HIDDEN_WRITE, Step.SHARED_WRITE})
 _UNSEEN_STEPS = Step.UNSEEN_WRITE, Step.UNSEEN_SHARED_WRITE
 
 
@@ -45,26 +46,19 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.exercised[:] = [
                 f"{pluralize(len(kills), 'job')} killed and resumed, {times} in all"
             ]
-            difference = "changed" if trial.evidence else "varies" if trial.varies else ""
+            difference = "changed" if trial.evidence else "varies" if trial.varying_line else ""
             is_new = difference and difference not in tried_on_many_jobs
             if finding is None and is_declared and is_new:
                 # One job's error may vanish in the tolerance, but volunteers interrupt many.
                 tried_on_many_jobs.add(difference)
                 many = Event(Kind.ALIKE, job, min(len(jobs.calls), _MAX_JOBS_RESUMED))
                 finding = examine(experiments, Scenario.of(*scenario, many))
-            elif trial.varies and not is_declared:
-                _note(result, "a part of the jobs' output differs in every run; set a tolerance")
             if result.add(finding):
                 return
             if finding is not None:
                 break
     others = [job for job in tried if jobs.calls[job].job.slave not in slaves_with_checkpoints]
     _report_nothing_resumed(jobs, others, result)
-
-
-def _note(result: CheckResult, text: str) -> None:
-    if text not in result.not_checked:
-        result.not_checked.append(text)
 
 
 def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: CheckResult) -> None:
@@ -100,7 +94,7 @@ def _scenarios(
         )
     if unseen and is_thorough:
         names = shorten_list(unseen, _MAX_FILES_SHOWN)
-        _note(result, f"a kill while a C library or another process writes {names}")
+        result.note_not_checked(f"a kill while a C library or another process writes {names}")
     # A file that is opened once is still empty at all other points.
     if unseen or any(map(observed.observed, _WRITING_STEPS)):
         essential.append((Event(Kind.RESUMED_BEFORE, job, 1, Step.OUTPUT),))
@@ -165,7 +159,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     job = jobs.job_of(scenario)
     probe = scenario.probe_of(job) or Probe()
     trial = jobs.attempt(job, probe)
-    if not trial.evidence and not (trial.varies and scenario.find(Kind.ALIKE)):
+    if not trial.evidence and not (trial.varying_line and scenario.find(Kind.ALIKE)):
         return None
     finding = _judge(experiments, scenario, trial)
     if finding is None:
@@ -189,17 +183,17 @@ def _appends(result: ProbeResult) -> bool:
 
 
 def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Finding | None:
+    steps = {event.name for event in scenario}
+    may_be_cache = not _CACHE_STEPS.isdisjoint(steps)
     if trial.has_failed:
-        # Few jobs are killed in their last moments, and a shared file may be a library's cache.
-        is_rare = any(event.name in (Step.OUTPUT, Step.SHARED_WRITE) for event in scenario)
+        is_rare = may_be_cache or Step.OUTPUT in steps  # few jobs are killed in their last moments
         severity = Severity.WARNING if is_rare else Severity.ERROR
         return Finding(NAME, severity, "a job fails when it is resumed", scenario, trial.evidence)
     answer = experiments.attempt(scenario)
     if answer.change is not ChangeKind.VALUE and experiments.options.sameness.is_declared:
         return None
-    # A shared file or a finished one may be a cache, whose hits the answer counts.
-    steps = {event.name for event in scenario}
-    is_cache = Step.SHARED_WRITE in steps or (Step.OUTPUT in steps and not _appends(trial.result))
+    # A finished file may be a cache too, whose hits the answer counts.
+    is_cache = may_be_cache or (Step.OUTPUT in steps and not _appends(trial.result))
     return Finding(
         NAME,
         Severity.WARNING if is_cache else answer.severity,

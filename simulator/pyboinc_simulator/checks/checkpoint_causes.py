@@ -5,7 +5,7 @@ from __future__ import annotations
 from pyboinc.formatting import shorten_list
 from pyboinc_simulator.checks.job_experiments import JobExperiments, JobTrial
 from pyboinc_simulator.probes.launcher import ProbeResult
-from pyboinc_simulator.probes.probe import Interruption, Observation, Probe, Step
+from pyboinc_simulator.probes.probe import SLOT_WRITES, Interruption, Observation, Probe, Step
 
 _MAX_VARIABLES_SHOWN = 3
 
@@ -49,8 +49,8 @@ def _surviving_writes(
 ) -> tuple[str, str] | None:
     """Notice a job that is resumed correctly only if it has done nothing since its checkpoint."""
     killed = trial.result.processes[0]
-    appended = [one for one in killed if one.kind == Step.WRITE and one.details["mode"] == "append"]
-    writes = appended or [one for one in killed if one.kind == Step.WRITE]
+    writes = [one for one in killed if one.kind in SLOT_WRITES]
+    writes = [one for one in writes if one.details["mode"] == "append"] or writes
     saved = len(_checkpoints(killed))
     last_checkpoint = Interruption(Step.CHECKPOINT, saved, is_after=True)
     if not writes or not saved or len(probe.interruptions) > 1:

@@ -140,11 +140,15 @@ class Experiments:
         """All that any comparison has left out, with the reasons."""
         self.masked: dict[str, None] = {}
         """Those of them that vary by themselves, as an ordered set."""
+        self.masked_files: set[str] = set()
+        """Those of the masked parts that are whole files."""
         self.repeats: list[Run] = []
         self.explanation_errors = list(self.baseline.observer_errors)
         """PyBOINC's own failures to explain a finding, until a check reports them."""
         self.incomplete_reasons: list[str] = []
         """The differences that could not be judged, until a check reports them."""
+        self.not_checked_notes: list[str] = []
+        """What was left out of a job's output, until a check reports it."""
         self.budget = options.time_budget or max(MIN_TIME_BUDGET, self.baseline.seconds)
         self._deadline = time.monotonic() + self.budget
         self._check_began = time.monotonic()
@@ -176,8 +180,7 @@ class Experiments:
         """
         for item in items:
             if self.options.time_budget is None and not self._has_time(seconds):
-                if _EXTRAS_LEFT_OUT not in result.not_checked:
-                    result.not_checked.append(_EXTRAS_LEFT_OUT)
+                result.note_not_checked(_EXTRAS_LEFT_OUT)
                 return
             yield item
 
@@ -201,6 +204,11 @@ class Experiments:
         """Make the current check incomplete, unless it is only explaining a finding."""
         if not self._is_explaining:
             self.incomplete_reasons.append(reason)
+
+    def mark_not_checked(self, note: str) -> None:
+        """Add a *note* to the current check, unless it is only explaining a finding."""
+        if not self._is_explaining:
+            self.not_checked_notes.append(note)
 
     def begin_check(self) -> None:
         self._check_began = time.monotonic()
@@ -285,6 +293,7 @@ class Experiments:
                 break
         self.not_compared |= comparison.not_compared
         self.masked |= dict.fromkeys(comparison.masked)
+        self.masked_files |= comparison.masked_files
         return Trial(run, comparison)
 
     def compare(
@@ -331,7 +340,8 @@ def require_observed(scenario: Scenario, run: Run | None) -> None:
     if not run.last_exit.report.timeouts:
         missed += scenario.find(Kind.SLOW)
     handled = run.last_exit.results_handled
-    missed += [event for event in scenario.find(Kind.NEW_DAY) if event.number > handled]
+    time_changes = scenario.find(Kind.NEW_DAY, Kind.NEW_HOUR)
+    missed += [event for event in time_changes if event.number > handled]
     if missed:
         raise NotObserved(f'"{missed[0]}" did not happen, or the program did not meet it')
 

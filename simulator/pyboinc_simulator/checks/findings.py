@@ -75,6 +75,10 @@ class CheckResult:
     incomplete: list[str] = field(default_factory=list)
     explained_by: list[Finding] = field(default_factory=list)
 
+    def note_not_checked(self, text: str) -> None:
+        if text not in self.not_checked:
+            self.not_checked.append(text)
+
     def add(self, finding: Finding | None) -> bool:
         """Record *finding* unless it is None or known; return whether it is an error."""
         if finding is None:

@@ -45,13 +45,13 @@ _FRAME_PATTERN = re.compile(r'^ *File "([^"<]+)", line (\d+)', re.MULTILINE)
 class JobTrial:
     """The *result* of a probe, and the *evidence* if its output is missing or has changed.
 
-    *varies* is whether a part of the output differs in every run, and so was not compared.
+    *varying_line* shows a part of the output that differs in every run, and so was not compared.
     *doubt* has the lines of a difference in a value that depends on the clock, but is no duration.
     """
 
     result: ProbeResult
     evidence: tuple[str, ...] = ()
-    varies: bool = False
+    varying_line: str = ""
     doubt: tuple[str, ...] = ()
 
     @property
@@ -198,7 +198,24 @@ class JobExperiments:
                 f"job {job} returns another value ({change}), but that value also depends on the "
                 "clock; if it may vary, set a tolerance"
             )
+        elif trial.varying_line and not self._experiments.options.sameness.is_declared:
+            self._report_varying_output(job, trial.varying_line)
         return trial
+
+    def _report_varying_output(self, job: int, line: str) -> None:
+        """Random numbers are part of a job's result, unlike a duration or a process ID."""
+        fixed = Probe((Trait.FIXED_RANDOM,))
+        first = self._lines_of(job, fixed)
+        second = self._lines_of(job, fixed._replace(repetition=1))
+        if compare_lines(first, self._lines_of(job, Probe()), [second]).change:
+            self._experiments.mark_incomplete(
+                f"the output of job {job} depends on unseeded random numbers, so it could not be "
+                "compared; take a seed from the job's input, or set a tolerance"
+            )
+        else:
+            self._experiments.mark_not_checked(
+                f'"{excerpt_line(line)}" of job {job}: differs from run to run even without faults'
+            )
 
     def confirm(self, job: int, probe: Probe, base: Probe, expected: bytes) -> JobTrial:
         """Compare the output of *probe* with the *expected* one, which is that of *base*.
@@ -229,10 +246,10 @@ class JobExperiments:
             except OutOfTime:
                 break
             difference = compare_lines(expected_lines, actual, repeats, allows_residuals=False)
-            varies = difference.masked is not None
+            varying_line = difference.masked or ""
             if _is_negligible(difference):
-                return JobTrial(result, varies=varies)
-            trial = JobTrial(result, trial.evidence or self.show(job, difference), varies)
+                return JobTrial(result, varying_line=varying_line)
+            trial = JobTrial(result, trial.evidence or self.show(job, difference), varying_line)
         # If the user has said what the same answer is, that rule judges the difference.
         is_declared = self._experiments.options.sameness.is_declared
         if trial.evidence and result.observed(Step.CLOCK) and not is_declared:
@@ -240,7 +257,7 @@ class JobExperiments:
             if _is_negligible(
                 compare_lines(expected_lines, actual, repeats, allows_residuals=False)
             ):
-                return JobTrial(result, varies=True, doubt=trial.evidence)
+                return JobTrial(result, doubt=trial.evidence)
         return trial
 
     def _lines_of(self, job: int, probe: Probe) -> list[str]:

@@ -194,6 +194,8 @@ def _checking(report: Report, name: str, experiments: Experiments) -> Iterator[C
     result.seconds += time.monotonic() - began
     result.incomplete += experiments.incomplete_reasons[:1]
     experiments.incomplete_reasons.clear()
+    result.not_checked += experiments.not_checked_notes[:1]
+    experiments.not_checked_notes.clear()
     for message in experiments.explanation_errors:
         title = "causes or locations may be missing, through a fault of PyBOINC"
         if not any(finding.is_advisory for finding in report.findings):

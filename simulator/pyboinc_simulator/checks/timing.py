@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 from pyboinc.backends.pace import span_text
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
@@ -109,20 +111,18 @@ def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | 
 def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | None:
     try:
         run = experiments.run(scenario)
-        plain = experiments.judge(run)
-        if plain.change is not ChangeKind.VALUE:
+        if experiments.judge(run).change is not ChangeKind.VALUE:
             require_observed(scenario, run)
             return None
         # A date in the answer also differs if the whole run takes place on another day.
         another_day = experiments.run(Scenario.of(Event(Kind.NEW_DAY, number=0)))
+        # A duration, even a rounded one, also differs if the clock jumps within the same day.
+        jump = replace(scenario.find(Kind.NEW_DAY)[0], kind=Kind.NEW_HOUR)
+        same_day = experiments.run(Scenario.of(jump))
     except NoEnd as error:
         raise NotObserved(f"on another date the program does not end: {error.cause}") from None
-    trial = experiments.judge(run, [another_day])
-    is_duration = not trial.breakage and all(
-        one.is_beside_noise and one.where in plain.comparison.varying
-        for one in trial.comparison.worst
-    )
-    if trial.change is not ChangeKind.VALUE or is_duration:
+    trial = experiments.judge(run, [another_day, same_day])
+    if trial.change is not ChangeKind.VALUE:
         return None
     return Finding(
         NAME,

@@ -109,10 +109,14 @@ def _is_accepted(
     validator: Validator, output: bytes, has_quorum: bool, name: str, alteration: Alteration
 ) -> bool:
     """Whether the rules let *output* through after an *alteration* of the number *name*."""
-    classes = validator.classes
-    wrong = classes.encode(alter(classes.decode(output), alteration, name), "output")
+    wrong = _altered(validator, output, name, alteration)
     agrees = not has_quorum or validator.same(wrong, output) or validator.same(output, wrong)
     return wrong != output and validator.refusal(wrong) is None and agrees
+
+
+def _altered(validator: Validator, output: bytes, name: str, alteration: Alteration) -> bytes:
+    classes = validator.classes
+    return classes.encode(alter(classes.decode(output), alteration, name), "output")
 
 
 def _fill(new: float, number: Any) -> Any:
@@ -121,14 +125,14 @@ def _fill(new: float, number: Any) -> Any:
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
+    if finding := _one_sided_compare(experiments, scenario):
+        return finding
     if trial.change is not ChangeKind.VALUE:
         require_observed(scenario, trial.run)
         return None
     job = JobExperiments(experiments).job_of(scenario)
     rule = "compare" if experiments.baseline.calls[job].limits.quorum > 1 else "validate"
-    with experiments.campaign.after_baseline() as validator:
-        code = getattr(getattr(validator.rules, rule), "__code__", None)
-    location = f"{TYPES_FILE}:{code.co_firstlineno}" if code else TYPES_FILE
+    location = _location_of(experiments, rule)
     is_nan = bool(scenario.find(Kind.NAN))
     title = f"{rule} accepts {'NaN' if is_nan else 'an output that is far off'}, and {trial.effect}"
     cause = ""
@@ -137,6 +141,37 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         if events := scenario.find(Kind.NAN, Kind.FAR_OFF):
             cause, fix = _explain(experiments, rule, events[0])
     return Finding(NAME, Severity.WARNING, title, scenario, trial.evidence, location, cause, fix)
+
+
+def _location_of(experiments: Experiments, rule: str) -> str:
+    with experiments.campaign.after_baseline() as validator:
+        code = getattr(getattr(validator.rules, rule), "__code__", None)
+    return f"{TYPES_FILE}:{code.co_firstlineno}" if code else TYPES_FILE
+
+
+def _one_sided_compare(experiments: Experiments, scenario: Scenario) -> Finding | None:
+    """Try both orders of arguments: a run has only one, but a project may have either."""
+    jobs = JobExperiments(experiments)
+    for event in scenario.find(Kind.FAR_OFF):
+        job = jobs.job_of(Scenario.of(event))
+        if jobs.calls[job].limits.quorum == 1:
+            continue
+        right = jobs.output_of(job)
+        with experiments.campaign.after_baseline() as validator:
+            wrong = _altered(validator, right, event.name, far_off)
+            right_first = validator.same(right, wrong)
+            wrong_first = validator.same(wrong, right)
+        if right_first != wrong_first:
+            return Finding(
+                NAME,
+                Severity.WARNING,
+                "compare accepts an output that is far off, in one order of its arguments",
+                scenario,
+                (f"compare(right, wrong) is {right_first}, compare(wrong, right) {wrong_first}",),
+                _location_of(experiments, "compare"),
+                fix="Treat both outputs alike, as abs(a - b) does; either may arrive first",
+            )
+    return None
 
 
 def _explain(experiments: Experiments, rule: str, event: Event) -> tuple[str, str]:

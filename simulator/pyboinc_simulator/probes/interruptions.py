@@ -94,10 +94,8 @@ class Interrupter:
             return
         name = path.removeprefix(self._observer.working_directory)
         if name != path and name[:1] == "/" and "__pycache__" not in name:
-            if "/." not in name:
-                self._take(Step.WRITE, name[1:], {"mode": mode})
-            else:  # often a library's cache or lock, so it is no point for a kill
-                self._observer.record_once(Step.HIDDEN_WRITE)
+            step = Step.HIDDEN_WRITE if "/." in name else Step.WRITE
+            self._take(step, name[1:], {"mode": mode})
         self._on_shared_write(path, mode)
 
     def _on_shared_write(self, path: str, mode: str) -> None:

@@ -42,7 +42,7 @@ class Step(StrEnum):
     WRITE = "write"
     """It opens a file in its working directory for writing, or renames one."""
     HIDDEN_WRITE = "hidden write"
-    """Likewise for a hidden file."""
+    """Likewise for a hidden file, which is often a library's cache or lock."""
     OUTPUT = "output"
     """It returns its output."""
     SHARED_WRITE = "shared write"
@@ -66,7 +66,9 @@ class Step(StrEnum):
     """An observer has failed, so other observations may be missing."""
 
 
-SAVING_STEPS = Step.CHECKPOINT, Step.WRITE, Step.SHARED_WRITE
+SLOT_WRITES = Step.WRITE, Step.HIDDEN_WRITE
+
+SAVING_STEPS = Step.CHECKPOINT, *SLOT_WRITES, Step.SHARED_WRITE
 """The steps by which a job may save its state."""
 
 

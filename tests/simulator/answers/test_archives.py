@@ -7,9 +7,9 @@ from io import BytesIO
 
 import numpy as np
 import pytest
-from pyboinc_simulator.answers.as_lines import lines_of_file, rows_of_arrays
-from pyboinc_simulator.answers.compare import Answer, compare
+from pyboinc_simulator.answers.compare import Answer, Comparison, compare
 from pyboinc_simulator.answers.files_written import WrittenFile
+from pyboinc_simulator.answers.lines import ChangeKind
 
 
 def tar_of(values: list[int], mode: str, mtime: float = 0.0) -> bytes:
@@ -28,29 +28,63 @@ def tar_with(name: str, content: bytes, mode: str = "w", mtime: float = 0.0) -> 
     return packed.getvalue()
 
 
+def compared(*contents: bytes, name: str = "out.tar") -> Comparison:
+    """Compare the expected and the actual content of a file; further ones are repeats."""
+    expected, actual, *repeats = (
+        Answer(files={name: WrittenFile(content.hex(), len(content), content)})
+        for content in contents
+    )
+    return compare(expected, actual, repeats)
+
+
 @pytest.mark.parametrize("mode", ["w", "w:gz"])
 def test_tar_file_is_compared_by_its_members(mode: str) -> None:
     original = tar_of([1, 2], mode)
-    assert lines_of_file(original) == ["out/grid.npy: 1", "out/grid.npy: 2"]
-    assert lines_of_file(tar_of([1, 2], mode, mtime=1.5)) == lines_of_file(original)
-    assert rows_of_arrays(tar_of([2, 1], mode)) != rows_of_arrays(original)
+    assert compared(original, tar_of([1, 2], mode, mtime=1.5)).change is ChangeKind.NONE
+    assert compared(original, tar_of([2, 1], mode)).change is ChangeKind.POSITION
+    assert compared(original, tar_of([1, 3], mode)).change is ChangeKind.VALUE
 
 
 def test_empty_member_counts_by_its_name() -> None:
-    assert lines_of_file(tar_with("best_1", b"")) != lines_of_file(tar_with("best_2", b""))
+    assert compared(tar_with("best_1", b""), tar_with("best_2", b"")).change is ChangeKind.VALUE
 
 
-@pytest.mark.parametrize("name", ["run.log", "plot.svg", "results.h5"])
+@pytest.mark.parametrize("name", ["run.log", "plot.svg"])
 def test_member_that_may_rightly_differ_is_reported_as_not_compared(name: str) -> None:
-    start = b"\x89HDF" if name.endswith(".h5") else b""
-    archives = (tar_with(name, start + content) for content in (b"1", b"2"))
-    answers = (
-        Answer(files={"out.tar": WrittenFile(archive.hex(), 1, archive)}) for archive in archives
-    )
-    comparison = compare(*answers)
+    comparison = compared(tar_with(name, b"1"), tar_with(name, b"2"))
     assert not comparison.change
-    assert list(comparison.not_compared) == [f"{name} in out.tar"]
+    assert list(comparison.not_compared) == [f"out.tar/{name}"]
 
 
-def test_truncated_tar_file_has_no_lines() -> None:
-    assert lines_of_file(tar_of([1, 2], "w")[:600]) is None
+def test_binary_member_that_differs_is_a_warning_unless_it_always_does() -> None:
+    first, second, third = (tar_with("grid.bin", bytes([255, number])) for number in range(3))
+    assert compared(first, second, first).change is ChangeKind.LAYOUT
+    varying = compared(first, second, third)
+    assert (varying.change, varying.masked_files) == (ChangeKind.NONE, {"out.tar/grid.bin"})
+
+
+def test_member_that_is_appended_again_is_noticed() -> None:
+    once = tar_with("rows.csv", b"1")
+    twice = BytesIO(once)
+    with tarfile.open(fileobj=twice, mode="a") as archive:
+        archive.addfile(archive.getmember("rows.csv"), BytesIO(b"1"))
+    assert compared(once, twice.getvalue()).change is ChangeKind.VALUE
+
+
+def test_truncated_tar_file_differs() -> None:
+    whole = tar_of([1, 2], "w")
+    assert compared(whole, whole[:600]).change is ChangeKind.VALUE
+
+
+def npz_of(values: list[int], seconds: float) -> bytes:
+    packed = BytesIO()
+    np.savez(packed, values=values, seconds=seconds)
+    return packed.getvalue()
+
+
+def test_array_that_varies_does_not_hide_the_order_of_another() -> None:
+    expected = npz_of([1, 2], 0.1)
+    repeat = npz_of([1, 2], 0.2)
+    moved = compared(expected, npz_of([2, 1], 0.3), repeat, name="out.npz")
+    assert moved.change is ChangeKind.POSITION
+    assert not compared(expected, npz_of([1, 2], 0.3), repeat, name="out.npz").change

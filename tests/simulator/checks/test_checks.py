@@ -186,6 +186,14 @@ if __name__ == "__main__":
                 end="print(results)\nprint('took', datetime.now() - began)",
             ),
         ),
+        (
+            "timing",
+            program(
+                before="from datetime import datetime; began = datetime.now()",
+                jobs=2,
+                end="print(results)\nprint('hours', (datetime.now() - began).seconds // 3600)",
+            ),
+        ),
     ],
     ids=[
         "clock in a checkpoint",
@@ -193,6 +201,7 @@ if __name__ == "__main__":
         "time limit",
         "star imports",
         "duration by the local clock",
+        "rounded duration",
     ],
 )
 def test_imitation_raises_no_alarm(check: str, files: dict[str, str], tmp_path: Path) -> None:

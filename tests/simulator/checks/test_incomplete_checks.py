@@ -209,6 +209,38 @@ output = int(os.pread(descriptor, 9, 0) or 0) + number
 os.pwrite(descriptor, b"%d" % output, 0)"""
 
 
+SAVES_IN_A_HIDDEN_FILE = """\
+generator = random.Random(number)
+start, output = eval(open(".state").read()) if os.path.exists(".state") else (0, 0)
+for step in range(start, 3):
+    output += generator.randrange(1000)
+    with open(".next", "w") as file:
+        file.write(repr((step + 1, output)))
+    os.replace(".next", ".state")"""
+
+
+def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
+    master = write(tmp_path, program(SAVES_IN_A_HIDDEN_FILE))
+    (finding,) = simulate(master, "--select=checkpoint")["findings"]
+    assert "hidden write" in finding["scenario"]
+    assert finding["severity"] == "warning"
+
+
+@pytest.mark.parametrize("check", ["checkpoint", "portability"])
+@pytest.mark.parametrize(
+    ("value", "status", "reason"),
+    [("random.random()", "incomplete", "unseeded"), ("os.getpid()", "ok", "output = ")],
+)
+def test_output_that_varies_by_itself_is_reported(
+    tmp_path: Path, check: str, value: str, status: str, reason: str
+) -> None:
+    slave = f"pyboinc_save_checkpoint(1)\noutput = {value}"
+    master = write(tmp_path, program(slave, end="print(len(results))"))
+    (result,) = simulate(master, "--select", check)["checks"]
+    assert result["status"] == status
+    assert any(reason in note for note in result["not_checked"])
+
+
 @pytest.mark.parametrize(
     "slave",
     [
@@ -224,6 +256,34 @@ def test_job_that_writes_any_file_is_killed_before_its_output(tmp_path: Path, sl
     (finding,) = simulate(master, "--select=checkpoint")["findings"]
     assert finding["scenario"] == "job 0 is resumed before output 1"
     assert finding["severity"] == "warning"
+
+
+@pytest.mark.parametrize("difference", ["a - b", "b - a"])
+def test_compare_is_tried_in_both_orders(tmp_path: Path, difference: str) -> None:
+    types = f"def compare(a, b): return {difference} < 1e-9"
+    master = write(tmp_path, program("output = number / 8", types, more="quorum=2"))
+    (finding,) = simulate(master, "--select=validation")["findings"]
+    assert "in one order of its arguments" in finding["title"]
+
+
+LEAKS_INTO_THE_NEXT_CALL = """\
+import os
+from pyboinc import Pool
+left = [0]
+def take_over(number):
+    left.append(os.getpid())
+    return left[-2]
+if __name__ == "__main__":
+    with Pool(1) as pool:
+        print("total", sum(pool.map(take_over, range(2), chunksize=1)))
+"""
+
+
+def test_local_answer_that_cannot_be_compared_is_incomplete(tmp_path: Path) -> None:
+    master = write(tmp_path, {"app_master.py": LEAKS_INTO_THE_NEXT_CALL})
+    (result,) = simulate(master, "--select=baseline")["checks"]
+    assert result["status"] == "incomplete"
+    assert "from one local run to the next" in result["incomplete"][0]
 
 
 RETRIES_AFTER_MANY_DAYS = """\
