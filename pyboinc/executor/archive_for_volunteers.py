@@ -137,7 +137,7 @@ def pack_bundle(
         )
     sizes = {program.display_name(name): len(files[name]) for name in files}
     # Only by their types: an argument or a local variable may be a password under any name.
-    local_values = function.initargs_and_closures()
+    local_values = function.bound_values()
     variables = {name: f" ({type(value).__name__})" for name, value in local_values.items()}
     variables |= _describe_variables(function.sent_variables())
     sections = {

@@ -202,7 +202,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         sent = {name: variables[name] for name in variables if name not in self.unsent_variables}
         return sent | self.package_settings
 
-    def initargs_and_closures(self) -> dict[str, Any]:
+    def bound_values(self) -> dict[str, Any]:
         """Return the initializer's arguments, and what it and the function capture."""
         functions = [self._plain_function]
         values: dict[str, Any] = {}
