@@ -19,7 +19,12 @@ import numpy as np
 
 from pyboinc.errors import RejectedResult
 from pyboinc.validation.placeholders import attributes_of, decode_for_display
-from pyboinc_simulator.answers.archives import UNPACKING_ERRORS, decompress, members_of_zip
+from pyboinc_simulator.answers.archives import (
+    UNPACKING_ERRORS,
+    decompress,
+    members_of_tar,
+    members_of_zip,
+)
 
 _PICKLE_START = b"\x80"
 _ARRAY_START = b"\x93NUMPY"
@@ -34,10 +39,14 @@ def lines_of_file(data: bytes) -> list[str] | None:
         data = decompress(data)
         if (members := members_of_zip(data)) is not None:
             return _lines_of_archive(members)
+        if (contents := members_of_tar(data)) is not None:
+            return _lines_of_archive(contents.items())
         if data.startswith(_ARRAY_START):
             return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
         if data.startswith(_PICKLE_START):
             return list(lines_of_value(decode_for_display(data)))
+        if b"\0" in data:  # valid UTF-8, but no text
+            return None
         text = data.decode()
     except (*UNPACKING_ERRORS, ValueError, RuntimeError):
         return None  # not in the format that its first bytes suggest, or encrypted
@@ -47,7 +56,7 @@ def lines_of_file(data: bytes) -> list[str] | None:
         return expand_containers(text.splitlines())
 
 
-def _lines_of_archive(members: list[tuple[str, bytes]]) -> list[str]:
+def _lines_of_archive(members: Iterable[tuple[str, bytes]]) -> list[str]:
     """Return the lines of an archive's *members*, each with the member's name."""
     lines = []
     for name, data in members:

@@ -67,6 +67,8 @@ class Difference(NamedTuple):
     change: ChangeKind
     lines: tuple[str, ...]
     is_small: bool = False
+    added: frozenset[str] = frozenset()
+    """All lines of a text that only the actual answer has."""
 
 
 @dataclass
@@ -97,6 +99,11 @@ class Comparison:
         """The most serious differences, as they are shown to the user."""
         return [line for difference in self.worst for line in difference.lines]
 
+    @property
+    def added(self) -> set[tuple[str, str]]:
+        """The lines that the most serious differences add, each with the name of its text."""
+        return {(one.where, line) for one in self.worst for line in one.added}
+
     def mask(self, what: str) -> None:
         self.not_compared[what] = _VARIES
         self.masked.append(what)
@@ -124,7 +131,13 @@ class Comparison:
             heading = f"{where} (- expected, + actual):"
             lines = heading, *(f"  {line}" for line in show_difference(difference))
             self.differences.append(
-                Difference(where, difference.change, lines, is_small(difference))
+                Difference(
+                    where,
+                    difference.change,
+                    lines,
+                    is_small(difference),
+                    frozenset(difference.added),
+                )
             )
 
 
@@ -249,7 +262,8 @@ def _compare_file(
             mask(name)
         else:
             text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
-            is_leftover = old == REMOVED and actual.printed_earlier is not None
+            is_restarted = actual.printed_earlier is not None
+            is_leftover = old == REMOVED and is_restarted and not actual.is_archive
             change = ChangeKind.LEFTOVER if is_leftover else ChangeKind.VALUE
             comparison.compared.append(name)
             comparison.differences.append(Difference(name, change, (text,)))
@@ -275,7 +289,7 @@ def _unpack_tar(answer: Answer, path: str) -> Answer | None:
 
 
 def _compare_contents(
-    name: str, versions: list[WrittenFile], is_member: bool, comparison: Comparison
+    name: str, versions: list[WrittenFile], is_in_archive: bool, comparison: Comparison
 ) -> None:
     """Compare the expected and the actual version of a file; the others are those of repeats."""
     old, new, *others = versions
@@ -295,7 +309,7 @@ def _compare_contents(
             (one.content or b"").startswith(_CONTAINER_FORMATS) for one in (old, new)
         )
         # A member may be a database, which is read by its content only where it is a file.
-        change = ChangeKind.LAYOUT if is_container or is_member else ChangeKind.VALUE
+        change = ChangeKind.LAYOUT if is_container or is_in_archive else ChangeKind.VALUE
         text = f"{name} has other bytes: {new.size:,}, and {old.size:,} were expected"
         comparison.compared.append(name)
         comparison.differences.append(Difference(name, change, (text,)))

@@ -17,10 +17,13 @@ _SHIFT_MINUTES = 77
 
 def change_local_time(keeps_date: bool) -> None:
     """Change the time of day, and the date too unless it *keeps_date*."""
-    today = time.localtime()[:3]
-    own_offset = time.localtime().tm_gmtoff // 60
+    now = time.localtime()
+    today = now[:3]
+    own_offset = now.tm_gmtoff // 60
     if keeps_date:
-        offsets = own_offset - _SHIFT_MINUTES, own_offset + _SHIFT_MINUTES
+        # Backwards if possible, because a negative duration is printed with "day", like a long one.
+        back = min(_SHIFT_MINUTES, 60 * now.tm_hour + now.tm_min) or _SHIFT_MINUTES
+        offsets = own_offset - back, own_offset + _SHIFT_MINUTES
     else:
         offsets = _MAX_OFFSET_MINUTES, -_MAX_OFFSET_MINUTES
     for offset in offsets:

@@ -8,7 +8,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.formatting import pluralize, shorten_list
 from pyboinc.master.slave_reports import note_on_seeds
 from pyboinc_simulator.answers.as_lines import lines_of_output
-from pyboinc_simulator.answers.compare import compare
+from pyboinc_simulator.answers.compare import Comparison, compare
 from pyboinc_simulator.answers.files_written import contents_of
 from pyboinc_simulator.answers.ignored_files import is_compared
 from pyboinc_simulator.answers.lines import ChangeKind
@@ -35,6 +35,7 @@ _DIFFERS, _NOT_COMPARED = UNSTEADY_TITLES = (
 )
 
 _LOCAL_DIFFERS = "the local answer differs from that on volunteers"
+_SHARED_VARIABLE_ADVICE = "check whether a call changes a variable that later calls read"
 
 _MAX_NAMES_SHOWN = 5
 _MAX_JOBS_SEARCHED = 30
@@ -194,7 +195,7 @@ def _compare_with_local_run(experiments: Experiments, result: CheckResult) -> Fi
     if local.last_exit.exit_code != experiments.baseline.last_exit.exit_code:
         title = f"locally the program ends with {exit_text(local.last_exit.exit_code)}"
         return Finding(NAME, Severity.ERROR, title, evidence=end_of_stderr(local.last_exit.stderr))
-    if experiments.judge(local).change is not ChangeKind.VALUE:
+    if not experiments.changes_value(experiments.judge(local)):
         return None
     # What varies on either side, such as a time or a process ID, is left out.
     baseline = experiments.baseline.answer
@@ -208,23 +209,36 @@ def _compare_with_local_run(experiments: Experiments, result: CheckResult) -> Fi
     if experiments.attempt(Scenario.of(Event(Kind.REVERSED))).change is ChangeKind.VALUE:
         result.not_checked.append(f"{_LOCAL_DIFFERS}, but it also depends on the order of results")
         return None
-    finding = None
     if comparison.change is ChangeKind.VALUE:
-        title = "the answer on volunteers is not the one that you get locally"
-        evidence = "the local answer is the expected one:", *comparison.lines
-        finding = Finding(NAME, Severity.ERROR, title, evidence=evidence)
-        with experiments.explaining():
-            if explained := _explain_local_difference(experiments, finding, whole_local):
-                return explained
+        return _steady_local_difference(experiments, comparison, whole_local, result)
     if _calls_vary(experiments):
         result.not_checked.append(f"{_LOCAL_DIFFERS}, but calls return something else each time")
-        return None
-    if finding is None:
+    else:
         result.incomplete.append(
             f"{_LOCAL_DIFFERS}, and from one local run to the next: {comparison.masked[0]}; "
-            "check whether a call changes a variable that later calls read"
+            f"{_SHARED_VARIABLE_ADVICE}"
         )
-    return finding
+    return None
+
+
+def _steady_local_difference(
+    experiments: Experiments, comparison: Comparison, local: Run, result: CheckResult
+) -> Finding | None:
+    """Report that two local runs agree on another answer than that on volunteers."""
+    title = "the answer on volunteers is not the one that you get locally"
+    evidence = "the local answer is the expected one:", *comparison.lines
+    finding = Finding(NAME, Severity.ERROR, title, evidence=evidence)
+    with experiments.explaining():
+        if explained := _explain_local_difference(experiments, finding, local):
+            return explained
+    if not _calls_vary(experiments):
+        return finding
+    change = " ".join(line.strip() for line in comparison.lines[1:3])
+    result.incomplete.append(
+        f"{_LOCAL_DIFFERS} ({change}), perhaps by chance, as calls return something else each "
+        f"time; {_SHARED_VARIABLE_ADVICE}"
+    )
+    return None
 
 
 def _calls_vary(experiments: Experiments) -> bool:

@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from pyboinc.formatting import pluralize, shorten_list
-from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.checkpoint_causes import explain
 from pyboinc_simulator.checks.experiments import Experiments
@@ -30,6 +29,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     kills: dict[int, int] = {}
     tried: list[int] = []
     slaves_with_checkpoints: set[str] = set()
+    jobs_with_warning: set[int] = set()
     is_declared = experiments.options.sameness.is_declared
     tried_on_many_jobs: set[str] = set()  # the kinds of difference
     for job in jobs.each(result):
@@ -46,19 +46,30 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.exercised[:] = [
                 f"{pluralize(len(kills), 'job')} killed and resumed, {times} in all"
             ]
-            difference = "changed" if trial.evidence else "varies" if trial.varying_line else ""
+            difference = _kind_of_difference(trial)
             is_new = difference and difference not in tried_on_many_jobs
             if finding is None and is_declared and is_new:
                 # One job's error may vanish in the tolerance, but volunteers interrupt many.
                 tried_on_many_jobs.add(difference)
                 many = Event(Kind.ALIKE, job, min(len(jobs.calls), _MAX_JOBS_RESUMED))
                 finding = examine(experiments, Scenario.of(*scenario, many))
-            if result.add(finding):
+            if finding is None:
+                continue
+            if finding.severity is Severity.ERROR:
+                result.add(finding)
                 return
-            if finding is not None:
-                break
+            # A later point may still show an error, but one warning about a job is enough.
+            if job not in jobs_with_warning:
+                jobs_with_warning.add(job)
+                result.add(finding)
     others = [job for job in tried if jobs.calls[job].job.slave not in slaves_with_checkpoints]
     _report_nothing_resumed(jobs, others, result)
+
+
+def _kind_of_difference(trial: JobTrial) -> str:
+    if trial.evidence:
+        return "changed"
+    return "varies" if trial.varying_line else ""
 
 
 def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: CheckResult) -> None:
@@ -190,7 +201,7 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
         severity = Severity.WARNING if is_rare else Severity.ERROR
         return Finding(NAME, severity, "a job fails when it is resumed", scenario, trial.evidence)
     answer = experiments.attempt(scenario)
-    if answer.change is not ChangeKind.VALUE and experiments.options.sameness.is_declared:
+    if experiments.options.sameness.is_declared and not experiments.changes_value(answer):
         return None
     # A finished file may be a cache too, whose hits the answer counts.
     is_cache = may_be_cache or (Step.OUTPUT in steps and not _appends(trial.result))

@@ -50,7 +50,6 @@ def _surviving_writes(
     """Notice a job that is resumed correctly only if it has done nothing since its checkpoint."""
     killed = trial.result.processes[0]
     writes = [one for one in killed if one.kind in SLOT_WRITES]
-    writes = [one for one in writes if one.details["mode"] == "append"] or writes
     saved = len(_checkpoints(killed))
     last_checkpoint = Interruption(Step.CHECKPOINT, saved, is_after=True)
     if not writes or not saved or len(probe.interruptions) > 1:

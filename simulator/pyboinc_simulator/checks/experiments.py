@@ -205,6 +205,16 @@ class Experiments:
         if not self._is_explaining:
             self.incomplete_reasons.append(reason)
 
+    def changes_value(self, trial: Trial) -> bool:
+        """Whether the answer has other values.  If that can't be told, the check is incomplete."""
+        if trial.change is ChangeKind.LAYOUT:
+            name = trial.comparison.worst[0].where
+            self.mark_incomplete(
+                f"{name} has other bytes, which may or may not be other data; also save or print "
+                "its values as text"
+            )
+        return trial.change is ChangeKind.VALUE
+
     def mark_not_checked(self, note: str) -> None:
         """Add a *note* to the current check, unless it is only explaining a finding."""
         if not self._is_explaining:
@@ -286,6 +296,7 @@ class Experiments:
                 summary += f", and should with {exit_text(expected.exit_code)}"
             comparison = compare(self.baseline.answer, run.answer)
             return Trial(run, comparison, (f"{summary}:", *end_of_stderr(actual.stderr)))
+        more_repeats = list(filter(self.has_baseline_exit_code, more_repeats))
         while True:
             repeats = [one.answer for one in (*self.repeats, *more_repeats)]
             comparison = self.compare(self.baseline.answer, run.answer, repeats)

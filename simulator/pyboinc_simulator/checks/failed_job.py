@@ -11,7 +11,7 @@ from contextlib import suppress
 
 from pyboinc.backends.simulated import JOBS_OF_A_POOL
 from pyboinc_simulator.answers.as_lines import lines_of_file
-from pyboinc_simulator.answers.lines import ChangeKind, shape_of, words_of
+from pyboinc_simulator.answers.lines import shape_of, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.campaign.watchdog import NoEnd
@@ -55,7 +55,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         elif _mentions_failure(experiments.baseline, run):
             return find_miscount(NAME, experiments, scenario, run)
     trial = experiments.attempt(scenario)
-    if trial.change is not ChangeKind.VALUE:
+    if not experiments.changes_value(trial):
         return None
     if trial.breakage:
         return Finding(

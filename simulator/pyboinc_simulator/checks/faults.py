@@ -175,7 +175,8 @@ def _striking_seed(experiments: Experiments) -> int | None:
 def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckResult) -> None:
     """Say what the runs have exercised, and explain those that differ."""
     tested = [one for one in verdicts if one.run.faults or one.run.kill_steps or not one.is_same]
-    differing = [one for one in tested if not one.is_same and not _only_drops(experiments, one.run)]
+    changed = [one for one in tested if experiments.changes_value(one.trial)]
+    differing = [one for one in changed if not _only_drops(experiments, one.run)]
     for verdict in tested[:_MAX_RUNS_LISTED]:
         outcome = "the same answer as without faults"
         if not verdict.is_same:

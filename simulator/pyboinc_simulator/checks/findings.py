@@ -83,8 +83,8 @@ class CheckResult:
         """Record *finding* unless it is None or known; return whether it is an error."""
         if finding is None:
             return False
-        known = {(other.title, other.location) for other in self.findings}
-        if (finding.title, finding.location) not in known:
+        known = {(other.severity, other.title, other.location) for other in self.findings}
+        if (finding.severity, finding.title, finding.location) not in known:
             self.findings.append(finding)
         return finding.severity is Severity.ERROR
 

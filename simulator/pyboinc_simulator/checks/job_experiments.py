@@ -13,7 +13,7 @@ from pyboinc.formatting import excerpt_line
 from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
-from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
+from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines, shape_of
 from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.clock_variants import (
@@ -30,6 +30,7 @@ from pyboinc_simulator.checks.experiments import (
     exit_text,
 )
 from pyboinc_simulator.checks.findings import CheckResult
+from pyboinc_simulator.probes.clocks import TIMESTAMP_PATTERN
 from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import CLOCK_TRAITS, FOREIGN_TRAITS, Probe, Sharing, Step, Trait
 
@@ -204,18 +205,45 @@ class JobExperiments:
 
     def _report_varying_output(self, job: int, line: str) -> None:
         """Random numbers are part of a job's result, unlike a duration or a process ID."""
-        fixed = Probe((Trait.FIXED_RANDOM,))
-        first = self._lines_of(job, fixed)
-        second = self._lines_of(job, fixed._replace(repetition=1))
-        if compare_lines(first, self._lines_of(job, Probe()), [second]).change:
+        part = f'"{excerpt_line(line)}" of job {job}'
+        is_whole_output = len(self._lines_of(job, Probe())) == 1 and None not in shape_of(line)
+        if self._depends_on_a_seed(job):
             self._experiments.mark_incomplete(
-                f"the output of job {job} depends on unseeded random numbers, so it could not be "
-                "compared; take a seed from the job's input, or set a tolerance"
+                f"{part} could not be compared: the output depends on random numbers that are "
+                "unseeded, or seeded by the time; take a seed from the input, or set a tolerance"
+            )
+        elif is_whole_output:
+            self._experiments.mark_incomplete(
+                f"the whole output of job {job} differs from run to run even without faults, so it "
+                "could not be compared; if it may vary, set a tolerance"
             )
         else:
             self._experiments.mark_not_checked(
-                f'"{excerpt_line(line)}" of job {job}: differs from run to run even without faults'
+                f"{part}: differs from run to run even without faults"
             )
+
+    def _depends_on_a_seed(self, job: int) -> bool:
+        """Whether a part of the output is steady only if randomness and the time are fixed.
+
+        A fast clock makes durations steady in all three runs.  A time from any other clock that is
+        equal in the first and the last run is also equal in the run between them.
+        """
+        fixed = Probe((Trait.FIXED_RANDOM,))
+        free = Probe(repetition=2 * _CONFIRMATIONS)  # a run that is not cached yet
+        if self.probe(job, Probe()).observed(Step.CLOCK) and self._survives_fast_clock(job):
+            fixed = Probe((Trait.FIXED_RANDOM, Trait.FAST_CLOCK))
+            free = free._replace(traits=(Trait.OTHER_YEAR,))
+        first = self.lines_without_timestamps(job, fixed)
+        between = self.lines_without_timestamps(job, free)
+        last = self.lines_without_timestamps(job, fixed._replace(repetition=1))
+        return not _is_negligible(compare_lines(first, between, [last]))
+
+    def _survives_fast_clock(self, job: int) -> bool:
+        return not self.failure_of(job, self.probe(job, Probe((Trait.FAST_CLOCK,))))
+
+    def lines_without_timestamps(self, job: int, probe: Probe) -> list[str]:
+        """Return the output of *probe*, in which the timestamps of a fast clock are 0."""
+        return [TIMESTAMP_PATTERN.sub("0", line) for line in self._lines_of(job, probe)]
 
     def confirm(self, job: int, probe: Probe, base: Probe, expected: bytes) -> JobTrial:
         """Compare the output of *probe* with the *expected* one, which is that of *base*.

@@ -13,7 +13,7 @@ import numpy as np
 from pyboinc_simulator.answers.as_lines import lines_of_file, lines_of_output
 from pyboinc_simulator.answers.compare import Answer, final_lines
 from pyboinc_simulator.answers.ignored_files import is_compared
-from pyboinc_simulator.answers.lines import FLOAT_PATTERN, ChangeKind, Shape, shape_of, words_of
+from pyboinc_simulator.answers.lines import FLOAT_PATTERN, Shape, shape_of, words_of
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.campaign.watchdog import NoEnd
@@ -52,7 +52,7 @@ def find_miscount(
     else:
         return None
     trial = experiments.judge(replace(run, answer=without_remarks(run.answer, baseline.answer)))
-    if trial.change is not ChangeKind.VALUE:
+    if not experiments.changes_value(trial):
         return None
     return Finding(check, Severity.WARNING, title, scenario, trial.evidence, trial.location, cause)
 

@@ -6,7 +6,6 @@ Each job has its own working directory, but all jobs of a host share its home an
 from __future__ import annotations
 
 from pyboinc.formatting import pluralize, shorten_list
-from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -90,7 +89,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     evidence = trial.evidence
     if not trial.has_failed:
         answer = experiments.attempt(scenario)
-        if answer.change is not ChangeKind.VALUE:
+        if not experiments.changes_value(answer):
             return None  # as if it only reports whether it has found a cache
         effect = "returns another output"
         evidence = (*evidence, *answer.evidence)

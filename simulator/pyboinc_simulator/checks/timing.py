@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 from pyboinc.backends.pace import span_text
 from pyboinc_simulator.answers.as_lines import lines_of_output
@@ -12,7 +13,6 @@ from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks.experiments import Experiments, NotObserved, require_observed
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import JobExperiments
-from pyboinc_simulator.probes.clocks import TIMESTAMP_PATTERN
 from pyboinc_simulator.probes.probe import Probe, Step, Trait
 
 NAME = "timing"
@@ -74,7 +74,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     result = jobs.probe(job, _FAST)
     if not jobs.failure_of(job, result):
         answer = experiments.attempt(scenario)
-        if answer.change is not ChangeKind.VALUE:
+        if not experiments.changes_value(answer):
             return None
         evidence += answer.evidence
     reading = next(iter(result.observed(Step.CLOCK)), None)
@@ -87,7 +87,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
 def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
     require_observed(scenario, trial.run)
-    if trial.change is not ChangeKind.VALUE:
+    if not experiments.changes_value(trial):
         return None
     run = trial.run or experiments.baseline
     timeouts = run.last_exit.report.timeouts
@@ -111,7 +111,7 @@ def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | 
 def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | None:
     try:
         run = experiments.run(scenario)
-        if experiments.judge(run).change is not ChangeKind.VALUE:
+        if not experiments.changes_value(experiments.judge(run)):
             require_observed(scenario, run)
             return None
         # A date in the answer also differs if the whole run takes place on another day.
@@ -121,8 +121,12 @@ def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | Non
         same_day = experiments.run(Scenario.of(jump))
     except NoEnd as error:
         raise NotObserved(f"on another date the program does not end: {error.cause}") from None
-    trial = experiments.judge(run, [another_day, same_day])
-    if trial.change is not ChangeKind.VALUE:
+    trial = experiments.judge(run, [another_day])
+    control = experiments.judge(same_day, [another_day])
+    # A line that both jumps change in the same way is no duration, so the control can't excuse it.
+    if trial.comparison.added.isdisjoint(control.comparison.added):
+        trial = experiments.judge(run, [another_day, same_day])
+    if not experiments.changes_value(trial):
         return None
     return Finding(
         NAME,
@@ -137,11 +141,7 @@ def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | Non
 
 def _difference_by_start(jobs: JobExperiments, job: int) -> tuple[str, ...]:
     """Compare two runs whose clocks differ only in their start.  A timestamp may differ."""
-
-    def lines(probe: Probe) -> list[str]:
-        output = jobs.probe(job, probe).output or b""
-        return [TIMESTAMP_PATTERN.sub("0", line) for line in lines_of_output(output)]
-
+    lines = partial(jobs.lines_without_timestamps, job)
     expected = lines(_FAST)
     actual = lines(_OTHER_YEAR)
     if expected == actual or jobs.failure_of(job, jobs.probe(job, _FAST)):

@@ -16,7 +16,6 @@ from pyboinc.analysis.job_files import TYPES_FILE
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.formatting import pluralize
 from pyboinc.worker.isolated_validator import Validator
-from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.altered_outputs import (
     Alteration,
     alter,
@@ -127,7 +126,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
     if finding := _one_sided_compare(experiments, scenario):
         return finding
-    if trial.change is not ChangeKind.VALUE:
+    if not experiments.changes_value(trial):
         require_observed(scenario, trial.run)
         return None
     job = JobExperiments(experiments).job_of(scenario)

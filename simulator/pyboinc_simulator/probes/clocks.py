@@ -20,7 +20,8 @@ TIMESTAMP_PATTERN = re.compile(r"\b1(?:00|88)\d{7}[\d.]*|2001|2029")
 FASTER_CLOCK_RATIO = 7
 
 _JUMP_SECONDS = 3600.0
-_TICK_SECONDS = 0.001
+_TICK_SECONDS = 1 / 1024
+"""A power of two, so that a duration is rounded alike in both years."""
 
 _JUMP_SPACING = 1.1
 """Each jump takes this many times as many readings as the one before."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import tarfile
+import zipfile
+from dataclasses import replace
 from io import BytesIO
 
 import numpy as np
@@ -28,12 +30,13 @@ def tar_with(name: str, content: bytes, mode: str = "w", mtime: float = 0.0) -> 
     return packed.getvalue()
 
 
+def answer_with(name: str, content: bytes) -> Answer:
+    return Answer(files={name: WrittenFile(content.hex(), len(content), content)})
+
+
 def compared(*contents: bytes, name: str = "out.tar") -> Comparison:
     """Compare the expected and the actual content of a file; further ones are repeats."""
-    expected, actual, *repeats = (
-        Answer(files={name: WrittenFile(content.hex(), len(content), content)})
-        for content in contents
-    )
+    expected, actual, *repeats = (answer_with(name, content) for content in contents)
     return compare(expected, actual, repeats)
 
 
@@ -88,3 +91,23 @@ def test_array_that_varies_does_not_hide_the_order_of_another() -> None:
     moved = compared(expected, npz_of([2, 1], 0.3), repeat, name="out.npz")
     assert moved.change is ChangeKind.POSITION
     assert not compared(expected, npz_of([1, 2], 0.3), repeat, name="out.npz").change
+
+
+def test_member_that_a_restarted_program_adds_is_no_leftover() -> None:
+    first = tar_with("rows.csv", b"1")
+    second = BytesIO(first)
+    with tarfile.open(fileobj=second, mode="a") as archive:
+        archive.addfile(archive.getmember("rows.csv"), BytesIO(b"1"))
+    restarted = replace(answer_with("out.tar", second.getvalue()), printed_earlier=())
+    assert compare(answer_with("out.tar", first), restarted).change is ChangeKind.VALUE
+
+
+def test_tar_file_in_a_zip_file_is_compared_by_its_members() -> None:
+    def zipped(content: bytes, mtime: float) -> bytes:
+        packed = BytesIO()
+        with zipfile.ZipFile(packed, "w") as archive:
+            archive.writestr("inner.tar", tar_with("total.txt", content, mtime=mtime))
+        return packed.getvalue()
+
+    assert not compared(zipped(b"1", 0), zipped(b"1", 99), name="out.zip").change
+    assert compared(zipped(b"1", 0), zipped(b"2", 0), name="out.zip").change is ChangeKind.VALUE

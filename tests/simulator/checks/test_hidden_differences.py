@@ -1,0 +1,155 @@
+"""What a check leaves out as noise, or reports as a warning, does not hide a real difference."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+from planted_bugs import program, simulate, write
+from quick_simulations import quick_simulations
+
+
+@pytest.fixture(scope="module", autouse=True)
+def _quick() -> Iterator[None]:
+    with quick_simulations():
+        yield
+
+
+def only_check(tmp_path: Path, files: dict[str, str], name: str) -> dict:
+    report = simulate(write(tmp_path, files), "--select", name)
+    return next(check for check in report["checks"] if check["name"] == name)
+
+
+RETURNS_A_SECOND_VALUE = """\
+began = time.perf_counter()
+pyboinc_save_checkpoint(1)
+time.sleep(0.2)
+output = number, {}"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("value", "status"),
+    [
+        ("int(time.time())", "ok"),
+        ("time.strftime('%H:%M:%S')", "ok"),
+        ("round(time.perf_counter() - began, 4)", "ok"),
+        ("os.getpid()", "ok"),
+        ("random.random()", "incomplete"),
+        ("random.Random(time.time_ns()).random()", "incomplete"),
+    ],
+)
+def test_only_random_numbers_in_an_output_make_a_check_incomplete(
+    tmp_path: Path, value: str, status: str
+) -> None:
+    files = program(RETURNS_A_SECOND_VALUE.format(value), end="print(len(results))")
+    assert only_check(tmp_path, files, "checkpoint")["status"] == status
+
+
+FILES_ROWS_BY_THE_HOUR = {
+    "before": "from datetime import datetime\ndef key(): return f'{datetime.now():%F %H}'",
+    "handler": "results.setdefault(key(), []).append(output)",
+    "end": "print('total', sum(results[key()]))",
+}
+
+CRASHES_IF_THE_CLOCK_GOES_BACK = {
+    "before": "from datetime import date, datetime\nbegan = datetime.now()",
+    "handler": "results.setdefault(date.today(), []).append(output); assert datetime.now() > began",
+    "end": "print('total', sum(results[date.today()]))",
+}
+
+PRINTS_ITS_DURATION = {
+    "before": "from datetime import datetime\nbegan = datetime.now()",
+    "end": "print('total', sum(results.values()))\nprint('took', datetime.now() - began)",
+}
+
+
+def set_local_time(monkeypatch: pytest.MonkeyPatch, hour: int, is_east: bool) -> None:
+    """Choose a time zone in which it is now half past *hour*."""
+    now = datetime.now(UTC)
+    east = ((hour - now.hour) * 60 + 30 - now.minute) % (24 * 60)
+    hours, minutes = divmod(east if is_east else -east % (24 * 60), 60)
+    monkeypatch.setenv("TZ", f"AAA{'-' if is_east else '+'}{hours}:{minutes:02d}")
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("parts", [FILES_ROWS_BY_THE_HOUR, CRASHES_IF_THE_CLOCK_GOES_BACK])
+def test_change_of_the_hour_does_not_hide_a_change_of_the_date(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, parts: dict[str, str]
+) -> None:
+    monkeypatch.setenv("TZ", "UTC")
+    assert only_check(tmp_path, program(jobs=4, **parts), "timing")["status"] == "warning"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_east", [False, True])
+@pytest.mark.parametrize("hour", [0, 12])
+def test_printed_duration_does_not_depend_on_the_date(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hour: int, is_east: bool
+) -> None:
+    set_local_time(monkeypatch, hour, is_east)
+    files = program(jobs=4, **PRINTS_ITS_DURATION)
+    assert only_check(tmp_path, files, "timing")["status"] == "ok"
+
+
+HAS_A_CACHE_AND_APPENDS = """\
+if not os.path.exists(".cache"):
+    with open(".cache", "w") as file:
+        file.write("3")
+with open("rows.txt", "a") as file:
+    print(number * int(open(".cache").read()), file=file)
+output = sum(map(int, open("rows.txt")))"""
+
+
+@pytest.mark.slow
+def test_warning_about_a_cache_does_not_hide_an_error(tmp_path: Path) -> None:
+    assert only_check(tmp_path, program(HAS_A_CACHE_AND_APPENDS), "checkpoint")["status"] == "error"
+
+
+ADDS_TO_A_FILE_AND_LOGS = """\
+for step in range(pyboinc_load_checkpoint() or 0, 3):
+    with open(".trace", "a") as file:
+        print(step, file=file)
+    output = number + (int(open("total.txt").read()) if os.path.exists("total.txt") else 0)
+    with open("next.txt", "w") as file:
+        print(output, file=file)
+    os.replace("next.txt", "total.txt")
+    pyboinc_save_checkpoint(step + 1)
+output = int(open("total.txt").read())"""
+
+
+@pytest.mark.slow
+def test_cause_does_not_single_out_a_file_without_an_experiment(tmp_path: Path) -> None:
+    report = simulate(write(tmp_path, program(ADDS_TO_A_FILE_AND_LOGS)), "--select=checkpoint")
+    assert "total.txt" in report["findings"][0]["cause"]
+
+
+LEAKS_AND_RETURNS_A_DURATION = """\
+import time
+from pyboinc import Pool
+seen = []
+def work(number):
+    seen.append(number)
+    return sum(seen), time.perf_counter()
+if __name__ == "__main__":
+    with Pool(1) as pool:
+        print("total", sum(value for value, _ in pool.map(work, range(1, 5), chunksize=1)))
+"""
+
+
+@pytest.mark.slow
+def test_duration_in_a_result_does_not_hide_another_local_answer(tmp_path: Path) -> None:
+    check = only_check(tmp_path, {"app_master.py": LEAKS_AND_RETURNS_A_DURATION}, "baseline")
+    assert check["status"] == "incomplete"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("start", "status"), [(b"", "warning"), (b"\x89HDF", "incomplete")])
+def test_changed_binary_file_is_no_mention_of_a_failure(
+    tmp_path: Path, start: bytes, status: str
+) -> None:
+    end = f"open('total.bin', 'wb').write({start!r} + bytes([0, 80 + sum(results.values())]))"
+    files = program(jobs=4, more="lambda failure: None", end=end)
+    assert only_check(tmp_path, files, "failed-job")["status"] == status
