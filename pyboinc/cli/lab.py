@@ -166,7 +166,8 @@ def command(
         key = AccessKeys(directory).invite(invite)
         echo(
             "Jobs on a computer all run as one user, so members can read and change each other's "
-            "work there. Invite only people whom the others trust."
+            "work there. Invite only people whom the others trust.",
+            err=True,  # scripts read the command from stdout
         )
         echo(f"Ask {invite} to run this once:\n    {shell_quote('pyboinc', 'join', url, key)}")
     if packages:
