@@ -11,6 +11,8 @@ from io import BytesIO
 
 MAX_UNPACKED_BYTES = 64 << 20
 
+REPEATED_MEMBER_SUFFIX = " (again)"
+
 _GZIP_START = b"\x1f\x8b"
 _ZIP_START = b"PK\3\4"
 _TAR_MAGIC = b"ustar\0", b"ustar  \0"  # POSIX and GNU
@@ -63,7 +65,7 @@ def members_of_tar(data: bytes) -> dict[str, bytes] | None:
             for member in archive:
                 name = member.name
                 while name in contents:  # a restarted program may append a member again
-                    name += " (again)"
+                    name += REPEATED_MEMBER_SUFFIX
                 contents[name] = _content_of(archive, member)
             return contents
     except UNPACKING_ERRORS:

@@ -45,8 +45,6 @@ def lines_of_file(data: bytes) -> list[str] | None:
             return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
         if data.startswith(_PICKLE_START):
             return list(lines_of_value(decode_for_display(data)))
-        if b"\0" in data:  # valid UTF-8, but no text
-            return None
         text = data.decode()
     except (*UNPACKING_ERRORS, ValueError, RuntimeError):
         return None  # not in the format that its first bytes suggest, or encrypted

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.formatting import excerpt_line
-from pyboinc_simulator.answers.archives import members_of_tar
+from pyboinc_simulator.answers.archives import REPEATED_MEMBER_SUFFIX, members_of_tar
 from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file, rows_of_arrays
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.answers.ignored_files import is_compared, why_it_may_differ
@@ -262,8 +262,8 @@ def _compare_file(
             mask(name)
         else:
             text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
-            is_restarted = actual.printed_earlier is not None
-            is_leftover = old == REMOVED and is_restarted and not actual.is_archive
+            is_extra = old == REMOVED and not path.endswith(REPEATED_MEMBER_SUFFIX)
+            is_leftover = is_extra and actual.printed_earlier is not None
             change = ChangeKind.LEFTOVER if is_leftover else ChangeKind.VALUE
             comparison.compared.append(name)
             comparison.differences.append(Difference(name, change, (text,)))

@@ -32,7 +32,7 @@ from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, Master
 from pyboinc_simulator.campaign.master_report import FileUse
-from pyboinc_simulator.campaign.scenario import Kind, Scenario
+from pyboinc_simulator.campaign.scenario import TIME_KINDS, Kind, Scenario
 from pyboinc_simulator.campaign.scratch import ScratchDirectory
 from pyboinc_simulator.campaign.simulated_master import Start
 from pyboinc_simulator.campaign.simulated_project import Project
@@ -138,7 +138,7 @@ class Campaign:
         project = Project(self.slaves, faults, volunteers, self._max_output, scenario)
         first_entropy = 1 if scenario and scenario.find(Kind.OTHER_SEEDS) else 0
         is_slow = bool(scenario and scenario.find(Kind.SLOW))
-        time_changes = scenario.find(Kind.NEW_DAY, Kind.NEW_HOUR) if scenario else []
+        time_changes = scenario.find(*TIME_KINDS) if scenario else []
         with self._copied_program(title, is_baseline) as directory:
             for name, content in (files or {}).items():
                 (directory / name).parent.mkdir(parents=True, exist_ok=True)
@@ -168,7 +168,7 @@ class Campaign:
                     counts_steps=backend == "simulated",
                     hold_seconds=self.baseline().seconds if is_slow else None,
                     results_before_time_change=time_changes[0].number if time_changes else None,
-                    keeps_date=all(event.kind is Kind.NEW_HOUR for event in time_changes),
+                    time_change=time_changes[0].kind.value if time_changes else "",
                 )
                 server = self._fork_servers[entropy]
                 master = Master(self.program, server, directory, start, self.slaves.debugger)

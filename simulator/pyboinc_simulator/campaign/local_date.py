@@ -8,28 +8,30 @@ from __future__ import annotations
 import os
 import time
 
+from pyboinc_simulator.campaign.scenario import Kind
+
 _MAX_OFFSET_MINUTES = 24 * 60 - 1
 """``datetime`` allows a time zone less than a day from UTC."""
 
 _SHIFT_MINUTES = 77
 """It changes both the hours and the minutes of a time or a duration."""
 
+_LATEST_MINUTE = 24 * 60 - 2
+"""Leaves a short run the time to end before midnight."""
 
-def change_local_time(keeps_date: bool) -> None:
-    """Change the time of day, and the date too unless it *keeps_date*."""
+
+def change_local_time(change: Kind) -> None:
+    """Change the date, or set the clock back or forward within the day."""
     now = time.localtime()
-    today = now[:3]
-    own_offset = now.tm_gmtoff // 60
-    if keeps_date:
-        # Backwards if possible, because a negative duration is printed with "day", like a long one.
-        back = min(_SHIFT_MINUTES, 60 * now.tm_hour + now.tm_min) or _SHIFT_MINUTES
-        offsets = own_offset - back, own_offset + _SHIFT_MINUTES
-    else:
-        offsets = _MAX_OFFSET_MINUTES, -_MAX_OFFSET_MINUTES
-    for offset in offsets:
-        _set_time_zone(offset)
-        if (time.localtime()[:3] == today) == keeps_date:
-            return
+    if change is Kind.NEW_DAY:
+        _set_time_zone(_MAX_OFFSET_MINUTES)
+        if time.localtime()[:3] == now[:3]:
+            _set_time_zone(-_MAX_OFFSET_MINUTES)
+        return
+    minute = 60 * now.tm_hour + now.tm_min
+    shift = _SHIFT_MINUTES if change is Kind.CLOCK_FORWARD else -_SHIFT_MINUTES
+    new_minute = min(max(minute + shift, 0), _LATEST_MINUTE)
+    _set_time_zone(now.tm_gmtoff // 60 + new_minute - minute)
 
 
 def _set_time_zone(minutes_east: int) -> None:

@@ -53,12 +53,14 @@ class Kind(Enum):
     NEW_DAY = "the date changes after {number} results"
     # These show what in an answer varies by itself, and whether the rest depends on the results.
     OTHER_HOSTS = "jobs run later and on other hosts"
-    NEW_HOUR = "the time of day changes after {number} results"
+    CLOCK_BACK = "the clock is set back after {number} results"
+    CLOCK_FORWARD = "the clock is set forward after {number} results"
     OTHER_SEEDS = "the master draws other random numbers"
     ALL_WRONG = "every job returns other numbers"
 
 
 ORDER_KINDS = frozenset({Kind.REVERSED, Kind.SHUFFLED, Kind.FIRST, Kind.LAST})
+TIME_KINDS = frozenset({Kind.NEW_DAY, Kind.CLOCK_BACK, Kind.CLOCK_FORWARD})
 KILL_KINDS = frozenset({Kind.KILLED, Kind.KILLED_AT_END})
 RESUME_KINDS = frozenset({Kind.RESUMED_BEFORE, Kind.RESUMED_AFTER})
 SHARING_KINDS = {
@@ -76,7 +78,7 @@ _NAMES: dict[Kind, Iterable[str]] = {
     Kind.HOST: tuple(Trait),
 }
 
-_EVENT_START = r"job |(?:the )?master |the first |the date |the time |results |every |jobs "
+_EVENT_START = r"job |(?:the )?master |the first |the date |the clock |results |every |jobs "
 _SEPARATOR_PATTERN = re.compile(rf"\s*(?:[;,]|\bthen\b)\s*(?={_EVENT_START}|then |$)")
 _SPELLINGS = {
     r"^master ": "the master ",

@@ -33,6 +33,7 @@ from pyboinc_simulator.campaign.local_date import change_local_time
 from pyboinc_simulator.campaign.master_report import MasterObserver
 from pyboinc_simulator.campaign.original_tree import OriginalTreeFinder
 from pyboinc_simulator.campaign.result_timeouts import ResultTimeouts
+from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.probes.write_guard import WriteGuard
 
 _JOB_SPECIFIC_PATTERN = re.compile(
@@ -61,8 +62,8 @@ class Start(NamedTuple):
     hold_seconds: float | None = None
     """If results are slow, the real time for which they are held back at most, in all."""
     results_before_time_change: int | None = None
-    keeps_date: bool = False
-    """Whether only the time of day changes then."""
+    time_change: str = ""
+    """The value of the event's kind that says how the time changes then."""
 
 
 class StartRequest(NamedTuple):
@@ -98,7 +99,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
 
     def on_results(count: int) -> None:
         if count == start.results_before_time_change:
-            change_local_time(start.keeps_date)
+            change_local_time(Kind(start.time_change))
 
     on_results(0)
     steps = _StepCounter(kill_point, send_report, observer.mark_progress, on_results)

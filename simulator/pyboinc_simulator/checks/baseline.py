@@ -195,7 +195,7 @@ def _compare_with_local_run(experiments: Experiments, result: CheckResult) -> Fi
     if local.last_exit.exit_code != experiments.baseline.last_exit.exit_code:
         title = f"locally the program ends with {exit_text(local.last_exit.exit_code)}"
         return Finding(NAME, Severity.ERROR, title, evidence=end_of_stderr(local.last_exit.stderr))
-    if not experiments.changes_value(experiments.judge(local)):
+    if not experiments.check_values_differ(experiments.judge(local)):
         return None
     # What varies on either side, such as a time or a process ID, is left out.
     baseline = experiments.baseline.answer

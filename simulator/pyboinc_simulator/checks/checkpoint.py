@@ -201,7 +201,7 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
         severity = Severity.WARNING if is_rare else Severity.ERROR
         return Finding(NAME, severity, "a job fails when it is resumed", scenario, trial.evidence)
     answer = experiments.attempt(scenario)
-    if experiments.options.sameness.is_declared and not experiments.changes_value(answer):
+    if experiments.options.sameness.is_declared and not experiments.check_values_differ(answer):
         return None
     # A finished file may be a cache too, whose hits the answer counts.
     is_cache = may_be_cache or (Step.OUTPUT in steps and not _appends(trial.result))

@@ -22,7 +22,7 @@ from pyboinc.user_code import is_users_file
 from pyboinc_simulator.answers.compare import Answer, Comparison, compare
 from pyboinc_simulator.answers.lines import ChangeKind
 from pyboinc_simulator.campaign.campaign import Campaign
-from pyboinc_simulator.campaign.scenario import KILL_KINDS, Event, Kind, Scenario
+from pyboinc_simulator.campaign.scenario import KILL_KINDS, TIME_KINDS, Event, Kind, Scenario
 from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.campaign.watchdog import DEFAULT_TIMEOUT, NoEnd
 from pyboinc_simulator.checks.findings import CheckResult, Severity
@@ -205,7 +205,7 @@ class Experiments:
         if not self._is_explaining:
             self.incomplete_reasons.append(reason)
 
-    def changes_value(self, trial: Trial) -> bool:
+    def check_values_differ(self, trial: Trial) -> bool:
         """Whether the answer has other values.  If that can't be told, the check is incomplete."""
         if trial.change is ChangeKind.LAYOUT:
             name = trial.comparison.worst[0].where
@@ -351,7 +351,7 @@ def require_observed(scenario: Scenario, run: Run | None) -> None:
     if not run.last_exit.report.timeouts:
         missed += scenario.find(Kind.SLOW)
     handled = run.last_exit.results_handled
-    time_changes = scenario.find(Kind.NEW_DAY, Kind.NEW_HOUR)
+    time_changes = scenario.find(*TIME_KINDS)
     missed += [event for event in time_changes if event.number > handled]
     if missed:
         raise NotObserved(f'"{missed[0]}" did not happen, or the program did not meet it')

@@ -55,7 +55,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         elif _mentions_failure(experiments.baseline, run):
             return find_miscount(NAME, experiments, scenario, run)
     trial = experiments.attempt(scenario)
-    if not experiments.changes_value(trial):
+    if not experiments.check_values_differ(trial):
         return None
     if trial.breakage:
         return Finding(
@@ -104,4 +104,4 @@ def _all_lines(run: Run) -> list[str]:
     lines = [*run.answer.printed, *run.last_exit.stderr.splitlines()]
     for name, file in run.answer.files.items():
         lines += [name, *(lines_of_file(file.content or b"") or ())]
-    return lines
+    return [line for line in lines if "\0" not in line]  # binary data can be valid UTF-8

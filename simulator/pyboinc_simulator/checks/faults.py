@@ -175,11 +175,13 @@ def _striking_seed(experiments: Experiments) -> int | None:
 def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckResult) -> None:
     """Say what the runs have exercised, and explain those that differ."""
     tested = [one for one in verdicts if one.run.faults or one.run.kill_steps or not one.is_same]
-    changed = [one for one in tested if experiments.changes_value(one.trial)]
+    changed = [one for one in tested if experiments.check_values_differ(one.trial)]
     differing = [one for one in changed if not _only_drops(experiments, one.run)]
     for verdict in tested[:_MAX_RUNS_LISTED]:
         outcome = "the same answer as without faults"
-        if not verdict.is_same:
+        if verdict.trial.change is ChangeKind.LAYOUT:
+            outcome = verdict.trial.effect
+        elif not verdict.is_same:
             is_wrong = any(verdict is one for one in differing)
             outcome = "NOT THE SAME" if is_wrong else "the answer without the failed jobs"
         result.exercised.append(f"{verdict}: {summarise_run(verdict.run)}: {outcome}")

@@ -13,8 +13,8 @@ from pyboinc.formatting import excerpt_line
 from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
-from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines, shape_of
-from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.clock_variants import (
     TwoOutputs,
@@ -204,42 +204,54 @@ class JobExperiments:
         return trial
 
     def _report_varying_output(self, job: int, line: str) -> None:
-        """Random numbers are part of a job's result, unlike a duration or a process ID."""
+        """A part that could not be compared makes the check incomplete if it may be a result."""
         part = f'"{excerpt_line(line)}" of job {job}'
-        is_whole_output = len(self._lines_of(job, Probe())) == 1 and None not in shape_of(line)
-        if self._depends_on_a_seed(job):
+        if self._depends_on_randomness(job):
             self._experiments.mark_incomplete(
-                f"{part} could not be compared: the output depends on random numbers that are "
-                "unseeded, or seeded by the time; take a seed from the input, or set a tolerance"
+                f"{part} could not be compared, because the output depends on unseeded random "
+                "numbers; take a seed from the job's input, or set a tolerance"
             )
-        elif is_whole_output:
+        elif not self._only_reports_times(job) and self._changes_answer_by_itself(job):
             self._experiments.mark_incomplete(
-                f"the whole output of job {job} differs from run to run even without faults, so it "
-                "could not be compared; if it may vary, set a tolerance"
+                f"{part} could not be compared: it differs from run to run even without faults, "
+                "and so does the answer; take any seed from the job's input, or set a tolerance"
             )
         else:
             self._experiments.mark_not_checked(
                 f"{part}: differs from run to run even without faults"
             )
 
-    def _depends_on_a_seed(self, job: int) -> bool:
-        """Whether a part of the output is steady only if randomness and the time are fixed.
+    def _depends_on_randomness(self, job: int) -> bool:
+        """Whether a part of the output is steady with fixed randomness, and varies without.
 
-        A fast clock makes durations steady in all three runs.  A time from any other clock that is
-        equal in the first and the last run is also equal in the run between them.
+        The runs alternate, so that a coarse timestamp or duration does not look like that.
         """
         fixed = Probe((Trait.FIXED_RANDOM,))
-        free = Probe(repetition=2 * _CONFIRMATIONS)  # a run that is not cached yet
-        if self.probe(job, Probe()).observed(Step.CLOCK) and self._survives_fast_clock(job):
-            fixed = Probe((Trait.FIXED_RANDOM, Trait.FAST_CLOCK))
-            free = free._replace(traits=(Trait.OTHER_YEAR,))
-        first = self.lines_without_timestamps(job, fixed)
-        between = self.lines_without_timestamps(job, free)
-        last = self.lines_without_timestamps(job, fixed._replace(repetition=1))
-        return not _is_negligible(compare_lines(first, between, [last]))
+        first = self._lines_of(job, fixed)
+        repeats = []
+        for number in range(1, _CONFIRMATIONS + 1):
+            # The lower numbers are cached from `confirm`.
+            free = self._lines_of(job, Probe(repetition=2 * _CONFIRMATIONS + number))
+            repeats.append(self._lines_of(job, fixed._replace(repetition=number)))
+            if _is_negligible(compare_lines(first, free, repeats)):
+                return False
+        return True
 
-    def _survives_fast_clock(self, job: int) -> bool:
-        return not self.failure_of(job, self.probe(job, Probe((Trait.FAST_CLOCK,))))
+    def _only_reports_times(self, job: int) -> bool:
+        """Whether all that varies in the output are durations and timestamps of ``time``."""
+        fast = Probe((Trait.FAST_CLOCK,))
+        if not self.probe(job, Probe()).observed(Step.CLOCK):
+            return False
+        if self.failure_of(job, self.probe(job, fast)):
+            return False
+        lines = self.lines_without_timestamps(job, fast)
+        in_other_year = self.lines_without_timestamps(job, Probe((Trait.OTHER_YEAR,)))
+        return _is_negligible(compare_lines(lines, in_other_year))
+
+    def _changes_answer_by_itself(self, job: int) -> bool:
+        """Whether the program has another answer if *job* is merely computed again."""
+        trial = self._experiments.attempt(Scenario.of(Event(Kind.ALONE, job)))
+        return trial.change >= ChangeKind.LAYOUT
 
     def lines_without_timestamps(self, job: int, probe: Probe) -> list[str]:
         """Return the output of *probe*, in which the timestamps of a fast clock are 0."""

@@ -52,7 +52,7 @@ def find_miscount(
     else:
         return None
     trial = experiments.judge(replace(run, answer=without_remarks(run.answer, baseline.answer)))
-    if not experiments.changes_value(trial):
+    if not experiments.check_values_differ(trial):
         return None
     return Finding(check, Severity.WARNING, title, scenario, trial.evidence, trial.location, cause)
 

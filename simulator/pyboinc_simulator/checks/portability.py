@@ -154,7 +154,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if not trial.has_failed and (severity is Severity.ERROR or trait == Trait.HASH_SEED):
         answer = experiments.attempt(scenario)
         if trait == Trait.HASH_SEED:
-            if not experiments.changes_value(answer):
+            if not experiments.check_values_differ(answer):
                 return None
             evidence += answer.evidence
             is_wrong = _needs_one_hash_seed(experiments, scenario, job)

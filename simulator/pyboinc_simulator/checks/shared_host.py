@@ -89,7 +89,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     evidence = trial.evidence
     if not trial.has_failed:
         answer = experiments.attempt(scenario)
-        if not experiments.changes_value(answer):
+        if not experiments.check_values_differ(answer):
             return None  # as if it only reports whether it has found a cache
         effect = "returns another output"
         evidence = (*evidence, *answer.evidence)

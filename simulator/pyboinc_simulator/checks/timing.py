@@ -6,9 +6,11 @@ from dataclasses import replace
 from functools import partial
 
 from pyboinc.backends.pace import span_text
+from pyboinc.formatting import excerpt_line
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.campaign.watchdog import NoEnd
 from pyboinc_simulator.checks.experiments import Experiments, NotObserved, require_observed
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
@@ -74,7 +76,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     result = jobs.probe(job, _FAST)
     if not jobs.failure_of(job, result):
         answer = experiments.attempt(scenario)
-        if not experiments.changes_value(answer):
+        if not experiments.check_values_differ(answer):
             return None
         evidence += answer.evidence
     reading = next(iter(result.observed(Step.CLOCK)), None)
@@ -87,7 +89,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
 def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
     require_observed(scenario, trial.run)
-    if not experiments.changes_value(trial):
+    if not experiments.check_values_differ(trial):
         return None
     run = trial.run or experiments.baseline
     timeouts = run.last_exit.report.timeouts
@@ -111,22 +113,21 @@ def _expired_timeout(experiments: Experiments, scenario: Scenario) -> Finding | 
 def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | None:
     try:
         run = experiments.run(scenario)
-        if not experiments.changes_value(experiments.judge(run)):
+        if not experiments.check_values_differ(experiments.judge(run)):
             require_observed(scenario, run)
             return None
         # A date in the answer also differs if the whole run takes place on another day.
         another_day = experiments.run(Scenario.of(Event(Kind.NEW_DAY, number=0)))
-        # A duration, even a rounded one, also differs if the clock jumps within the same day.
-        jump = replace(scenario.find(Kind.NEW_DAY)[0], kind=Kind.NEW_HOUR)
-        same_day = experiments.run(Scenario.of(jump))
+        # A duration also differs if the clock jumps within the day.  Near midnight one of the two
+        # jumps is short, and a program may crash on a negative duration.
+        event = scenario.find(Kind.NEW_DAY)[0]
+        jumps = replace(event, kind=Kind.CLOCK_BACK), replace(event, kind=Kind.CLOCK_FORWARD)
+        same_day = [experiments.run(Scenario.of(jump)) for jump in jumps]
     except NoEnd as error:
         raise NotObserved(f"on another date the program does not end: {error.cause}") from None
-    trial = experiments.judge(run, [another_day])
-    control = experiments.judge(same_day, [another_day])
-    # A line that both jumps change in the same way is no duration, so the control can't excuse it.
-    if trial.comparison.added.isdisjoint(control.comparison.added):
-        trial = experiments.judge(run, [another_day, same_day])
-    if not experiments.changes_value(trial):
+    trial = experiments.judge(run, [another_day, *same_day])
+    if not experiments.check_values_differ(trial):
+        _require_different_effects(experiments, run, same_day, another_day)
         return None
     return Finding(
         NAME,
@@ -137,6 +138,20 @@ def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | Non
         trial.location,
         cause="the program reads the local date or time, and relies on it while results arrive",
     )
+
+
+def _require_different_effects(
+    experiments: Experiments, run: Run, same_day: list[Run], another_day: Run
+) -> None:
+    """A line that unequal jumps change alike may be a coarse duration, or a result by the hour."""
+    added = experiments.judge(run, [another_day]).comparison.added
+    for control in filter(experiments.has_baseline_exit_code, same_day):
+        if common := added & experiments.judge(control, [another_day]).comparison.added:
+            where, line = min(common)
+            raise NotObserved(
+                f'{where} has "{excerpt_line(line)}" if the date changes, and also if the clock '
+                "jumps within a day; check that this is a duration, and not a result"
+            )
 
 
 def _difference_by_start(jobs: JobExperiments, job: int) -> tuple[str, ...]:

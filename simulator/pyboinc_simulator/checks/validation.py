@@ -126,7 +126,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     trial = experiments.attempt(scenario)
     if finding := _one_sided_compare(experiments, scenario):
         return finding
-    if not experiments.changes_value(trial):
+    if not experiments.check_values_differ(trial):
         require_observed(scenario, trial.run)
         return None
     job = JobExperiments(experiments).job_of(scenario)

@@ -6,6 +6,7 @@ import re
 import sys
 import time
 from collections.abc import Callable
+from fractions import Fraction
 from typing import Any
 
 from pyboinc_simulator.probes.observer import Observer
@@ -76,7 +77,7 @@ class _ClockFunction:
             return self._real()
         self._observer.clock_readings += 1
         seconds = self._clock.read()
-        return int(seconds * 1e9) if self._in_nanoseconds else seconds
+        return int(Fraction(seconds) * 10**9) if self._in_nanoseconds else seconds
 
     def __reduce__(self) -> Any:
         return self.__name__

@@ -93,13 +93,18 @@ def test_array_that_varies_does_not_hide_the_order_of_another() -> None:
     assert not compared(expected, npz_of([1, 2], 0.3), repeat, name="out.npz").change
 
 
-def test_member_that_a_restarted_program_adds_is_no_leftover() -> None:
+@pytest.mark.parametrize(
+    ("name", "change"), [("rows.csv", ChangeKind.VALUE), ("rows.old.csv", ChangeKind.LEFTOVER)]
+)
+def test_member_that_a_restart_adds_is_a_leftover_if_its_name_is_new(
+    name: str, change: ChangeKind
+) -> None:
     first = tar_with("rows.csv", b"1")
     second = BytesIO(first)
     with tarfile.open(fileobj=second, mode="a") as archive:
-        archive.addfile(archive.getmember("rows.csv"), BytesIO(b"1"))
+        archive.addfile(tarfile.TarInfo(name))
     restarted = replace(answer_with("out.tar", second.getvalue()), printed_earlier=())
-    assert compare(answer_with("out.tar", first), restarted).change is ChangeKind.VALUE
+    assert compare(answer_with("out.tar", first), restarted).change is change
 
 
 def test_tar_file_in_a_zip_file_is_compared_by_its_members() -> None:

@@ -23,7 +23,8 @@ def only_check(tmp_path: Path, files: dict[str, str], name: str) -> dict:
 
 
 RETURNS_A_SECOND_VALUE = """\
-began = time.perf_counter()
+from datetime import datetime
+began = time.perf_counter_ns()
 pyboinc_save_checkpoint(1)
 time.sleep(0.2)
 output = number, {}"""
@@ -31,20 +32,23 @@ output = number, {}"""
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("value", "status"),
+    ("value", "is_printed", "status"),
     [
-        ("int(time.time())", "ok"),
-        ("time.strftime('%H:%M:%S')", "ok"),
-        ("round(time.perf_counter() - began, 4)", "ok"),
-        ("os.getpid()", "ok"),
-        ("random.random()", "incomplete"),
-        ("random.Random(time.time_ns()).random()", "incomplete"),
+        ("int(time.time())", True, "ok"),
+        ("time.perf_counter_ns() - began", True, "ok"),
+        ("time.strftime('%H:%M:%S')", False, "ok"),
+        ("os.getpid()", False, "ok"),
+        ("random.random()", False, "incomplete"),
+        ("random.Random(time.time_ns()).random()", True, "incomplete"),
+        ("random.Random(datetime.now().timestamp()).random()", True, "incomplete"),
+        ("random.Random(os.getpid()).random()", True, "incomplete"),
     ],
 )
-def test_only_random_numbers_in_an_output_make_a_check_incomplete(
-    tmp_path: Path, value: str, status: str
+def test_varying_part_of_an_output_that_may_be_a_result_makes_a_check_incomplete(
+    tmp_path: Path, value: str, is_printed: bool, status: str
 ) -> None:
-    files = program(RETURNS_A_SECOND_VALUE.format(value), end="print(len(results))")
+    end = "print(results[1])" if is_printed else "print(results[1][0])"
+    files = program(RETURNS_A_SECOND_VALUE.format(value), end=end)
     assert only_check(tmp_path, files, "checkpoint")["status"] == status
 
 
@@ -60,10 +64,11 @@ CRASHES_IF_THE_CLOCK_GOES_BACK = {
     "end": "print('total', sum(results[date.today()]))",
 }
 
-PRINTS_ITS_DURATION = {
-    "before": "from datetime import datetime\nbegan = datetime.now()",
-    "end": "print('total', sum(results.values()))\nprint('took', datetime.now() - began)",
-}
+
+def printing_its_duration(expression: str) -> dict[str, str]:
+    before = "from datetime import datetime\nbegan = datetime.now()"
+    end = f"elapsed = datetime.now() - began\nprint(results[2])\nprint('took', {expression})"
+    return program(jobs=4, before=before, end=end)
 
 
 def set_local_time(monkeypatch: pytest.MonkeyPatch, hour: int, is_east: bool) -> None:
@@ -75,23 +80,36 @@ def set_local_time(monkeypatch: pytest.MonkeyPatch, hour: int, is_east: bool) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("parts", [FILES_ROWS_BY_THE_HOUR, CRASHES_IF_THE_CLOCK_GOES_BACK])
+@pytest.mark.parametrize(
+    ("parts", "status"),
+    [(FILES_ROWS_BY_THE_HOUR, "incomplete"), (CRASHES_IF_THE_CLOCK_GOES_BACK, "warning")],
+)
 def test_change_of_the_hour_does_not_hide_a_change_of_the_date(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, parts: dict[str, str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, parts: dict[str, str], status: str
 ) -> None:
     monkeypatch.setenv("TZ", "UTC")
-    assert only_check(tmp_path, program(jobs=4, **parts), "timing")["status"] == "warning"
+    assert only_check(tmp_path, program(jobs=4, **parts), "timing")["status"] == status
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_east", [False, True])
-@pytest.mark.parametrize("hour", [0, 12])
-def test_printed_duration_does_not_depend_on_the_date(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hour: int, is_east: bool
+@pytest.mark.parametrize(
+    ("expression", "hour", "is_east"),
+    [
+        ("elapsed", 0, False),
+        ("elapsed", 0, True),
+        ("elapsed", 23, True),
+        ("round(elapsed.total_seconds() / 3600)", 0, False),
+        ("elapsed.seconds // 3600", 12, True),
+        ("round(4 / (1 + elapsed.seconds // 60), 1)", 12, False),
+        ("f'{datetime.min + elapsed:%H:%M}'", 12, False),
+    ],
+)
+def test_printed_duration_gets_no_finding_at_any_time_of_day(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expression: str, hour: int, is_east: bool
 ) -> None:
     set_local_time(monkeypatch, hour, is_east)
-    files = program(jobs=4, **PRINTS_ITS_DURATION)
-    assert only_check(tmp_path, files, "timing")["status"] == "ok"
+    report = simulate(write(tmp_path, printing_its_duration(expression)), "--select=timing")
+    assert report["findings"] == []
 
 
 HAS_A_CACHE_AND_APPENDS = """\

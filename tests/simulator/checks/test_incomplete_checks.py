@@ -229,11 +229,7 @@ def test_job_is_killed_at_its_writes_of_hidden_files(tmp_path: Path) -> None:
 @pytest.mark.parametrize("check", ["checkpoint", "portability"])
 @pytest.mark.parametrize(
     ("value", "status", "reason"),
-    [
-        ("random.random()", "incomplete", "unseeded"),
-        ("os.getpid()", "incomplete", "whole output"),
-        ("number, os.getpid()", "ok", "output"),
-    ],
+    [("random.random()", "incomplete", "unseeded"), ("os.getpid()", "ok", "output = ")],
 )
 def test_output_that_varies_by_itself_is_reported(
     tmp_path: Path, check: str, value: str, status: str, reason: str
