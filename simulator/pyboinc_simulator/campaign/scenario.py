@@ -116,6 +116,18 @@ class Scenario:
         return cls(events)
 
     @classmethod
+    def of_probe(cls, job: int, probe: Probe) -> Scenario:
+        """Return the scenario in which *job* is run as *probe*; the inverse of :meth:`probe_of`."""
+        events = [Event(Kind.HOST, job, name=trait) for trait in probe.traits]
+        for point in probe.interruptions:
+            kind = Kind.RESUMED_AFTER if point.is_after else Kind.RESUMED_BEFORE
+            events.append(Event(kind, job, point.number, point.step))
+        if other := probe.other_job:
+            kinds = {sharing: kind for kind, sharing in SHARING_KINDS.items()}
+            events.append(Event(kinds[other.sharing], job, other.job))
+        return cls.of(*events or [Event(Kind.ALONE, job)])
+
+    @classmethod
     def parse(cls, text: str) -> Scenario:
         """Read events separated by commas, semicolons or "then"; raises ``ConfigurationError``."""
         phrases = filter(None, _SEPARATOR_PATTERN.split(" ".join(text.split())))

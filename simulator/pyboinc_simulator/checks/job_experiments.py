@@ -14,7 +14,7 @@ from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
-from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
+from pyboinc_simulator.campaign.scenario import Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.clock_variants import (
     TwoOutputs,
@@ -200,10 +200,10 @@ class JobExperiments:
                 "clock; if it may vary, set a tolerance"
             )
         elif trial.varying_line and not self._experiments.options.sameness.is_declared:
-            self._report_varying_output(job, trial.varying_line)
+            self._report_varying_output(job, probe, trial.varying_line)
         return trial
 
-    def _report_varying_output(self, job: int, line: str) -> None:
+    def _report_varying_output(self, job: int, probe: Probe, line: str) -> None:
         """A part that could not be compared makes the check incomplete if it may be a result."""
         part = f'"{excerpt_line(line)}" of job {job}'
         if self._depends_on_randomness(job):
@@ -211,15 +211,17 @@ class JobExperiments:
                 f"{part} could not be compared, because the output depends on unseeded random "
                 "numbers; take a seed from the job's input, or set a tolerance"
             )
-        elif not self._only_reports_times(job) and self._changes_answer_by_itself(job):
-            self._experiments.mark_incomplete(
-                f"{part} could not be compared: it differs from run to run even without faults, "
-                "and so does the answer; take any seed from the job's input, or set a tolerance"
-            )
-        else:
-            self._experiments.mark_not_checked(
-                f"{part}: differs from run to run even without faults"
-            )
+            return
+        if not self._only_reports_times(job):
+            scenario = Scenario.of_probe(job, probe)
+            answer = self._experiments.attempt(scenario)
+            if answer.change >= ChangeKind.LAYOUT:
+                self._experiments.mark_incomplete(
+                    f"{part} could not be compared, because it varies even without faults, and "
+                    f"{answer.effect} when {scenario}; make it repeatable, or set a tolerance"
+                )
+                return
+        self._experiments.mark_not_checked(f"{part}: differs from run to run even without faults")
 
     def _depends_on_randomness(self, job: int) -> bool:
         """Whether a part of the output is steady with fixed randomness, and varies without.
@@ -247,11 +249,6 @@ class JobExperiments:
         lines = self.lines_without_timestamps(job, fast)
         in_other_year = self.lines_without_timestamps(job, Probe((Trait.OTHER_YEAR,)))
         return _is_negligible(compare_lines(lines, in_other_year))
-
-    def _changes_answer_by_itself(self, job: int) -> bool:
-        """Whether the program has another answer if *job* is merely computed again."""
-        trial = self._experiments.attempt(Scenario.of(Event(Kind.ALONE, job)))
-        return trial.change >= ChangeKind.LAYOUT
 
     def lines_without_timestamps(self, job: int, probe: Probe) -> list[str]:
         """Return the output of *probe*, in which the timestamps of a fast clock are 0."""

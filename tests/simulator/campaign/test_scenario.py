@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 from unittest.mock import Mock
@@ -58,6 +58,13 @@ def events(draw: st.DrawFn) -> Event:
 def test_scenario_is_read_back_from_its_text(chosen: list[Event]) -> None:
     scenario = Scenario.of(*chosen)
     assert Scenario.parse(str(scenario)) == scenario
+
+
+@quick
+@given(st.lists(events(), min_size=1, max_size=4))
+def test_probe_is_read_back_from_its_scenario(chosen: list[Event]) -> None:
+    probe = Scenario.of(*(replace(event, job=1) for event in chosen)).probe_of(1) or Probe()
+    assert Scenario.of_probe(1, probe).probe_of(1) == probe
 
 
 @pytest.mark.parametrize("separator", [", then ", "; ", ", ", " then ", ",\n  "])

@@ -52,6 +52,23 @@ def test_varying_part_of_an_output_that_may_be_a_result_makes_a_check_incomplete
     assert only_check(tmp_path, files, "checkpoint")["status"] == status
 
 
+RETURNS_ROWS_IN_A_DATED_ARCHIVE = """\
+import gzip
+with open("rows.txt", "a") as file:
+    for step in range(pyboinc_load_checkpoint() or 0, 3):
+        print(step, file=file, flush=True)
+        pyboinc_save_checkpoint(step + 1)
+output = gzip.compress(open("rows.txt", "rb").read(), mtime=os.getpid())"""
+
+
+@pytest.mark.slow
+def test_varying_bytes_do_not_hide_that_a_resumed_job_changes_the_answer(tmp_path: Path) -> None:
+    end = "import gzip\nprint(len(gzip.decompress(results[1])))"
+    check = only_check(tmp_path, program(RETURNS_ROWS_IN_A_DATED_ARCHIVE, end=end), "checkpoint")
+    assert check["status"] == "incomplete"
+    assert "the answer changes when job 0 is resumed" in check["incomplete"][0]
+
+
 FILES_ROWS_BY_THE_HOUR = {
     "before": "from datetime import datetime\ndef key(): return f'{datetime.now():%F %H}'",
     "handler": "results.setdefault(key(), []).append(output)",
