@@ -55,10 +55,10 @@ def excerpt(text: str) -> str:
     return "\n".join(map(excerpt_line, text.split("\n")))
 
 
-def excerpt_line(text: str) -> str:
+def excerpt_line(text: str, max_characters: int = _MAX_LINE_CHARACTERS) -> str:
     """Return untrusted output as a single printable line, truncated if it is long."""
-    if len(text) > _MAX_LINE_CHARACTERS:
-        text = f"{text[:_MAX_LINE_CHARACTERS]}..."
+    if len(text) > max_characters:
+        text = f"{text[:max_characters]}..."
     return printable_line(text)
 
 

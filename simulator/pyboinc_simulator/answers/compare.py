@@ -82,6 +82,8 @@ class Comparison:
     """Those keys of ``not_compared`` that vary even without faults."""
     masked_files: set[str] = field(default_factory=set)
     """Those of them that are whole files of the expected answer."""
+    reordered_files: set[str] = field(default_factory=set)
+    """The binary files that have the same bytes in another order, which may be right or wrong."""
     varying: set[str] = field(default_factory=set)
     """The texts, by the names in ``compared``, of which a part varies even without faults."""
     tolerance: Tolerance | None = None
@@ -304,13 +306,16 @@ def _compare_contents(
     elif old.content and new.content and Counter(old.content) == Counter(new.content):
         # The records of a binary file are unknown, but reordering them keeps each byte's count.
         comparison.not_compared[name] = "it has the same bytes in another order"
+        comparison.reordered_files.add(name)
     else:
         is_container = all(
             (one.content or b"").startswith(_CONTAINER_FORMATS) for one in (old, new)
         )
         # A member may be a database, which is read by its content only where it is a file.
         change = ChangeKind.LAYOUT if is_container or is_in_archive else ChangeKind.VALUE
-        text = f"{name} has other bytes: {new.size:,}, and {old.size:,} were expected"
+        text = f"{name} has other bytes"
+        if new.size != old.size:
+            text += f": {new.size:,}, and {old.size:,} were expected"
         comparison.compared.append(name)
         comparison.differences.append(Difference(name, change, (text,)))
 

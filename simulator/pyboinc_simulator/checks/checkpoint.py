@@ -200,15 +200,18 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
         is_rare = may_be_cache or Step.OUTPUT in steps  # few jobs are killed in their last moments
         severity = Severity.WARNING if is_rare else Severity.ERROR
         return Finding(NAME, severity, "a job fails when it is resumed", scenario, trial.evidence)
-    answer = experiments.attempt(scenario)
+    answer = JobExperiments(experiments).effect_on_answer(scenario, trial)
     if experiments.options.sameness.is_declared and not experiments.check_values_differ(answer):
         return None
     # A finished file may be a cache too, whose hits the answer counts.
     is_cache = may_be_cache or (Step.OUTPUT in steps and not _appends(trial.result))
+    no_effect = "the program's answer is the same this time"
+    if answer.comparison.masked:
+        no_effect += ", apart from what varies even without a kill"
     return Finding(
         NAME,
         Severity.WARNING if is_cache else answer.severity,
         "a job returns another output when it is resumed",
         scenario,
-        (*trial.evidence, *(answer.evidence or ["the program's answer is the same this time"])),
+        (*trial.evidence, *(answer.evidence or [no_effect])),
     )

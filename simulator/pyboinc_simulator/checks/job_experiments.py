@@ -26,6 +26,7 @@ from pyboinc_simulator.checks.experiments import (
     Experiments,
     NotObserved,
     OutOfTime,
+    Trial,
     end_of_stderr,
     exit_text,
 )
@@ -35,6 +36,7 @@ from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import CLOCK_TRAITS, FOREIGN_TRAITS, Probe, Sharing, Step, Trait
 
 _CONFIRMATIONS = 3
+_MAX_CHARACTERS_QUOTED = 80
 
 _LONG_JOB_SECONDS = 120.0
 """The checks would repeat such a job for a good part of an hour, which the user must ask for."""
@@ -181,7 +183,7 @@ class JobExperiments:
         result = self.probe(job, probe)
         self.require_interruption(job, probe)
         # With a fast clock a job may compute something else, so it is compared with its like.
-        base = Probe(tuple(trait for trait in probe.traits if trait in CLOCK_TRAITS))
+        base = _with_clock_of(probe)
         if failure := self.failure_of(job, result):
             if not any(map(result.observed, probe.traits)):  # or the job was seen to hit a trait
                 self._require_success(job, self.probe(job, base))
@@ -203,9 +205,26 @@ class JobExperiments:
             self._report_varying_output(job, probe, trial.varying_line)
         return trial
 
+    def effect_on_answer(self, scenario: Scenario, trial: JobTrial) -> Trial:
+        """Run the program in *scenario*, in which a job has had *trial*.
+
+        A duration in the job's output may reach the answer.  A run in which the job only has the
+        same clock shows that.
+        """
+        experiments = self._experiments
+        answer = experiments.attempt(scenario)
+        job = self.job_of(scenario)
+        base = _with_clock_of(scenario.probe_of(job) or Probe())
+        may_vary = bool(trial.varying_line or base.traits)
+        is_declared = experiments.options.sameness.is_declared
+        if answer.run is None or not answer.change or not may_vary or is_declared:
+            return answer
+        control = experiments.attempt(Scenario.of_probe(job, base)).run
+        return answer if control is None else experiments.judge(answer.run, [control])
+
     def _report_varying_output(self, job: int, probe: Probe, line: str) -> None:
         """A part that could not be compared makes the check incomplete if it may be a result."""
-        part = f'"{excerpt_line(line)}" of job {job}'
+        part = f'"{excerpt_line(line, _MAX_CHARACTERS_QUOTED)}" of job {job}'
         if self._depends_on_randomness(job):
             self._experiments.mark_incomplete(
                 f"{part} could not be compared, because the output depends on unseeded random "
@@ -318,6 +337,11 @@ class JobExperiments:
         """Whether the project would count two outputs as the same, by the user's ``compare``."""
         with self._campaign.after_baseline() as validator:
             return validator.same(first, second)
+
+
+def _with_clock_of(probe: Probe) -> Probe:
+    """Return the probe that leaves a job alone, but gives it the same clock as *probe*."""
+    return Probe(tuple(trait for trait in probe.traits if trait in CLOCK_TRAITS))
 
 
 def _is_negligible(difference: LineDifference) -> bool:

@@ -152,7 +152,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     severity = _MEANINGS[trait].severity
     evidence = trial.evidence
     if not trial.has_failed and (severity is Severity.ERROR or trait == Trait.HASH_SEED):
-        answer = experiments.attempt(scenario)
+        answer = jobs.effect_on_answer(scenario, trial)
         if trait == Trait.HASH_SEED:
             if not experiments.check_values_differ(answer):
                 return None

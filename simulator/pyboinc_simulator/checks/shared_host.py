@@ -88,7 +88,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     effect = "fails"
     evidence = trial.evidence
     if not trial.has_failed:
-        answer = experiments.attempt(scenario)
+        answer = jobs.effect_on_answer(scenario, trial)
         if not experiments.check_values_differ(answer):
             return None  # as if it only reports whether it has found a cache
         effect = "returns another output"

@@ -188,3 +188,29 @@ def test_changed_binary_file_is_no_mention_of_a_failure(
     end = f"open('total.bin', 'wb').write({start!r} + bytes([0, 80 + sum(results.values())]))"
     files = program(jobs=4, more="lambda failure: None", end=end)
     assert only_check(tmp_path, files, "failed-job")["status"] == status
+
+
+COUNTS_ITS_RESUMES = """\
+began = time.monotonic()
+starts = (pyboinc_load_checkpoint() or 0) + 1
+pyboinc_save_checkpoint(starts)
+output = {"value": number, "starts": starts, "seconds": time.monotonic() - began}"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key", "status"), [("value", "warning"), ("starts", "error")])
+def test_printed_duration_of_a_resumed_job_is_no_change_of_the_answer(
+    tmp_path: Path, key: str, status: str
+) -> None:
+    end = f"print('result', results[1][{key!r}])\nprint('took', results[1]['seconds'])"
+    assert (
+        only_check(tmp_path, program(COUNTS_ITS_RESUMES, end=end), "checkpoint")["status"] == status
+    )
+
+
+@pytest.mark.slow
+def test_binary_file_with_its_bytes_in_another_order_does_not_pass(tmp_path: Path) -> None:
+    end = "open('rows.bin', 'wb').write(bytes([255, *results.values()]))"
+    check = only_check(tmp_path, program(jobs=3, end=end), "order")
+    assert check["status"] == "incomplete"
+    assert check["incomplete"][0].startswith("rows.bin has the same bytes in another order")
