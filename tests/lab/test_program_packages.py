@@ -250,6 +250,12 @@ def test_damaged_wheel_is_not_found_so_that_it_is_sent_again(site: Site) -> None
         wheels.find("../x")
 
 
+def test_module_that_was_edited_to_the_same_size_is_sent(site: Site) -> None:
+    site.publish("waves-1.0", text="SPEED = 0.5")
+    site.install(files_of("waves-1.0", text="SPEED = 0.5") | {"waves/__init__.py": "SPEED = 0.7"})
+    assert site.sent(site.submit("waves"), LINUX) == {"waves": "SPEED = 0.7"}
+
+
 def test_private_packages_are_sent_and_never_looked_up(site: Site) -> None:
     editable = {"url": (site.path / "checkout").as_uri(), "dir_info": {"editable": True}}
     installed = files_of("model-1.0", "local") | files_of("local-1.0") | files_of("edited-1.0")

@@ -12,10 +12,12 @@ import os
 import re
 import sys
 import sysconfig
+from base64 import urlsafe_b64encode
 from collections.abc import Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from hashlib import sha256
 from importlib.metadata import Distribution, distributions
 from importlib.util import find_spec
 from pathlib import Path
@@ -185,12 +187,12 @@ def _read_distribution(name: str, distribution: Distribution) -> Package:
         return package
 
     is_edited = False
-    for member, _, size in filter(None, csv.reader(record.splitlines())):
+    for member, digest, size in filter(None, csv.reader(record.splitlines())):
         path = Path(str(distribution.locate_file(member)))
         is_local = member.startswith(("../", "/")) or member.endswith("/direct_url.json")
         if not is_local and "__pycache__" not in path.parts and path.is_file():
             package.files[member] = path
-            is_edited |= size not in ("", str(path.stat().st_size)) and member.endswith(".py")
+            is_edited |= member.endswith(".py") and not _matches_record(path, digest, size)
     tags = re.findall(r"^Tag: .*-(\S+)", _text(distribution, "WHEEL"), re.MULTILINE)
     is_from_wheel = _text(distribution, "INSTALLER").strip() not in ("conda", "debian", "rpm")
     package.tags = sorted({*".".join(tags).split(".")} - {"", "any"}) if is_from_wheel else []
@@ -198,6 +200,18 @@ def _read_distribution(name: str, distribution: Distribution) -> Package:
     if is_from_wheel and not is_edited and not _text(distribution, "direct_url.json"):
         package.fingerprint = fingerprint(record)
     return package
+
+
+def _matches_record(path: Path, digest: str, size: str) -> bool:
+    """Whether a file has the *digest* and the *size* that its RECORD gives, if any."""
+    if size not in ("", str(path.stat().st_size)):
+        return False
+    algorithm, _, expected = digest.partition("=")
+    if algorithm != "sha256":
+        return True
+    actual = sha256(path.read_bytes()).digest()
+    # The standard asks for Base64, but some build tools write hexadecimal digits.
+    return expected.rstrip("=") in (urlsafe_b64encode(actual).decode().rstrip("="), actual.hex())
 
 
 def _read_module(path: Path) -> Package:
