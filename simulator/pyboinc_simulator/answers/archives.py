@@ -11,8 +11,6 @@ from io import BytesIO
 
 MAX_UNPACKED_BYTES = 64 << 20
 
-REPEATED_MEMBER_SUFFIX = " (again)"
-
 _GZIP_START = b"\x1f\x8b"
 _ZIP_START = b"PK\3\4"
 _TAR_MAGIC = b"ustar\0", b"ustar  \0"  # POSIX and GNU
@@ -53,21 +51,15 @@ def members_of_zip(data: bytes) -> list[tuple[str, bytes]] | None:
         return [(entry.filename, archive.read(entry)) for entry in entries]
 
 
-def members_of_tar(data: bytes) -> dict[str, bytes] | None:
-    """Return the contents in a tar file by name; None for another file, or a damaged one."""
+def members_of_tar(data: bytes) -> list[tuple[str, bytes]] | None:
+    """Return the names and contents in a tar file; None for another file, or a damaged one."""
     try:
         data = decompress(data)
         if not data.startswith(_TAR_MAGIC, _TAR_MAGIC_OFFSET):
             return None
         with tarfile.open(fileobj=BytesIO(data), mode="r:") as archive:
             _require_room(member.size for member in archive)
-            contents: dict[str, bytes] = {}
-            for member in archive:
-                name = member.name
-                while name in contents:  # a restarted program may append a member again
-                    name += REPEATED_MEMBER_SUFFIX
-                contents[name] = _content_of(archive, member)
-            return contents
+            return [(member.name, _content_of(archive, member)) for member in archive]
     except UNPACKING_ERRORS:
         return None
 

@@ -39,8 +39,8 @@ def lines_of_file(data: bytes) -> list[str] | None:
         data = decompress(data)
         if (members := members_of_zip(data)) is not None:
             return _lines_of_archive(members)
-        if (contents := members_of_tar(data)) is not None:
-            return _lines_of_archive(contents.items())
+        if (members := members_of_tar(data)) is not None:
+            return _lines_of_archive(members)
         if data.startswith(_ARRAY_START):
             return _lines_of_array(np.load(BytesIO(data), allow_pickle=False))
         if data.startswith(_PICKLE_START):
@@ -54,7 +54,7 @@ def lines_of_file(data: bytes) -> list[str] | None:
         return expand_containers(text.splitlines())
 
 
-def _lines_of_archive(members: Iterable[tuple[str, bytes]]) -> list[str]:
+def _lines_of_archive(members: list[tuple[str, bytes]]) -> list[str]:
     """Return the lines of an archive's *members*, each with the member's name."""
     lines = []
     for name, data in members:

@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from pyboinc.formatting import excerpt_line
-from pyboinc_simulator.answers.archives import REPEATED_MEMBER_SUFFIX, members_of_tar
+from pyboinc_simulator.answers.archives import members_of_tar
 from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file, rows_of_arrays
 from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
 from pyboinc_simulator.answers.ignored_files import is_compared, why_it_may_differ
@@ -67,8 +67,8 @@ class Difference(NamedTuple):
     change: ChangeKind
     lines: tuple[str, ...]
     is_small: bool = False
-    added: frozenset[str] = frozenset()
-    """All lines of a text that only the actual answer has."""
+    replacements: frozenset[str] = frozenset()
+    """The actual lines of a text, if they take the place of as many expected ones."""
 
 
 @dataclass
@@ -82,8 +82,8 @@ class Comparison:
     """Those keys of ``not_compared`` that vary even without faults."""
     masked_files: set[str] = field(default_factory=set)
     """Those of them that are whole files of the expected answer."""
-    reordered_files: set[str] = field(default_factory=set)
-    """The binary files that have the same bytes in another order, which may be right or wrong."""
+    undecided: dict[str, str] = field(default_factory=dict)
+    """The files whose difference may be right or wrong, each with the rest of a sentence on it."""
     varying: set[str] = field(default_factory=set)
     """The texts, by the names in ``compared``, of which a part varies even without faults."""
     tolerance: Tolerance | None = None
@@ -100,11 +100,6 @@ class Comparison:
     def lines(self) -> list[str]:
         """The most serious differences, as they are shown to the user."""
         return [line for difference in self.worst for line in difference.lines]
-
-    @property
-    def added(self) -> set[tuple[str, str]]:
-        """The lines that the most serious differences add, each with the name of its text."""
-        return {(one.where, line) for one in self.worst for line in one.added}
 
     def mask(self, what: str) -> None:
         self.not_compared[what] = _VARIES
@@ -132,14 +127,10 @@ class Comparison:
         if difference.change:
             heading = f"{where} (- expected, + actual):"
             lines = heading, *(f"  {line}" for line in show_difference(difference))
+            is_one_for_one = len(difference.added) == len(difference.missing)
+            replacements = frozenset(difference.added if is_one_for_one else ())
             self.differences.append(
-                Difference(
-                    where,
-                    difference.change,
-                    lines,
-                    is_small(difference),
-                    frozenset(difference.added),
-                )
+                Difference(where, difference.change, lines, is_small(difference), replacements)
             )
 
 
@@ -264,30 +255,35 @@ def _compare_file(
             mask(name)
         else:
             text = f"{name} is {'missing' if new == REMOVED else 'there, and should not be'}"
-            is_extra = old == REMOVED and not path.endswith(REPEATED_MEMBER_SUFFIX)
-            is_leftover = is_extra and actual.printed_earlier is not None
+            is_leftover = old == REMOVED and actual.printed_earlier is not None
             change = ChangeKind.LEFTOVER if is_leftover else ChangeKind.VALUE
             comparison.compared.append(name)
             comparison.differences.append(Difference(name, change, (text,)))
-    elif (old_members := _unpack_tar(expected, path)) and (
-        new_members := _unpack_tar(actual, path)
-    ):
-        other_members = [_unpack_tar(repeat, path) or Answer() for repeat in repeats]
-        _compare_files(old_members, new_members, other_members, comparison)
+    elif all(members_of_tar(file.content or b"") is not None for file in (old, new)):
+        _compare_tar(path, [expected, actual, *repeats], comparison)
     else:
         _compare_contents(name, [old, new, *others], expected.is_archive, comparison)
 
 
-def _unpack_tar(answer: Answer, path: str) -> Answer | None:
-    """Return the members of the tar file at *path* like files in a directory of that name."""
-    members = members_of_tar(answer.files.get(path, REMOVED).content or b"")
-    if members is None:
-        return None
-    files = {
-        f"{path}/{name}": WrittenFile(sha256(content).hexdigest(), len(content), content)
-        for name, content in members.items()
-    }
-    return replace(answer, files=files, is_archive=True)
+def _compare_tar(path: str, answers: list[Answer], comparison: Comparison) -> None:
+    """Compare the tar file at *path* as it is extracted: the last member of a name counts."""
+    unpacked = []
+    overwritten = []
+    for answer in answers:
+        members = members_of_tar(answer.files.get(path, REMOVED).content or b"") or []
+        files = {
+            f"{path}/{name}": WrittenFile(sha256(content).hexdigest(), len(content), content)
+            for name, content in members
+        }
+        unpacked.append(replace(answer, files=files, is_archive=True))
+        overwritten.append(len(members) - len(files))
+    expected, actual, *repeats = unpacked
+    _compare_files(expected, actual, repeats, comparison)
+    if overwritten[0] != overwritten[1]:
+        comparison.undecided[excerpt_line(path)] = (
+            "has another number of members whose name is repeated, which a reader may count twice; "
+            "write it once, at the end"
+        )
 
 
 def _compare_contents(
@@ -306,7 +302,10 @@ def _compare_contents(
     elif old.content and new.content and Counter(old.content) == Counter(new.content):
         # The records of a binary file are unknown, but reordering them keeps each byte's count.
         comparison.not_compared[name] = "it has the same bytes in another order"
-        comparison.reordered_files.add(name)
+        comparison.undecided[name] = (
+            "has the same bytes in another order, so its values may be in the wrong places; write "
+            "them in the order of the inputs"
+        )
     else:
         is_container = all(
             (one.content or b"").startswith(_CONTAINER_FORMATS) for one in (old, new)

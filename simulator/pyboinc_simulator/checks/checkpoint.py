@@ -184,6 +184,16 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     return replace(finding, location=location, cause=cause, fix=fix)
 
 
+def _accumulates(jobs: JobExperiments, scenario: Scenario, trial: JobTrial) -> bool:
+    """Whether each kill adds to the damage, as with appended rows, but not with a cache's hit."""
+    if not _appends(trial.result):
+        return False
+    job = jobs.job_of(scenario)
+    probe = scenario.probe_of(job) or Probe()
+    interruptions = (*probe.interruptions, probe.interruptions[-1])
+    return jobs.attempt(job, probe._replace(interruptions=interruptions)).evidence != trial.evidence
+
+
 def _appends(result: ProbeResult) -> bool:
     """Whether a job appends to a file in its working directory, or may do so unseen."""
     return any(
@@ -200,11 +210,12 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
         is_rare = may_be_cache or Step.OUTPUT in steps  # few jobs are killed in their last moments
         severity = Severity.WARNING if is_rare else Severity.ERROR
         return Finding(NAME, severity, "a job fails when it is resumed", scenario, trial.evidence)
-    answer = JobExperiments(experiments).effect_on_answer(scenario, trial)
+    jobs = JobExperiments(experiments)
+    answer = jobs.effect_on_answer(scenario, trial)
     if experiments.options.sameness.is_declared and not experiments.check_values_differ(answer):
         return None
     # A finished file may be a cache too, whose hits the answer counts.
-    is_cache = may_be_cache or (Step.OUTPUT in steps and not _appends(trial.result))
+    is_cache = may_be_cache or (Step.OUTPUT in steps and not _accumulates(jobs, scenario, trial))
     no_effect = "the program's answer is the same this time"
     if answer.comparison.masked:
         no_effect += ", apart from what varies even without a kill"

@@ -305,11 +305,8 @@ class Experiments:
         self.not_compared |= comparison.not_compared
         self.masked |= dict.fromkeys(comparison.masked)
         self.masked_files |= comparison.masked_files
-        for name in sorted(comparison.reordered_files):
-            self.mark_incomplete(
-                f"{name} has the same bytes in another order, so its values may be in the wrong "
-                "places; write them in the order of the inputs"
-            )
+        for name, doubt in comparison.undecided.items():
+            self.mark_incomplete(f"{name} {doubt}")
         return Trial(run, comparison)
 
     def compare(

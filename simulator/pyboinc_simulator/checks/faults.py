@@ -190,7 +190,8 @@ def report(experiments: Experiments, verdicts: Sequence[Verdict], result: CheckR
     if struck := sum((verdict.run.faults for verdict in verdicts), Counter[str]()):
         counts = ", ".join(f"{count} {kind}" for kind, count in sorted(struck.items()))
         result.exercised.append(f"faults that struck: {counts}")
-    if wrong := sum(len(verdict.run.wrong) for verdict in verdicts if verdict.is_same):
+    unchanged = (one for one in verdicts if one.trial.change < ChangeKind.LAYOUT)
+    if wrong := sum(len(verdict.run.wrong) for verdict in unchanged):
         outputs = pluralize(wrong, "wrong output was", "wrong outputs were")
         result.not_checked.append(f"{outputs} accepted; none changed what was compared")
     if not tested:

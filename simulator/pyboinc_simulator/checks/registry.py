@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.parsing.spelling import suggest_name
-from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.campaign.scenario import (
+    KILL_KINDS,
+    ORDER_KINDS,
+    PROBE_KINDS,
+    RESUME_KINDS,
+    SHARING_KINDS,
+    Kind,
+    Scenario,
+)
 from pyboinc_simulator.checks import (
     baseline,
     checkpoint,
@@ -27,24 +35,30 @@ from pyboinc_simulator.checks.findings import CheckResult, Finding
 
 
 class Check(NamedTuple):
-    """*run* chooses scenarios and reports on them; *examine* judges one, as ``--scenario`` asks."""
+    """*run* chooses scenarios and reports on them.
+
+    *examine* judges one that has an event of the *kinds*, as ``--scenario`` asks.
+    """
 
     run: Callable[[Experiments, CheckResult], None]
     examine: Callable[[Experiments, Scenario], Finding | None] | None = None
+    kinds: Collection[Kind] = ()
 
+
+_WRONG_OUTPUT_KINDS = Kind.WRONG, Kind.NAN, Kind.FAR_OFF
 
 CHECKS = {
-    baseline.NAME: Check(baseline.run, baseline.examine),
+    baseline.NAME: Check(baseline.run, baseline.examine, PROBE_KINDS),
     limits.NAME: Check(limits.run),
-    order.NAME: Check(order.run, order.examine),
-    master_restart.NAME: Check(master_restart.run, master_restart.examine),
-    checkpoint.NAME: Check(checkpoint.run, checkpoint.examine),
-    determinism.NAME: Check(determinism.run, determinism.examine),
-    failed_job.NAME: Check(failed_job.run, failed_job.examine),
-    validation.NAME: Check(validation.run, validation.examine),
-    portability.NAME: Check(portability.run, portability.examine),
-    shared_host.NAME: Check(shared_host.run, shared_host.examine),
-    timing.NAME: Check(timing.run, timing.examine),
+    order.NAME: Check(order.run, order.examine, ORDER_KINDS),
+    master_restart.NAME: Check(master_restart.run, master_restart.examine, KILL_KINDS),
+    checkpoint.NAME: Check(checkpoint.run, checkpoint.examine, RESUME_KINDS),
+    determinism.NAME: Check(determinism.run, determinism.examine, [Kind.HOST, Kind.ALONE]),
+    failed_job.NAME: Check(failed_job.run, failed_job.examine, [Kind.FAILS]),
+    validation.NAME: Check(validation.run, validation.examine, _WRONG_OUTPUT_KINDS),
+    portability.NAME: Check(portability.run, portability.examine, [Kind.HOST]),
+    shared_host.NAME: Check(shared_host.run, shared_host.examine, SHARING_KINDS),
+    timing.NAME: Check(timing.run, timing.examine, [Kind.SLOW, Kind.NEW_DAY, Kind.HOST]),
 }
 """In the order in which they run.  The runs with the requested faults come after them."""
 

@@ -252,22 +252,28 @@ def _examine(
         raise ConfigurationError(
             f"the scenario names job {unknown[0]}, but the program has {count}, numbered from 0"
         )
-    if result.name == SCENARIO:
-        trial = experiments.attempt(scenario)
-        report.scenario_run = trial.run
-        if trial.change:
-            title = f"{trial.effect} in this scenario"
-            finding = Finding(
-                SCENARIO, trial.severity, title, scenario, trial.evidence, trial.location
-            )
-            result.add(replace(finding, flags=("--scenario", str(scenario))))
-        else:
-            _require_all_events(experiments, scenario, trial.run)
-    elif result.name in CHECKS and (examine := CHECKS[result.name].examine) is not None:
-        result.add(examine(experiments, scenario))
-    else:
+    check = CHECKS.get(result.name)
+    examine = check.examine if check else None
+    if examine is None and result.name != SCENARIO:
         raise ConfigurationError(f"the check {result.name} takes no scenario; leave --select out")
+    if check and examine and scenario.find(*check.kinds):
+        result.add(examine(experiments, scenario))
+    else:  # a check would give its own causes for a case that it does not test
+        _compare_answer(experiments, scenario, result, report)
     result.exercised.append(str(scenario))
+
+
+def _compare_answer(
+    experiments: Experiments, scenario: Scenario, result: CheckResult, report: Report
+) -> None:
+    trial = experiments.attempt(scenario)
+    report.scenario_run = trial.run
+    if trial.change:
+        title = f"{trial.effect} in this scenario"
+        finding = Finding(SCENARIO, trial.severity, title, scenario, trial.evidence, trial.location)
+        result.add(replace(finding, flags=("--scenario", str(scenario))))
+    else:
+        _require_all_events(experiments, scenario, trial.run)
 
 
 def _require_all_events(experiments: Experiments, scenario: Scenario, run: Run | None) -> None:

@@ -6,7 +6,6 @@ from dataclasses import replace
 from functools import partial
 
 from pyboinc.backends.pace import span_text
-from pyboinc.formatting import excerpt_line
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.lines import ChangeKind, compare_lines
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
@@ -127,7 +126,7 @@ def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | Non
         raise NotObserved(f"on another date the program does not end: {error.cause}") from None
     trial = experiments.judge(run, [another_day, *same_day])
     if not experiments.check_values_differ(trial):
-        _require_different_effects(experiments, run, same_day, another_day)
+        _require_only_durations(experiments, run, same_day, another_day)
         return None
     return Finding(
         NAME,
@@ -140,17 +139,24 @@ def _changed_date(experiments: Experiments, scenario: Scenario) -> Finding | Non
     )
 
 
-def _require_different_effects(
+def _require_only_durations(
     experiments: Experiments, run: Run, same_day: list[Run], another_day: Run
 ) -> None:
-    """A line that unequal jumps change alike may be a coarse duration, or a result by the hour."""
-    added = experiments.judge(run, [another_day]).comparison.added
-    for control in filter(experiments.has_baseline_exit_code, same_day):
-        if common := added & experiments.judge(control, [another_day]).comparison.added:
-            where, line = min(common)
+    """A duration keeps its line, and unequal jumps give it unequal values."""
+    by_other_jumps = {
+        line
+        for control in filter(experiments.has_baseline_exit_code, same_day)
+        for difference in experiments.judge(control, [another_day]).comparison.worst
+        for line in difference.replacements
+    }
+    trial = experiments.judge(run, [another_day])
+    if trial.change is not ChangeKind.VALUE:
+        return
+    for difference in trial.comparison.worst:
+        if not difference.replacements or difference.replacements & by_other_jumps:
             raise NotObserved(
-                f'{where} has "{excerpt_line(line)}" if the date changes, and also if the clock '
-                "jumps within a day; check that this is a duration, and not a result"
+                f"{difference.where} changes if the date changes, and also if the clock "
+                "jumps within a day; check that no result depends on the time"
             )
 
 

@@ -66,12 +66,14 @@ def test_binary_member_that_differs_is_a_warning_unless_it_always_does() -> None
     assert (varying.change, varying.masked_files) == (ChangeKind.NONE, {"out.tar/grid.bin"})
 
 
-def test_member_that_is_appended_again_is_noticed() -> None:
+@pytest.mark.parametrize(("content", "change"), [(b"1", ChangeKind.NONE), (b"2", ChangeKind.VALUE)])
+def test_member_that_is_appended_again_is_noticed(content: bytes, change: ChangeKind) -> None:
     once = tar_with("rows.csv", b"1")
     twice = BytesIO(once)
     with tarfile.open(fileobj=twice, mode="a") as archive:
-        archive.addfile(archive.getmember("rows.csv"), BytesIO(b"1"))
-    assert compared(once, twice.getvalue()).change is ChangeKind.VALUE
+        archive.addfile(archive.getmember("rows.csv"), BytesIO(content))
+    comparison = compared(once, twice.getvalue())
+    assert (comparison.change, list(comparison.undecided)) == (change, ["out.tar"])
 
 
 def test_truncated_tar_file_differs() -> None:
@@ -93,18 +95,13 @@ def test_array_that_varies_does_not_hide_the_order_of_another() -> None:
     assert not compared(expected, npz_of([1, 2], 0.3), repeat, name="out.npz").change
 
 
-@pytest.mark.parametrize(
-    ("name", "change"), [("rows.csv", ChangeKind.VALUE), ("rows.old.csv", ChangeKind.LEFTOVER)]
-)
-def test_member_that_a_restart_adds_is_a_leftover_if_its_name_is_new(
-    name: str, change: ChangeKind
-) -> None:
+def test_member_that_a_restart_adds_is_a_leftover() -> None:
     first = tar_with("rows.csv", b"1")
     second = BytesIO(first)
     with tarfile.open(fileobj=second, mode="a") as archive:
-        archive.addfile(tarfile.TarInfo(name))
+        archive.addfile(tarfile.TarInfo("rows.old.csv"))
     restarted = replace(answer_with("out.tar", second.getvalue()), printed_earlier=())
-    assert compare(answer_with("out.tar", first), restarted).change is change
+    assert compare(answer_with("out.tar", first), restarted).change is ChangeKind.LEFTOVER
 
 
 def test_tar_file_in_a_zip_file_is_compared_by_its_members() -> None:

@@ -214,3 +214,43 @@ def test_binary_file_with_its_bytes_in_another_order_does_not_pass(tmp_path: Pat
     check = only_check(tmp_path, program(jobs=3, end=end), "order")
     assert check["status"] == "incomplete"
     assert check["incomplete"][0].startswith("rows.bin has the same bytes in another order")
+
+
+@pytest.mark.slow
+def test_rows_that_a_jump_of_the_clock_loses_are_no_duration(tmp_path: Path) -> None:
+    files = program(
+        jobs=4,
+        before="from datetime import datetime\nbegan = datetime.now()",
+        handler="if abs(datetime.now() - began).seconds < 3600: results[job.input] = output",
+        end="for row in results.items(): print(*row)",
+    )
+    assert only_check(tmp_path, files, "timing")["status"] == "incomplete"
+
+
+HAS_A_CACHE_AND_A_LOG = """\
+with open("job.log", "a") as file:
+    print("started", file=file)
+output = number, os.path.exists(".table")
+open(".table", "w").close()"""
+
+
+@pytest.mark.slow
+def test_cache_hit_is_no_error_although_the_job_appends_to_a_log(tmp_path: Path) -> None:
+    report = simulate(write(tmp_path, program(HAS_A_CACHE_AND_A_LOG)), "--select=checkpoint")
+    assert {finding["severity"] for finding in report["findings"]} == {"warning"}
+
+
+@pytest.mark.slow
+def test_member_that_a_restart_appends_again_does_not_pass(tmp_path: Path) -> None:
+    end = "from tarfile import *\nwith open('out.tar', 'a') as tar: tar.addfile(TarInfo('a'))"
+    assert only_check(tmp_path, program(end=end), "master-restart")["status"] == "incomplete"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("check", ["checkpoint", "order", "timing"])
+def test_case_that_the_selected_check_does_not_test_is_run_without_a_cause(
+    tmp_path: Path, check: str
+) -> None:
+    master = write(tmp_path, program(jobs=2))
+    (finding,) = simulate(master, "--select", check, "--scenario=job 1 fails")["findings"]
+    assert (finding["title"], finding["cause"]) == ("the run breaks in this scenario", "")
