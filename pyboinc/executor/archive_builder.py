@@ -11,7 +11,9 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from hashlib import sha256
+from io import BytesIO
 from pathlib import Path
+from zipfile import ZipFile
 
 from pyboinc.analysis.include_patterns import IncludedFiles
 from pyboinc.backends import simulated
@@ -22,6 +24,7 @@ from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
 from pyboinc.executor.call_reads import (
     ARGUMENTS,
     INHERITED_PREFIX,
+    MISSING,
     VARIABLE_PREFIX,
     first_change,
     inputs_to_send,
@@ -37,6 +40,7 @@ from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import Calls
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.recorder import may_be_data
+from pyboinc.slave.calls import EDITION_FILE, MANIFEST_FILE
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files_left import STAYS_THERE as FILES_LEFT_WARNING
 from pyboinc.worker.processes import LINUX
@@ -260,7 +264,13 @@ def _note_of_trial(archive: VolunteerArchive, job_input: bytes) -> Path | None:
     """
     if simulated.passed_trials is None:
         return None
-    return simulated.passed_trials / f"{archive.bundle.digest}-{sha256(job_input).hexdigest()}"
+    # Two members also cover what differs in each run, such as the names of temporary files.
+    with ZipFile(BytesIO(archive.bundle.data)) as members:
+        checksums = {member.filename: member.CRC for member in members.infolist()}
+    del checksums[MANIFEST_FILE], checksums[EDITION_FILE]
+    reads = {name: "" for name, state in archive.needs.reads.items() if state != MISSING}
+    contents = checksums, replace(archive.needs, reads=reads), job_input
+    return simulated.passed_trials / sha256(repr(contents).encode()).hexdigest()
 
 
 def _sample(calls: Sequence[VolunteerCall], count: int) -> list[VolunteerCall]:
