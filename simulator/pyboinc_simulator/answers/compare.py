@@ -36,6 +36,7 @@ PRINTED = "what it printed"
 
 _VARIES = "differs from run to run even without faults (a time, a host, random numbers)"
 _MAX_LINES_SHOWN = 4  # of each side
+_MAX_MASKED_LISTED = 5
 _CONTEXT_CHARACTERS = 40
 
 _GENERATED_PATTERN = re.compile(r"(?:[^\W_]*\d[^\W_]*[-_:]?)+")
@@ -121,9 +122,11 @@ class Comparison:
         return difference.change
 
     def add(self, where: str, difference: LineDifference) -> None:
-        if difference.masked is not None:
+        for line in difference.masked[:_MAX_MASKED_LISTED]:
             self.varying.add(where)
-            self.mask(f'"{excerpt_line(difference.masked)}" in {where}')
+            self.mask(f'"{excerpt_line(line)}" in {where}')
+        if len(difference.masked) > _MAX_MASKED_LISTED:
+            self.mask(f"further lines in {where}")
         if difference.change:
             heading = f"{where} (- expected, + actual):"
             lines = heading, *(f"  {line}" for line in show_difference(difference))

@@ -77,8 +77,8 @@ class LineDifference:
     change: ChangeKind = ChangeKind.NONE
     missing: list[str] = field(default_factory=list)
     added: list[str] = field(default_factory=list)
-    masked: str | None = None
-    """An example of a line in which a difference was ignored, if there is one."""
+    masked: list[str] = field(default_factory=list)
+    """One line of each table in which a difference was ignored."""
 
     def note(self, change: ChangeKind, missing: Iterable[str], added: Iterable[str]) -> None:
         """Record lines that differ; only those of the most serious change are kept."""
@@ -132,13 +132,13 @@ def compare_lines(
         other_rows = [other.get(shape, []) for other in others]
         columns = _varying_columns(old_rows, other_rows)
         if columns is None or (words_vary and not old_rows):
-            difference.masked = difference.masked or (old_rows or new_rows)[0].line
+            difference.masked.append((old_rows or new_rows)[0].line)
             continue
         if columns and tolerance is not None:
             columns = _beyond_tolerance(columns, old_rows, other_rows, numbers)
         if columns:
             old_rows, new_rows = _masked(old_rows, columns), _masked(new_rows, columns)
-            difference.masked = difference.masked or old_rows[0].line
+            difference.masked.append(old_rows[0].line)
         if is_progress:
             _compare_progress(old_rows, new_rows, difference)
         elif shape != (None,) or any(rows != old.get(shape) for rows in other_rows):

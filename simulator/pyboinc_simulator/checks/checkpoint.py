@@ -69,7 +69,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 def _kind_of_difference(trial: JobTrial) -> str:
     if trial.evidence:
         return "changed"
-    return "varies" if trial.varying_line else ""
+    return "varies" if trial.varying_lines else ""
 
 
 def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: CheckResult) -> None:
@@ -170,7 +170,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     job = jobs.job_of(scenario)
     probe = scenario.probe_of(job) or Probe()
     trial = jobs.attempt(job, probe)
-    if not trial.evidence and not (trial.varying_line and scenario.find(Kind.ALIKE)):
+    if not trial.evidence and not (trial.varying_lines and scenario.find(Kind.ALIKE)):
         return None
     finding = _judge(experiments, scenario, trial)
     if finding is None:

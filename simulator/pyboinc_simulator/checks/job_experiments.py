@@ -9,7 +9,7 @@ from dataclasses import dataclass, replace
 
 from pyboinc.backends.pace import span_text
 from pyboinc.errors import ConfigurationError
-from pyboinc.formatting import excerpt_line
+from pyboinc.formatting import excerpt_line, shorten_list
 from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
@@ -36,6 +36,7 @@ from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import CLOCK_TRAITS, FOREIGN_TRAITS, Probe, Sharing, Step, Trait
 
 _CONFIRMATIONS = 3
+_MAX_LINES_QUOTED = 3
 _MAX_CHARACTERS_QUOTED = 80
 
 _LONG_JOB_SECONDS = 120.0
@@ -48,13 +49,13 @@ _FRAME_PATTERN = re.compile(r'^ *File "([^"<]+)", line (\d+)', re.MULTILINE)
 class JobTrial:
     """The *result* of a probe, and the *evidence* if its output is missing or has changed.
 
-    *varying_line* shows a part of the output that differs in every run, and so was not compared.
+    *varying_lines* show the parts of the output that differ in every run, and were not compared.
     *doubt* has the lines of a difference in a value that depends on the clock, but is no duration.
     """
 
     result: ProbeResult
     evidence: tuple[str, ...] = ()
-    varying_line: str = ""
+    varying_lines: tuple[str, ...] = ()
     doubt: tuple[str, ...] = ()
 
     @property
@@ -201,8 +202,8 @@ class JobExperiments:
                 f"job {job} returns another value ({change}), but that value also depends on the "
                 "clock; if it may vary, set a tolerance"
             )
-        elif trial.varying_line and not self._experiments.options.sameness.is_declared:
-            self._report_varying_output(job, probe, trial.varying_line)
+        elif trial.varying_lines and not self._experiments.options.sameness.is_declared:
+            self._report_varying_output(job, probe, trial.varying_lines)
         return trial
 
     def effect_on_answer(self, scenario: Scenario, trial: JobTrial) -> Trial:
@@ -215,16 +216,17 @@ class JobExperiments:
         answer = experiments.attempt(scenario)
         job = self.job_of(scenario)
         base = _with_clock_of(scenario.probe_of(job) or Probe())
-        may_vary = bool(trial.varying_line or base.traits)
+        may_vary = bool(trial.varying_lines or base.traits)
         is_declared = experiments.options.sameness.is_declared
         if answer.run is None or not answer.change or not may_vary or is_declared:
             return answer
         control = experiments.attempt(Scenario.of_probe(job, base)).run
         return answer if control is None else experiments.judge(answer.run, [control])
 
-    def _report_varying_output(self, job: int, probe: Probe, line: str) -> None:
+    def _report_varying_output(self, job: int, probe: Probe, lines: Sequence[str]) -> None:
         """A part that could not be compared makes the check incomplete if it may be a result."""
-        part = f'"{excerpt_line(line, _MAX_CHARACTERS_QUOTED)}" of job {job}'
+        quoted = [f'"{excerpt_line(line, _MAX_CHARACTERS_QUOTED)}"' for line in lines]
+        part = f"{shorten_list(quoted, _MAX_LINES_QUOTED)} of job {job}"
         if self._depends_on_randomness(job):
             self._experiments.mark_incomplete(
                 f"{part} could not be compared, because the output depends on unseeded random "
@@ -302,10 +304,10 @@ class JobExperiments:
             except OutOfTime:
                 break
             difference = compare_lines(expected_lines, actual, repeats, allows_residuals=False)
-            varying_line = difference.masked or ""
+            varying_lines = tuple(difference.masked)
             if _is_negligible(difference):
-                return JobTrial(result, varying_line=varying_line)
-            trial = JobTrial(result, trial.evidence or self.show(job, difference), varying_line)
+                return JobTrial(result, varying_lines=varying_lines)
+            trial = JobTrial(result, trial.evidence or self.show(job, difference), varying_lines)
         # If the user has said what the same answer is, that rule judges the difference.
         is_declared = self._experiments.options.sameness.is_declared
         if trial.evidence and result.observed(Step.CLOCK) and not is_declared:

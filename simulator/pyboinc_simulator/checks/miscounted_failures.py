@@ -47,7 +47,7 @@ def find_miscount(
         title = "a job that fails for good moves other jobs' results to the wrong rows"
         cause = "values of the fault-free answer now stand beside the labels of other rows"
     elif _counts_as_zero(experiments, scenario, run):
-        title = "a job that fails for good counts as zero"
+        title = "a job that fails for good has the same effect as a result of zero"
         cause = "the answer has the same numbers as when that job returns zeros"
     else:
         return None

@@ -71,6 +71,11 @@ def test_harmless_difference_is_no_change(texts: tuple[str, ...]) -> None:
     assert bool(comparison.masked) == (len(texts) > 2)
 
 
+def test_each_kind_of_line_that_is_ignored_is_listed() -> None:
+    comparison = printed("took 1 s\nslope 1", "took 2 s\nslope 2", "took 3 s\nslope 3")
+    assert comparison.masked == [f'"took ... s" in {PRINTED}', f'"slope ..." in {PRINTED}']
+
+
 @pytest.mark.parametrize(
     ("texts", "change"),
     [

@@ -254,3 +254,27 @@ def test_case_that_the_selected_check_does_not_test_is_run_without_a_cause(
     master = write(tmp_path, program(jobs=2))
     (finding,) = simulate(master, "--select", check, "--scenario=job 1 fails")["findings"]
     assert (finding["title"], finding["cause"]) == ("the run breaks in this scenario", "")
+
+
+POOL_WITH_A_TEMPORARY_DIRECTORY = """\
+import os, sys, tempfile
+from pyboinc import Pool
+def solve(number):
+    with tempfile.TemporaryDirectory() as scratch:
+        open(f"{scratch}/input", "w").close()
+        return number + len(open(f"{scratch}/input").read())
+if __name__ == "__main__":
+    with Pool() as pool:
+        pool.map(solve, range(2))
+    print(len(os.listdir(sys.modules["pyboinc.backends.simulated"].passed_trials)), "trials")
+"""
+
+
+@pytest.mark.slow
+def test_trial_that_has_passed_cannot_break_a_later_run_by_chance(tmp_path: Path) -> None:
+    """The archive differs in each run, because it lists the temporary files that were read."""
+    master = write(tmp_path, {"app_master.py": POOL_WITH_A_TEMPORARY_DIRECTORY})
+    simulate(master, "--scenario=results arrive in reverse order", "--keep", tmp_path / "kept")
+    printed = [path.read_text() for path in tmp_path.glob("kept/*/stdout*")]
+    assert len(printed) > 1
+    assert set(printed) == {"1 trials\n"}
