@@ -264,7 +264,8 @@ def _note_of_trial(archive: VolunteerArchive, job_input: bytes) -> Path | None:
     """
     if simulated.passed_trials is None:
         return None
-    # Two members also cover what differs in each run, such as the names of temporary files.
+    # The manifest and the edition have what differs in each run: the names of temporary files,
+    # and the state of the environment.  The needs say what the manifest makes a host provide.
     with ZipFile(BytesIO(archive.bundle.data)) as members:
         checksums = {member.filename: member.CRC for member in members.infolist()}
     del checksums[MANIFEST_FILE], checksums[EDITION_FILE]

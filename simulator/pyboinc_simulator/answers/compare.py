@@ -279,13 +279,13 @@ def _compare_tar(path: str, answers: list[Answer], comparison: Comparison) -> No
             for name, content in members
         }
         unpacked.append(replace(answer, files=files, is_archive=True))
-        overwritten.append(len(members) - len(files))
+        overwritten.append(Counter(members) - Counter(dict(members).items()))
     expected, actual, *repeats = unpacked
     _compare_files(expected, actual, repeats, comparison)
     if overwritten[0] != overwritten[1]:
         comparison.undecided[excerpt_line(path)] = (
-            "has another number of members whose name is repeated, which a reader may count twice; "
-            "write it once, at the end"
+            "differs in members that a later one of the same name overwrites, but that a reader "
+            "may use; write each name once"
         )
 
 

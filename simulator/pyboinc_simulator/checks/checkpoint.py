@@ -190,8 +190,10 @@ def _accumulates(jobs: JobExperiments, scenario: Scenario, trial: JobTrial) -> b
         return False
     job = jobs.job_of(scenario)
     probe = scenario.probe_of(job) or Probe()
-    interruptions = (*probe.interruptions, probe.interruptions[-1])
-    return jobs.attempt(job, probe._replace(interruptions=interruptions)).evidence != trial.evidence
+    twice = probe._replace(interruptions=(*probe.interruptions, probe.interruptions[-1]))
+    if jobs.failure_of(job, jobs.probe(job, twice)):
+        return True
+    return bool(jobs.confirm(job, twice, probe, trial.result.output or b"").evidence)
 
 
 def _appends(result: ProbeResult) -> bool:

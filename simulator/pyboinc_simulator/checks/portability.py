@@ -73,6 +73,8 @@ _MEANINGS: dict[str, _Meaning] = {
     ),
 }
 
+TRAITS = tuple(_MEANINGS)
+
 _UNOBSERVED = Trait.TIME_ZONE, Trait.HASH_SEED
 """The traits that a job meets without a trace."""
 

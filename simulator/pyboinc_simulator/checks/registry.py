@@ -32,17 +32,24 @@ from pyboinc_simulator.checks import (
 )
 from pyboinc_simulator.checks.experiments import Experiments
 from pyboinc_simulator.checks.findings import CheckResult, Finding
+from pyboinc_simulator.probes.probe import CLOCK_TRAITS
 
 
 class Check(NamedTuple):
     """*run* chooses scenarios and reports on them.
 
-    *examine* judges one that has an event of the *kinds*, as ``--scenario`` asks.
+    *examine* judges one, as ``--scenario`` asks.  It knows events of the *kinds*, and hosts with
+    the *traits*.
     """
 
     run: Callable[[Experiments, CheckResult], None]
     examine: Callable[[Experiments, Scenario], Finding | None] | None = None
     kinds: Collection[Kind] = ()
+    traits: Collection[str] = ()
+
+    def tests(self, scenario: Scenario) -> bool:
+        has_trait = any(event.name in self.traits for event in scenario.find(Kind.HOST))
+        return has_trait or bool(scenario.find(*self.kinds))
 
 
 _WRONG_OUTPUT_KINDS = Kind.WRONG, Kind.NAN, Kind.FAR_OFF
@@ -56,9 +63,9 @@ CHECKS = {
     determinism.NAME: Check(determinism.run, determinism.examine, [Kind.HOST, Kind.ALONE]),
     failed_job.NAME: Check(failed_job.run, failed_job.examine, [Kind.FAILS]),
     validation.NAME: Check(validation.run, validation.examine, _WRONG_OUTPUT_KINDS),
-    portability.NAME: Check(portability.run, portability.examine, [Kind.HOST]),
+    portability.NAME: Check(portability.run, portability.examine, traits=portability.TRAITS),
     shared_host.NAME: Check(shared_host.run, shared_host.examine, SHARING_KINDS),
-    timing.NAME: Check(timing.run, timing.examine, [Kind.SLOW, Kind.NEW_DAY, Kind.HOST]),
+    timing.NAME: Check(timing.run, timing.examine, [Kind.SLOW, Kind.NEW_DAY], CLOCK_TRAITS),
 }
 """In the order in which they run.  The runs with the requested faults come after them."""
 

@@ -76,6 +76,16 @@ def test_member_that_is_appended_again_is_noticed(content: bytes, change: Change
     assert (comparison.change, list(comparison.undecided)) == (change, ["out.tar"])
 
 
+def test_overwritten_member_that_differs_is_noticed() -> None:
+    def ending_in_9(first: bytes) -> bytes:
+        packed = BytesIO(tar_with("row", first))
+        with tarfile.open(fileobj=packed, mode="a") as archive:
+            archive.addfile(archive.getmember("row"), BytesIO(b"9"))
+        return packed.getvalue()
+
+    assert list(compared(ending_in_9(b"1"), ending_in_9(b"2")).undecided) == ["out.tar"]
+
+
 def test_truncated_tar_file_differs() -> None:
     whole = tar_of([1, 2], "w")
     assert compared(whole, whole[:600]).change is ChangeKind.VALUE

@@ -230,7 +230,7 @@ def test_rows_that_a_jump_of_the_clock_loses_are_no_duration(tmp_path: Path) -> 
 HAS_A_CACHE_AND_A_LOG = """\
 with open("job.log", "a") as file:
     print("started", file=file)
-output = number, os.path.exists(".table")
+output = number, os.path.exists(".table"), time.perf_counter()
 open(".table", "w").close()"""
 
 
@@ -238,6 +238,25 @@ open(".table", "w").close()"""
 def test_cache_hit_is_no_error_although_the_job_appends_to_a_log(tmp_path: Path) -> None:
     report = simulate(write(tmp_path, program(HAS_A_CACHE_AND_A_LOG)), "--select=checkpoint")
     assert {finding["severity"] for finding in report["findings"]} == {"warning"}
+
+
+APPENDS_MANY_ROWS = """\
+with open("rows.txt", "a") as file:
+    print(*range(200), sep="\\n", file=file)
+output = open("rows.txt").read()"""
+
+
+@pytest.mark.slow
+def test_long_output_that_each_kill_extends_is_an_error(tmp_path: Path) -> None:
+    files = program(APPENDS_MANY_ROWS, end="print(len(results[1]))")
+    assert only_check(tmp_path, files, "checkpoint")["status"] == "error"
+
+
+@pytest.mark.slow
+def test_timing_does_not_pass_a_host_that_it_has_not_tried(tmp_path: Path) -> None:
+    master = write(tmp_path, program("open('a.txt', 'w').write('\\u03c0')\noutput = 1"))
+    case = "--scenario=job 0 runs on a host with another encoding"
+    assert not simulate(master, "--select=timing", case)["passed"]
 
 
 @pytest.mark.slow
