@@ -46,9 +46,9 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.exercised[:] = [
                 f"{pluralize(len(kills), 'job')} killed and resumed, {times} in all"
             ]
-            difference = _kind_of_difference(trial)
+            difference = _kind_of_difference(jobs, job, trial) if is_declared else ""
             is_new = difference and difference not in tried_on_many_jobs
-            if finding is None and is_declared and is_new:
+            if finding is None and is_new:
                 # One job's error may vanish in the tolerance, but volunteers interrupt many.
                 tried_on_many_jobs.add(difference)
                 many = Event(Kind.ALIKE, job, min(len(jobs.calls), _MAX_JOBS_RESUMED))
@@ -66,10 +66,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     _report_nothing_resumed(jobs, others, result)
 
 
-def _kind_of_difference(trial: JobTrial) -> str:
+def _kind_of_difference(jobs: JobExperiments, job: int, trial: JobTrial) -> str:
     if trial.evidence:
         return "changed"
-    return "varies" if trial.varying_lines else ""
+    return "random" if trial.varying_lines and jobs.depends_on_randomness(job) else ""
 
 
 def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: CheckResult) -> None:

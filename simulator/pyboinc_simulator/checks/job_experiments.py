@@ -14,7 +14,7 @@ from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
-from pyboinc_simulator.campaign.scenario import Scenario
+from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.clock_variants import (
     TwoOutputs,
@@ -202,7 +202,7 @@ class JobExperiments:
                 f"job {job} returns another value ({change}), but that value also depends on the "
                 "clock; if it may vary, set a tolerance"
             )
-        elif trial.varying_lines and not self._experiments.options.sameness.is_declared:
+        elif trial.varying_lines:
             self._report_varying_output(job, probe, trial.varying_lines)
         return trial
 
@@ -217,17 +217,19 @@ class JobExperiments:
         job = self.job_of(scenario)
         base = _with_clock_of(scenario.probe_of(job) or Probe())
         may_vary = bool(trial.varying_lines or base.traits)
-        is_declared = experiments.options.sameness.is_declared
-        if answer.run is None or not answer.change or not may_vary or is_declared:
+        if answer.run is None or not answer.change or not may_vary:
             return answer
-        control = experiments.attempt(Scenario.of_probe(job, base)).run
+        without_faults = Scenario.of(*Scenario.of_probe(job, base), *scenario.find(Kind.ALIKE))
+        control = experiments.attempt(without_faults).run
         return answer if control is None else experiments.judge(answer.run, [control])
 
     def _report_varying_output(self, job: int, probe: Probe, lines: Sequence[str]) -> None:
         """A part that could not be compared makes the check incomplete if it may be a result."""
         quoted = [f'"{excerpt_line(line, _MAX_CHARACTERS_QUOTED)}"' for line in lines]
         part = f"{shorten_list(quoted, _MAX_LINES_QUOTED)} of job {job}"
-        if self._depends_on_randomness(job):
+        if self.depends_on_randomness(job):
+            if self._experiments.options.sameness.is_declared:
+                return  # that rule judges the answer
             self._experiments.mark_incomplete(
                 f"{part} could not be compared, because the output depends on unseeded random "
                 "numbers; take a seed from the job's input, or set a tolerance"
@@ -244,7 +246,7 @@ class JobExperiments:
                 return
         self._experiments.mark_not_checked(f"{part}: differs from run to run even without faults")
 
-    def _depends_on_randomness(self, job: int) -> bool:
+    def depends_on_randomness(self, job: int) -> bool:
         """Whether a part of the output is steady with fixed randomness, and varies without.
 
         The runs alternate, so that a coarse timestamp or duration does not look like that.

@@ -297,3 +297,26 @@ def test_trial_that_has_passed_cannot_break_a_later_run_by_chance(tmp_path: Path
     printed = [path.read_text() for path in tmp_path.glob("kept/*/stdout*")]
     assert len(printed) > 1
     assert set(printed) == {"1 trials\n"}
+
+
+RETURNS_A_TOTAL_AND_ITS_DURATION = """\
+began = saved = time.monotonic()
+start, total = pyboinc_load_checkpoint() or (0, 0)
+for step in range(start, 4):
+    time.sleep(0.01)
+    total += {step}
+    if time.monotonic() - saved > {interval}:
+        pyboinc_save_checkpoint((step + 1, total))
+        saved = time.monotonic()
+output = total, time.monotonic() - began"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("step", "interval"), [("step", 0), ("1 + random.random() / 1e6", 60)])
+def test_printed_duration_is_not_held_against_a_tolerance(
+    tmp_path: Path, step: str, interval: int
+) -> None:
+    slave = RETURNS_A_TOTAL_AND_ITS_DURATION.format(step=step, interval=interval)
+    files = program(slave, end="print('total', results[1][0])\nprint('took', results[1][1])")
+    master = write(tmp_path, files | {"pyboinc.toml": "simulate.tolerance = 0.02"})
+    assert simulate(master, "--select=checkpoint")["findings"] == []
