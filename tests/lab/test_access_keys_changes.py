@@ -64,7 +64,8 @@ def test_command_says_that_jobs_are_not_isolated(flag: str, tmp_path: Path) -> N
     (tmp_path / "url").write_text("http://127.0.0.1:8080/\n")
     AccessKeys(tmp_path).invite("ann")
     result = run_cli("lab", tmp_path, flag, "ann")
-    assert (result.exit_code, "run as one user" in result.output) == (0, True), result.output
+    stream = result.stderr if flag == "--invite" else result.stdout
+    assert (result.exit_code, "run as one user" in stream) == (0, True), result.output
     if flag == "--invite":  # scripts take the command from the second line, or from the last
         _, command = result.stdout.splitlines()
         assert AccessKeys(tmp_path).owner_of(command.split()[-1]) == KeyOwner("ann")

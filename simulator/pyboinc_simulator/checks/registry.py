@@ -47,7 +47,7 @@ class Check(NamedTuple):
     kinds: Collection[Kind] = ()
     traits: Collection[str] = ()
 
-    def tests(self, scenario: Scenario) -> bool:
+    def can_examine(self, scenario: Scenario) -> bool:
         has_trait = any(event.name in self.traits for event in scenario.find(Kind.HOST))
         return has_trait or bool(scenario.find(*self.kinds))
 

@@ -256,7 +256,7 @@ def _examine(
     examine = check.examine if check else None
     if examine is None and result.name != SCENARIO:
         raise ConfigurationError(f"the check {result.name} takes no scenario; leave --select out")
-    if check and examine and check.tests(scenario):
+    if check and examine and check.can_examine(scenario):
         result.add(examine(experiments, scenario))
     else:  # a check would give its own causes for a case that it does not test
         _compare_answer(experiments, scenario, result, report)
