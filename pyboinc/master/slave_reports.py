@@ -94,6 +94,6 @@ def note_on_seeds(file: Path) -> str | None:
     if len(seeds) < 2 or not set.intersection(*seeds.values()):
         return None
     return (
-        "jobs draw the same random numbers, as their slave seeds them with a constant. If they "
+        "jobs draw the same random numbers, as their slave gives them the same seed. If they "
         "are to be independent, let the seed depend on the input: default_rng([1, work.number])"
     )

@@ -279,7 +279,7 @@ def _compare_tar(path: str, answers: list[Answer], comparison: Comparison) -> No
             for name, content in members
         }
         unpacked.append(replace(answer, files=files, is_archive=True))
-        overwritten.append(Counter(members) - Counter(dict(members).items()))
+        overwritten.append(_overwritten_members(members))
     expected, actual, *repeats = unpacked
     _compare_files(expected, actual, repeats, comparison)
     if overwritten[0] != overwritten[1]:
@@ -287,6 +287,14 @@ def _compare_tar(path: str, answers: list[Answer], comparison: Comparison) -> No
             "differs in members that a later one of the same name overwrites, but that a reader "
             "may use; write each name once"
         )
+
+
+def _overwritten_members(members: Sequence[tuple[str, bytes]]) -> dict[str, list[bytes]]:
+    """Return all contents but the last, in their order, for each name that is repeated."""
+    contents: dict[str, list[bytes]] = {}
+    for name, content in members:
+        contents.setdefault(name, []).append(content)
+    return {name: each[:-1] for name, each in contents.items() if len(each) > 1}
 
 
 def _compare_contents(

@@ -69,7 +69,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 def _kind_of_difference(jobs: JobExperiments, job: int, trial: JobTrial) -> str:
     if trial.evidence:
         return "changed"
-    return "random" if trial.varying_lines and jobs.depends_on_randomness(job) else ""
+    return "random" if trial.varying_lines and not jobs.only_reports_times(job) else ""
 
 
 def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: CheckResult) -> None:
@@ -193,7 +193,7 @@ def _accumulates(jobs: JobExperiments, scenario: Scenario, trial: JobTrial) -> b
     twice = probe._replace(interruptions=(*probe.interruptions, probe.interruptions[-1]))
     if jobs.failure_of(job, jobs.probe(job, twice)):
         return True
-    return bool(jobs.confirm(job, twice, probe, trial.result.output or b"").evidence)
+    return not jobs.have_same_output(job, probe, twice)
 
 
 def _appends(result: ProbeResult) -> bool:

@@ -38,6 +38,7 @@ from pyboinc_simulator.probes.probe import CLOCK_TRAITS, FOREIGN_TRAITS, Probe, 
 _CONFIRMATIONS = 3
 _MAX_LINES_QUOTED = 3
 _MAX_CHARACTERS_QUOTED = 80
+_VARIES = "differs from run to run even without faults"
 
 _LONG_JOB_SECONDS = 120.0
 """The checks would repeat such a job for a good part of an hour, which the user must ask for."""
@@ -203,50 +204,102 @@ class JobExperiments:
                 "clock; if it may vary, set a tolerance"
             )
         elif trial.varying_lines:
-            self._report_varying_output(job, probe, trial.varying_lines)
+            return self._judge_varying_output(job, probe, trial)
         return trial
 
     def effect_on_answer(self, scenario: Scenario, trial: JobTrial) -> Trial:
         """Run the program in *scenario*, in which a job has had *trial*.
 
-        A duration in the job's output may reach the answer.  A run in which the job only has the
-        same clock shows that.
+        A duration in the job's output may reach the answer.  A control run, in which the job is
+        left alone, shows that.  If it hides anything else, the check is incomplete.
         """
         experiments = self._experiments
         answer = experiments.attempt(scenario)
         job = self.job_of(scenario)
         base = _with_clock_of(scenario.probe_of(job) or Probe())
         may_vary = bool(trial.varying_lines or base.traits)
-        if answer.run is None or not answer.change or not may_vary:
+        if not answer.change or not may_vary:
             return answer
-        without_faults = Scenario.of(*Scenario.of_probe(job, base), *scenario.find(Kind.ALIKE))
-        control = experiments.attempt(without_faults).run
-        return answer if control is None else experiments.judge(answer.run, [control])
+        controlled = self._judge_with_control(answer, scenario, base)
+        if not controlled.change and not self.only_reports_times(job):
+            experiments.mark_incomplete(
+                f"{answer.effect} when {scenario}, but only in lines that vary without faults too; "
+                "take a seed from the job's input, or leave noisy values out of the answer"
+            )
+        is_declared = experiments.options.sameness.is_declared
+        if not (controlled.change and is_declared and trial.result.observed(Step.CLOCK)):
+            return controlled
+        # A duration may be steady within the tolerance, so that only another clock reveals it.
+        with_fast_clock = self._judge_with_control(answer, scenario, Probe((Trait.FAST_CLOCK,)))
+        if with_fast_clock.change:
+            return controlled
+        experiments.mark_incomplete(
+            f"{answer.effect} when {scenario}, but only in values that also depend on the clock; "
+            "print durations to stderr"
+        )
+        return with_fast_clock
 
-    def _report_varying_output(self, job: int, probe: Probe, lines: Sequence[str]) -> None:
+    def _judge_with_control(self, answer: Trial, scenario: Scenario, control: Probe) -> Trial:
+        """Judge *answer* again, without what also differs if the jobs run as *control*."""
+        events = *Scenario.of_probe(self.job_of(scenario), control), *scenario.find(Kind.ALIKE)
+        run = self._experiments.attempt(Scenario.of(*events)).run
+        if run is None or answer.run is None:
+            return answer
+        return self._experiments.judge(answer.run, [run])
+
+    def have_same_output(self, job: int, first: Probe, second: Probe) -> bool:
+        """Whether two probes give the same values, apart from those that vary in the *first*."""
+        expected, *repeats = (
+            self._lines_of(job, first._replace(repetition=number))
+            for number in range(_CONFIRMATIONS)
+        )
+        difference = compare_lines(expected, self._lines_of(job, second), repeats)
+        return difference.change is not ChangeKind.VALUE
+
+    def _judge_varying_output(self, job: int, probe: Probe, trial: JobTrial) -> JobTrial:
         """A part that could not be compared makes the check incomplete if it may be a result."""
-        quoted = [f'"{excerpt_line(line, _MAX_CHARACTERS_QUOTED)}"' for line in lines]
-        part = f"{shorten_list(quoted, _MAX_LINES_QUOTED)} of job {job}"
-        if self.depends_on_randomness(job):
-            if self._experiments.options.sameness.is_declared:
-                return  # that rule judges the answer
-            self._experiments.mark_incomplete(
+        experiments = self._experiments
+        part = _describe_part(job, trial.varying_lines)
+        is_declared = experiments.options.sameness.is_declared
+        if self._depends_on_randomness(job):
+            if is_declared:
+                return self._repeat_with_fixed_randomness(job, probe, trial)
+            experiments.mark_incomplete(
                 f"{part} could not be compared, because the output depends on unseeded random "
                 "numbers; take a seed from the job's input, or set a tolerance"
             )
-            return
-        if not self._only_reports_times(job):
+            return trial
+        if not self.only_reports_times(job):
             scenario = Scenario.of_probe(job, probe)
-            answer = self._experiments.attempt(scenario)
+            answer = experiments.attempt(scenario)
             if answer.change >= ChangeKind.LAYOUT:
-                self._experiments.mark_incomplete(
+                advice = "make it repeatable" + ("" if is_declared else ", or set a tolerance")
+                experiments.mark_incomplete(
                     f"{part} could not be compared, because it varies even without faults, and "
-                    f"{answer.effect} when {scenario}; make it repeatable, or set a tolerance"
+                    f"{answer.effect} when {scenario}; {advice}"
                 )
-                return
-        self._experiments.mark_not_checked(f"{part}: differs from run to run even without faults")
+                return trial
+        experiments.mark_not_checked(f"{part}: {_VARIES}")
+        return trial
 
-    def depends_on_randomness(self, job: int) -> bool:
+    def _repeat_with_fixed_randomness(self, job: int, probe: Probe, trial: JobTrial) -> JobTrial:
+        """Add to *trial* the difference that unseeded random numbers have hidden."""
+        fixed = probe._replace(traits=(*probe.traits, Trait.FIXED_RANDOM))
+        base = Probe((*_with_clock_of(probe).traits, Trait.FIXED_RANDOM))
+        self.require_interruption(job, fixed)
+        self._require_success(job, self.probe(job, base))
+        expected = self.probe(job, base).output or b""
+        if trial.evidence or self.probe(job, fixed).output == expected:
+            return trial
+        repeated = self.confirm(job, fixed, base, expected)
+        if repeated.varying_lines:
+            part = _describe_part(job, repeated.varying_lines)
+            self._experiments.mark_not_checked(f"{part}: {_VARIES}")
+        if not repeated.evidence:
+            return trial
+        return replace(trial, evidence=("with fixed random numbers:", *repeated.evidence))
+
+    def _depends_on_randomness(self, job: int) -> bool:
         """Whether a part of the output is steady with fixed randomness, and varies without.
 
         The runs alternate, so that a coarse timestamp or duration does not look like that.
@@ -262,7 +315,7 @@ class JobExperiments:
                 return False
         return True
 
-    def _only_reports_times(self, job: int) -> bool:
+    def only_reports_times(self, job: int) -> bool:
         """Whether all that varies in the output are durations and timestamps of ``time``."""
         fast = Probe((Trait.FAST_CLOCK,))
         if not self.probe(job, Probe()).observed(Step.CLOCK):
@@ -298,10 +351,10 @@ class JobExperiments:
                     outputs = (self.probe(job, base._replace(repetition=n)).output for n in numbers)
                     repeats += [lines_of_output(output or expected) for output in outputs]
                 if repetition == 1 and result.observed(Step.CLOCK):
-                    with_fast_clocks = self._lines_with_fast_clocks(job)
+                    with_fast_clocks = self._lines_with_fast_clocks(job, base)
                     repeats.append(vary_durations(expected_lines, with_fast_clocks))
-                if repetition == 1 and base.traits:  # a fast clock makes timestamps steady
-                    with_real_clock = self._lines_with_real_clock(job)
+                if repetition == 1 and _with_clock_of(base).traits:  # timestamps are then steady
+                    with_real_clock = self._lines_with_real_clock(job, base)
                     repeats.append(vary_timestamps(expected_lines, with_real_clock))
             except OutOfTime:
                 break
@@ -313,7 +366,9 @@ class JobExperiments:
         # If the user has said what the same answer is, that rule judges the difference.
         is_declared = self._experiments.options.sameness.is_declared
         if trial.evidence and result.observed(Step.CLOCK) and not is_declared:
-            repeats.append(vary_clock_dependent(expected_lines, self._lines_with_fast_clocks(job)))
+            repeats.append(
+                vary_clock_dependent(expected_lines, self._lines_with_fast_clocks(job, base))
+            )
             if _is_negligible(
                 compare_lines(expected_lines, actual, repeats, allows_residuals=False)
             ):
@@ -323,14 +378,16 @@ class JobExperiments:
     def _lines_of(self, job: int, probe: Probe) -> list[str]:
         return lines_of_output(self.probe(job, probe).output or b"")
 
-    def _lines_with_real_clock(self, job: int) -> TwoOutputs:
-        first = self._lines_of(job, Probe())
-        second = self._lines_of(job, Probe(repetition=1))
+    def _lines_with_real_clock(self, job: int, base: Probe) -> TwoOutputs:
+        traits = _traits_besides_clock(base)
+        first = self._lines_of(job, Probe(traits))
+        second = self._lines_of(job, Probe(traits, repetition=1))
         return first, second
 
-    def _lines_with_fast_clocks(self, job: int) -> TwoOutputs:
-        fast = self._lines_of(job, Probe((Trait.FAST_CLOCK,)))
-        faster = self._lines_of(job, Probe((Trait.FASTER_CLOCK,)))
+    def _lines_with_fast_clocks(self, job: int, base: Probe) -> TwoOutputs:
+        traits = _traits_besides_clock(base)
+        fast = self._lines_of(job, Probe((Trait.FAST_CLOCK, *traits)))
+        faster = self._lines_of(job, Probe((Trait.FASTER_CLOCK, *traits)))
         return fast, faster
 
     def show(self, job: int, difference: LineDifference) -> tuple[str, ...]:
@@ -343,9 +400,18 @@ class JobExperiments:
             return validator.same(first, second)
 
 
+def _describe_part(job: int, lines: Sequence[str]) -> str:
+    quoted = [f'"{excerpt_line(line, _MAX_CHARACTERS_QUOTED)}"' for line in lines]
+    return f"{shorten_list(quoted, _MAX_LINES_QUOTED)} of job {job}"
+
+
 def _with_clock_of(probe: Probe) -> Probe:
     """Return the probe that leaves a job alone, but gives it the same clock as *probe*."""
     return Probe(tuple(trait for trait in probe.traits if trait in CLOCK_TRAITS))
+
+
+def _traits_besides_clock(probe: Probe) -> tuple[Trait, ...]:
+    return tuple(trait for trait in probe.traits if trait not in CLOCK_TRAITS)
 
 
 def _is_negligible(difference: LineDifference) -> bool:

@@ -32,7 +32,6 @@ from pyboinc_simulator.checks import (
 )
 from pyboinc_simulator.checks.experiments import Experiments
 from pyboinc_simulator.checks.findings import CheckResult, Finding
-from pyboinc_simulator.probes.probe import CLOCK_TRAITS
 
 
 class Check(NamedTuple):
@@ -48,8 +47,10 @@ class Check(NamedTuple):
     traits: Collection[str] = ()
 
     def can_examine(self, scenario: Scenario) -> bool:
-        has_trait = any(event.name in self.traits for event in scenario.find(Kind.HOST))
-        return has_trait or bool(scenario.find(*self.kinds))
+        if scenario.find(*self.kinds):
+            return True
+        hosts = scenario.find(Kind.HOST)
+        return bool(hosts) and all(one in hosts and one.name in self.traits for one in scenario)
 
 
 _WRONG_OUTPUT_KINDS = Kind.WRONG, Kind.NAN, Kind.FAR_OFF
@@ -65,7 +66,7 @@ CHECKS = {
     validation.NAME: Check(validation.run, validation.examine, _WRONG_OUTPUT_KINDS),
     portability.NAME: Check(portability.run, portability.examine, traits=portability.TRAITS),
     shared_host.NAME: Check(shared_host.run, shared_host.examine, SHARING_KINDS),
-    timing.NAME: Check(timing.run, timing.examine, [Kind.SLOW, Kind.NEW_DAY], CLOCK_TRAITS),
+    timing.NAME: Check(timing.run, timing.examine, [Kind.SLOW, Kind.NEW_DAY], timing.TRAITS),
 }
 """In the order in which they run.  The runs with the requested faults come after them."""
 

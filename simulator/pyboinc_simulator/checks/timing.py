@@ -18,6 +18,8 @@ from pyboinc_simulator.probes.probe import Probe, Step, Trait
 
 NAME = "timing"
 
+TRAITS = Trait.OTHER_YEAR, Trait.FAST_CLOCK
+
 _FAST = Probe((Trait.FAST_CLOCK,))
 _OTHER_YEAR = Probe((Trait.OTHER_YEAR,))
 
@@ -42,10 +44,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     jobs = JobExperiments(experiments)
     for job, *_ in jobs.sample():
         if jobs.observe(job).observed(Step.CLOCK):
-            scenarios = (
-                Scenario.of(Event(Kind.HOST, job, name=trait))
-                for trait in (Trait.OTHER_YEAR, Trait.FAST_CLOCK)
-            )
+            scenarios = (Scenario.of(Event(Kind.HOST, job, name=trait)) for trait in TRAITS)
             findings = (examine(experiments, scenario) for scenario in scenarios)
             result.add(next(filter(None, findings), None))
             result.exercised.append(f"job {job} with other clocks")

@@ -76,14 +76,16 @@ def test_member_that_is_appended_again_is_noticed(content: bytes, change: Change
     assert (comparison.change, list(comparison.undecided)) == (change, ["out.tar"])
 
 
-def test_overwritten_member_that_differs_is_noticed() -> None:
-    def ending_in_9(first: bytes) -> bytes:
-        packed = BytesIO(tar_with("row", first))
+@pytest.mark.parametrize("digits", ["229", "219"])
+def test_overwritten_member_that_differs_is_noticed(digits: str) -> None:
+    def tar_of_rows(rows: str) -> bytes:
+        packed = BytesIO(tar_with("row", rows[0].encode()))
         with tarfile.open(fileobj=packed, mode="a") as archive:
-            archive.addfile(archive.getmember("row"), BytesIO(b"9"))
+            for row in rows[1:]:
+                archive.addfile(archive.getmember("row"), BytesIO(row.encode()))
         return packed.getvalue()
 
-    assert list(compared(ending_in_9(b"1"), ending_in_9(b"2")).undecided) == ["out.tar"]
+    assert list(compared(tar_of_rows("129"), tar_of_rows(digits)).undecided) == ["out.tar"]
 
 
 def test_truncated_tar_file_differs() -> None:

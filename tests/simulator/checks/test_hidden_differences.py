@@ -241,21 +241,25 @@ def test_cache_hit_is_no_error_although_the_job_appends_to_a_log(tmp_path: Path)
 
 
 APPENDS_MANY_ROWS = """\
+began = time.perf_counter()
 with open("rows.txt", "a") as file:
     print(*range(200), sep="\\n", file=file)
-output = open("rows.txt").read()"""
+rows = open("rows.txt").read()
+output = {}"""
 
 
 @pytest.mark.slow
-def test_long_output_that_each_kill_extends_is_an_error(tmp_path: Path) -> None:
-    files = program(APPENDS_MANY_ROWS, end="print(len(results[1]))")
+@pytest.mark.parametrize("output", ["rows,", "len(rows), time.perf_counter() - began"])
+def test_output_that_each_kill_extends_is_an_error(tmp_path: Path, output: str) -> None:
+    files = program(APPENDS_MANY_ROWS.format(output), end="print(results[1][0])")
     assert only_check(tmp_path, files, "checkpoint")["status"] == "error"
 
 
 @pytest.mark.slow
-def test_timing_does_not_pass_a_host_that_it_has_not_tried(tmp_path: Path) -> None:
+@pytest.mark.parametrize("more", ["", ", then job 0 runs on a host with a fast clock"])
+def test_timing_does_not_pass_a_host_that_it_has_not_tried(tmp_path: Path, more: str) -> None:
     master = write(tmp_path, program("open('a.txt', 'w').write('\\u03c0')\noutput = 1"))
-    case = "--scenario=job 0 runs on a host with another encoding"
+    case = f"--scenario=job 0 runs on a host with another encoding{more}"
     assert not simulate(master, "--select=timing", case)["passed"]
 
 
@@ -299,6 +303,8 @@ def test_trial_that_has_passed_cannot_break_a_later_run_by_chance(tmp_path: Path
     assert set(printed) == {"1 trials\n"}
 
 
+NEARLY_ONE = "1 + random.random() / 1e6"
+
 RETURNS_A_TOTAL_AND_ITS_DURATION = """\
 began = saved = time.monotonic()
 start, total = pyboinc_load_checkpoint() or (0, 0)
@@ -312,7 +318,7 @@ output = total, time.monotonic() - began"""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("step", "interval"), [("step", 0), ("1 + random.random() / 1e6", 60)])
+@pytest.mark.parametrize(("step", "interval"), [("step", 0), (NEARLY_ONE, 0), (NEARLY_ONE, 60)])
 def test_printed_duration_is_not_held_against_a_tolerance(
     tmp_path: Path, step: str, interval: int
 ) -> None:
@@ -320,3 +326,49 @@ def test_printed_duration_is_not_held_against_a_tolerance(
     files = program(slave, end="print('total', results[1][0])\nprint('took', results[1][1])")
     master = write(tmp_path, files | {"pyboinc.toml": "simulate.tolerance = 0.02"})
     assert simulate(master, "--select=checkpoint")["findings"] == []
+
+
+LOSES_ITS_HITS = """\
+generator = random.Random({seed})
+hits = 0
+for step in range(pyboinc_load_checkpoint() or 0, 4):
+    hits += sum(generator.random() < 0.5 for _ in range(5000))
+    pyboinc_save_checkpoint(step + 1)
+output = hits, {second}"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("seed", "second"), [("time.time_ns()", "1"), ("", "generator.gauss()")])
+def test_bias_beyond_the_tolerance_does_not_pass(tmp_path: Path, seed: str, second: str) -> None:
+    end = "for k in 0, 1: print('sum', k, sum(one[k] for one in results.values()))"
+    files = program(LOSES_ITS_HITS.format(seed=seed, second=second), end=end)
+    files["pyboinc.toml"] = "simulate.tolerance = 0.3"
+    assert only_check(tmp_path, files, "checkpoint")["status"] in ("error", "incomplete")
+
+
+NOISY_JOBS = {
+    "checkpoint": """\
+if not os.path.exists("table"):
+    with open("table", "w") as file:
+        file.write("1234")
+value = len(open("table").read())""",
+    "portability": """\
+for name in "abcd":
+    open(name + ".part", "w").close()
+names = [name for name in os.listdir() if name.endswith(".part")]
+value = 1 + int("".join(names).replace(".part", ""), 16)""",
+    "shared-host": """\
+import tempfile
+with open(tempfile.gettempdir() + "/rows", "a") as file:
+    file.write("row")
+value = os.path.getsize(file.name)""",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("check", NOISY_JOBS)
+def test_tolerance_does_not_hide_the_bug_of_an_unseeded_job(tmp_path: Path, check: str) -> None:
+    slave = f"{NOISY_JOBS[check]}\noutput = value * (1 + random.random() / 1000)"
+    files = program(slave, jobs=2, end="print(sum(results.values()))")
+    files["pyboinc.toml"] = "simulate.tolerance = 0.01"
+    assert only_check(tmp_path, files, check)["status"] in ("warning", "error")
