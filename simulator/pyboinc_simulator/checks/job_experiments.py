@@ -410,7 +410,7 @@ def _with_clock_of(probe: Probe) -> Probe:
     return Probe(tuple(trait for trait in probe.traits if trait in CLOCK_TRAITS))
 
 
-def _traits_besides_clock(probe: Probe) -> tuple[Trait, ...]:
+def _traits_besides_clock(probe: Probe) -> tuple[str, ...]:
     return tuple(trait for trait in probe.traits if trait not in CLOCK_TRAITS)
 
 
