@@ -16,7 +16,6 @@ from pyboinc_simulator.probes.probe import SAVING_STEPS, SLOT_WRITES, Probe, Ste
 
 NAME = "checkpoint"
 
-_MAX_JOBS_RESUMED = 30
 _MAX_FILES_SHOWN = 3
 
 _WRITING_STEPS = *SLOT_WRITES, Step.SHARED_WRITE
@@ -31,7 +30,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     slaves_with_checkpoints: set[str] = set()
     jobs_with_warning: set[int] = set()
     is_declared = experiments.options.sameness.is_declared
-    tried_on_many_jobs: set[str] = set()  # the kinds of difference
+    tried_on_many_jobs: set[object] = set()  # the kinds of interruption
     for job in jobs.each(result):
         tried.append(job)
         slave = jobs.calls[job].job.slave
@@ -46,13 +45,11 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.exercised[:] = [
                 f"{pluralize(len(kills), 'job')} killed and resumed, {times} in all"
             ]
-            difference = _kind_of_difference(jobs, job, trial) if is_declared else ""
-            is_new = difference and difference not in tried_on_many_jobs
-            if finding is None and is_new:
-                # One job's error may vanish in the tolerance, but volunteers interrupt many.
-                tried_on_many_jobs.add(difference)
-                many = Event(Kind.ALIKE, job, min(len(jobs.calls), _MAX_JOBS_RESUMED))
-                finding = examine(experiments, Scenario.of(*scenario, many))
+            kind = slave, *((event.kind, event.name) for event in scenario)
+            is_new = is_declared and kind not in tried_on_many_jobs
+            if finding is None and is_new and _may_be_biased(jobs, job, trial):
+                tried_on_many_jobs.add(kind)
+                finding = examine(experiments, jobs.on_many_jobs(scenario))
             if finding is None:
                 continue
             if finding.severity is Severity.ERROR:
@@ -66,10 +63,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     _report_nothing_resumed(jobs, others, result)
 
 
-def _kind_of_difference(jobs: JobExperiments, job: int, trial: JobTrial) -> str:
-    if trial.evidence:
-        return "changed"
-    return "random" if trial.varying_lines and not jobs.only_reports_times(job) else ""
+def _may_be_biased(jobs: JobExperiments, job: int, trial: JobTrial) -> bool:
+    return bool(trial.evidence or (trial.varying_lines and not jobs.only_reports_times(job)))
 
 
 def _report_nothing_resumed(jobs: JobExperiments, tried: list[int], result: CheckResult) -> None:
@@ -215,6 +210,9 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
     jobs = JobExperiments(experiments)
     answer = jobs.effect_on_answer(scenario, trial)
     if experiments.options.sameness.is_declared and not experiments.check_values_differ(answer):
+        many = jobs.on_many_jobs(scenario)
+        if experiments.options.scenario == scenario != many:
+            experiments.mark_not_checked(f"a bias, which needs the scenario '{many}'")
         return None
     # A finished file may be a cache too, whose hits the answer counts.
     is_cache = may_be_cache or (Step.OUTPUT in steps and not _accumulates(jobs, scenario, trial))

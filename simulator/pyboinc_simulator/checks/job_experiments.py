@@ -14,7 +14,7 @@ from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines
-from pyboinc_simulator.campaign.scenario import Kind, Scenario
+from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.clock_variants import (
     TwoOutputs,
@@ -36,6 +36,7 @@ from pyboinc_simulator.probes.launcher import ProbeResult
 from pyboinc_simulator.probes.probe import CLOCK_TRAITS, FOREIGN_TRAITS, Probe, Sharing, Step, Trait
 
 _CONFIRMATIONS = 3
+_MAX_JOBS_ALIKE = 30
 _MAX_LINES_QUOTED = 3
 _MAX_CHARACTERS_QUOTED = 80
 _VARIES = "differs from run to run even without faults"
@@ -52,12 +53,15 @@ class JobTrial:
 
     *varying_lines* show the parts of the output that differ in every run, and were not compared.
     *doubt* has the lines of a difference in a value that depends on the clock, but is no duration.
+    If the job *is_random*, the evidence is from runs with fixed random numbers.  It may only show
+    that they were drawn in another order, so the answer has to confirm it.
     """
 
     result: ProbeResult
     evidence: tuple[str, ...] = ()
     varying_lines: tuple[str, ...] = ()
     doubt: tuple[str, ...] = ()
+    is_random: bool = False
 
     @property
     def has_failed(self) -> bool:
@@ -107,6 +111,13 @@ class JobExperiments:
         if len(scenario.jobs) != 1:
             raise ConfigurationError(f'this check takes a scenario of one job, not "{scenario}"')
         return scenario.jobs[0]
+
+    def on_many_jobs(self, scenario: Scenario) -> Scenario:
+        """Extend *scenario* to many jobs, if one job's error may vanish in a declared tolerance."""
+        if scenario.find(Kind.ALIKE) or not self._experiments.options.sameness.is_declared:
+            return scenario
+        count = min(len(self.calls), _MAX_JOBS_ALIKE)
+        return Scenario.of(*scenario, Event(Kind.ALIKE, self.job_of(scenario), count))
 
     def exit_of(self, job: int) -> SlaveExit:
         return self._campaign.slaves.exit_of(self.calls[job].job)
@@ -297,7 +308,8 @@ class JobExperiments:
             self._experiments.mark_not_checked(f"{part}: {_VARIES}")
         if not repeated.evidence:
             return trial
-        return replace(trial, evidence=("with fixed random numbers:", *repeated.evidence))
+        evidence = "with fixed random numbers:", *repeated.evidence
+        return replace(trial, evidence=evidence, is_random=True)
 
     def _depends_on_randomness(self, job: int) -> bool:
         """Whether a part of the output is steady with fixed randomness, and varies without.

@@ -153,15 +153,22 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         return None
     severity = _MEANINGS[trait].severity
     evidence = trial.evidence
-    if not trial.has_failed and (severity is Severity.ERROR or trait == Trait.HASH_SEED):
+    if not trial.has_failed and (trial.is_random or trait == Trait.HASH_SEED):
+        # Such a job may rightly return another output, so the answer decides.
         answer = jobs.effect_on_answer(scenario, trial)
-        if trait == Trait.HASH_SEED:
+        if not experiments.check_values_differ(answer):
+            scenario = jobs.on_many_jobs(scenario)
+            answer = jobs.effect_on_answer(scenario, trial)
             if not experiments.check_values_differ(answer):
                 return None
-            evidence += answer.evidence
+            severity = Severity.WARNING
+        elif trait == Trait.HASH_SEED:
             is_wrong = _needs_one_hash_seed(experiments, scenario, job)
             severity = Severity.ERROR if is_wrong else Severity.WARNING
-        elif answer.change is not ChangeKind.VALUE:
+        evidence += answer.evidence
+    elif not trial.has_failed and severity is Severity.ERROR:
+        answer = jobs.effect_on_answer(scenario, trial)
+        if answer.change is not ChangeKind.VALUE:
             severity = Severity.WARNING
     effect = "fails" if trial.has_failed else "returns another output"
     if trait == Trait.LAST_BITS:
@@ -178,6 +185,8 @@ def _needs_one_hash_seed(experiments: Experiments, scenario: Scenario, job: int)
 
     Volunteers never have.  If the hash only seeds random numbers, each answer may be valid.
     """
+    if scenario.find(Kind.ALIKE):  # many jobs have had the same seed, and the answer differs
+        return False
     count = len(experiments.baseline.calls)
     if count > _MAX_JOBS_RECOMPUTED or experiments.baseline.seconds > _MAX_SECONDS_RECOMPUTED:
         return False

@@ -50,7 +50,8 @@ class Check(NamedTuple):
         if scenario.find(*self.kinds):
             return True
         hosts = scenario.find(Kind.HOST)
-        return bool(hosts) and all(one in hosts and one.name in self.traits for one in scenario)
+        known = [one for one in hosts if one.name in self.traits]
+        return bool(known) and len(known + scenario.find(Kind.ALIKE)) == len(scenario.events)
 
 
 _WRONG_OUTPUT_KINDS = Kind.WRONG, Kind.NAN, Kind.FAR_OFF

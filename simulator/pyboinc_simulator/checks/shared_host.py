@@ -90,6 +90,12 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if not trial.has_failed:
         answer = jobs.effect_on_answer(scenario, trial)
         if not experiments.check_values_differ(answer):
+            if experiments.options.sameness.is_declared:
+                experiments.mark_incomplete(
+                    f"job {job} returns another output when {scenario}; the answer counts as the "
+                    "same, but may not if many jobs share hosts; keep a job's files in its working "
+                    "directory"
+                )
             return None  # as if it only reports whether it has found a cache
         effect = "returns another output"
         evidence = (*evidence, *answer.evidence)

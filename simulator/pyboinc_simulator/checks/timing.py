@@ -73,6 +73,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         return None
     result = jobs.probe(job, _FAST)
     if not jobs.failure_of(job, result):
+        scenario = jobs.on_many_jobs(scenario)
         answer = experiments.attempt(scenario)
         if not experiments.check_values_differ(answer):
             return None

@@ -372,3 +372,51 @@ def test_tolerance_does_not_hide_the_bug_of_an_unseeded_job(tmp_path: Path, chec
     files = program(slave, jobs=2, end="print(sum(results.values()))")
     files["pyboinc.toml"] = "simulate.tolerance = 0.01"
     assert only_check(tmp_path, files, check)["status"] in ("warning", "error")
+
+
+APPENDS_A_ROW_AND_SAVES = """\
+for step in range(pyboinc_load_checkpoint() or 0, 4):
+    with open("rows", "a") as file:
+        print(1 + random.random() / 100, file=file)
+    pyboinc_save_checkpoint(step + 1)
+output = sum(map(float, open("rows")))"""
+
+
+@pytest.mark.slow
+def test_bias_of_a_later_kind_of_kill_is_tried_on_many_jobs(tmp_path: Path) -> None:
+    files = program(APPENDS_A_ROW_AND_SAVES, jobs=4, end="print(sum(results.values()))")
+    files["pyboinc.toml"] = "simulate.tolerance = 0.15"
+    assert only_check(tmp_path, files, "checkpoint")["status"] == "error"
+
+
+DRAWS_IN_THE_ORDER_OF_FILES = """\
+for name in "1234":
+    open(name + ".part", "w").close()
+names = [name for name in os.listdir() if name.endswith(".part")]
+output = sum(int(name[0]) * (1 + random.random() / 1000) for name in names)"""
+
+
+@pytest.mark.slow
+def test_random_numbers_drawn_in_another_order_are_no_finding(tmp_path: Path) -> None:
+    files = program(DRAWS_IN_THE_ORDER_OF_FILES, jobs=2, end="print(sum(results.values()))")
+    files["pyboinc.toml"] = "simulate.tolerance = 0.01"
+    assert only_check(tmp_path, files, "portability")["status"] == "ok"
+
+
+CHANGE_ONE_JOB_BY_HALF = {
+    "shared-host": """\
+cache = os.path.expanduser("~/table")
+output = 1.5 if os.path.exists(cache) else 1.0
+open(cache, "w").close()""",
+    "timing": """\
+began = time.monotonic()
+output = 1.5 if time.monotonic() - began > 5 else 1.0""",
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("check", CHANGE_ONE_JOB_BY_HALF)
+def test_error_of_one_job_does_not_vanish_in_the_tolerance(tmp_path: Path, check: str) -> None:
+    files = program(CHANGE_ONE_JOB_BY_HALF[check], jobs=6, end="print(sum(results.values()))")
+    files["pyboinc.toml"] = "simulate.tolerance = 0.2"
+    assert only_check(tmp_path, files, check)["status"] in ("warning", "incomplete")
