@@ -31,7 +31,7 @@ from pyboinc.codec.rebuilders import FunctionRebuilder, Rebuilder
 from pyboinc.codec.registry import Registry, new_rebuilder
 from pyboinc.errors import EncodeError
 from pyboinc.executor.call_recorder import looks_like_path
-from pyboinc.executor.pickles import is_local_function
+from pyboinc.executor.function_pickling import is_local_function
 from pyboinc.executor.program_calls import PLAIN_VALUE_BYTES, Arguments
 from pyboinc.executor.variable_pickler import is_users_path
 from pyboinc.slave.calls import CALLS_BUDGET, PLAIN_TYPES, portable_paths

@@ -8,6 +8,7 @@ secret key (HMAC), so that data from anywhere else is never unpickled.
 from __future__ import annotations
 
 import hmac
+import importlib
 import io
 import marshal
 import mmap
@@ -17,15 +18,16 @@ import secrets
 import sys
 import types
 from collections.abc import Callable
+from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
 from pyboinc import disk
-from pyboinc.closures import closure_of
-from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import RejectedResult
+from pyboinc.executor.function_pickling import is_local_function, reduce_bytecode, reduce_function
 from pyboinc.reuse.stand_ins import is_shared_memory
+from pyboinc.slave.calls.by_value import make_function
 from pyboinc.slave.calls.random_generators import is_generator
 from pyboinc.validation.shown_values import PICKLE_MARK, SEAL_BYTES
 from pyboinc.worker.processes import open_file_in_memory
@@ -93,29 +95,73 @@ def _signature(state_directory: str, data: bytes) -> bytes:
 
 class _Pickler(pickle.Pickler):
     def reducer_override(self, value: Any) -> Any:
-        if not is_local_function(value):
-            return NotImplemented
-        defaults = value.__defaults__, value.__kwdefaults__
-        empty_cells = value.__closure__ and [None] * len(value.__closure__)
-        code = marshal.dumps(value.__code__)
-        arguments = code, value.__module__, value.__name__, *defaults, empty_cells
-        # The closure is filled in afterwards, because it may contain the function itself.
-        return _rebuild_function, arguments, closure_of(value), None, None, _fill_closure
+        if is_local_function(value):
+            return self.reduce_function(value)
+        if type(value) is types.CodeType:
+            return reduce_bytecode(value)
+        if type(value) is types.ModuleType and sys.modules.get(value.__name__) is value:
+            return importlib.import_module, (value.__name__,)
+        return NotImplemented
+
+    def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
+        return reduce_function(function, is_kept=_can_pickle)
 
 
-def is_local_function(value: Any) -> bool:
-    """Whether *value* is a function that can't be imported by name, such as a lambda."""
-    is_function = type(value) is types.FunctionType
-    return is_function and imported_attribute(value.__module__, value.__qualname__) is not value
+class _FunctionFinder(_Pickler):
+    """Lists the local functions in a value, but not those in their attributes; keeps no pickle."""
+
+    def __init__(self) -> None:
+        discard = types.SimpleNamespace(write=len)
+        super().__init__(discard, _PROTOCOL, buffer_callback=lambda _: False)
+        self.functions: list[types.FunctionType] = []
+
+    def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
+        self.functions.append(function)
+        return reduce_function(function, is_kept=lambda _: False)
+
+
+def _can_pickle(value: Any) -> bool:
+    try:
+        _FunctionFinder().dump(value)
+    except Exception:  # noqa: BLE001  # pickling the user's objects may raise anything
+        return False
+    return True
+
+
+def has_local_function(data: bytes) -> bool:
+    """Whether the pickle *data* may contain a function by value."""
+    return make_function.__name__.encode() in data
+
+
+def key_suffix_of(value: Any) -> bytes:
+    """Return bytes for the key of a call that has *value*; they are empty for most values.
+
+    Earlier releases pickled a local function without its attributes, and with the globals of its
+    ``__module__``.  Where that matters, the suffix keeps their results from being reused.
+    """
+    finder = _FunctionFinder()
+    with suppress(Exception):  # a value that can't be pickled was not pickled then either
+        finder.dump(value)
+    for function in finder.functions:
+        module = sys.modules.get(function.__module__)
+        has_other_globals = function.__globals__ is not getattr(module, "__dict__", None)
+        if has_other_globals or vars(function).keys() - {"__wrapped__"}:
+            return b" whole functions"
+    return b""
 
 
 def _rebuild_function(
-    code: bytes, module: str, name: str, defaults: Any, keyword_defaults: Any, cells: Any
+    data: bytes, module: str, name: str, defaults: Any, keyword_defaults: Any, cells: Any
 ) -> Any:
+    """Load a function in a result of an earlier release, which also names ``_fill_closure``."""
+    code = marshal.loads(data)
+    namespace = vars(sys.modules[module])
+    if namespace.get("__file__") != code.co_filename:  # it may be a decorator's wrapper
+        namespaces = [getattr(each, "__dict__", {}) for each in list(sys.modules.values())]
+        defining = (each for each in namespaces if each.get("__file__") == code.co_filename)
+        namespace = next(defining, namespace)
     closure = cells and tuple(map(types.CellType, cells))
-    function = types.FunctionType(
-        marshal.loads(code), vars(sys.modules[module]), name, defaults, closure
-    )
+    function = types.FunctionType(code, namespace, name, defaults, closure)
     function.__kwdefaults__ = keyword_defaults
     return function
 

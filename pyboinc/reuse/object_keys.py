@@ -235,7 +235,7 @@ class Dependencies:
         self.keys[name] = compiled_code.hash_of_code(code)
         global_names, all_names = compiled_code.names_used(code)
         module = sys.modules.get(str(function.__module__))
-        if is_users_module(function.__module__):
+        if _has_users_globals(function):
             self._add_globals(global_names, all_names, function.__globals__)
         elif function.__globals__ is not getattr(module, "__dict__", None):  # created by `exec`
             for variable in sorted(global_names & function.__globals__.keys()):
@@ -320,6 +320,18 @@ class Dependencies:
                 self.variables[str(cls.__module__), f"{cls.__qualname__}.{attribute}"] = value
         base_names = [self.register(base) for base in cls.__mro__[1:]]
         self.keys[name] = digest(" ".join(base_names).encode())
+
+
+def _has_users_globals(function: types.FunctionType) -> bool:
+    """Whether the globals of *function* count as variables of the user's modules."""
+    namespace = function.__globals__
+    name = namespace.get("__name__")
+    is_of_module = namespace is getattr(sys.modules.get(str(name)), "__dict__", None)
+    # A namespace for `exec` may have a module's name.  A profiler's namespace has a file too.
+    if not is_of_module and "__file__" not in namespace:
+        return False
+    # A wrapper has the `__module__` of the function that it wraps, which may be a library's.
+    return is_users_module(function.__module__) or is_users_module(name)
 
 
 def _numbered(name: str, occurrence: int) -> str:

@@ -79,7 +79,8 @@ def make_function(code: CodeType, module: str, name: str, shares_globals: bool) 
     """
     variables: dict[str, Any] = {"__name__": module, "__builtins__": builtins}
     if shares_globals:
-        __import__(module)
+        if module not in sys.modules:
+            __import__(module)
         variables = vars(sys.modules[module])
     closure = tuple(CellType() for _ in code.co_freevars)
     function = FunctionType(code, variables, code.co_name, None, closure)
@@ -103,7 +104,8 @@ def fill_function(function: Any, state: Any) -> None:
     """Complete a function from :func:`make_function`; the two steps let it refer to itself."""
     defaults, keyword_defaults, attributes, variables, closure = state
     function.__defaults__, function.__kwdefaults__ = defaults, keyword_defaults
-    vars(function).update(attributes)
+    for name, value in attributes.items():
+        setattr(function, name, value)
     function.__globals__.update(variables)
     for name, cell in zip(function.__code__.co_freevars, function.__closure__ or ()):
         if name in closure:

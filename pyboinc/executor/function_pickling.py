@@ -1,0 +1,72 @@
+"""The rule for pickling a function that cannot be imported by name, such as a lambda.
+
+Local jobs and volunteers both get such a function *by value*: its code, defaults, attributes and
+closure.  It shares the globals of the module that defines its code, which for a decorator's wrapper
+is not its ``__module__``.  A function from ``exec`` gets a copy of the globals that it uses.
+"""
+
+from __future__ import annotations
+
+import marshal
+import sys
+from collections.abc import Callable
+from types import CodeType, FunctionType
+from typing import Any
+
+from pyboinc.closures import closure_of
+from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.slave.calls import by_value
+from pyboinc.slave.program import names_in
+
+_METADATA = "__module__", "__name__", "__doc__"
+"""The attributes outside ``__dict__`` that ``functools.wraps`` overwrites."""
+
+
+def is_local_function(value: Any) -> bool:
+    """Whether *value* is a function that can't be imported by name, such as a lambda."""
+    is_function = type(value) is FunctionType
+    return is_function and imported_attribute(value.__module__, value.__qualname__) is not value
+
+
+def reduce_function(
+    function: FunctionType, is_kept: Callable[[Any], bool] = lambda _: True
+) -> tuple[Any, ...]:
+    """Return the value of ``__reduce__`` that pickles *function* by value.
+
+    An attribute or a copied global variable is left out unless it *is_kept*.
+    """
+    module = _defining_module(function)
+    variables = {}
+    if module is None:
+        names = sorted(function.__globals__.keys() & names_in(function.__code__))
+        variables = {name: function.__globals__[name] for name in names}
+    code = function.__code__
+    arguments = code, module or function.__module__, function.__qualname__, module is not None
+
+    attributes = dict(vars(function))
+    blank = by_value.make_function(*arguments)
+    for name in _METADATA:
+        if getattr(function, name) != getattr(blank, name):
+            attributes[name] = getattr(function, name)
+
+    state = (
+        function.__defaults__,
+        function.__kwdefaults__,
+        {name: value for name, value in attributes.items() if is_kept(value)},
+        {name: value for name, value in variables.items() if is_kept(value)},
+        closure_of(function),
+    )
+    return by_value.make_function, arguments, state, None, None, by_value.fill_function
+
+
+def reduce_bytecode(code: CodeType) -> tuple[Any, ...]:
+    """Return the value of ``__reduce__`` that pickles *code* for this version of Python."""
+    return by_value.code_from_bytes, (marshal.dumps(code), list(sys.version_info[:2]))
+
+
+def _defining_module(function: FunctionType) -> str | None:
+    """Return the name of the module whose globals *function* uses; None if it has its own."""
+    for name in (function.__module__, function.__globals__.get("__name__", "")):
+        if function.__globals__ is getattr(sys.modules.get(name), "__dict__", None):
+            return name
+    return None
