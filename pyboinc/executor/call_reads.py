@@ -179,5 +179,8 @@ def describe_change(name: str) -> str:
         return f"{name.removeprefix(CREATED_PREFIX)} is not as the last run left it"
     name = name.removeprefix(OPENED_PREFIX).removeprefix(UNOPENED_PREFIX)
     if name == UNWATCHED:
-        return "the last run could not watch the folder (raise the fs.inotify limits)"
+        return (
+            "the last run could not watch the folder (raise the fs.inotify limits, or run the "
+            "program in a folder with fewer subfolders)"
+        )
     return f"{name} were changed" if name.startswith(PATTERN_PREFIX) else f"{name} was changed"

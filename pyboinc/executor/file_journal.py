@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any
 from zlib import crc32
 
-from pyboinc import disk
+from pyboinc import disk, file_events
 from pyboinc.disk import private_opener
 from pyboinc.executor.call_reads import (
     ANY_STATE,
@@ -84,20 +84,21 @@ class FileJournal:
             return
         _recording.add((pid, self._path))
 
-        def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
-            if event != "open" or isinstance(arguments[0], int) or os.getpid() != pid:
+        def on_audit_event(name: str, arguments: tuple[Any, ...]) -> None:
+            event = file_events.decode(name, arguments)
+            if event is None or event.operation != file_events.OPEN or os.getpid() != pid:
                 return
-            with suppress(OSError, TypeError, ValueError):  # open() itself reports these
-                path = os.path.abspath(os.fsdecode(arguments[0]))
+            with suppress(OSError, ValueError):  # open() itself reports these
+                path = event.path
                 if "/.pyboinc/" in path or not is_users_file(path):
                     return
-                if arguments[2] & os.O_CREAT or os.access(path, os.F_OK):
+                if event.flags & os.O_CREAT or os.access(path, os.F_OK):
                     is_users = is_program and not LISTENER.is_paused_in_this_thread()
                     with LISTENER.paused_in_this_thread():
                         self.append("opened", [path])
                         if is_users:
                             self.append("used", [path])
-                        if is_users and arguments[2] & (os.O_WRONLY | os.O_RDWR):
+                        if is_users and event.writes:
                             self.append("output", [path])
 
         sys.addaudithook(on_audit_event)

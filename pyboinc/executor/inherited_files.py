@@ -10,7 +10,7 @@ import fcntl
 import os
 import re
 import stat
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
 from pyboinc.worker.processes import open_file_in_memory
@@ -94,15 +94,20 @@ def replace_descriptor(descriptor: int, replacement: int) -> None:
     os.close(replacement)
 
 
-def write_logs(writes: LogWrites) -> None:
+def write_logs(
+    writes: LogWrites, is_of_earlier_run: Callable[[str], bool] = lambda _: False
+) -> None:
     """Append captured *writes* to the matching files that this program has open.
 
-    Logs are often named by date, so a path that differs only in its digits also matches.
+    Logs are often named by date.  So if a path *is_of_earlier_run*, one that differs only in its
+    digits also matches.
     """
     for file, data in writes.items():
         open_files = list(list_open_files(os.O_WRONLY))
         matches = [other for other in open_files if other.path == file.path]
-        matches += [other for other in open_files if _strip_digits(other) == _strip_digits(file)]
+        if not matches and is_of_earlier_run(file.path):
+            alike = [other for other in open_files if _strip_digits(other) == _strip_digits(file)]
+            matches = sorted(alike, key=lambda other: other.descriptor != file.descriptor)
         if matches:
             with open(matches[0].descriptor, "wb", closefd=False) as log:
                 log.write(data)

@@ -33,6 +33,7 @@ from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
+from pyboinc.reuse.program_reads import PROGRAM_READS
 
 _MAX_TIMEOUTS = 3
 """How often a local job with a single call may time out before the call fails."""
@@ -238,7 +239,7 @@ class PendingJobs:
             self._judge_spot_check(queue, output, position)
         else:
             if output.records:
-                _show_printed(output.records[position])
+                _show_printed(output.records[position], call.is_reused)
             if position in output.exceptions:
                 call.future.set_exception(output.exceptions[position])
             else:
@@ -308,9 +309,9 @@ class PendingJobs:
                 backend.withdraw([sequence])
 
 
-def _show_printed(record: CallRecord) -> None:
+def _show_printed(record: CallRecord, is_reused: bool) -> None:
     for text, stream in zip(record.printed, (sys.stdout, sys.stderr), strict=True):
         if text and stream is not None:
             stream.write(text)
             stream.flush()
-    write_logs(record.logged)
+    write_logs(record.logged, lambda path: is_reused and path not in PROGRAM_READS.written)

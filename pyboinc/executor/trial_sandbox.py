@@ -13,11 +13,12 @@ import sys
 import time
 from typing import Any
 
+from pyboinc import file_events
 from pyboinc.executor.surroundings import write_surroundings
 from pyboinc.slave_detection import IN_SLOT
 from pyboinc.user_code import is_shared_folder, is_users_file
 
-_OPEN_EVENTS = ("open", "os.listdir", "os.scandir")
+_HIDDEN_OPERATIONS = file_events.OPEN, file_events.LIST
 _START_TIME = time.time()
 
 
@@ -26,8 +27,10 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
     if event == "pyboinc.function" and slot:
         function, initializer = arguments
         write_surroundings(function, initializer, slot)
-    elif event in _OPEN_EVENTS and slot and isinstance(arguments[0], str | bytes):
-        path = os.path.abspath(os.fsdecode(arguments[0]))
+    elif slot and (use := file_events.decode(event, arguments)):
+        if use.operation not in _HIDDEN_OPERATIONS:
+            return
+        path = use.path
         if not path.startswith(os.path.dirname(slot)) and _is_missing_for_volunteers(path):
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 

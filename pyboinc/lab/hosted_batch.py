@@ -12,7 +12,7 @@ from typing import NamedTuple, TypeVar
 
 from pyboinc import disk
 from pyboinc.backends import Attempt, Backend, Counts
-from pyboinc.backends.local import reruns
+from pyboinc.backends.local import reruns, trickles
 from pyboinc.backends.local.attempts_from_rows import attempts_of, live_attempts_of
 from pyboinc.backends.local.emulator import Emulator
 from pyboinc.backends.local.end_report import BatchLimits
@@ -291,6 +291,9 @@ class HostedBatch(Backend):
         for job_id in store.retried_job_ids(self._emulator.batch):
             for job in store.load_jobs([job_id]):
                 yield job.workunit.name, attempts_of(job)
+
+    def last_trickle(self) -> tuple[str, float, str] | None:
+        return trickles.latest_of_batch(self._emulator.store, self._emulator.batch)
 
     def host_cores(self, since: float) -> dict[str, int]:
         hosts = self.project.registry.all_hosts()

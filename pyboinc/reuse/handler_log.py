@@ -31,7 +31,7 @@ from typing import Any
 from pyboinc import disk
 from pyboinc.analysis.file_digests import wait_for_clock_tick
 from pyboinc.jobdir.previous import CHANGED_BY_HANDLERS_FILE
-from pyboinc.reuse.listener import LISTENER, absolute
+from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind, StateReader, find_changes
 from pyboinc.reuse.recorder import Recorder, may_be_data
@@ -281,7 +281,7 @@ class HandlerRecorder(Recorder):
         self.on_write(target, also_reads=False, appends=False)
 
     def _on_new_link(self, _target: Any, link: Any, *_: Any) -> None:
-        self.on_change(absolute(link))
+        self.on_change(os.path.abspath(os.fsdecode(link)))
 
 
 def _files_open_for_writing() -> list[str]:

@@ -16,11 +16,13 @@ import sys
 from _thread import get_ident
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
+from functools import partial
 from glob import escape
 from importlib.util import source_from_cache
 from typing import Any
-from urllib.parse import unquote, urlsplit
 
+from pyboinc import file_events
+from pyboinc.file_events import FileEvent, path_of
 from pyboinc.reuse import os_hooks
 from pyboinc.reuse.call_stack import Requester, current_request
 from pyboinc.reuse.record import ReadKind
@@ -40,20 +42,26 @@ class Listener:
         self._folder_watcher: DirectoryWatcher | None = None
         self._directories_seen: set[str] = set()
         self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
+        self._file_callbacks: dict[str, Callable[[Recorder, FileEvent], None]] = {
+            file_events.OPEN: _on_open,
+            file_events.DATABASE: _on_database,
+            file_events.LIST: self._on_listing,
+            file_events.MAKE_DIRECTORY: lambda recorder, event: recorder.on_change(event.path),
+            file_events.REMOVE: _on_removal,
+            file_events.REMOVE_DIRECTORY: _on_removal,
+            file_events.RENAME: _on_rename,
+        }
         # Each callback receives the recorder, followed by the event's arguments.
         self._callbacks: dict[str, Callable[..., None]] = {
-            "open": _on_open,
-            "os.listdir": self._on_listing,
-            "os.scandir": self._on_listing,
+            **{
+                name: partial(self._on_file_event, name)
+                for name, operation in file_events.OPERATIONS.items()
+                if operation in self._file_callbacks
+            },
             "glob.glob/2": _on_glob,
             "pathlib.Path.glob": _on_path_glob,
             "pathlib.Path.rglob": _on_path_rglob,
             "pathlib.Path.walk": lambda recorder, top, *_: _on_path_glob(recorder, top, "**"),
-            "sqlite3.connect": _on_database,
-            "os.mkdir": lambda recorder, path, _, fd: recorder.on_change(absolute(path, fd)),
-            "os.remove": _on_removal,
-            "os.rmdir": _on_removal,
-            "os.rename": _on_rename,
             os_hooks.STAT_CALLED: self._on_stat,
             os_hooks.LINK_READ: _on_readlink,
             os_hooks.VARIABLE_READ: _on_variable,
@@ -132,8 +140,14 @@ class Listener:
             if may_be_data(directory):
                 self._folder_watcher.watch(directory, watch_writes=True)
 
-    def _on_listing(self, recorder: Recorder, directory: Any = None) -> None:
-        path = _path_of(directory) if isinstance(directory, int) else absolute(directory or ".")
+    def _on_file_event(self, name: str, recorder: Recorder, *arguments: Any) -> None:
+        if event := file_events.decode(name, arguments):
+            self._file_callbacks[event.operation](recorder, event)
+        elif name == "open" and arguments[0] == 0:  # the descriptor of standard input
+            recorder.on_stream(os_hooks.STANDARD_INPUT)
+
+    def _on_listing(self, recorder: Recorder, event: FileEvent) -> None:
+        path = event.path
         self.extend_watch(path)
         # When glob lists a directory, only the matches of its pattern are a dependency.
         if may_be_data(path) and not current_request().is_search:
@@ -141,10 +155,8 @@ class Listener:
 
     def _on_stat(self, recorder: Recorder, file: Any, dir_fd: int | None) -> None:
         """Handle a query for a file's existence, size or modification time."""
-        if isinstance(file, int):  # it is open already, and was reported then
-            return
-        path = absolute(file, dir_fd)
-        if path in recorder.written or not may_be_data(path):
+        path = path_of(file, dir_fd)
+        if path is None or path in recorder.written or not may_be_data(path):
             return
         self.extend_watch(path)
         request = current_request()
@@ -158,22 +170,14 @@ class Listener:
             recorder.on_read(ReadKind.METADATA, path)
 
 
-def _on_open(recorder: Recorder, file: Any, mode: str | None, flags: int) -> None:
-    """Handle ``open``, or ``os.open``, which has no *mode*."""
-    if file == 0:  # the descriptor of standard input
-        path = os_hooks.STANDARD_INPUT
-    elif isinstance(file, int):
-        return
-    else:
-        path = absolute(file)
-        if not os.path.isabs(file):
-            recorder.on_relative_path(path)
-    is_for_writing = flags & (os.O_WRONLY | os.O_RDWR) if mode is None else set(mode) & set("wax+")
-    if not is_for_writing:
-        _on_open_for_reading(recorder, path)
+def _on_open(recorder: Recorder, event: FileEvent) -> None:
+    if not os.path.isabs(event.name):
+        recorder.on_relative_path(event.path)
+    if not event.writes:
+        _on_open_for_reading(recorder, event.path)
     elif not current_request().is_import:  # an import writes only .pyc files
-        also_reads = not flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", as in numpy.memmap
-        recorder.on_write(path, also_reads, appends="a" in (mode or ""))
+        also_reads = not event.flags & (os.O_WRONLY | os.O_CREAT)  # mode "r+", as in numpy.memmap
+        recorder.on_write(event.path, also_reads, appends=bool(event.flags & os.O_APPEND))
 
 
 def _on_open_for_reading(recorder: Recorder, path: str) -> None:
@@ -190,12 +194,12 @@ def _on_open_for_reading(recorder: Recorder, path: str) -> None:
             recorder.on_read(ReadKind.CONTENT, path)
 
 
-def _on_removal(recorder: Recorder, path: Any, dir_fd: int) -> None:
-    recorder.on_removal(absolute(path, dir_fd))
+def _on_removal(recorder: Recorder, event: FileEvent) -> None:
+    recorder.on_removal(event.path)
 
 
-def _on_rename(recorder: Recorder, source: Any, target: Any, from_fd: int, to_fd: int) -> None:
-    recorder.on_rename(absolute(source, from_fd), absolute(target, to_fd))
+def _on_rename(recorder: Recorder, event: FileEvent) -> None:
+    recorder.on_rename(event.path, event.target)
 
 
 def _on_glob(recorder: Recorder, pattern: Any, _recursive: bool, root_dir: Any, *_: Any) -> None:
@@ -207,39 +211,27 @@ def _on_path_rglob(recorder: Recorder, directory: Any, pattern: Any) -> None:
 
 
 def _on_path_glob(recorder: Recorder, directory: Any, pattern: Any) -> None:
-    start = escape(absolute(directory or "."))  # a * in the directory's name is not a wildcard
+    start = escape(path_of(directory or ".") or "")  # a * in a directory's name is no wildcard
     full_pattern = os.path.normpath(os.path.join(start, os.fsdecode(pattern)))
     if may_be_data(full_pattern):
         recorder.on_read(ReadKind.MATCHES, full_pattern)
 
 
-def _on_database(recorder: Recorder, database: Any) -> None:
-    address = os.fsdecode(database)
-    if address.startswith("file:"):  # as in "file:done.db?mode=ro"
-        address = unquote(urlsplit(address).path)
-    if address not in ("", ":memory:") and may_be_data(absolute(address)):
-        recorder.on_database(os.path.realpath(address))
+def _on_database(recorder: Recorder, event: FileEvent) -> None:
+    if may_be_data(event.path):
+        recorder.on_database(os.path.realpath(event.name))
 
 
 def _on_readlink(recorder: Recorder, link: Any, dir_fd: int | None) -> None:
-    path = absolute(link, dir_fd)
+    path = path_of(link, dir_fd)
     leads_to_working_directory = f"{os.getcwd()}/".startswith(f"{path}/")
-    if may_be_data(path) and not leads_to_working_directory:
+    if path and may_be_data(path) and not leads_to_working_directory:
         recorder.on_read(ReadKind.LINK_TARGET, path)
 
 
 def _on_variable(recorder: Recorder, name: str) -> None:
     if current_request().attributed_to != Requester.NOBODY:
         recorder.on_read(ReadKind.ENVIRONMENT, name)
-
-
-def absolute(path: Any, dir_fd: int | None = None) -> str:
-    start = "" if dir_fd is None or dir_fd < 0 else _path_of(dir_fd)  # audit events say -1 for None
-    return os.path.abspath(os.path.join(start, os.fsdecode(path)))
-
-
-def _path_of(descriptor: int) -> str:
-    return os.readlink(f"/proc/self/fd/{descriptor}")
 
 
 LISTENER = Listener()

@@ -8,6 +8,7 @@ import socket
 from collections.abc import Sequence
 from typing import Any
 
+from pyboinc.polling import wait_readable
 from pyboinc.worker.framing import Receiver, pack
 from pyboinc.worker.processes import empty_stdin
 
@@ -40,9 +41,7 @@ class Channel:
 
     def wait(self, seconds: float) -> bool:
         """Wait up to *seconds* for incoming data; return whether there is any."""
-        poller = select.poll()  # select() fails on descriptors above about a thousand
-        poller.register(self, select.POLLIN)
-        return bool(poller.poll(seconds * 1000))
+        return bool(wait_readable([self], seconds))
 
     def has_ended(self) -> bool:
         """Return whether the other end is closed; its last messages may still be unread."""

@@ -40,7 +40,7 @@ class InotifyEvent(IntEnum):
 _EVENT_HEADER = struct.Struct("iIII")
 _WRITES = InotifyEvent.MODIFY | InotifyEvent.MOVED_TO | InotifyEvent.CREATE
 
-_MAX_DIRECTORIES = 1000
+_MAX_DIRECTORIES = 5000
 """The limit on watched directories; each one adds a few microseconds to every job."""
 
 
@@ -54,6 +54,11 @@ def _walk_directories(roots: Iterable[str]) -> Iterator[str]:
         yield from _walk_directories(children)
 
 
+def _first_directories(roots: Iterable[str]) -> Iterator[str]:
+    """Yield the directories under *roots*, up to one more than the limit."""
+    return islice(_walk_directories(roots), _MAX_DIRECTORIES + 1)
+
+
 class DirectoryWatcher:
     """Reports the files that are opened in *roots* and their subdirectories.
 
@@ -61,7 +66,7 @@ class DirectoryWatcher:
     """
 
     def __init__(self, roots: Iterable[str]) -> None:
-        self._directories = list(islice(_walk_directories(roots), _MAX_DIRECTORIES))
+        self._directories = list(_first_directories(roots))
         self._libc = ctypes.CDLL(None, use_errno=True)
         self._descriptor: int = self._libc.inotify_init1(os.O_NONBLOCK | os.O_CLOEXEC)
         if 0 <= self._descriptor <= 2:  # a standard stream is closed; don't occupy its number
@@ -71,10 +76,10 @@ class DirectoryWatcher:
         self._identity = _identity(self._descriptor)
         self._watches: dict[int, str] = {}
         self.has_missed_events = False
-        """Whether inotify has run out of instances, watches or room in its queue."""
+        """Whether there are too many directories, or inotify has run out of a resource."""
 
     def start(self, watch_writes: bool = False, events: int = InotifyEvent.OPEN) -> None:
-        self.has_missed_events = self._descriptor < 0
+        self.has_missed_events = self._descriptor < 0 or len(self._directories) > _MAX_DIRECTORIES
         for directory in self._directories:
             self.watch(directory, watch_writes, events)
 
@@ -95,8 +100,9 @@ class DirectoryWatcher:
 
     def watch_roots(self, roots: Iterable[str], events: int) -> None:
         """Watch the trees under *roots*, in which others may be creating directories."""
-        for directory in islice(_walk_directories(roots), _MAX_DIRECTORIES):
+        for count, directory in enumerate(_first_directories(roots), 1):
             self.watch(directory, events=events)
+            self.has_missed_events |= count > _MAX_DIRECTORIES
 
     def watch_tree(self, root: str, events: int) -> list[str]:
         """Watch the new directory *root* and those below it; return the files already there."""

@@ -7,7 +7,6 @@ different.  The emulated project, the simulator and a real project's validator s
 from __future__ import annotations
 
 import os
-import select
 import signal
 import time
 import warnings
@@ -21,6 +20,7 @@ from pyboinc.analysis.job_files import TYPES_FILE
 from pyboinc.codec.agreement import CloseTo, bitwise
 from pyboinc.errors import BackendError
 from pyboinc.log import log, say
+from pyboinc.polling import wait_readable
 from pyboinc.validation.output_rules import OutputValidator, UserRules, load_user_rules
 from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.processes import empty_stdin, flush_streams
@@ -70,7 +70,7 @@ def call_in_fork(
         while (remaining := deadline - time.monotonic()) > 0:
             if not is_needed():
                 raise BackendError("the run ended while an output was being validated")
-            if select.select([reader], [], [], min(remaining, _POLL_SECONDS))[0]:
+            if wait_readable([reader], min(remaining, _POLL_SECONDS)):
                 data = os.read(reader, 1 << 16)
                 answer += data
                 if answer.endswith(_END_MARKER.encode()):

@@ -19,6 +19,7 @@ import sys
 import time
 from hashlib import blake2b
 
+from pyboinc import file_events
 from pyboinc.analysis.content_key import content_key
 from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 
@@ -70,45 +71,42 @@ class ReadRecorder:
             except (OSError, ValueError):
                 pass  # not a valid file name, or the disk is full
 
-    def _audit_hook(self, event: str, arguments: tuple[Any, ...]) -> None:
+    def _audit_hook(self, name: str, arguments: tuple[Any, ...]) -> None:
+        event = file_events.decode(name, arguments)
+        if event is None:
+            return
         try:
-            if event == "open":
-                file, _mode, flags = arguments
-                handle = self._on_write if flags & (os.O_WRONLY | os.O_RDWR) else self._on_read
-                handle(file)
-            elif event in {"os.remove", "os.truncate", "shutil.rmtree"}:
-                self._on_write(arguments[0])
-            elif event == "os.rename":
-                self._on_write(arguments[0])
-                self._on_write(arguments[1])
-            elif event == "sqlite3.connect":
-                self._on_connect(os.fsdecode(arguments[0]))
-        except (OSError, TypeError, ValueError):
+            if event.operation == file_events.DATABASE:
+                self._on_connect(event.path)
+            elif event.writes or event.operation in (file_events.REMOVE, file_events.REMOVE_TREE):
+                self._on_write(event.path)
+            elif event.operation == file_events.RENAME:
+                self._on_write(event.path)
+                self._on_write(event.target)
+            elif event.operation == file_events.OPEN:
+                self._on_read(event.path)
+        except (OSError, ValueError):
             pass  # the job's own operation will report any error
 
-    def _on_read(self, file: Any) -> None:
+    def _on_read(self, file: str) -> None:
         path = self._data_path(file)
         if path is not None and path not in self._seen_paths:
             self._seen_paths.add(path)
             if not self._has_entry(path):
                 self._record_use(path)
 
-    def _on_write(self, file: Any) -> None:
+    def _on_write(self, file: str) -> None:
         if path := self._data_path(file):
             self._write_entry(path, WRITTEN_SUFFIX)
 
-    def _on_connect(self, database: str) -> None:
-        # It may be a URI, such as file:///data/prices.db?mode=ro
-        file = database.removeprefix("file:").partition("?")[0].replace("///", "/")
+    def _on_connect(self, file: str) -> None:
         if path := self._data_path(file):
             self._databases.add(path)
             self._write_entry(path, self._open_suffix)
 
-    def _data_path(self, file: Any) -> str | None:
-        """Return the absolute path of *file*; None for descriptors, code and ignored paths."""
-        if isinstance(file, int):
-            return None
-        path = os.path.abspath(os.fsdecode(file))
+    def _data_path(self, file: str) -> str | None:
+        """Return the absolute path of *file*; None for code and ignored paths."""
+        path = os.path.abspath(file)
         is_code = path.endswith((".py", ".pyc")) or "/__pycache__/" in path
         return None if is_code or path.startswith(self._ignored_prefixes) else path
 

@@ -14,6 +14,7 @@ import os
 import signal
 import sys
 
+from pyboinc import file_events
 from pyboinc.slave import CHECKPOINT, FILES_DIRECTORY, OUTPUT
 from pyboinc.worker.slots import RESTART_MARKER
 
@@ -36,13 +37,14 @@ class _StepCounter:
         self._uses_checkpoints = False
         self._pid = os.getpid()
 
-    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        # The steps of child processes have no fixed order.
-        if event not in ("open", "os.rename") or os.getpid() != self._pid:
+    def on_audit_event(self, audit_event: str, arguments: tuple[Any, ...]) -> None:
+        event = file_events.decode(audit_event, arguments)
+        if event is None or event.operation not in (file_events.OPEN, file_events.RENAME):
             return
-        is_rename = event == "os.rename"
-        name = self._name_in_slot(arguments[1] if is_rename else arguments[0])
-        replaces = is_rename or bool(arguments[2] & os.O_TRUNC)
+        if os.getpid() != self._pid:  # the steps of child processes have no fixed order
+            return
+        name = self._name_in_slot(event.target_name or event.name)
+        replaces = bool(event.target or event.flags & os.O_TRUNC)
         if name == CHECKPOINT:
             self._uses_checkpoints = True
         if replaces and name == OUTPUT:
@@ -50,11 +52,11 @@ class _StepCounter:
         elif replaces and (name == CHECKPOINT or self._may_hold_state(name)):
             self._count_step()
 
-    def _name_in_slot(self, file: Any) -> str:
+    def _name_in_slot(self, file: str) -> str:
         """Return the path of *file* relative to the slot; an outside path stays absolute."""
         try:
-            return os.path.realpath(os.fsdecode(file)).removeprefix(f"{self._slot}/")
-        except (OSError, TypeError, ValueError):  # a descriptor, or a name that the slave can't use
+            return os.path.realpath(file).removeprefix(f"{self._slot}/")
+        except (OSError, ValueError):  # a name that the slave can't use
             return ""
 
     def _may_hold_state(self, name: str) -> bool:

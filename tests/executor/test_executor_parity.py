@@ -52,3 +52,28 @@ def test_fresh_run_accepts_a_declared_file_outside_the_job_directory(tmp_path: P
     for _ in range(2):
         ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
         assert (ran.code, ran.stdout) == (0, "[1]\n"), ran.stderr
+
+
+LOGS_IN_TURN = """
+from pyboinc import ProcessPoolExecutor
+
+def work(_):
+    print("line", file=log, flush=True)
+    return 1
+
+log = open("run1.log", "w")
+with ProcessPoolExecutor(1) as pool:
+    future = pool.submit(work, 1)
+    log.close()
+    other = open("run2.log", "w")
+    future.result()
+print([open(name).read() for name in ("run1.log", "run2.log")])
+"""
+
+
+@pytest.mark.slow
+def test_line_for_a_closed_log_does_not_go_to_one_with_another_number(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path, {"app.py": LOGS_IN_TURN})
+    for _ in ("computed", "reused"):
+        ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+        assert ran.stdout == "['line\\n', '']\n", ran.stderr

@@ -264,3 +264,14 @@ def test_missing_archive_is_logged_once_until_a_job_finishes(
     client.ask()
     bench.wait()
     assert (ann.counts.done, capsys.readouterr().err.count("has resumed")) == (1, 1)
+
+
+def test_batch_has_the_last_trickle_message_of_its_jobs(bench: LabBench) -> None:
+    batch = bench.submit("ann", 1)
+    client = bench.client()
+    client.ask()
+    (name,) = client.tasks
+    client.trickles[5] = name, "step 7"
+    client.ask()
+    bench.wait()
+    assert bench.call(lambda: batch.open().last_trickle())[1:] == (5.0, "step 7")

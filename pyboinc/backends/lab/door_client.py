@@ -11,7 +11,6 @@ A refused request gets the fields ``kind`` (the name of an exception class) and 
 from __future__ import annotations
 
 import json
-import select
 import ssl
 import time
 from collections.abc import Iterator, Mapping
@@ -25,6 +24,7 @@ from pyboinc import errors
 from pyboinc.backends.lab.membership import JoinedLab
 from pyboinc.errors import BackendError, PyboincError
 from pyboinc.log import say
+from pyboinc.polling import wait_readable
 
 _TIMEOUT_SECONDS = 60.0
 """How long the lab may be silent before it is considered unreachable."""
@@ -174,7 +174,7 @@ class _Exchange:
     def wait(self, seconds: float) -> bool:
         """Wait at most *seconds*, and return whether the response has begun to arrive."""
         sock = self._connection.sock
-        if not select.select([sock], [], [], seconds)[0]:
+        if not wait_readable([sock], seconds):
             return False
         # A TLS socket also becomes readable when the server sends only a session ticket.
         with self._translating_errors():

@@ -19,7 +19,6 @@ import json
 import os
 import re
 import secrets
-import select
 import shutil
 import signal
 import socket
@@ -31,6 +30,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from pyboinc.config.table import count_cores
+from pyboinc.polling import wait_readable
 from pyboinc.worker.processes import become_subreaper, die_with, kill_children
 
 _SHUTDOWN_SECONDS = 15.0  # a client with running tasks needs seven seconds to exit
@@ -199,7 +199,7 @@ def keep_running(clients: Sequence[Client], pipe: int) -> None:
         for client in clients:
             client.start()
         while True:
-            ready, _, _ = select.select([pipe], [], [], _POLL_SECONDS)
+            ready = wait_readable([pipe], _POLL_SECONDS)
             if ready and not os.read(pipe, 1000):
                 return
             for client in clients:

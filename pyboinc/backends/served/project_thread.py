@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import select
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future
@@ -18,6 +17,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from pyboinc.errors import PyboincError
+from pyboinc.polling import wait_readable
 from pyboinc.worker import processes
 
 _T = TypeVar("_T")
@@ -87,7 +87,7 @@ class ProjectThreadCalls(ProjectCalls):
     def serve_until(self, is_done: Callable[[], bool], commit: Callable[[], object]) -> None:
         """Keep answering calls after the project's main loop has ended, until *is_done*."""
         while not is_done():
-            select.select([self], [], [], _POLL_SECONDS)
+            wait_readable([self], _POLL_SECONDS)
             self.run_queued()
             commit()
             self.release_results()

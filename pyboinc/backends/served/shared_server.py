@@ -15,7 +15,6 @@ Between two project processes, client requests wait in the HTTP socket's backlog
 from __future__ import annotations
 
 import os
-import select
 import signal
 import socket
 import subprocess
@@ -42,6 +41,7 @@ from pyboinc.jobdir import JobDirectory, copies, locks, ownership
 from pyboinc.jobdir.locks import directory_moved_error, wait_for_lock
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.log import log, start_log
+from pyboinc.polling import wait_readable
 from pyboinc.worker import processes
 from pyboinc.worker.channel import Channel, open_channel
 
@@ -131,7 +131,7 @@ class SharedServer:
         channel = self._project.channel if self._project else None
         sources: list[Any] = [wakeup, self._master_listener, *([channel] if channel else [])]
         timeout = None if self._project else max(0.0, self._restart_time - time.monotonic())
-        ready, _, _ = select.select(sources, [], [], timeout)
+        ready = wait_readable(sources, timeout)
         if wakeup in ready:
             os.read(wakeup, 1000)
         if channel and channel in ready:

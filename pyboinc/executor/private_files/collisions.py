@@ -15,6 +15,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from pyboinc import file_events
 from pyboinc.executor.private_files.own_files import content_hash
 from pyboinc.user_code import is_users_file
 
@@ -30,10 +31,11 @@ class _PathLocks:
         self._on_overwrite = on_overwrite
         sys.addaudithook(self._on_audit_event)
 
-    def _on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "open" and arguments[2] & os.O_TRUNC and not isinstance(arguments[0], int):
-            with suppress(OSError, ValueError, TypeError):  # the call's own open() reports these
-                path = os.path.abspath(os.fsdecode(arguments[0]))
+    def _on_audit_event(self, name: str, arguments: tuple[Any, ...]) -> None:
+        event = file_events.decode(name, arguments)
+        if event is not None and event.flags & os.O_TRUNC:
+            with suppress(OSError, ValueError):  # the call's own open() reports these
+                path = event.path
                 if is_users_file(path) and "/.pyboinc/" not in path and self._is_open():
                     self._on_overwrite(os.fsencode(path))
 

@@ -23,12 +23,13 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any
-from urllib.parse import unquote
 
+from pyboinc import file_events
 from pyboinc.executor.inherited_files import LogCapture, replace_descriptor
 from pyboinc.executor.private_files import overlays, unfinished_jobs
 from pyboinc.executor.private_files.file_use import FileUses
 from pyboinc.executor.private_files.own_files import Change, ChangeCollector
+from pyboinc.file_events import FileEvent
 from pyboinc.rmtree import remove
 from pyboinc.user_code import is_users_file
 from pyboinc.worker.directory_watcher import DirectoryWatcher
@@ -234,15 +235,22 @@ class SharingHook:
         self._uses = uses
         self._has_locked = False
         self._thread_state = threading.local()
+        self._file_handlers: dict[str, Callable[[FileEvent], None]] = {
+            file_events.OPEN: self._on_open,
+            file_events.DATABASE: lambda event: self._on_connect(event.name),
+            file_events.RENAME: self._on_rename,
+            file_events.MAKE_DIRECTORY: self._on_mkdir,
+        }
         self._handlers: dict[str, Callable[..., None]] = {
-            "open": self._on_open,
-            "sqlite3.connect": self._on_connect,
-            "socket.connect": self._on_connect,
+            **{
+                name: partial(self._on_file_event, name)
+                for name, operation in file_events.OPERATIONS.items()
+                if operation in self._file_handlers
+            },
+            "socket.connect": lambda _socket, address: self._on_connect(os.fsdecode(address)),
             "fcntl.flock": self._on_lock,
             "fcntl.lockf": self._on_lock,
-            "os.rename": self._on_rename,
             "os.chdir": self._on_directory,
-            "os.mkdir": self._on_mkdir,
             "os.system": self._on_subprocess,
             "subprocess.Popen": self._on_subprocess,
         }
@@ -264,29 +272,33 @@ class SharingHook:
         finally:
             self._thread_state.is_handling = False
 
+    def _on_file_event(self, name: str, *arguments: Any) -> None:
+        if event := file_events.decode(name, arguments):
+            self._file_handlers[event.operation](event)
+
     def _on_directory(self, directory: Any, *_: Any) -> None:
         self._uses.watch(os.path.realpath(os.fsdecode(directory)))
 
-    def _on_mkdir(self, directory: Any, *_: Any) -> None:
-        path = os.path.realpath(os.fsdecode(directory))
+    def _on_mkdir(self, event: FileEvent) -> None:
+        path = os.path.realpath(event.name)
         self._uses.on_mkdir(path)
         self._uses.watch(path)
 
     def _on_subprocess(self, _program: Any, _words: Any = (), cwd: Any = None, *_: Any) -> None:
         self._uses.on_subprocess(os.path.realpath(os.fsdecode(cwd or ".")))
 
-    def _on_open(self, path: Any, _mode: Any, flags: int) -> None:
-        paths = None if isinstance(path, int) else overlays.locate(path)
+    def _on_open(self, event: FileEvent) -> None:
+        paths = overlays.locate(event.name)
         if paths is None:
             return
+        flags = event.flags
         self._uses.on_open(paths, flags)
-        writes = flags & (os.O_WRONLY | os.O_RDWR)
-        if not (writes or self._has_locked) or flags & os.O_EXCL:
+        if not (event.writes or self._has_locked) or flags & os.O_EXCL:
             return
         is_private, is_real = os.path.lexists(paths.upper), os.path.lexists(paths.lower)
         is_in_place = not flags & (os.O_TRUNC | os.O_APPEND)
         if self._has_locked:
-            if not is_private and (is_real or writes):
+            if not is_private and (is_real or event.writes):
                 _share(paths)
         elif is_real and not is_private and (is_in_place or not overlays.can_copy_up(paths.lower)):
             _share(paths)
@@ -301,11 +313,8 @@ class SharingHook:
         self.append_offsets[path] = size
         unfinished_jobs.record_append(path, size)
 
-    def _on_connect(self, *arguments: Any) -> None:
-        path = os.fsdecode(arguments[-1])
-        if path.startswith("file:"):
-            path = unquote(path.removeprefix("file:").partition("?")[0])
-        paths = None if path in ("", ":memory:") else overlays.locate(path)
+    def _on_connect(self, path: str) -> None:
+        paths = overlays.locate(path) if path else None
         if paths and not os.path.lexists(paths.upper):
             _share(paths)
 
@@ -317,8 +326,10 @@ class SharingHook:
             _share(paths)
             replace_descriptor(descriptor, os.open(paths.lower, os.O_RDWR | os.O_CREAT, 0o666))
 
-    def _on_rename(self, source: Any, target: Any, *_: Any) -> None:
+    def _on_rename(self, event: FileEvent) -> None:
         """Copy a directory before a rename: an overlay can only rename those in its upper layer."""
+        source = event.name
+        target = event.target_name
         if not os.path.islink(target) and (replaced := overlays.locate(target)):
             self._uses.record(replaced.visible, "none")
         paths = overlays.locate(source)

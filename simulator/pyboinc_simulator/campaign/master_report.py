@@ -12,19 +12,18 @@ from types import FrameType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
 import pyboinc
+from pyboinc import file_events
 from pyboinc.errors import PyboincError
 from pyboinc.executor.exceptions import SlaveTraceback
+from pyboinc.file_events import FileEvent
 from pyboinc.user_code import is_users_file
 from pyboinc_simulator.campaign.result_timeouts import ResultTimeouts
 from pyboinc_simulator.probes.observer import describe_error
-from pyboinc_simulator.probes.paths import path_of
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
 _MAX_FILES = 1000
 
-_EVENTS = frozenset(
-    {"open", "sqlite3.connect", "os.rename", "os.remove", "pyboinc.warning", "pyboinc.handler"}
-)
+_EVENTS = frozenset({*file_events.OPERATIONS, "pyboinc.warning", "pyboinc.handler"})
 
 
 class FileUse(NamedTuple):
@@ -115,28 +114,25 @@ class MasterObserver:
             self._error = self._error or describe_error(error)
 
     def _observe(self, event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "open" and isinstance(arguments[0], str | os.PathLike):
-            path, _, flags = arguments
-            if flags & (os.O_WRONLY | os.O_RDWR):
-                self._on_write(path, bool(flags & os.O_APPEND))
-            elif ".pyboinc/" not in os.fsdecode(path):
-                self._read.add(os.fsdecode(path))
-        elif event == "sqlite3.connect" and isinstance(arguments[0], str | os.PathLike):
-            self._on_write(arguments[0], False)
-        elif event == "os.rename":
-            self._on_write(arguments[0], False)
-            self._on_write(arguments[1], False)
-        elif event == "os.remove":
-            self._on_write(arguments[0], False)
+        if file_event := file_events.decode(event, arguments):
+            self._on_file_event(file_event)
         elif event == "pyboinc.warning":
             self._warnings.append(arguments[0])
         elif event == "pyboinc.handler" and type(arguments[0]) in (FunctionType, MethodType):
             code = arguments[0].__code__
             self._handler = self._location(code.co_filename, code.co_firstlineno)
 
-    def _on_write(self, path: Any, appends: bool) -> None:
-        name = path_of(path)
-        if name and len(self._written) < _MAX_FILES and (location := self._callers_location()):
+    def _on_file_event(self, event: FileEvent) -> None:
+        if event.writes or event.operation == file_events.REMOVE:
+            self._on_write(event.path, bool(event.flags & os.O_APPEND))
+        elif event.operation == file_events.RENAME:
+            self._on_write(event.path, False)
+            self._on_write(event.target, False)
+        elif event.operation == file_events.OPEN and ".pyboinc/" not in event.name:
+            self._read.add(event.path)
+
+    def _on_write(self, name: str, appends: bool) -> None:
+        if len(self._written) < _MAX_FILES and (location := self._callers_location()):
             has_appended = name in self._written and self._written[name].is_appended
             self._written[name] = FileUse(location, appends or has_appended)
 
@@ -180,9 +176,8 @@ class MasterObserver:
         outside: Iterable[str],
         timeouts: ResultTimeouts,
     ) -> MasterReport:
-        read = set(map(path_of, list(self._read)))
         files = {
-            path: tuple(use._replace(is_read=path in read))
+            path: tuple(use._replace(is_read=path in self._read))
             for path, use in list(self._written.items())
         }
         crash = tuple(self._crash) if self._crash else None

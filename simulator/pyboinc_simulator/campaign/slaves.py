@@ -8,7 +8,6 @@ only decide when an attempt is reported and which faults affect it.
 from __future__ import annotations
 
 import os
-import select
 import shutil
 import sys
 import tempfile
@@ -25,6 +24,7 @@ from pyboinc import disk, rmtree
 from pyboinc.backends.local.end_report import exit_status, stderr_to_store
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.jobdir import check_archive
+from pyboinc.polling import wait_readable
 from pyboinc.slave import CHECKPOINT, FRACTION_DONE
 from pyboinc.slave.emulated_instance import SEED_RECORDS
 from pyboinc.worker import processes
@@ -295,7 +295,7 @@ class Slaves:
 
     def _collect_reports(self) -> None:
         """Block until a worker reports, process the reports, and replace dead workers."""
-        ready, _, _ = select.select(self._workers, [], [], POLL_SECONDS)
+        ready = wait_readable(self._workers, POLL_SECONDS)
         self._watch_running_jobs(ready)
         for worker in ready:
             self._last_report_at[worker] = time.monotonic()

@@ -17,13 +17,14 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
+from pyboinc import file_events
 from pyboinc.credentials import redact
+from pyboinc.file_events import path_of
 from pyboinc.formatting import excerpt_line
 from pyboinc.slave.files import copy_or_link
 from pyboinc.user_code import is_shared_folder, is_users_file
 from pyboinc_simulator.probes import windows
 from pyboinc_simulator.probes.observer import Observer
-from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import Step, Trait
 
 _INEXACT_FUNCTIONS = (
@@ -89,12 +90,9 @@ def _before_file_access(observer: Observer, on_path: Callable[[str, bool], None]
                 is_nested = False
 
     def on_event(event: str, arguments: tuple[Any, ...]) -> None:
-        if event == "open":
-            announce(arguments[0], bool(arguments[2] & os.O_CREAT))
-        elif event == "os.mkdir":
-            announce(arguments[0], True)
-        else:
-            announce(arguments[0])
+        if use := file_events.decode(event, arguments):
+            creates = use.operation == file_events.MAKE_DIRECTORY or bool(use.flags & os.O_CREAT)
+            announce(use.path, creates)
 
     real_stat = os.stat
 

@@ -13,11 +13,11 @@ from _thread import get_ident
 from collections import Counter
 from typing import Any
 
+from pyboinc import file_events
 from pyboinc.slave import CHECKPOINT, OUTPUT
 from pyboinc.slave.files_left import files_in
 from pyboinc_simulator.probes import variables
 from pyboinc_simulator.probes.observer import Observer
-from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import CLOCK_READINGS, MAX_PAUSES, Step
 from pyboinc_simulator.probes.shared_files import SharedFiles
 
@@ -46,18 +46,20 @@ class Interrupter:
             self._shared.find_unseen_writes()
             self._pause()  # the program may read any shared file
             return
-        path = path_of(arguments[event == "os.rename"])
-        if path is None:
+        if event == "tempfile.mkdtemp":
+            self._shared.exclude_directory(os.path.abspath(os.fsdecode(arguments[0])))
             return
-        if event == "open":
-            self._on_open(path, arguments[2])
-        elif event == "tempfile.mkdtemp":
-            self._shared.exclude_directory(path)
-        elif event == "sqlite3.connect":
+        use = file_events.decode(event, arguments)
+        if use is None:
+            return
+        path = use.target or use.path
+        if use.operation == file_events.DATABASE and use.writes:
             if path in self._shared:
                 self._pause()
             self._written.discard(path)  # from now on, SQLite writes it
             self._on_shared_write(path, "open")
+        elif use.operation != file_events.RENAME:
+            self._on_open(path, use.flags)
         elif path == self._checkpoint:
             is_early = self._counts[Step.CHECKPOINT] < _CHECKPOINTS_WITH_VARIABLES
             frames = self._observer.users_frames()

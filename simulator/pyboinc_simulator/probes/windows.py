@@ -18,9 +18,10 @@ from contextlib import suppress
 from types import ModuleType
 from typing import Any, NoReturn
 
+from pyboinc import file_events
+from pyboinc.file_events import path_of
 from pyboinc.user_code import is_users_file
 from pyboinc_simulator.probes.observer import Observer
-from pyboinc_simulator.probes.paths import path_of
 from pyboinc_simulator.probes.probe import Trait
 
 _INVALID_NAME_PATTERN = re.compile(
@@ -103,9 +104,10 @@ class _WindowsHost:
 
     def _on_event(self, event: str, arguments: tuple[Any, ...]) -> None:
         observer = self._observer
-        path = path_of(arguments[event == "os.rename"])
-        if path is None or not observer.location():
+        use = file_events.decode(event, arguments)
+        if use is None or not observer.location():
             return
+        path = use.target or use.path
         name = os.path.basename(path)
         if _INVALID_NAME_PATTERN.fullmatch(name) and event != "os.remove":
             self._refuse(
@@ -117,7 +119,7 @@ class _WindowsHost:
         if _UNIX_PATH_PATTERN.fullmatch(path) and not is_own and observer.is_called_by_user():
             self.lack(path, FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path))
         if event in ("os.rename", "os.remove") and observer.is_called_by_user("pathlib"):
-            self._refuse_if_open(path_of(arguments[0]) or path)
+            self._refuse_if_open(use.path)
             self._refuse_if_open(path)
 
     def _refuse_if_open(self, path: str) -> None:

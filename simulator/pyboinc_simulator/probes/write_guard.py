@@ -13,14 +13,19 @@ from __future__ import annotations
 
 import os
 import shutil
+import sqlite3
+import sys
+from functools import wraps
 from pathlib import Path
 from typing import Any
 
+from pyboinc import file_events
 from pyboinc.errors import ConfigurationError
-from pyboinc_simulator.probes.paths import path_of
 
 LARGE_FILE_BYTES = 1 << 20
 """Larger files are hard-linked and copied only on write, because most are only read."""
+
+_REMOVALS = file_events.REMOVE, file_events.REMOVE_DIRECTORY, file_events.REMOVE_TREE
 
 
 def link_if_large(source: str, target: str) -> None:
@@ -39,46 +44,73 @@ class WriteGuard:
         self.files_outside: dict[str, None] = {}
         """The absolute paths of the files written elsewhere, as an ordered set."""
 
-    def on_audit_event(self, event: str, arguments: tuple[Any, ...]) -> None:
-        match event, arguments:
-            case "open", (path, _, int(flags)) if flags & (os.O_WRONLY | os.O_RDWR):
-                self._before_write(path)
-            case (("sqlite3.connect" | "os.truncate"), (path, *_)):
-                self._before_write(path)
-            case (("os.remove" | "shutil.rmtree"), (path, *_)):
-                self._before_removal(path)
-            case "os.rename", (source, target, *_):
-                self._before_removal(source)
-                self._before_write(target, in_place=False)
-
-    def _before_write(self, path: Any, in_place: bool = True) -> None:
-        if path_of(path) is None:
+    def on_audit_event(self, name: str, arguments: tuple[Any, ...]) -> None:
+        event = file_events.decode(name, arguments)
+        if event is None:
             return
-        file = Path(os.path.realpath(os.fsdecode(path)))
+        if event.writes:
+            self._before_write(event.name)
+        elif event.operation in _REMOVALS:
+            self._before_removal(event.name)
+        elif event.operation == file_events.RENAME:
+            self._before_removal(event.name)
+            self._before_write(event.target_name, in_place=False)
+
+    def protect_databases(self) -> None:
+        """Make ``sqlite3.connect`` open a URI in the original directory read-only.
+
+        The audit hook could only refuse it, which would fail a program that never writes to it.
+        """
+        connect = sqlite3.connect
+
+        @wraps(connect)
+        def guarded_connect(database: Any, *arguments: Any, **keywords: Any) -> Any:
+            event = file_events.decode("sqlite3.connect", (database,))
+            is_uri = event is not None and event.name != os.fsdecode(database)
+            if event is not None and is_uri and event.writes:
+                file = Path(os.path.realpath(event.name))
+                if self._is_protected(file):
+                    note = f"the program may only read {file}, as {self._advice(file)}"
+                    print(f"pyboinc: {note}", file=sys.stderr)
+                    database = f"{file.as_uri()}?mode=ro"
+                    keywords["uri"] = True
+            return connect(database, *arguments, **keywords)
+
+        vars(sqlite3)["connect"] = guarded_connect
+        vars(sqlite3.dbapi2)["connect"] = guarded_connect
+
+    def _before_write(self, path: str, in_place: bool = True) -> None:
+        file = Path(os.path.realpath(path))
         if file.is_relative_to(self._scratch):
             if in_place:
                 _copy_if_linked(file)
         elif file.is_relative_to(self._original):
-            self._refuse_unless_hidden(file)
+            self._refuse_if_protected(file)
         else:
             self.files_outside[str(file)] = None
 
-    def _before_removal(self, path: Any) -> None:
-        if path_of(path) is None:
-            return
-        directory, name = os.path.split(os.fsdecode(path))
+    def _before_removal(self, path: str) -> None:
+        directory, name = os.path.split(path)
         file = Path(os.path.realpath(directory), name)  # a link is removed, not its target
-        if file.is_relative_to(self._original) and not file.is_relative_to(self._scratch):
-            self._refuse_unless_hidden(file)
+        self._refuse_if_protected(file)
 
-    def _refuse_unless_hidden(self, file: Path) -> None:
-        name = file.relative_to(self._original)
-        if not any(part.startswith(".") for part in name.parts):
+    def _is_protected(self, file: Path) -> bool:
+        if file.is_relative_to(self._scratch) or not file.is_relative_to(self._original):
+            return False
+        return not any(part.startswith(".") for part in file.relative_to(self._original).parts)
+
+    def _refuse_if_protected(self, file: Path) -> None:
+        if self._is_protected(file):
             raise ConfigurationError(
-                f"the program changes {file} by its absolute path, but a simulation runs it in a "
-                "copy of its directory and must leave yours alone; let the program "
-                f'open it as "{name}" or Path(__file__).with_name("{name}")'
+                f"the program changes {file} by its absolute path, but {self._advice(file)}"
             )
+
+    def _advice(self, file: Path) -> str:
+        name = file.relative_to(self._original)
+        return (
+            "a simulation runs it in a copy of its directory and must leave yours alone; let the "
+            f'program open it as "{name}" or Path(__file__).with_name("{name}")'
+        )
 
 
 def _copy_if_linked(file: Path) -> None:

@@ -12,7 +12,7 @@ from masters import Run, Workdir
 from pyboinc.cli import doctor
 from pyboinc.cli.doctor_findings import Status
 from pyboinc.executor.private_files import overlays
-from pyboinc.worker.directory_watcher import DirectoryWatcher
+from pyboinc.worker.directory_watcher import DirectoryWatcher, InotifyEvent
 
 SCRIPT = """
 import multiprocessing, os, signal, subprocess, time
@@ -191,7 +191,7 @@ def test_file_that_only_a_program_reads_is_never_stale(tmp_path: Path, fault: st
 import subprocess
 from pyboinc import Executor
 from pyboinc.executor.private_files import overlays
-from pyboinc.worker.directory_watcher import DirectoryWatcher
+from pyboinc.worker.directory_watcher import DirectoryWatcher, InotifyEvent
 
 def call():
     return int(subprocess.check_output("cat ra*", shell=True))
@@ -226,3 +226,16 @@ def test_watcher_knows_that_its_queue_overflowed(tmp_path: Path) -> None:
         os.close(os.open(tmp_path / str(number % 2), os.O_CREAT))
     watcher.stop()
     assert watcher.has_missed_events
+
+
+def test_watcher_knows_that_there_are_too_many_directories(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyboinc.worker.directory_watcher._MAX_DIRECTORIES", 2)
+    for name, is_too_many in ("first", False), ("second", True):
+        (tmp_path / name).mkdir()
+        at_start = DirectoryWatcher([str(tmp_path)])
+        at_start.start()
+        later = DirectoryWatcher([])
+        later.watch_roots([str(tmp_path)], InotifyEvent.OPEN)
+        assert (at_start.has_missed_events, later.has_missed_events) == (is_too_many, is_too_many)

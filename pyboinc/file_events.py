@@ -1,0 +1,158 @@
+"""Decodes Python's audit events about files, for every observer that installs an audit hook.
+
+Each audit event has its own arguments.  A path may be text, bytes, a descriptor, a name relative
+to a directory's descriptor, or an SQLite URI.  :func:`decode` turns them all into one form::
+
+    event = decode("sqlite3.connect", ("file:/data/my%20rates.db?mode=ro",))
+    assert event.operation == DATABASE and event.path == "/data/my rates.db"
+    assert not event.writes
+
+Every job imports this module, so it imports only what jobs load anyway.
+"""
+
+from __future__ import annotations
+
+import os
+
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
+if TYPE_CHECKING:
+    from typing import Any
+
+# The operations.
+OPEN = "open"
+DATABASE = "open database"
+TRUNCATE = "truncate"
+LIST = "list"
+RENAME = "rename"
+REMOVE = "remove"
+MAKE_DIRECTORY = "make directory"
+REMOVE_DIRECTORY = "remove directory"
+REMOVE_TREE = "remove tree"  # each entry's removal follows as an event of its own
+
+OPERATIONS = {
+    "open": OPEN,
+    "sqlite3.connect": DATABASE,
+    "os.truncate": TRUNCATE,
+    "os.listdir": LIST,
+    "os.scandir": LIST,
+    "os.rename": RENAME,
+    "os.remove": REMOVE,
+    "os.mkdir": MAKE_DIRECTORY,
+    "os.rmdir": REMOVE_DIRECTORY,
+    "shutil.rmtree": REMOVE_TREE,
+}
+"""The operation of each audit event that :func:`decode` knows."""
+
+_WRITE_FLAGS = os.O_WRONLY | os.O_RDWR
+_HEX_DIGITS = frozenset(b"0123456789abcdefABCDEF")
+
+
+class FileEvent:
+    """An *operation* that is about to happen to the file *name*.
+
+    ``name`` is as the program gave it, and ``path`` is absolute; links are resolved in neither.
+    A rename has a ``target_name`` and a ``target`` too.  The *flags* are those of ``os.open``.
+    """
+
+    __slots__ = ("flags", "name", "operation", "path", "target", "target_name")
+
+    def __init__(self, operation: str, name: str, flags: int = 0, target_name: str = "") -> None:
+        self.operation = operation
+        self.flags = flags
+        self.name = name
+        self.path = os.path.abspath(name)
+        self.target_name = target_name
+        self.target = target_name and os.path.abspath(target_name)
+
+    @property
+    def writes(self) -> bool:
+        """Whether the file's content can change through this operation."""
+        return bool(self.flags & _WRITE_FLAGS)
+
+
+def decode(event: str, arguments: tuple[Any, ...]) -> FileEvent | None:
+    """Return what an audit *event* does to a file.
+
+    Return None if it names no file, as for an open descriptor or a database in memory, and if its
+    path is unusable.  The program's own operation reports that.
+    """
+    operation = OPERATIONS.get(event)
+    if operation is None:
+        return None
+    try:
+        return _decode(operation, arguments)
+    except (OSError, TypeError, ValueError):
+        return None
+
+
+def _decode(operation: str, arguments: tuple[Any, ...]) -> FileEvent | None:
+    file = arguments[0]
+    if operation == LIST:
+        name = _path_of_descriptor(file) if isinstance(file, int) else os.fsdecode(file or ".")
+        return FileEvent(LIST, name)
+    if isinstance(file, int):  # it was reported when it was opened
+        return None
+    if operation == OPEN:
+        return FileEvent(OPEN, os.fsdecode(file), _flags_of_open(*arguments[1:]))
+    if operation == DATABASE:
+        return _decode_database(os.fsdecode(file))
+    if operation == TRUNCATE:
+        return FileEvent(TRUNCATE, os.fsdecode(file), os.O_RDWR)
+    if operation == RENAME:
+        source_directory, target_directory = arguments[2:] or (None, None)
+        target = _name_in(target_directory, arguments[1])
+        return FileEvent(RENAME, _name_in(source_directory, file), target_name=target)
+    return FileEvent(operation, _name_in(arguments[-1], file))
+
+
+def _flags_of_open(mode: str | None, flags: int) -> int:
+    """A file that Python opens with C's ``fopen`` has a *mode*, but no *flags*."""
+    if mode and not flags & _WRITE_FLAGS and set(mode) & set("wax+"):
+        return flags | (os.O_RDWR if "+" in mode else os.O_WRONLY)
+    return flags
+
+
+def _decode_database(address: str) -> FileEvent | None:
+    """Decode a file name, or a URI as described at https://www.sqlite.org/uri.html."""
+    options: list[str] = []
+    if address.startswith("file:"):
+        location, _, query = address.removeprefix("file:").partition("#")[0].partition("?")
+        if location.startswith("//"):  # the host is empty or localhost
+            location = "/" + location[2:].partition("/")[2]
+        address = _unquote(location)
+        options = query.split("&")
+    if address in ("", ":memory:") or "mode=memory" in options:
+        return None
+    is_read_only = "mode=ro" in options or "immutable=1" in options
+    return FileEvent(DATABASE, address, os.O_RDONLY if is_read_only else os.O_RDWR)
+
+
+def _unquote(text: str) -> str:
+    """Like ``urllib.parse.unquote``, which takes longer to import than a short job runs."""
+    decoded, *parts = os.fsencode(text).split(b"%")
+    for part in parts:
+        is_escape = len(part) >= 2 and _HEX_DIGITS.issuperset(part[:2])
+        decoded += bytes([int(part[:2], 16)]) + part[2:] if is_escape else b"%" + part
+    return os.fsdecode(decoded)
+
+
+def path_of(file: object, directory: int | None = None) -> str | None:
+    """Return the absolute path of a function's argument *file*; None if it is no usable path.
+
+    A relative path starts at the descriptor *directory*, if that is given.
+    """
+    try:
+        return os.path.abspath(_name_in(directory, file))
+    except (OSError, TypeError, ValueError):
+        return None
+
+
+def _name_in(directory: object, file: Any) -> str:
+    name = os.fsdecode(file)
+    if isinstance(directory, int) and directory >= 0:  # audit events say -1 for None
+        return os.path.join(_path_of_descriptor(directory), name)
+    return name
+
+
+def _path_of_descriptor(descriptor: int) -> str:
+    return os.readlink(f"/proc/self/fd/{descriptor}")

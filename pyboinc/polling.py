@@ -1,0 +1,40 @@
+"""Waits for file descriptors with ``poll()``, because ``select()`` fails on those above 1,023."""
+
+from __future__ import annotations
+
+import select
+
+TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
+if TYPE_CHECKING:
+    from collections.abc import Iterable
+    from typing import TypeVar
+
+    from _typeshed import FileDescriptorLike
+
+    _Source = TypeVar("_Source", bound=FileDescriptorLike)
+
+
+def wait_readable(sources: Iterable[_Source], seconds: float | None) -> list[_Source]:
+    """Return the *sources* that have data or are closed at the other end, in their order.
+
+    Wait up to *seconds* for the first one, or without a limit if that is None.
+    """
+    return _wait(sources, select.POLLIN, seconds)
+
+
+def is_writable(target: FileDescriptorLike) -> bool:
+    """Whether a short write to *target* would not block."""
+    return bool(_wait([target], select.POLLOUT, 0))
+
+
+def _wait(sources: Iterable[_Source], events: int, seconds: float | None) -> list[_Source]:
+    by_descriptor = {_descriptor_of(source): source for source in sources}
+    poller = select.poll()
+    for descriptor in by_descriptor:
+        poller.register(descriptor, events)
+    ready = dict(poller.poll(None if seconds is None else max(0.0, seconds) * 1000))
+    return [source for descriptor, source in by_descriptor.items() if descriptor in ready]
+
+
+def _descriptor_of(source: FileDescriptorLike) -> int:
+    return source if isinstance(source, int) else source.fileno()
