@@ -180,3 +180,47 @@ def test_only_digests_are_stored_and_privately(data: Path) -> None:
         f"{data}\0{file_fingerprint(str(data))}\0"
     ]
     assert folder.stat().st_mode & 0o077 == 0
+
+
+LOOKS_FOR_FILES = {
+    "listdir": "os.listdir(given)",
+    "walk": "list(os.walk(given))",
+    "glob": "import glob; glob.glob(given + '/*.csv')",
+    "Path.glob": "import pathlib; list(pathlib.Path(given).glob('*.csv'))",
+    "exists": "os.path.exists(given + '/more' + '.csv')",
+    "is_file": "import pathlib; pathlib.Path(given, 'more' + '.csv').is_file()",
+    "open": "try: open(given + '/more' + '.csv').close()\nexcept OSError: pass",
+}
+
+
+@pytest.mark.parametrize("way", LOOKS_FOR_FILES)
+def test_new_file_that_a_slave_would_find_is_a_change(data: Path, way: str) -> None:
+    workdir = finished(data, LOOKS_FOR_FILES[way], "folder")
+    assert_goes_on(workdir)
+    data.with_name("more.csv").touch()
+    assert_asks(workdir, f"{data.with_name('more.csv')} is new")
+    assert_goes_on(workdir, "--accept-changes")
+    assert_goes_on(workdir)
+
+
+def test_removed_file_that_a_slave_has_only_listed_is_a_change(data: Path) -> None:
+    workdir = finished(data, "os.listdir(given)", "folder")
+    data.unlink()
+    assert_asks(workdir, f"{data} is gone")
+
+
+def test_new_file_that_no_pattern_matches_is_no_change(data: Path) -> None:
+    workdir = finished(data, LOOKS_FOR_FILES["glob"], "folder")
+    data.with_name("notes.txt").touch()
+    assert_goes_on(workdir)
+
+
+def test_files_that_the_program_adds_to_a_listed_directory_are_no_change(data: Path) -> None:
+    slave = """\
+os.listdir(given)
+if not os.path.exists(f"{given}/by-tool-{number}"):
+    subprocess.run(["touch", f"{given}/by-tool-{number}"])
+os.makedirs(f"{given}/runs/{number}")"""
+    workdir = finished(data, slave, "folder", at_last_result="open(data + '.sum', 'w').close()")
+    assert_goes_on(workdir)
+    assert_goes_on(workdir)
