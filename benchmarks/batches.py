@@ -67,7 +67,8 @@ class AcceleratingServer(SimulatedServer):
 
     def __init__(self, *arguments):
         super().__init__(*arguments)
-        self._sent_at, self._last_sent_at = {}, {}
+        self._sent_at = {}
+        self._last_sent_at = {}
         self._turnarounds = defaultdict(list)
         self._quick_hosts = None
         self.clock.set_alarm(self, HOUR)

@@ -24,7 +24,8 @@ from measuring import NoAnswer, cores, in_turns, median, verdict
 
 from pyboinc.backends.boinc import scripts
 
-SHELL, PYTHON = "the script", "an interpreter each"
+SHELL = "the script"
+PYTHON = "an interpreter each"
 NOTHING = "a shell alone"
 
 IN_PYTHON = f"""\
@@ -57,7 +58,8 @@ def rate(program: bytes | None, results: int) -> float:
 
 
 def _project(place: Path, program: bytes | None, results: int) -> Path:
-    project, new = place / "project", place / "job" / "new"
+    project = place / "project"
+    new = place / "job" / "new"
     for path in (project / "bin", project / "pyboinc/batches", project / "tmp_host", new):
         path.mkdir(parents=True)
     (project / "pyboinc/batches/7").write_text(f"{new}\n")

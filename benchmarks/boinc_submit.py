@@ -32,8 +32,11 @@ from boinc_project.tools import hierarchy
 from pyboinc.backends.boinc.create_work import input_template
 from pyboinc.config.limits import Limits
 
-PROGRAM, BY_HAND = "program to rows", "by hand"
-_RATE, _SHARE, _MEMORY = 5_000, 0.5, 200
+PROGRAM = "program to rows"
+BY_HAND = "by hand"
+_RATE = 5_000
+_SHARE = 0.5
+_MEMORY = 200
 _INPUT = 200
 _MASTER = """\
 from pyboinc import pyboinc_call, pyboinc_master
@@ -51,7 +54,8 @@ class Bench:
     """A stand-in project, and batches one after the other."""
 
     def __init__(self, root: Path, jobs: int) -> None:
-        self.root, self.jobs = root, jobs
+        self.root = root
+        self.jobs = jobs
         self.project = StandIn(root / "project")
         self.project.put_program("create_work", alone=True)
         self.peaks: list[float] = []

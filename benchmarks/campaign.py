@@ -22,8 +22,11 @@ from measuring import NoAnswer, environment, in_turns, median, verdict
 
 EXAMPLE = Path(__file__).parents[1] / "examples" / "sum_of_squares" / "app_master.py"
 
-NOTHING, ONCE, MONTH = "python -c pass", "100 jobs on 50 hosts", "2000 jobs on 200 hosts"
-EACH, EMULATED = "each of many more seeds", "the local emulator"
+NOTHING = "python -c pass"
+ONCE = "100 jobs on 50 hosts"
+MONTH = "2000 jobs on 200 hosts"
+EACH = "each of many more seeds"
+EMULATED = "the local emulator"
 
 _TIME_LIMIT = 600.0
 _FAULTS = ("--failure-rate=0.3", "--seed=1")

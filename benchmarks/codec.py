@@ -29,7 +29,9 @@ except ImportError:  # then there are no arrays to time
 from pyboinc.codec import Registry, decode, encode
 
 # How many times slower than pickle's own loader decode may be.
-OBJECTS, ARRAYS, TABLES = 10.0, 1.2, 3.0
+OBJECTS = 10.0
+ARRAYS = 1.2
+TABLES = 3.0
 
 
 class Output:

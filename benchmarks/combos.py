@@ -51,13 +51,16 @@ LINK = 121.25e6
 """Bytes a second of a host's link."""
 DISK = 80e6
 """Bytes a second of the data server's disk."""
-UP, DOWN = parse("weibull:0.393,2.964"), parse("lognormal:-0.586,2.844")
+UP = parse("weibull:0.393,2.964")
+DOWN = parse("lognormal:-0.586,2.844")
 MB = 1 << 20
 AVAILABILITY = 0.617
 """The share of time in which its hosts were on, in all cases."""
 
-WAIT, IS_DOWN = "wait", "down"
-SLEEP, ASK = "sleep", "ask"
+WAIT = "wait"
+IS_DOWN = "down"
+SLEEP = "sleep"
+ASK = "ask"
 
 
 @dataclass(frozen=True)
@@ -102,7 +105,8 @@ class CombosHost(SimulatedHost):
     """A host with the habits of ComBoS' client."""
 
     def ring(self, now: float) -> float:
-        self._main, self._fetch = WAIT, SLEEP
+        self._main = WAIT
+        self._fetch = SLEEP
         self._up_end: float | None = None
         self._suspended = 0.0
         self._started: HostTask | None = None
@@ -186,7 +190,8 @@ class CombosHost(SimulatedHost):
     def _begin_task(self, now: float) -> None:
         task = self._arrives
         assert task is not None
-        self._arrives, self._started = None, task
+        self._arrives = None
+        self._started = task
         task.downloaded_at = now
         task.finish_uptime = now + task.cpu_seconds
         self._at(task.finish_uptime, lambda: self._end_task(task))
@@ -205,7 +210,8 @@ class CombosHost(SimulatedHost):
     def _step(self) -> None:
         now = self._now
         if self._suspended > 0:
-            sleeps, self._suspended = self._suspended, 0.0
+            sleeps = self._suspended
+            self._suspended = 0.0
             self._fetch = SLEEP
             self._at(now + sleeps, self._step)
         elif self._arrives is not None or (

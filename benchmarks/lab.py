@@ -52,7 +52,8 @@ def pss(session: int) -> float:
             parents[int(path.parent.name)] = int(path.read_text().rpartition(")")[2].split()[1])
         except (OSError, ValueError):
             continue
-    found, size = {session}, 0
+    found = {session}
+    size = 0
     while size < len(found):
         size = len(found)
         found |= {process for process, parent in parents.items() if parent in found}
@@ -93,7 +94,8 @@ async def live(
         for account in re.findall("<account>.*?</account>", text, re.DOTALL):
             if "<dont_request_more_work>0<" not in account:
                 continue
-            url, key = one(account, "url"), one(account, "authenticator")
+            url = one(account, "url")
+            key = one(account, "authenticator")
             client = clients.setdefault(url, FakeClient(key, queue_upload, cpid, cpus=4))
             if client.tasks:
                 client.finish(next(iter(client.tasks)), codec.encode(0), elapsed=4 * _INTERVAL)

@@ -73,7 +73,9 @@ class Office:
     """A lab in *path* with its clients; *stack* ends their processes."""
 
     def __init__(self, path: Path, python: str, mirror: str, stack: ExitStack) -> None:
-        self.path, self._python, self._stack = path, python, stack
+        self.path = path
+        self._python = python
+        self._stack = stack
         self._environ = environment() | ({"UV_PYTHON_INSTALL_MIRROR": mirror} if mirror else {})
         self._programs = 0
         self._pyboinc = [python, "-m", "pyboinc"]
@@ -150,9 +152,11 @@ def rows_of(program: subprocess.Popen[str]) -> list[list[float]]:
 
 
 def first_job(office: Office) -> str:
-    waits, sizes = [], []
+    waits = []
+    sizes = []
     for _ in range(3):
-        start, before = time.time(), office.downloaded_bytes()
+        start = time.time()
+        before = office.downloaded_bytes()
         ((job_start, *_),) = rows_of(office.submit(1, 0))
         waits.append((job_start - start, time.time() - start))
         sizes.append(office.downloaded_bytes() - before)

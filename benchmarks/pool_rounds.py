@@ -17,8 +17,10 @@ from functools import partial
 from measuring import cores, in_turns, median, run
 
 _TIME_LIMIT = 300.0
-_OURS, _PYTHONS = "pyboinc", "python"
-_FIRST, _LATER = 0, 1
+_OURS = "pyboinc"
+_PYTHONS = "python"
+_FIRST = 0
+_LATER = 1
 
 
 def seconds_of(
@@ -52,7 +54,8 @@ def main() -> int:
         if gone:
             print("\n".join(gone.values()))
             return 1
-        ours, pythons = median(found[_OURS]), median(found[_PYTHONS])
+        ours = median(found[_OURS])
+        pythons = median(found[_PYTHONS])
         print(f"{name:28} {ours:8.3f} {pythons:8.3f}  {ours / pythons:.2f} x", flush=True)
     return 0
 

@@ -29,7 +29,8 @@ from typing import Any
 from measuring import PROGRAMS, NoAnswer, environment, in_turns, median, run, verdict
 
 RESTART = "restart"
-LOOP, RECOMPUTE = "plain loop", "recomputation"
+LOOP = "plain loop"
+RECOMPUTE = "recomputation"
 
 PROMISES = {
     RESTART: "recorded order; checked, bounded, nothing of a file is run; durable",
@@ -113,7 +114,8 @@ def table(workdir: Workdir, rates: dict[str, list[float]], jobs: int) -> list[st
 def memory(workdir: Workdir, peaks: list[float], smaller: Workdir) -> list[str]:
     """Return what the master's memory is, and how it grows with the results."""
     smaller.restart()
-    most, less = median(peaks), smaller.last["peak"]
+    most = median(peaks)
+    less = smaller.last["peak"]
     growth = (most - less) / (workdir.results - smaller.results)
     less_text = f"{less / 1e6:.1f} MB with {smaller.results} results"
     return [

@@ -79,7 +79,10 @@ class Hosts:
     """All fake hosts: each makes two requests, some connections at a time."""
 
     def __init__(self, url: str, key: str, number: int, connections: int) -> None:
-        self.url, self.key, self.number, self.connections = url, key, number, connections
+        self.url = url
+        self.key = key
+        self.number = number
+        self.connections = connections
         self.lost: list[str] = []
         self.given: set[str] = set()
 
@@ -122,7 +125,8 @@ async def bare(number: int, connections: int) -> float:
     await runner.setup()
     await web.TCPSite(runner, "127.0.0.1", 0).start()
     url = f"http://127.0.0.1:{runner.addresses[0][1]}/"
-    waiting, body = iter(range(number)), request("0" * 32, 1, 1, 1)
+    waiting = iter(range(number))
+    body = request("0" * 32, 1, 1, 1)
     begun = time.perf_counter()
     connector = aiohttp.TCPConnector(limit=connections)
     async with aiohttp.ClientSession(connector=connector) as session:

@@ -65,7 +65,8 @@ def main() -> int:
             print("\n".join(gone.values()))
             return 1
         shares = f"{median(found['ours']):6.1f} % {median(found['pool']):6.1f} %"
-        first, beside = median(jobs.until_first), median(jobs.beside)
+        first = median(jobs.until_first)
+        beside = median(jobs.beside)
         print(f"jobs of {name:6} {shares}  {first:.2f} s  {beside:.1f} ms", flush=True)
     return 0
 

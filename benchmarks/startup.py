@@ -19,7 +19,9 @@ from functools import partial
 
 from measuring import PROGRAMS, environment, in_turns, median, run, verdict
 
-NOTHING, IMPORT, TEN = "python -c pass", "import pyboinc", "ten jobs"
+NOTHING = "python -c pass"
+IMPORT = "import pyboinc"
+TEN = "ten jobs"
 LARGE = "with 20,000 lines"
 _TIME_LIMIT = 60.0
 

@@ -48,9 +48,11 @@ class Contestant:
             for name, data in self.files.items():
                 Path(slot, name).write_bytes(data)
             environment = {"PATH": f"{Path(sys.executable).resolve().parent}:{os.defpath}"}
-            before, began = os.times(), time.perf_counter()
+            before = os.times()
+            began = time.perf_counter()
             subprocess.run(self.command, check=True, cwd=slot, env=environment, timeout=_TIME_LIMIT)
-            elapsed, after = time.perf_counter() - began, os.times()
+            elapsed = time.perf_counter() - began
+            after = os.times()
             self.cpu.append(
                 after.children_user
                 + after.children_system

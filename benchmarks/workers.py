@@ -69,7 +69,8 @@ def prepare(directory: Path) -> tuple[Path, bytes]:
 
 def measure(directory: Path, runs: int, isolation: str, count: int, preload: list[str]) -> None:
     archive, data = prepare(directory)
-    own, theirs = cpu(resource.RUSAGE_SELF), cpu(resource.RUSAGE_CHILDREN)
+    own = cpu(resource.RUSAGE_SELF)
+    theirs = cpu(resource.RUSAGE_CHILDREN)
     began = time.perf_counter()
     workers = [Worker(isolation, preload) for _ in range(count)]  # type: ignore[arg-type]
     poller = select.poll()
@@ -111,7 +112,8 @@ def measure(directory: Path, runs: int, isolation: str, count: int, preload: lis
     keepers = sum(cpu_of(worker) for worker in workers)
     for worker in workers:
         worker.close()
-    own, theirs = cpu(resource.RUSAGE_SELF) - own, cpu(resource.RUSAGE_CHILDREN) - theirs
+    own = cpu(resource.RUSAGE_SELF) - own
+    theirs = cpu(resource.RUSAGE_CHILDREN) - theirs
     each = 1000 / runs
     print(
         f"{isolation} {','.join(preload) or '-'}: {runs / elapsed:.0f} runs/s; "

@@ -40,7 +40,9 @@ class EncodeError(PyboincError, TypeError):
 
     def __init__(self, message: str, path: str = "", reason: str = "", problem: str = "") -> None:
         super().__init__(message)
-        self.path, self.reason, self.problem = path, reason, problem or reason
+        self.path = path
+        self.reason = reason
+        self.problem = problem or reason
 
 
 class RejectedResult(PyboincError, ValueError):

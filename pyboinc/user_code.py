@@ -15,11 +15,29 @@ from types import FrameType, SimpleNamespace
 from typing import Any
 
 _SYSTEM_DIRECTORIES = (
-    *("/bin/", "/boot/", "/dev/", "/etc/", "/proc/", "/sbin/", "/snap/", "/sys/"),
-    *("/lib/", "/lib32/", "/lib64/", "/libx32/"),
-    *("/usr/bin/", "/usr/sbin/", "/usr/include/", "/usr/share/"),
-    *("/usr/lib/", "/usr/lib32/", "/usr/lib64/", "/usr/libexec/"),
-    *("/Applications/", "/Library/", "/System/"),
+    "/bin/",
+    "/boot/",
+    "/dev/",
+    "/etc/",
+    "/proc/",
+    "/sbin/",
+    "/snap/",
+    "/sys/",
+    "/lib/",
+    "/lib32/",
+    "/lib64/",
+    "/libx32/",
+    "/usr/bin/",
+    "/usr/sbin/",
+    "/usr/include/",
+    "/usr/share/",
+    "/usr/lib/",
+    "/usr/lib32/",
+    "/usr/lib64/",
+    "/usr/libexec/",
+    "/Applications/",
+    "/Library/",
+    "/System/",
 )
 
 
@@ -42,7 +60,8 @@ def main_namespace() -> dict[str, Any]:
     A profiler or tracer stays ``__main__`` itself, and runs the script in another namespace of
     that name.
     """
-    main, script = vars(sys.modules["__main__"]), None
+    main = vars(sys.modules["__main__"])
+    script = None
     frame: FrameType | None = sys._getframe(1)
     while frame is not None:
         names = frame.f_globals

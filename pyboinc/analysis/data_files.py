@@ -174,7 +174,8 @@ class _FileFinder:
             return  # too broad: most matches would not be this program's data
         parts = PurePosixPath(os.path.normpath(os.path.expanduser(pattern))).parts
         known_parts = [*takewhile(lambda part: not has_wildcard(part), parts[:-1])]
-        directory, rest = Path(*known_parts), parts[len(known_parts) :]
+        directory = Path(*known_parts)
+        rest = parts[len(known_parts) :]
         if any(map(has_wildcard, rest)) and _is_shared(directory):
             return  # likewise for a wildcard directly in / or /tmp
         for name, path in self._descend(_DirectoryEntry(str(directory), directory), rest):
@@ -189,7 +190,8 @@ class _FileFinder:
         self, directory: _DirectoryEntry, parts: Sequence[str]
     ) -> Iterator[_DirectoryEntry]:
         """Yield the files below *directory* whose paths match the pattern *parts*."""
-        part, rest = parts[0], parts[1:]
+        part = parts[0]
+        rest = parts[1:]
         if part == ANY_DEPTH:  # it may stand for no directory at all
             yield from self._descend(directory, rest or [UNKNOWN])
         for name, name_on_disk in self._matching_names(directory.path, part):

@@ -84,7 +84,8 @@ def _compute_digest(path: str, status: os.stat_result) -> str:
     descriptor = find_open_descriptor(status)
     if descriptor is None:
         return hash_file(path)
-    digest, offset = sha256(), 0
+    digest = sha256()
+    offset = 0
     while data := os.pread(descriptor, 1 << 20, offset):
         digest.update(data)
         offset += len(data)

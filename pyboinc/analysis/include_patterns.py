@@ -69,7 +69,8 @@ class IncludedFiles:
 
         *sent* names the files that are sent anyway for another reason, and need no warning.
         """
-        private_keys, others = {}, {}
+        private_keys = {}
+        others = {}
         for path, reason in self.files_left_out.items():
             name = path.relative_to(self._root).as_posix()
             if path in self.files or name in sent:

@@ -56,7 +56,8 @@ def spelt_as_on_disk(path: Path) -> Path:
     """
     if str(path).isascii() or os.path.lexists(path):
         return path
-    parent, name = spelt_as_on_disk(path.parent), normalize("NFC", path.name)
+    parent = spelt_as_on_disk(path.parent)
+    name = normalize("NFC", path.name)
     with suppress(OSError):  # the caller reports that the path does not exist
         for entry in sorted(os.listdir(parent), key=lambda entry: (entry != path.name, entry)):
             if normalize("NFC", entry) == name:

@@ -163,7 +163,8 @@ class PathEvaluator:
         return []
 
     def _listed_paths(self, call: ast.Call) -> Iterable[str]:
-        function, receiver = last_name(call.func), receiver_of(call)
+        function = last_name(call.func)
+        receiver = receiver_of(call)
         argument = call.args[0] if call.args else None
         if function not in ("glob", "iglob", "rglob"):
             listed = receiver if function == "iterdir" else argument

@@ -90,7 +90,8 @@ def visit_paths(tree: ast.AST, visit: Callable[[PathExpression], bool | None]) -
         node = pending.pop()
         if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant):
             continue  # a docstring
-        use, parts = PathUse.READ, list(ast.iter_child_nodes(node))
+        use = PathUse.READ
+        parts = list(ast.iter_child_nodes(node))
         if isinstance(node, ast.Call):
             for effect in _effects_of_call(node, evaluator):
                 visit(effect)  # the operands are visited whatever this returns
@@ -114,7 +115,8 @@ def paths_in(tree: ast.AST) -> list[PathExpression]:
 
 def _effects_of_call(call: ast.Call, evaluator: PathEvaluator) -> Iterator[PathExpression]:
     """Yield the paths that *call* checks, changes, or names in a shell command."""
-    function, written = last_name(call.func), written_operand(call)
+    function = last_name(call.func)
+    written = written_operand(call)
     match function, operands_of(call):
         case "exists" | "lexists" | "isfile" | "is_file", [*_, path]:
             yield PathExpression(PathUse.CHECKED_FOR_EXISTENCE, evaluator.evaluate(path))

@@ -200,7 +200,8 @@ class ProgramModules:
 
     def _submodule_names(self, imported: Import) -> list[str]:
         """Return the names that *imported* may load from its package; all modules if in doubt."""
-        names, may_have_more = list(imported.names), imported.loads_any_submodule
+        names = list(imported.names)
+        may_have_more = imported.loads_any_submodule
         if imported.names == ("*",):
             names, may_have_more = self._exported_names(self.local.get(imported.module))
         if not may_have_more:

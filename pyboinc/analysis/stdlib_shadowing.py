@@ -68,7 +68,8 @@ def _shadowing_module(error: BaseException, trace: TracebackType | None) -> tupl
     """Return the name and file of the shadowing module that caused *error*, or None."""
     is_in_library = False
     while trace is not None:
-        code, name = trace.tb_frame.f_code, trace.tb_frame.f_globals.get("__name__", "")
+        code = trace.tb_frame.f_code
+        name = trace.tb_frame.f_globals.get("__name__", "")
         is_imported_by_library = is_in_library and code.co_name == "<module>"
         is_in_library = code.co_filename.startswith(_LIBRARY_PREFIXES)
         if is_imported_by_library and not is_in_library and name in sys.stdlib_module_names:

@@ -124,7 +124,8 @@ def _stdlib_zip(python: str) -> str:
 def _runtime_files(
     version: AppVersion, cpython: Mapping[str, bytes], packages: Mapping[str, bytes]
 ) -> dict[str, bytes]:
-    stdlib, can_compile = f"lib/python{version.python}", version.python == PYTHON_VERSION
+    stdlib = f"lib/python{version.python}"
+    can_compile = version.python == PYTHON_VERSION
     interpreter = cpython[f"bin/python{version.python}"]
     files = {"bin/python3": interpreter}
     files |= {f"{stdlib}/site-packages/{path}": data for path, data in packages.items()}
@@ -158,7 +159,9 @@ def _tar(tree: Mapping[str, bytes], python: str) -> bytes:
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
         # Python complains on stderr if this directory is missing.
         directory = tarfile.TarInfo(f"lib/python{python}/lib-dynload")
-        directory.type, directory.mode, directory.mtime = tarfile.DIRTYPE, 0o755, _TIMESTAMP
+        directory.type = tarfile.DIRTYPE
+        directory.mode = 0o755
+        directory.mtime = _TIMESTAMP
         archive.addfile(directory)
         files = sorted(tree.items())
         # The cache finds changed files by these lists.  The sizes must be unpacked last.

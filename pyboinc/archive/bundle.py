@@ -56,7 +56,8 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
     directory or is not valid Python, or if the total size is too large.
     """
     program = find_program_files(job_directory, slave, include)
-    files, modules = program.files, program.modules
+    files = program.files
+    modules = program.modules
     generated_files, outside_notes = find_outside_files(program)
     check_size(slave, files.sizes())
 

@@ -69,9 +69,11 @@ class CredentialSearch:
     def in_file(self, name: str, content: bytes) -> Iterator[FoundCredential]:
         is_python = name.endswith(".py")
         text = _decode(content if is_python else content[:MAX_BYTES_SEARCHED])
-        line, position = 1, 0
+        line = 1
+        position = 0
         for start, kind, secret in self._in_text(text, is_python):
-            line, position = line + text.count("\n", position, start), start
+            line = line + text.count("\n", position, start)
+            position = start
             yield FoundCredential(name, f"{name}, line {line}", kind, secret)
 
     def in_value(

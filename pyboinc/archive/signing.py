@@ -141,7 +141,9 @@ def read_public_key(path: Path) -> str:
     Raises :class:`~pyboinc.errors.RejectedArchive` if the file does not hold a public key.
     """
     words = decode_text(path.read_bytes(), path, or_latin1=True).replace(">", " ").split()
-    title, digits, exponent = words[:2], "".join(words[2:-1]), "".join(words[-1:])
+    title = words[:2]
+    digits = "".join(words[2:-1])
+    exponent = "".join(words[-1:])
     text = f"{' '.join(title)}\n{digits}\n{exponent}\n".lower()
     try:
         modulus_of(text)  # raises unless it is a valid key

@@ -53,7 +53,8 @@ def uncompressed_zip(files: Mapping[str, bytes], executable: Collection[str] = (
 
 def _zip_headers(name: str, data: bytes, offset: int, mode: int) -> tuple[bytes, bytes]:
     """Return a member's local file header and its central directory entry."""
-    path, size = name.encode(), len(data)
+    path = name.encode()
+    size = len(data)
     flags = 0 if name.isascii() else _UTF8_NAME_FLAG
     attributes = mode << 16 | (_DOS_DIRECTORY_FLAG if name.endswith("/") else 0)
     # version, flags, compression (none), time, date, CRC, both sizes, lengths of name and extra

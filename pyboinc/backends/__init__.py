@@ -117,7 +117,8 @@ class Counts:
     def of_outcomes(cls, directory: JobDirectory) -> Counts:
         """Count the outcomes in a job directory, for when its project is unreachable."""
         outcomes = [outcome.kind for outcome in directory.outcomes()]
-        total, failed = directory.jobs_made, outcomes.count(ERROR)
+        total = directory.jobs_made
+        failed = outcomes.count(ERROR)
         return cls(total, queued=total - len(outcomes), done=len(outcomes) - failed, failed=failed)
 
 

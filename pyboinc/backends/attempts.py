@@ -30,8 +30,10 @@ class _Evidence(IntEnum):
 WITHDRAWN = "withdrawn"
 """The outcome of an attempt that the project took back from its host; not an error."""
 
-SUCCESS, NO_REPLY = "success", "no reply"
-CLIENT_ERROR, VALIDATE_ERROR = "client error", "validate error"
+SUCCESS = "success"
+NO_REPLY = "no reply"
+CLIENT_ERROR = "client error"
+VALIDATE_ERROR = "validate error"
 """Values of ``Attempt.outcome``.  They are plain strings, which programs compare and store."""
 
 INCONCLUSIVE = "inconclusive"

@@ -71,7 +71,8 @@ def cause_of_end(stderr: str, exit_status: int, by_signal: bool) -> str:
     is omitted because Python exits with it after any exception.  With *by_signal*, *exit_status* is
     the signal number, which the line already names.
     """
-    line, facts = last_line(stderr), parse_stderr(stderr)
+    line = last_line(stderr)
+    facts = parse_stderr(stderr)
     is_explained = by_signal or facts.has_traceback or facts.reached_limit
     is_informative = exit_status in PROGRAM_EXIT_STATUSES and exit_status != 1
     if line and is_informative and not is_explained:
@@ -150,7 +151,8 @@ def _are_similar(message: str, other: str) -> bool:
     """
     if message == other:
         return True
-    words, other_words = message.split(), other.split()
+    words = message.split()
+    other_words = other.split()
     if not words or not other_words:
         return False
     if words[0] != other_words[0] and ":" in words[0] + other_words[0]:

@@ -64,7 +64,8 @@ def read_task_report(text: str) -> TaskReport:
     elif match := _CLIENT_SIGNAL_PATTERN.search(message):
         signal = int(match[1])
     if match := _EXIT_LINE_PATTERN.search(stderr):
-        status, stderr = int(match[1]), stderr[: match.start()]
+        status = int(match[1])
+        stderr = stderr[: match.start()]
     stderr = _ESCAPED_BYTES_PATTERN.sub(_decode_bytes, stderr)
     if _OUTPUT_TOO_BIG in message:
         stderr = f"{stderr.rstrip()}\n{_ADVICE_ON_OUTPUT_SIZE}\n"

@@ -14,7 +14,8 @@ from typing import NamedTuple
 from pyboinc.backends import Counts
 from pyboinc.formatting import pluralize
 
-_AVERAGED_SECONDS, _AVERAGED_JOBS = 30.0, 20
+_AVERAGED_SECONDS = 30.0
+_AVERAGED_JOBS = 20
 """The averaging window covers at least this many seconds and this many jobs."""
 
 RECENT_SECONDS = 60.0
@@ -28,14 +29,17 @@ class RateEstimator:
 
     def __init__(self) -> None:
         self._last: tuple[float, int] | None = None  # the previous arguments of observe()
-        self._seconds, self._jobs = 0.0, 0  # since the first observation
+        # The totals since the first observation.
+        self._seconds = 0.0
+        self._jobs = 0
         self._weighted_jobs = self._weighted_seconds = 0.0
 
     def observe(self, now: float, handled: int) -> None:
         """Record that a total of *handled* jobs are handled at time *now* (seconds)."""
         last_time, last_handled = self._last or (now, handled)
         self._last = now, handled
-        seconds, jobs = now - last_time, handled - last_handled
+        seconds = now - last_time
+        jobs = handled - last_handled
         self._seconds += seconds
         self._jobs += jobs
         seconds_per_job = self._seconds / max(1, self._jobs)
@@ -109,11 +113,14 @@ def rate_text(rate: float | None) -> str:
     if rate is None:
         return "- jobs/s"
     if rate >= 1:
-        unit, count = "s", rate
+        unit = "s"
+        count = rate
     elif rate * 60 >= 1:
-        unit, count = "min", rate * 60
+        unit = "min"
+        count = rate * 60
     else:
-        unit, count = "h", rate * 3600
+        unit = "h"
+        count = rate * 3600
     decimals = 0 if count >= 100 else 1
     return f"{count:.{decimals}f} jobs/{unit}"
 

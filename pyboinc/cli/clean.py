@@ -67,7 +67,8 @@ def _load_batch(job_directory: JobDirectory) -> StoredBatch | None:
 
 def _describe_jobs(batch: StoredBatch) -> None:
     journal = batch.directory.journal
-    total, handled = journal.call_count, len(journal.handled)
+    total = journal.call_count
+    handled = len(journal.handled)
     echo(f"  batch {batch.record.batch or '-'}: {total} jobs, {handled} of them handled")
     if handled < total:
         original = copies.original_of(batch.directory)

@@ -31,8 +31,16 @@ from pyboinc.formatting import pluralize, shell_quote
 from pyboinc.jobdir import locks
 
 NETWORK_FILE_SYSTEMS = (
-    *("nfs", "cifs", "smb", "afs", "9p", "fuse.sshfs"),
-    *("lustre", "gluster", "ceph", "gpfs"),
+    "nfs",
+    "cifs",
+    "smb",
+    "afs",
+    "9p",
+    "fuse.sshfs",
+    "lustre",
+    "gluster",
+    "ceph",
+    "gpfs",
 )
 """Name prefixes of file systems that several computers may share."""
 
@@ -222,7 +230,8 @@ def check_stored_batch(path: Path) -> Iterator[Finding]:
         return
     try:
         batch = StoredBatch(path)
-        record, journal = batch.record, batch.journal
+        record = batch.record
+        journal = batch.journal
     except PyboincError as error:
         yield Finding.fault("the batch here cannot be read", str(error))
         return

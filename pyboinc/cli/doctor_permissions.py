@@ -27,8 +27,10 @@ from pyboinc.formatting import shell_quote
 
 def check_this_user(project: InspectedProject) -> Finding:
     """Check that the current user owns the project or is in its group, as later checks require."""
-    root_stat, user = project.root.stat(), current_user()
-    group, owner = group_name(root_stat.st_gid), find_user(root_stat.st_uid).name
+    root_stat = project.root.stat()
+    user = current_user()
+    group = group_name(root_stat.st_gid)
+    owner = find_user(root_stat.st_uid).name
     description = f"this project of {owner} and the group {group}"
     if user.uid in (0, root_stat.st_uid) or root_stat.st_gid in user.groups:
         return Finding.ok(f"{user.name} may use {description}")
@@ -113,7 +115,8 @@ def check_kept_outputs(project: InspectedProject) -> Iterator[Finding]:
 def check_job_directory(project: InspectedProject, path: Path) -> Iterator[Finding]:
     """Check that the assimilator can write to new/, and that the validator can read its files."""
     owner = find_user(project.root.stat().st_uid)
-    results, group = path / "new", group_name(project.root.stat().st_gid)
+    results = path / "new"
+    group = group_name(project.root.stat().st_gid)
     if barrier := owner.find_barrier(results):  # a parent directory that is closed to it
         text = f"the daemons' user {owner.name} cannot pass {barrier.directory}"
         yield Finding.fault(text, barrier.command)

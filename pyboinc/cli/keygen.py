@@ -14,7 +14,8 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.parsing.text_files import decode_text
 from pyboinc.slave.archive import key_id
 
-PRIVATE_KEY_FILE, PUBLIC_KEY_FILE = "pyboinc_private_key.pem", "pyboinc_public_key"
+PRIVATE_KEY_FILE = "pyboinc_private_key.pem"
+PUBLIC_KEY_FILE = "pyboinc_public_key"
 
 passphrase_flag = click.option(
     "--passphrase-file",
@@ -53,7 +54,8 @@ def command(directory: Path, no_passphrase: bool, passphrase_file: Path | None) 
     public project, create and keep the private key on a computer other than the server.  You don't
     need this command if `pyboinc setup --make-key` creates the pair.
     """
-    private, public = directory / PRIVATE_KEY_FILE, directory / PUBLIC_KEY_FILE
+    private = directory / PRIVATE_KEY_FILE
+    public = directory / PUBLIC_KEY_FILE
     if no_passphrase and passphrase_file:
         raise ConfigurationError("--no-passphrase and --passphrase-file contradict each other")
     for path in (private, public):

@@ -150,7 +150,8 @@ def command(
     if withdraw is not None:
         _withdraw(directory, withdraw)
     if is_about_keys:
-        url, keys = url_of(directory), AccessKeys(directory)
+        url = url_of(directory)
+        keys = AccessKeys(directory)
         if new_office_password:
             keys.replace_office_password()
             echo("The old office password is revoked; attach every computer again.")

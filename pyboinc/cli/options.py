@@ -91,7 +91,8 @@ def settings_options(*names: str) -> Iterator[click.Option]:
     """Yield a click option for each setting in *names*, or for all settings if none is named."""
     for name in names or BY_NAME:
         setting = BY_NAME[name]
-        flags, text = [setting.flag, name], f"{setting.help[0].upper()}{setting.help[1:]}."
+        flags = [setting.flag, name]
+        text = f"{setting.help[0].upper()}{setting.help[1:]}."
         if setting.is_flag:
             yield click.Option(flags, is_flag=True, help=text)
         elif name == "include":

@@ -46,13 +46,15 @@ def command(job: str, directory: Path, as_json: bool) -> None:
     """
     with open_to_read(directory) as batch:
         sequence = batch.find_job(job)
-        spool, name = batch.directory.spool, batch.job_name(sequence)
+        spool = batch.directory.spool
+        name = batch.job_name(sequence)
         call = spool.call(sequence)
         texts = texts_of_job(call.slave, spool.data(call), batch.read_output(sequence))
         failure = batch.failures_by_job().get(sequence)
         attempts = _read_attempts(batch, name, failure, texts.printed)
         state = _state_of(batch, sequence, failure, attempts)
-        number, program = batch.display_name(sequence), program_name(call.slave, batch.path)
+        number = batch.display_name(sequence)
+        program = program_name(call.slave, batch.path)
     values = {"input": texts.input, "output": texts.output, "calls": texts.calls}
     if as_json:
         summary = {"job": number, "name": name, "program": program, "state": state}

@@ -107,7 +107,8 @@ def _choose_archive(
         if current:
             raise
         return _original_archive(batch, job), "as it was when it was called"
-    archive, original_digest = slot / "current.zip", job.bundle
+    archive = slot / "current.zip"
+    original_digest = job.bundle
     if packed.digest == original_digest:
         version = ""
     elif packed.digest == batch.record.replacements.get(original_digest):

@@ -14,6 +14,7 @@ import sys
 from pyboinc.worker import restarts
 
 if __name__ == "__main__":
-    point, runner = sys.argv.pop(1), sys.argv.pop(1)
+    point = sys.argv.pop(1)
+    runner = sys.argv.pop(1)
     restarts.kill_at(int(point), os.getcwd())
     runpy.run_module(runner, run_name="__main__")

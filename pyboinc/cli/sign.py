@@ -59,7 +59,8 @@ class SignableArchive:
         Files identical to the installed PyBOINC are summarised in one line.  An archive made by
         ``pyboinc.Executor`` has a summary of what is sent with its function, which comes first.
         """
-        digest, slave = sha256(self.data).hexdigest(), printable_line(self.slave)
+        digest = sha256(self.data).hexdigest()
+        slave = printable_line(self.slave)
         yield f"{self.path}\n  runs {slave}; {len(self.data):,} bytes, sha256 {digest}"
         library_files = {
             f"{LIBRARY_DIRECTORY}/{name}": data for name, data in slave_half.source_files().items()

@@ -152,7 +152,8 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     Without a program: how long will a batch take, and what do a quorum and a deadline cost?
     """
     _check_installed()
-    program_flags_given, batch_flags_given = _given(PROGRAM_FLAGS), _given(BATCH_FLAGS)
+    program_flags_given = _given(PROGRAM_FLAGS)
+    batch_flags_given = _given(BATCH_FLAGS)
     if program is None and program_flags_given and not batch_flags_given:
         program = Path("app_master.py")
     elif program is not None and os.path.isfile(program / "app_master.py"):

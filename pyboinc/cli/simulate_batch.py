@@ -67,7 +67,8 @@ def plan_batch(flags: dict[str, Any]) -> bool:
         raise ConfigurationError(
             f"--report {report_path}: give a file name in an existing directory"
         )
-    base, measured_days = Plan(tuple(flags["hosts"] or [_DEFAULT_HOSTS])), None
+    base = Plan(tuple(flags["hosts"] or [_DEFAULT_HOSTS]))
+    measured_days = None
     _check_one_size(flags)
     if flags["like"] is not None:
         base, measured_days = plan_like(flags["like"], base, takes_hosts=not flags["hosts"])

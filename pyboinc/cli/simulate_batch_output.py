@@ -59,7 +59,8 @@ def _print_summary(summary: Summary, plan: Plan) -> None:
     )
     if mean("data_load"):
         echo(f"data server busy for {format_percent(mean('data_load'))} of the time")
-    middle, hosts = summary.percentile("days", 50), summary.runs[0].hosts
+    middle = summary.percentile("days", 50)
+    hosts = summary.runs[0].hosts
     days = days_text(middle) if math.isfinite(middle) else f"more than {days_text(plan.days)}"
     echo(f"\n{days} on {count_text(hosts, 'volunteer')}; {_local_time_text(plan)}")
 

@@ -33,8 +33,20 @@ from pyboinc.errors import PyboincError
 from pyboinc.formatting import pluralize
 
 _FLAGS_FOR_CHECKS = (
-    *("hosts", "seed", "seeds", "master_crashes", "crash_at", "every_crash_point", "processes"),
-    *("select", "ignore", "strict", "scenario", "time_budget", "timeout", "keep"),
+    "hosts",
+    "seed",
+    "seeds",
+    "master_crashes",
+    "crash_at",
+    "every_crash_point",
+    "processes",
+    "select",
+    "ignore",
+    "strict",
+    "scenario",
+    "time_budget",
+    "timeout",
+    "keep",
 )
 
 
@@ -117,7 +129,8 @@ def _exit_on_termination() -> Iterator[None]:
 
 def _print_duration(report: Report) -> None:
     """Compare the simulated time with that of this computer, if the program gives job sizes."""
-    calls, settings = report.baseline.calls, report.options.settings
+    calls = report.baseline.calls
+    settings = report.options.settings
     has_sizes = settings.given(["fpops"]) or all(call.has_size for call in calls)
     if not (calls and report.verdicts and has_sizes):
         return

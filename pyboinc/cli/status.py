@@ -106,7 +106,8 @@ def _named(values: tuple[object, ...] | None, *names: str) -> dict[str, object] 
 
 def status_of(batch: StoredBatch, now: float) -> Status:
     """Return the progress of *batch* at the time *now* (seconds since the epoch)."""
-    state_directory, journal = batch.directory.state, batch.journal
+    state_directory = batch.directory.state
+    journal = batch.journal
     # A master holds "lock" while it runs, and renames it to "idle" if its process lives on.
     pid = locks.lock_holder(state_directory / "lock")
     quarantined = disk.listing_if_any(state_directory / "quarantine")

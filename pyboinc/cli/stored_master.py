@@ -84,7 +84,8 @@ class StoredMaster:
 
     def _find_invocation(self) -> Invocation | None:
         """Return the invocation that made the recorded calls, or None if it is unknown."""
-        stored, origin = read_invocation(self._directory.state), self._origin
+        stored = read_invocation(self._directory.state)
+        origin = self._origin
         if origin.get("arguments") and not origin.get("has_digests"):  # from an early release
             return Invocation(tuple(origin["arguments"]))
         if stored is None:

@@ -113,7 +113,8 @@ class CloseTo:
         if kinds <= _INTEGER_KINDS:
             return bool(np.array_equal(a, b))
         common = np.result_type(a, b, np.float64)
-        a, b = a.astype(common), b.astype(common)
+        a = a.astype(common)
+        b = b.astype(common)
         with np.errstate(all="ignore"):
             difference = abs(a - b)
             bound = np.maximum(self.relative * np.maximum(abs(a), abs(b)), self.absolute)
@@ -128,10 +129,12 @@ def _paired_contents(first: Any, second: Any) -> list[tuple[Any, Any]] | None:
 
     if type(first) is not type(second):
         return None
-    a, b = node_without_registry(first), node_without_registry(second)
+    a = node_without_registry(first)
+    b = node_without_registry(second)
     if a.label != b.label or len(a.ordered) != len(b.ordered) or len(a.pairs) != len(b.pairs):
         return None
-    a_by_key, b_by_key = _values_by_key(a.pairs), _values_by_key(b.pairs)
+    a_by_key = _values_by_key(a.pairs)
+    b_by_key = _values_by_key(b.pairs)
     if a_by_key.keys() != b_by_key.keys():
         return None
     return [*zip(a.ordered, b.ordered), *((a_by_key[key], b_by_key[key]) for key in a_by_key)]

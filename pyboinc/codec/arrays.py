@@ -131,7 +131,8 @@ def _make_object_array(
 
 def _fill_with_objects(target: Any, items: list[Any]) -> None:
     """Assign *items* to *target* one by one, so that numpy does not inspect the objects."""
-    np, dtype = import_numpy(), target.dtype
+    np = import_numpy()
+    dtype = target.dtype
     if target.ndim > 1:  # a sub-array in each item
         for row, item in zip(target, items):
             if type(item) is not np.ndarray or (item.dtype, item.shape) != (dtype, row.shape):

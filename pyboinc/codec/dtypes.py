@@ -99,7 +99,9 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
         raise Refusal("numpy's void type without fields cannot be sent: send bytes")
     if type(size) is not int or type(flags) is not int or len(fields) < len(names):
         raise Refusal("a numpy type without a valid size, flags or list of fields")
-    formats, offsets, end = [], [], 0
+    formats = []
+    offsets = []
+    end = 0
     for name in names:
         field = fields.get(name) if type(name) is str else None
         if type(field) is tuple and len(field) == 3:
@@ -120,7 +122,8 @@ def _dtype_with_fields(state: tuple[Any, ...], is_record: bool, context: LoadCon
 
 def _check_field_count(formats: list[Any], context: LoadContext) -> None:
     """Reject dtypes with too many or too deeply nested fields: numpy's C code recurses on them."""
-    unvisited, count = [(dtype, 1) for dtype in formats], 0
+    unvisited = [(dtype, 1) for dtype in formats]
+    count = 0
     while unvisited:
         dtype, depth = unvisited.pop()
         count += 1
@@ -137,7 +140,8 @@ def make_dtype(context: LoadContext, args: tuple[Any, ...]) -> Any:
     if args and args[0] is RECORD_CLASS:
         return _PendingDtype(context, "V", is_record=True)
     spec, _, _ = check_types("numpy.dtype", args, str, bool, bool)
-    kind, size = spec[:1], spec[1:]
+    kind = spec[:1]
+    size = spec[1:]
     if not (size.isascii() and size.isdigit() and len(size) < 10):
         raise Refusal(f"numpy type {safe_repr(spec)} cannot be sent")
     if f"{kind}{int(size)}" not in _FIXED_SIZE_TYPES and kind not in ("S", "U", "V"):

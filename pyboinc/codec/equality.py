@@ -156,7 +156,8 @@ def key_of(value: Hashable) -> Hashable:
 
     def visit(item: Any) -> Any:
         nonlocal parts_left
-        node, cls = node_without_registry(item), type(item)
+        node = node_without_registry(item)
+        cls = type(item)
         if not node.ordered and not node.pairs:
             is_plain = isinstance(item, Hashable) and not (cls is StandIn or is_enum(cls))
             return item if is_plain else node.label

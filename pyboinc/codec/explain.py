@@ -78,7 +78,8 @@ def explain_error(
 
 
 def _error_at(label: str, steps: str, error: Exception) -> EncodeError:
-    path, reason = _format_path(label, steps), _describe_error(error)
+    path = _format_path(label, steps)
+    reason = _describe_error(error)
     problem = error.problem if isinstance(error, _Unsendable) else reason
     return EncodeError(f"{path}: {reason}", path, reason, problem)
 
@@ -246,7 +247,8 @@ def _check_is_not_numpy_or_pandas_subclass(item: Any) -> None:
     supported_base = next((base for base in type(item).__mro__ if base in supported), None)
     if supported_base is None or supported_base is type(item) or isinstance(item, datetime):
         return
-    name, base_name = full_name(type(item)), full_name(supported_base)
+    name = full_name(type(item))
+    base_name = full_name(supported_base)
     converter = base_name.replace("numpy.ndarray", "numpy.asarray")
     raise _Unsendable(f"{name} is a subclass of {base_name}: send {converter}(value)")
 

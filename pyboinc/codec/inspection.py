@@ -34,7 +34,8 @@ def validate_value(
     known_contents: KnownContents,
 ) -> int:
     """Raise `Refusal` for an unknown type or deep nesting in *value*; return its item count."""
-    leaf_types, max_depth = VALUE_TYPES, budget.depth
+    leaf_types = VALUE_TYPES
+    max_depth = budget.depth
     if known_contents:  # an array or table that holds objects is not a leaf
         leaf_types = VALUE_TYPES - {type(container) for container, _ in known_contents.values()}
     seen_ids: set[int] = set()

@@ -48,7 +48,8 @@ class UnknownClass(Refusal):
     """A pickle names a class that the registry does not have."""
 
     def __init__(self, module: str, name: str) -> None:
-        self.module, self.name = safe_text(module), safe_text(name)
+        self.module = safe_text(module)
+        self.name = safe_text(name)
         super().__init__(f"{self.module}.{self.name} is not a class of this job")
 
 
@@ -145,7 +146,8 @@ class LoadContext:
 
     def read(self, length: int) -> memoryview:
         """Return the next *length* bytes of the opcode's argument, which must be in its frame."""
-        start, end = self.position, self.position + length
+        start = self.position
+        end = self.position + length
         if end > len(self.data):
             raise Refusal("the bytes end in the middle of an opcode")
         if self.opcode_offset < self.frame_end < end:
@@ -159,7 +161,8 @@ class LoadContext:
     def pop_items(self, count: int | None) -> list[Any]:
         """Pop the last *count* items or, if *count* is None, all items since the last MARK."""
         if count is None:
-            items, self.stack = self.stack, self.marks.pop()
+            items = self.stack
+            self.stack = self.marks.pop()
             return items
         start = len(self.stack) - count
         if start < 0:
@@ -171,7 +174,11 @@ class LoadContext:
     def release_built_objects(self) -> list[Any]:
         """Hand over all that holds the objects built so far, and forget it."""
         holders = [self.stack, self.marks, self.memo, self.known_contents, self._filled]
-        self.stack, self.marks, self.memo, self.known_contents, self._filled = [], [], [], {}, {}
+        self.stack = []
+        self.marks = []
+        self.memo = []
+        self.known_contents = {}
+        self._filled = {}
         return holders
 
     def mark_filled(self, instance: Any) -> None:
@@ -216,7 +223,8 @@ class KeyChecker:
 
     def check_parts(self, key: Any) -> None:
         """Refuse a key with more parts than `Budget.key`, or with an unknown type in it."""
-        count, unvisited = 0, [key]
+        count = 0
+        unvisited = [key]
         while unvisited:
             part = unvisited.pop()
             count += 1

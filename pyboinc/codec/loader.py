@@ -33,7 +33,8 @@ if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
 
 def load(context: LoadContext) -> Any:
     """Return the value pickled in ``context.data``, or raise `RejectedResult`."""
-    size, max_size = len(context.data), context.budget.bytes
+    size = len(context.data)
+    max_size = context.budget.bytes
     if size > max_size:
         raise RejectedResult(f"{size} bytes; at most {max_size} may be read: send it in parts")
     if not context.data.startswith((b"\x80\x02", b"\x80\x03", b"\x80\x04", b"\x80\x05")):

@@ -130,7 +130,9 @@ def _set_items(context: LoadContext, count: int | None) -> None:
     target = context.stack[-1]
     if len(items) % 2:
         raise Refusal("a key without a value")
-    cls, keys, values = type(target), items[::2], items[1::2]
+    cls = type(target)
+    keys = items[::2]
+    values = items[1::2]
     context.keys.check(keys)
     if cls is defaultdict:
         context.nested_defaultdicts += sum(type(value) is defaultdict for value in values)
@@ -180,7 +182,8 @@ def _push_from_memo(context: LoadContext, width: int) -> None:
 
 
 def _push_global(context: LoadContext, _: None) -> None:
-    data, start = context.data, context.position
+    data = context.data
+    start = context.position
     module_end = data.find(b"\n", start, start + _MAX_NAME_LENGTH)
     name_end = data.find(b"\n", module_end + 1, module_end + 1 + _MAX_NAME_LENGTH)
     if module_end < 0 or name_end < 0:

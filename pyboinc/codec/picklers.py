@@ -99,7 +99,9 @@ def reduce_object(item: Any) -> Any:
 
 def _reduce_member(member: Enum) -> tuple[Any, ...]:
     """Reduce an enum member to a lookup by its value or, where that would fail, by its name."""
-    cls, name, value = type(member), member._name_, member._value_
+    cls = type(member)
+    name = member._name_
+    value = member._value_
     if _is_plain_value(value) or cls.__members__.get(name) is not member:
         return cls, (value,)
     return getattr, (cls, name)

@@ -203,7 +203,8 @@ def _make_struct_time(context: LoadContext, args: tuple[Any, ...]) -> Any:
     from time import struct_time
 
     fields, other_fields = check_types("struct_time", args, tuple, dict)
-    zone, offset = other_fields.get("tm_zone"), other_fields.get("tm_gmtoff")
+    zone = other_fields.get("tm_zone")
+    offset = other_fields.get("tm_gmtoff")
     check_types("struct_time", fields, *[int] * 9)
     if type(zone) not in (str, type(None)) or type(offset) not in (int, type(None)):
         raise Refusal("a struct_time with an invalid time zone")

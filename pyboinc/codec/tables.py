@@ -27,7 +27,9 @@ Zone = Union[str, timezone, None]
 CONSTRUCTORS: dict[tuple[str, str], Constructor] = {}
 """What the loader calls in place of each function, by (module, name in pickles)."""
 
-NONE, NAN, NA = -1, -2, -3
+NONE = -1
+NAN = -2
+NA = -3
 """Sentinel lengths for a missing string, one for each missing-value marker in pandas."""
 
 _NEW_UNIT_NAMES = {"A": "Y", "H": "h", "T": "min", "S": "s", "L": "ms", "U": "us", "N": "ns"}
@@ -80,7 +82,8 @@ def _record_copies(context: LoadContext, args: Any) -> int:
 @_pickled_as("texts", one_of("object", "str", "string"), of_type(str), checks.string_lengths)
 def make_string_array(dtype_name: str, joined: str, lengths: Any) -> Any:
     """Return an array of strings, by splitting *joined* into pieces of the given *lengths*."""
-    pd, np = import_pandas(), import_numpy()
+    pd = import_pandas()
+    np = import_numpy()
     ends = np.maximum(lengths, 0).cumsum(dtype="i8").tolist()
     total_length = ends[-1] if ends else 0
     if total_length != len(joined):

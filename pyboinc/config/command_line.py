@@ -216,7 +216,8 @@ def _flags_like_ours(argv: Sequence[str]) -> list[str]:
 
 def _replace_argv(kept_flags: frozenset[str]) -> None:
     _argv_before_stripping[:] = _argv_after_stripping[:] = sys.argv[1:]
-    old_argv, sys.argv = sys.argv, _WatchedArgv(kept_flags)
+    old_argv = sys.argv
+    sys.argv = _WatchedArgv(kept_flags)
     old_argv[:] = sys.argv[:]  # the program may have run `from sys import argv`
 
 
@@ -279,7 +280,8 @@ def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]
     """Yield a warning for each likely typo in *argv*, and raise for one that is certain."""
     for word in _before_double_dash(argv):
         written = word.partition("=")[0]
-        name, repaired = plain_characters(written), _repair_dashes(written)
+        name = plain_characters(written)
+        repaired = _repair_dashes(written)
         if repaired != written and repaired in BY_FLAG:
             yield f"{written} is not a flag, but was taken for {repaired}: its dashes differ"
             continue

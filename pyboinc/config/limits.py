@@ -188,7 +188,8 @@ def limit_message(name: str, limit: float, used: float = 0.0, in_program: bool =
     format_amount, enlarge = (
         (format_duration, _longer_time) if is_time else (format_size, _larger_size)
     )
-    limit_text, used_text = format_amount(limit), format_amount(used)
+    limit_text = format_amount(limit)
+    used_text = format_amount(used)
     usage = f" (it used {used_text})" if used > limit and used_text != limit_text else ""
     remedy = _how_to_set(name, enlarge(max(limit, used)), in_program)
     return f"{_TITLES[name]} limit {limit_text} reached{usage}; give {remedy}"

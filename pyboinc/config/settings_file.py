@@ -28,8 +28,14 @@ _TOOL_TABLE_PATTERN = re.compile(rb"^\s*\[tool\.\W?pyboinc\b", re.MULTILINE)
 
 _NAMES_IN_LIMITS = (*limits.LIMIT_READERS, "max_output")
 _NAMES_IN_SIMULATE = (
-    *("select", "ignore", "strict", "time_budget", "timeout"),
-    *("tolerance", "absolute_tolerance", "same_answer"),
+    "select",
+    "ignore",
+    "strict",
+    "time_budget",
+    "timeout",
+    "tolerance",
+    "absolute_tolerance",
+    "same_answer",
 )
 
 

@@ -102,7 +102,8 @@ class VolunteerArchive:
 
     def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, bytes]:
         """Return the files that *calls* name, plus any that changed since the archive was built."""
-        program, archived = self.function.program, self.needs.reads
+        program = self.function.program
+        archived = self.needs.reads
         directory = program.job_directory
         names = {name for name, state in archived.items() if state_of(name, directory) != state}
         if self.needs.sends_named_files:

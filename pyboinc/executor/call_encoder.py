@@ -140,7 +140,8 @@ class CallEncoder(LoadedClassRegistry):
         return [cls for cls in rebuilders if type(rebuilders[cls]) is not FunctionRebuilder]
 
     def _encode_value(self, value: Any, description: str) -> EncodedCall:
-        self._values_of_call, self._paths.files = {}, set()
+        self._values_of_call = {}
+        self._paths.files = set()
         data = codec.encode(value, description, self, CALLS_BUDGET)
         files = self._paths.files.union(*(large.files for large in self._values_of_call.values()))
         self.use_counts.update([*self._values_of_call, *files])

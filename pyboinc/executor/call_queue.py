@@ -152,7 +152,8 @@ class VolunteerCallQueue(CallQueue):
 
     def _reload_archive(self, needed: Set[str]) -> VolunteerArchive | None:
         """Return the latest archive of an earlier run if it will do; it gets only one chance."""
-        stored, self._earlier_archives = self._earlier_archives, []
+        stored = self._earlier_archives
+        self._earlier_archives = []
         archive = self._builder.reload(stored[-1]) if stored else None
         return archive if archive and archive.can_serve(needed) else None
 

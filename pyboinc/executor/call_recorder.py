@@ -269,7 +269,8 @@ class CallRecorder(Recorder):
     def _collect_reads(self) -> None:
         """Add the reads and changes for which there was no event."""
         if len(sys.modules) != len(self._modules):
-            modules, known = set(sys.modules), self._modules
+            modules = set(sys.modules)
+            known = self._modules
             self._modules = modules
             imported = call_reads.reads_of_modules(modules - known, self._root)
             self._reads |= imported

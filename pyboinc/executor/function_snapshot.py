@@ -76,7 +76,8 @@ class LiveFunction:
             is_opaque = is_file and self.dependencies.has_opaque_objects
             if is_opaque or self.dependencies.may_hold_file_data:
                 self.dependencies.keys[name] = digest(state.encode())
-        streams, state = Streams(self.dependencies.generators), str(directory / ".pyboinc")
+        streams = Streams(self.dependencies.generators)
+        state = str(directory / ".pyboinc")
         writable = writable_directories(directory)
         self.runner = runner_class(function, initializer, streams, state, writable)
 

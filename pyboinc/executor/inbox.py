@@ -41,7 +41,8 @@ class Inbox:
 
     def take(self) -> list[Submission]:
         with self._changed:
-            submissions, self._submissions = self._submissions, []
+            submissions = self._submissions
+            self._submissions = []
             return submissions
 
     def futures(self) -> list[Future[Any]]:
@@ -70,11 +71,14 @@ class Inbox:
 
         Simulations set *cpu_is_activity*: their time must not advance while the program computes.
         """
-        last_activity, deadline, blocked_polls = None, 0.0, 0
+        last_activity = None
+        deadline = 0.0
+        blocked_polls = 0
         while blocked_polls < _CONFIRMING_POLLS:
             activity = len(self._submissions), _main_thread_cpu_ticks() if cpu_is_activity else 0
             if activity != last_activity:
-                last_activity, deadline = activity, time.monotonic() + seconds
+                last_activity = activity
+                deadline = time.monotonic() + seconds
             elif time.monotonic() >= deadline:
                 return
             time.sleep(_POLL_SECONDS)

@@ -99,6 +99,7 @@ def unseal_output(state_directory: str, data: bytes) -> JobOutput:
         if record.kind == "raised":
             error, traceback_text = value
             error.__cause__ = SlaveTraceback(traceback_text)
-            exceptions[position], value = error, None
+            exceptions[position] = error
+            value = None
         results.append(value)
     return JobOutput(results, exceptions, records, file_changes)

@@ -141,7 +141,8 @@ def open_streams() -> None:
     """Give this process its own ``sys.stdout`` and ``sys.stderr``, before its first job."""
     if not is_in_job:  # later jobs keep the streams that an initializer may have set
         # A notebook's own streams need a thread, which this fork does not have.
-        sys.stdout, sys.stderr = _open_stream(1), _open_stream(2)
+        sys.stdout = _open_stream(1)
+        sys.stderr = _open_stream(2)
 
 
 def _open_stream(descriptor: int) -> TextIO:

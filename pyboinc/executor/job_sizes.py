@@ -43,7 +43,8 @@ class CallTime:
         times = self._seconds_by_job_size
         if not times:
             return None
-        smallest, largest = min(times), max(times)
+        smallest = min(times)
+        largest = max(times)
         average = times[largest] / largest
         if smallest == largest:
             return average

@@ -95,7 +95,8 @@ class LocalRunner:
             records = self._execute_calls(job, view, journal)
         slave.set_current(job)  # each call has made itself the current job
         if job.alter_output is not None:  # an injected fault: a wrong result
-            alter, job.alter_output = job.alter_output, None
+            alter = job.alter_output
+            job.alter_output = None
             records = [_alter_result(record, alter) for record in records]
         file_changes = view.take_changes() if view else []
         self._return_output(job, records, file_changes)
@@ -218,7 +219,8 @@ class LocalRunner:
             slave.set_current(CallInstance(job, position, len(calls)))  # for progress reports
             self.random_streams.begin(key)
             kind, value = self._execute_call(content, key, recorder, load)
-            printed, logged = self._take_printed(), logs.take() if logs else {}
+            printed = self._take_printed()
+            logged = logs.take() if logs else {}
             seeds = self.random_streams.used_seeds()
             records.append(CallRecord(kind, value, recorder.end_call(), seeds, printed, logged))
             if self.process.turns:
@@ -242,7 +244,9 @@ class LocalRunner:
             if type(content) is bytes:
                 function, arguments, keywords = self._unpickle_call(content, key, load)
             else:
-                function, arguments, keywords = load(""), content, {}
+                function = load("")
+                arguments = content
+                keywords = {}
             recorder.begin_call(function)
             if self.counts_named_files_as_read:
                 recorder.watch_arguments([function, *arguments, *keywords.values()])

@@ -108,7 +108,8 @@ class PendingJobs:
 
     def match_new_calls(self, queue: CallQueue) -> None:
         """Attach the queue's new calls to earlier jobs; move the rest to ``queue.waiting``."""
-        calls, queue.new_calls = queue.new_calls, []
+        calls = queue.new_calls
+        queue.new_calls = []
         if calls and self.earlier.job_count:
             calls = queue.matcher.best_candidate_first(calls)
             calls = [call for call in calls if not self._try_to_reuse(queue, call)]
@@ -160,7 +161,8 @@ class PendingJobs:
             self._split_or_fail(sequence, replace(outcome, index=index))
             self._decide_jobs(queue, sequence)
             return
-        job, call_count = self._jobs[sequence], len(outcome.results)
+        job = self._jobs[sequence]
+        call_count = len(outcome.results)
         # The program may yet ask for the other calls of an earlier job.
         are_all_awaited = all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
@@ -188,7 +190,8 @@ class PendingJobs:
 
     def _apply_files(self, sequence: int, job: _PendingJob, output: JobOutput) -> bool:
         """Apply the files that *job* wrote; return False if it is held back or redone instead."""
-        calls, queue = job.calls.values(), job.queue
+        calls = job.calls.values()
+        queue = job.queue
         if any(call.is_spot_check for call in calls):
             return True
         is_reused = any(call.is_reused for call in calls)
@@ -269,7 +272,8 @@ class PendingJobs:
             self._directory.deliver(sequence, failure_to_bytes(failure))
         for call in reversed(job.calls.values()):
             if len(job.calls) > 1:
-                call.max_calls_in_job, call.chunk = len(job.calls) // 2, None
+                call.max_calls_in_job = len(job.calls) // 2
+                call.chunk = None
                 job.queue.waiting.appendleft(call)
             elif call.is_reused:
                 self._retry(job.queue, call)
@@ -298,7 +302,8 @@ class PendingJobs:
         limit = self._batch.settings.delay_bound  # timeouts under a lower limit don't count
         for name, attempts in backend.retried():
             sequence = int(name.rpartition("_")[2])  # jobs are named BATCH_SEQUENCE
-            job, index = self._jobs.get(sequence), self._directory.program.call_of(sequence)
+            job = self._jobs.get(sequence)
+            index = self._directory.program.call_of(sequence)
             if job is None or index is None or job.timeout_failure:
                 continue
             timeouts = sum(each.outcome == NO_REPLY and each.elapsed >= limit for each in attempts)

@@ -74,7 +74,8 @@ def seal(state_directory: str, value: Any, max_bytes: int, summary: Callable[[st
 
 def unseal(state_directory: str, data: bytes) -> Any:
     """Verify and unpickle sealed *data*; raise :class:`RejectedResult` if it is not authentic."""
-    actual_seal, pickled = data[:SEAL_BYTES], data[SEAL_BYTES:]
+    actual_seal = data[:SEAL_BYTES]
+    pickled = data[SEAL_BYTES:]
     if not hmac.compare_digest(actual_seal, PICKLE_MARK + _signature(state_directory, pickled)):
         raise RejectedResult("it was not written by a job of this program")
     value = loads(pickled)

@@ -112,7 +112,8 @@ class ProgramCopy:
                         is_killed = signal_number == signal.SIGKILL
                         self._control.poll(_KILL_TIMEOUT_SECONDS if is_killed else None)
             finally:
-                pid, self._pid = self._pid, 0
+                pid = self._pid
+                self._pid = 0
                 atexit.unregister(self.stop)
                 with suppress(ProcessLookupError, ChildProcessError):  # the program has reaped it
                     os.kill(pid, signal.SIGKILL)
@@ -199,7 +200,8 @@ class CopyServer:
             _, descriptors, _, _ = socket.recv_fds(connection, 1, 5)  # four pipes, one lifeline
             if not descriptors:  # the keeper has died
                 return
-            pipes, lifeline = PipeEnds(*descriptors[:-1]), descriptors[-1]
+            pipes = PipeEnds(*descriptors[:-1])
+            lifeline = descriptors[-1]
             if not self._runner.private_files:
                 os.close(lifeline)
                 with suppress(OSError):  # a dead keeper is noticed on its pipes
@@ -272,7 +274,8 @@ def _reset_thread_pools() -> None:
     threads = sys.modules[ThreadPoolExecutor.__module__]._threads_queues
     for pool in gc.get_objects() if threads else ():
         if issubclass(type(pool), ThreadPoolExecutor):
-            pool._threads, pool._work_queue = set(), queue.SimpleQueue()
+            pool._threads = set()
+            pool._work_queue = queue.SimpleQueue()
             pool._idle_semaphore = threading.Semaphore(0)
     threads.clear()
 

@@ -139,7 +139,8 @@ class ResultMatcher:
             file.write(f"{old_digest} {new_digest}\n")
 
     def end_check(self) -> list[Call]:
-        check, self.check = self.check, None
+        check = self.check
+        self.check = None
         return check.postponed if check else []
 
     def explain_once(self) -> str | None:
@@ -147,7 +148,8 @@ class ResultMatcher:
         if not self._owes_explanation:
             return None
         self._owes_explanation = False
-        name, edition = self.function.name, self.function.edition
+        name = self.function.name
+        edition = self.function.edition
         if self.function.has_shared_memory:
             return f"{name}() is recomputed: it uses memory that processes share"
         # Several functions may have one name: the most similar one is taken to be this one.
@@ -183,7 +185,8 @@ class ResultMatcher:
         path = self._checks_path
         lines = path.read_text("ascii").splitlines() if path.exists() else []
         passed_checks = [line.partition(" ") for line in lines]  # a kill may have torn a line
-        found, pending = set(), [edition_digest]
+        found = set()
+        pending = [edition_digest]
         while pending:
             current = pending.pop()
             if current not in found:

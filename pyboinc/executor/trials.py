@@ -63,7 +63,8 @@ class TrialPair(NamedTuple):
 
     def describe_difference(self, only_at: Container[int] | None = None) -> str | None:
         """Describe the first call whose outcomes differ, optionally *only_at* some positions."""
-        local, remote = self.local.output, self.remote.output
+        local = self.local.output
+        remote = self.remote.output
         if only_at is None and self.local.was_cut_short:
             only_at = remote.exceptions  # an interrupted call has no result to compare with
         # A forked job ends early, after the first call that writes files.
@@ -90,7 +91,8 @@ class TrialPair(NamedTuple):
         return f"{self.name}() gives {here} here, and {there} there{self._likely_cause()}"
 
     def _differing_surroundings(self) -> list[str]:
-        local, remote = self.local.surroundings, self.remote.surroundings
+        local = self.local.surroundings
+        remote = self.remote.surroundings
         return [name for name in local if name in remote and local[name] != remote[name]]
 
     def _likely_cause(self) -> str:

@@ -58,7 +58,8 @@ class UnobservedFiles:
         announced = Counter(self._journal.new_lines("opened"))
         opens -= self._announced
         self._announced = announced - opens
-        has_missed, self._watcher.has_missed_events = self._watcher.has_missed_events, False
+        has_missed = self._watcher.has_missed_events
+        self._watcher.has_missed_events = False
         if has_missed or self._is_blind:
             return None
         return {path: path in written for path in opens - announced}

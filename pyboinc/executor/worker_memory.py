@@ -66,7 +66,8 @@ class WorkerMemory:
             self.keep(reads)
         else:
             self._by_file_count[file_count].update(reads.items())
-        self._function, self._expects_reads = None, has_paths
+        self._function = None
+        self._expects_reads = has_paths
         return self._inherited if reads or self._saved else {}
 
     def _save(self, reads: list[tuple[str, str]]) -> None:
@@ -88,7 +89,8 @@ class WorkerMemory:
         found = [self._function]
         for namespace in namespaces:
             found += [value for name, value in list(namespace.items()) if name[:2] != "__"]
-        seen, sizes = {id(vars(sys.modules["builtins"])), *map(id, namespaces)}, []
+        seen = {id(vars(sys.modules["builtins"])), *map(id, namespaces)}
+        sizes = []
         for item in found:  # the list grows meanwhile
             cls = type(item)
             if cls in PLAIN_TYPES or id(item) in seen or issubclass(cls, ModuleType | CodeType):

@@ -149,7 +149,8 @@ class Workers:
         self._waiting = deque(order for order in self._waiting if order.keeper is not keeper)
         for worker in self._workers:
             if worker.order and worker.order.keeper is keeper:  # no job runs unsupervised
-                worker.order, worker.jobs_left = None, 0
+                worker.order = None
+                worker.jobs_left = 0
                 worker.send_signal(signal.SIGKILL)
 
     def _start_job(self, order: _Order) -> None:
@@ -179,7 +180,8 @@ class Workers:
             worker.connection.close()
             worker.jobs_left = 0
             return
-        order, worker.order = worker.order, None
+        order = worker.order
+        worker.order = None
         if order is None:
             return
         worker.jobs_left -= 1
@@ -232,7 +234,8 @@ def _work(
         return
     signal.signal(signal.SIGINT, signal.default_int_handler)
     processes.offer_to_oom_killer()
-    stdout, stderr = os.dup(1), os.dup(2)
+    stdout = os.dup(1)
+    stderr = os.dup(2)
     runners = {first_archive: first_runner}
     error = _initialize(first_runner) if is_spare else None
     while message := connection.recv():

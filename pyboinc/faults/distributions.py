@@ -58,7 +58,8 @@ def _check_bounds(low: float, high: float) -> None:
 
 
 def _check_phases(*phases: float) -> None:
-    probabilities, rates = phases[::2], phases[1::2]
+    probabilities = phases[::2]
+    rates = phases[1::2]
     if len(probabilities) != len(rates):
         raise ValueError("each probability needs its rate")
     total = math.fsum(probabilities)
@@ -69,7 +70,8 @@ def _check_phases(*phases: float) -> None:
 
 
 def _check_quantiles(*points: float) -> None:
-    shares, values = list(points[::2]), list(points[1::2])
+    shares = list(points[::2])
+    values = list(points[1::2])
     is_rising = shares == sorted(set(shares)) and values == sorted(values)
     if len(shares) < 2 or not is_rising or (shares[0], shares[-1]) != (0, 1):
         raise ValueError(

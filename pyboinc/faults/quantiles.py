@@ -59,12 +59,15 @@ def hyperexponential(u: float, *phases: float) -> float:
 
 def empirical(u: float, *points: float) -> float:
     """Interpolate linearly in *points*, which alternate between shares and values."""
-    shares, values = points[::2], points[1::2]
+    shares = points[::2]
+    values = points[1::2]
     above = bisect_right(shares, u)
     if above == len(shares):
         return values[-1]
-    u0, u1 = shares[above - 1], shares[above]
-    value0, value1 = values[above - 1], values[above]
+    u0 = shares[above - 1]
+    u1 = shares[above]
+    value0 = values[above - 1]
+    value1 = values[above]
     return value0 + (value1 - value0) * (u - u0) / (u1 - u0)
 
 
@@ -85,7 +88,8 @@ class _QuantileTable:
     def quantile(self, u: float) -> float:
         log_hazard = math.log(-math.log1p(-max(u, _ALMOST_ZERO)))
         index = min(max(bisect_right(self.log_hazards, log_hazard), 1), len(self.log_hazards) - 1)
-        below, above = self.log_hazards[index - 1], self.log_hazards[index]
+        below = self.log_hazards[index - 1]
+        above = self.log_hazards[index]
         offset = self.STEP * (log_hazard - below) / (above - below)
         return math.exp(self.log_values[index - 1] + offset)
 
@@ -93,7 +97,8 @@ class _QuantileTable:
 @cache
 def _gamma_table(shape: float) -> _QuantileTable:
     # Below the table's range the CDF is a power of x; above the range it rounds to 1.
-    low, high = min(1e-4, shape / 1e3), 50 + 4 * shape
+    low = min(1e-4, shape / 1e3)
+    high = 50 + 4 * shape
     return _QuantileTable(lambda x: _gamma_hazard(shape, x), low, high)
 
 

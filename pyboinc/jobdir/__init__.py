@@ -260,7 +260,8 @@ class JobDirectory(OutcomeDirectories):
         for sequence, kind, _, _ in self.journal.handled:
             handled[kind].add(sequence)
         self._quarantine_duplicates()  # first, so that no move below overwrites a file
-        to_handle, uncalled = [], []
+        to_handle = []
+        uncalled = []
         for outcome in self.outcomes_in(self.old):
             is_spooled = outcome.sequence < len(self.spool)
             if is_spooled and self.program.call_of(outcome.sequence) is None:
@@ -279,7 +280,8 @@ class JobDirectory(OutcomeDirectories):
         """Quarantine the outcomes in new/ for which old/ has a different file of the same name."""
         names = []
         for outcome in self.outcomes_in(self.new):
-            old, new = f"{self.old}/{outcome.file}", f"{self.new}/{outcome.file}"
+            old = f"{self.old}/{outcome.file}"
+            new = f"{self.new}/{outcome.file}"
             if os.path.lexists(old) and not disk.same_file(old, new):
                 names.append(outcome.file)
         if names:

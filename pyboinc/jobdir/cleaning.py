@@ -80,7 +80,8 @@ def _is_plain_file(path: Path) -> bool:
 
 
 def _unused_path(path: Path) -> Path:
-    candidate, number = path, 1
+    candidate = path
+    number = 1
     while os.path.lexists(candidate):
         number += 1
         candidate = path.with_name(f"{path.name}.{number}")

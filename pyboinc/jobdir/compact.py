@@ -94,7 +94,8 @@ class CallJobMap:
 
     def add(self, job: int, phase: int, count: int = 1) -> None:
         """Append *count* calls made in *phase*, mapped to consecutive jobs starting at *job*."""
-        first, end = len(self._jobs), job + count
+        first = len(self._jobs)
+        end = job + count
         missing = end - len(self._calls)
         if missing > 0:
             self._calls.extend([_NO_CALL] * missing)
@@ -114,7 +115,8 @@ class CallJobMap:
         """Swap the jobs of two calls of the same phase."""
         jobs = self._jobs
         jobs[call], jobs[other] = jobs[other], jobs[call]
-        self._calls[jobs[call]], self._calls[jobs[other]] = call, other
+        self._calls[jobs[call]] = call
+        self._calls[jobs[other]] = other
 
     def truncated_copy(self, count: int) -> CallJobMap:
         calls = deepcopy(self)
@@ -150,7 +152,8 @@ class CallJobMap:
     def ranges(self, first: int) -> Iterator[CallRange]:
         """Yield the calls from number *first* on, merged into ranges."""
         while first < len(self._jobs):
-            phase, job = self._phases[first], self._jobs[first]
+            phase = self._phases[first]
+            job = self._jobs[first]
             end = first + 1
             while (
                 end < len(self._jobs)

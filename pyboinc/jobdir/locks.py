@@ -215,7 +215,8 @@ class MasterLock:
             crash_point("unlock", self._path)
             if is_open_file_at(self._held_descriptor, self._path):
                 os.replace(self._path, self._path.with_name("idle"))
-        self._idle_descriptor, self._held_descriptor = self._held_descriptor, None
+        self._idle_descriptor = self._held_descriptor
+        self._held_descriptor = None
 
     def resume(self) -> None:
         """Take the lock again; raise if another process has changed the batch in the meantime."""

@@ -113,9 +113,11 @@ def check_outcome_directories(job_directory: Path) -> None:
             problem = f"is a link to {os.readlink(path)}, which is not there"
             remedy = "create that directory"
         elif not path.is_dir():
-            problem, remedy = "is a file", "give it another name"
+            problem = "is a file"
+            remedy = "give it another name"
         elif not os.access(path, os.W_OK | os.X_OK):
-            problem, remedy = "may not be written to", "change its mode or owner"
+            problem = "may not be written to"
+            remedy = "change its mode or owner"
         else:
             continue
         raise JobDirectoryError(

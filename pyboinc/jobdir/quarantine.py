@@ -93,7 +93,8 @@ class Quarantine:
         # The name may already be as long as the file system allows, so truncate it to leave room
         # for a number and ".reason".
         base = os.fsdecode(os.fsencode(name)[:_MAX_NAME_BYTES])
-        candidate, number = base, 1
+        candidate = base
+        number = 1
         while candidate in self._taken_names:
             number += 1
             candidate = f"{base}.{number}"

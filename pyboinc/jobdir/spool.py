@@ -175,7 +175,8 @@ class Spool:
 
     def append_records(self, records: Iterable[bytes], count: int) -> None:
         """Append *count* calls from another spool's :meth:`records`; raise if they are damaged."""
-        size, first = self._log.size, len(self._starts)
+        size = self._log.size
+        first = len(self._starts)
         try:
             for chunk in records:
                 self._log.append(chunk)

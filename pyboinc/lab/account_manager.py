@@ -38,7 +38,8 @@ MAX_REQUEST_BYTES = 1_000_000
 _MAX_CORES = 10_000
 _MAX_PROJECTS = 1_000  # of one computer
 
-_SHARE, _FINISHING_SHARE = 100, 10_000
+_SHARE = 100
+_FINISHING_SHARE = 10_000
 """With equal shares, a client would run a newer project's jobs for days before those to finish."""
 
 _IDLE_MINUTES = 3

@@ -140,7 +140,8 @@ class Administration:
         return found[0]
 
     def _set_removed(self, name: str, is_removed: bool) -> str:
-        computers, host = self._project.computers, self._find_computer(name)
+        computers = self._project.computers
+        host = self._find_computer(name)
         host.is_removed = is_removed
         computers.change(host)
         computers.save()
@@ -185,7 +186,8 @@ class Administration:
         """Forget the silent ones; not those that were removed, which could then return."""
         if self._batches.has_closed_work():  # nobody knows which computers hold its tasks
             return 0
-        computers, cutoff = self._project.computers, min(cutoff, time.time() - SILENT_SECONDS)
+        computers = self._project.computers
+        cutoff = min(cutoff, time.time() - SILENT_SECONDS)
         silent = [host for host in computers.all() if host.last_rpc < cutoff]
         count = sum(computers.forget(host) for host in silent if not host.is_removed)
         computers.save(is_forced=True)

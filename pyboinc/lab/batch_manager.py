@@ -152,7 +152,8 @@ class BatchManager:
     def _make_backend(self, batch: LabBatch) -> Backend:
         """Return a backend of the kind that *batch* started with."""
         self._require_space()
-        directory, max_backups = batch.directory, batch.metadata.get("max_backups")
+        directory = batch.directory
+        max_backups = batch.metadata.get("max_backups")
         if directory.run_record.backend == "boinc":
             if self._real_project is None:
                 raise ConfigurationError(

@@ -57,7 +57,8 @@ def perform(lab: Path, action: Action, target: str = "") -> str:
 
 def _perform_here(lab: Path, action: Action, target: str) -> str:
     start_log(lab, "command", verbose=False)
-    keys, connections = AccessKeys(lab), Connections()
+    keys = AccessKeys(lab)
+    connections = Connections()
     with closing(LabProject(lab, Address("127.0.0.1", 0), lambda: keys.office_password)) as project:
         hosting = Hosting(project, Transfers(connections), WrongPasswords(connections))
         batches = BatchManager(lab, hosting, real_project=None)
@@ -73,7 +74,8 @@ def _ask_lab(lab: Path, action: Action, target: str) -> str:
         with closing(HTTPConnection(host, int(port), timeout=_TIMEOUT_SECONDS)) as connection:
             connection.request("POST", "/act", urlencode({action.value: target}), headers)
             response = connection.getresponse()
-            status, text = response.status, response.read().decode(errors="replace").strip()
+            status = response.status
+            text = response.read().decode(errors="replace").strip()
     except (OSError, HTTPException) as error:
         raise BackendError(
             f"the lab in {lab} is running but does not answer: {error}; try again, and restart it "

@@ -88,8 +88,11 @@ class Computers:
             host = self.registry.add_host(self._account, self._has_work)
             if host is None:
                 return None
-            host.cpid, host.domain_name = request.cpid, request.domain_name
-            host.address, host.cpus, host.system = request.address, request.cores, request.system
+            host.cpid = request.cpid
+            host.domain_name = request.domain_name
+            host.address = request.address
+            host.cpus = request.cores
+            host.system = request.system
         self._name(host)
         host.last_rpc = time.time()
         self.registry.save_host(host)

@@ -51,7 +51,8 @@ def dashboard(status: LabStatus, viewer: KeyOwner) -> str:
 def _tiles(status: LabStatus) -> str:
     on = [computer for computer in status.computers if computer.is_on]
     members = sum(computer.state is not ComputerState.REMOVED for computer in status.computers)
-    busy, cores = sum(each.busy_cores for each in on), sum(each.cores for each in on)
+    busy = sum(each.busy_cores for each in on)
+    cores = sum(each.cores for each in on)
     tiles = {
         "cores busy": f"{busy} of {cores}",
         "computers on": f"{len(on)} of {members}",
@@ -70,7 +71,8 @@ def _link(action: Action, target: str, viewer: KeyOwner, text: str = "") -> str:
 
 
 def _program(program: ProgramStatus, viewer: KeyOwner) -> str:
-    title, details = escape(program.title), ""
+    title = escape(program.title)
+    details = ""
     if viewer.may_see_jobs_of(program.person):
         title = f'<a href="{escape(program.page)}/">{title}</a>' if program.page else title
         details = escape(words.details_text(program))
@@ -90,7 +92,8 @@ def _program(program: ProgramStatus, viewer: KeyOwner) -> str:
 
 
 def _bar(program: ProgramStatus) -> str:
-    segments, start = "", 0
+    segments = ""
+    start = 0
     for state, count in program.jobs.items():
         segments += f'<rect class="{state}" x="{start}" width="{count}" height="1"/>'
         start += count
@@ -117,7 +120,8 @@ def _chart(status: LabStatus, colours: dict[str, str]) -> str:
                 f'width="0.9" height="{count:.2f}">'
                 f"<title>{clock(number)}, {escape(person)}: {count:.1f} cores</title></rect>"
             )
-    width, caption = len(status.load), f"at most {pluralize(peak, 'core')}"
+    width = len(status.load)
+    caption = f"at most {pluralize(peak, 'core')}"
     labels = [*map(clock, range(0, width, width // _TIME_LABELS)), "now"]
     return (
         f'<h2>Busy cores in the last day</h2>\n<figure><figcaption class="most">{caption}'

@@ -85,7 +85,8 @@ class HostedBatch(Backend):
         self._lab.held_results.add(self.project.held_results)
 
     def _open_jobs(self, resources: ExitStack, comparison: str) -> None:
-        directory, record = self._directory, self._directory.run_record
+        directory = self._directory
+        record = self._directory.run_record
         local = directory.state / "local"
         # After an upgrade, the earlier lab's process for this batch may still be ending.
         resources.callback(disk.close, wait_for_lock(local / "lock"))
@@ -188,7 +189,8 @@ class HostedBatch(Backend):
     def take_usage(self) -> Usage:
         """Return the core seconds used since the last call, and those that are expected."""
         used, expected = self.dispatcher.usage()
-        added, self._charged_seconds = used - self._charged_seconds, used
+        added = used - self._charged_seconds
+        self._charged_seconds = used
         return Usage(added, expected)
 
     def detach_removed_computers(self) -> None:

@@ -138,7 +138,8 @@ class LabBatch:
 
     def _start_backend(self) -> Backend:
         """Start a backend and resubmit all calls, in case a crash left jobs unmade."""
-        directory, record = self.directory, self.directory.run_record
+        directory = self.directory
+        record = self.directory.run_record
         backend = self._make_backend(self)
         if record.replacements:
             backend.use_archives(record.replacement_archives())
@@ -183,7 +184,8 @@ class LabBatch:
             return
         self._cancel_if_requested(self.backend)
         self.backend.wait(0.0)
-        earlier, self.counts = self.counts, self.backend.counts()
+        earlier = self.counts
+        self.counts = self.backend.counts()
         if hosted := self.hosted:
             self.cancelled = hosted.count_cancelled()
         elif self.counts.failed != earlier.failed:
@@ -206,7 +208,8 @@ class LabBatch:
 
     def jobs_by_state(self) -> dict[str, int]:
         """Return the number of jobs in each state, as people are to see them."""
-        counts, cancelled = self.counts, min(self.cancelled, self.counts.failed)
+        counts = self.counts
+        cancelled = min(self.cancelled, self.counts.failed)
         elsewhere: int = min(self.metadata.get("done_elsewhere", 0), cancelled)
         running = counts.running if self.backend else 0
         return {
@@ -219,7 +222,8 @@ class LabBatch:
 
     def count_on_disk(self) -> tuple[Counts, int]:
         """Count the outcomes, and the cancelled jobs among them; slow, but safe in any thread."""
-        path, cancelled = self.directory.path, 0
+        path = self.directory.path
+        cancelled = 0
         with closing(JobDirectory(path, read_only=True)) as directory:
             directory.load()
             for name in (each.file for each in directory.outcomes() if each.kind == ERROR):
@@ -229,7 +233,8 @@ class LabBatch:
 
     def close(self) -> None:
         """Stop the backend.  Clients can't report results until the batch is opened again."""
-        backend, self.backend = self.backend, None
+        backend = self.backend
+        self.backend = None
         with closing(self.directory):
             if backend is not None:
                 backend.close()

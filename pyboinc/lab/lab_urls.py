@@ -37,7 +37,8 @@ class LabUrls:
 
     def __init__(self, path: Path, address: Address) -> None:
         self._address = address
-        self._current_file, self._former_file = path / "url", path / "former_urls"
+        self._current_file = path / "url"
+        self._former_file = path / "former_urls"
         files = [file for file in (self._former_file, self._current_file) if file.exists()]
         known = dict.fromkeys(url for file in files for url in file.read_text().split())
         self._former = [url for url in known if url != address.url]

@@ -34,7 +34,8 @@ class LoadHistory:
     def record(self, now: float, cores: Mapping[str, int], ended: Mapping[str, float]) -> None:
         """Add the busy *cores* and the seconds of *ended* tasks since the last call, by person."""
         seconds = 0 if self._last_time is None else int(now) - self._last_time
-        self._last_time, number = int(now), int(now // INTERVAL_SECONDS)
+        self._last_time = int(now)
+        number = int(now // INTERVAL_SECONDS)
         if not any([*cores.values(), *ended.values()]):
             return
         for person, added in ended.items():

@@ -69,7 +69,8 @@ class MasterSession:
         if (revision, done_elsewhere) != (self.revision, self._done_elsewhere):
             history = {"revision": revision, "done_elsewhere": as_ranges(sorted(done_elsewhere))}
             disk.publish(self._history_file, json.dumps(history).encode())
-            self.revision, self._done_elsewhere = revision, done_elsewhere
+            self.revision = revision
+            self._done_elsewhere = done_elsewhere
             self._batch.note_done_elsewhere(len(done_elsewhere))
 
     def claim(self, master: str) -> None:
@@ -82,7 +83,8 @@ class MasterSession:
                     "is already running this batch; stop it with ^C (nothing is lost), and run "
                     "this command again after a minute"
                 )
-            self._master, self._last_command_id = master, 0
+            self._master = master
+            self._last_command_id = 0
         self._last_request_time = time.time()
 
     def _is_held_against(self, master: str) -> bool:
@@ -301,7 +303,8 @@ class MasterSession:
 
     def take_errors(self) -> list[str]:
         """Return the first errors of jobs.  They are early warnings, so each is sent only once."""
-        errors, self._batch.first_errors = self._batch.first_errors, []
+        errors = self._batch.first_errors
+        self._batch.first_errors = []
         return errors
 
     def has_updates(self, known_counts: list[float]) -> bool:

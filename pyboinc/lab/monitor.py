@@ -46,7 +46,8 @@ class Monitor:
         """Look at the lab; this is due every second."""
         self._record_load()
         minute = time.time() // 60
-        is_new_minute, self._minute = minute != self._minute, minute
+        is_new_minute = minute != self._minute
+        self._minute = minute
         for batch in self._batches.open_batches():
             if batch.is_finished:
                 self._log_end(batch)
@@ -64,7 +65,8 @@ class Monitor:
         self._project.history.record(time.time(), +cores, ended)
 
     def _log_end(self, batch: LabBatch) -> None:
-        end, logged = (batch.counts.done, batch.counts.failed), self._logged_ends.get(batch)
+        end = (batch.counts.done, batch.counts.failed)
+        logged = self._logged_ends.get(batch)
         if logged is None or (logged != end and batch.idle_seconds > _QUIET_SECONDS):
             self._logged_ends[batch] = end
             log.info("%s has finished: %s", batch, jobs_text(batch.jobs_by_state()))

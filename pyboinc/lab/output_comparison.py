@@ -16,7 +16,8 @@ from pyboinc.backends.lab.door_client import pack
 from pyboinc.validation.output_rules import Undecided
 from pyboinc.validation.stand_in_classes import compare_without_classes
 
-_AGREE, _DIFFER = b"agree", b"differ"
+_AGREE = b"agree"
+_DIFFER = b"differ"
 
 
 class OutputComparer:
@@ -71,7 +72,8 @@ class Verdicts:
     def get_or_ask(self, first: bytes, second: bytes) -> bool:
         """Return whether two outputs agree; if unknown, file a question and raise `Undecided`."""
         name = sha256(sha256(first).digest() + sha256(second).digest()).hexdigest()
-        verdict, question = self._directory / name, self._directory / f"{name}.question"
+        verdict = self._directory / name
+        question = self._directory / f"{name}.question"
         if verdict.exists():
             return verdict.read_bytes() == _AGREE
         if not question.exists():

@@ -180,9 +180,11 @@ class StatusPage:
         await self._ready.wait()
         try:
             action, target = _allowed_action(form, viewer)
-            message, status = await self._administration.perform(action, target, viewer.name), 200
+            message = await self._administration.perform(action, target, viewer.name)
+            status = 200
         except PyboincError as error:
-            message, status = str(error), _status_of(error)
+            message = str(error)
+            status = _status_of(error)
         if is_command:
             return web.Response(text=message, status=status, headers=SECURITY_HEADERS)
         return self._html(message, self._fill(_BACK), status=status)

@@ -176,7 +176,8 @@ class ProgramPackages:
                     continue
                 offer |= dict.fromkeys(like_authors, copy)
             for name, wheel in offer.items():
-                platform, absent = platforms[name], package.platforms[name]
+                platform = platforms[name]
+                absent = package.platforms[name]
                 if isinstance(wheel, str):
                     if platform.bundled.intersection(package.modules):
                         platform.substitutes.append(package.name)
@@ -229,13 +230,15 @@ class ProgramPackages:
     ) -> None:
         """Add what a public package needs only on the platform *name*, in the newest version."""
         environment = {**marker_environment(name, python), "extra": ""}
-        pending, seen = list(texts), set(known)
+        pending = list(texts)
+        seen = set(known)
         while pending:
             try:
                 requirement = Requirement(pending.pop())
             except InvalidRequirement:
                 continue
-            key, marker = canonicalize_name(requirement.name), requirement.marker
+            key = canonicalize_name(requirement.name)
+            marker = requirement.marker
             if key in seen or requirement.url or (marker and not marker.evaluate(environment)):
                 continue
             seen.add(key)

@@ -38,7 +38,9 @@ from pyboinc.lab.scheduler import LabScheduler
 
 _PROJECT_NAME = "PyBOINC lab"
 
-_READ, _GET, _POST = ("GET", "HEAD"), ("GET",), ("POST",)
+_READ = ("GET", "HEAD")
+_GET = ("GET",)
+_POST = ("POST",)
 _BATCH_ROUTES = {
     "": (_READ, Audience.ANYBODY),  # clients read it too; a browser needs a key
     "cgi": (_POST, Audience.CLIENTS),
@@ -102,7 +104,8 @@ class ProjectRoutes:
 
     async def _send_master_page(self, request: web.Request, _: ClientFields) -> web.Response:
         """Send the page in which a client finds the scheduler."""
-        lab, project = escape(self._urls.used_by(request)), escape(self._project_url(request))
+        lab = escape(self._urls.used_by(request))
+        project = escape(self._project_url(request))
         text = (
             f"<!DOCTYPE html>\n<title>{_PROJECT_NAME}</title>\n"
             f"<!--\n<scheduler>{project}cgi</scheduler>\n-->\n"
@@ -121,7 +124,8 @@ class ProjectRoutes:
     async def check_reader(self, request: web.Request) -> None:
         """Respond with 401 unless *request* comes from the batch's owner or the administrator."""
         await self._batches.ready.wait()
-        viewer, batch = self._viewer(request), self._batches.find(request.match_info["batch"])
+        viewer = self._viewer(request)
+        batch = self._batches.find(request.match_info["batch"])
         if viewer is None or (batch is not None and not viewer.may_see_jobs_of(batch.person)):
             text = f"log in at {self._urls.used_by(request)} with the key of the program's owner\n"
             raise web.HTTPUnauthorized(text=text)

@@ -69,14 +69,16 @@ class LabScheduler:
 
     def _is_authorized(self, request: Request) -> bool:
         """A key from an earlier office password counts only for the computer that the lab knows."""
-        keys, key = self._project.account_keys, request.authenticator
+        keys = self._project.account_keys
+        key = request.authenticator
         if keys.is_current(key):
             return True
         host = self._project.computers.registry.hosts.get(request.hostid)
         return keys.is_valid(key) and host is not None and host.resembles(request)
 
     def _answer_host(self, host: Host, request: Request, reply: Reply) -> None:
-        reply.account_name, reply.max_delay = "office", request_interval(request.resource_share)
+        reply.account_name = "office"
+        reply.max_delay = request_interval(request.resource_share)
         if host.id != request.hostid:
             reply.host_id = host.id
         if not request.has_code_sign_key:
@@ -84,7 +86,8 @@ class LabScheduler:
         no_work = self._obstacle(host, request)
         if no_work is not None:
             request = replace(request, work_seconds=0.0)
-        batches, by_prefix = self._batches.hosted(), _split_by_batch(request)
+        batches = self._batches.hosted()
+        by_prefix = _split_by_batch(request)
         without_tasks = _without_tasks(request)
         parts: dict[LabProgram, _Part] = {}
         for program, batch in batches.items():
@@ -128,7 +131,8 @@ class LabScheduler:
             part = parts[program]
             if part.send_job():
                 self._shares.record_job(program, part.batch.dispatcher.expected_seconds(), waiting)
-                load, room = load + part.load_per_task, room - 1
+                load = load + part.load_per_task
+                room = room - 1
             else:
                 waiting.remove(program)
         if load >= 1 - _ROUNDING:
@@ -137,7 +141,8 @@ class LabScheduler:
             held = sum(part.task_count for part in parts.values())
             for program in sorted(parts, key=self._shares.rank):
                 count = parts[program].send_backups(room, held)
-                held, room = held + count, room - count
+                held = held + count
+                room = room - count
         return None if any(part.assignments for part in parts.values()) else reason
 
     def _unneeded_files(
@@ -221,7 +226,8 @@ class _Part:
         """Send up to *limit* backups to a computer that has *all_tasks*; return how many."""
         if not self._dispatcher.is_working(self._host):
             return 0
-        send, others = self._dispatcher.send_backups, all_tasks - self.task_count
+        send = self._dispatcher.send_backups
+        others = all_tasks - self.task_count
         return self._send(lambda version: send(self._host, version, limit, others))
 
     @cached_property
@@ -243,7 +249,8 @@ class _Part:
             self.batch.commit()
         except PyboincError:
             return
-        prefix, own = self.batch.project.task_prefix, self._reply
+        prefix = self.batch.project.task_prefix
+        own = self._reply
         reply.received_results += [prefix + name for name in own.received_results]
         reply.aborts |= {prefix + name: abort for name, abort in own.aborts.items()}
         reply.assignments += map(self._with_prefix, self.assignments)
@@ -275,7 +282,9 @@ def _without_tasks(request: Request) -> Request:
 
 def _split_by_batch(request: Request) -> dict[str, Request]:
     """Return, by prefix, copies of *request* that have only those tasks, without the prefix."""
-    finished, unfinished, trickles = defaultdict(list), defaultdict(list), defaultdict(list)
+    finished = defaultdict(list)
+    unfinished = defaultdict(list)
+    trickles = defaultdict(list)
     remaining: defaultdict[str, dict[tuple[str, int], float]] = defaultdict(dict)
     for task in request.finished_tasks:
         prefix, name = _split_name(task.name)

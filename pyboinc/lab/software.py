@@ -79,7 +79,8 @@ class Software:
                 link_built_files(self._path, app, self._path / "downloads")
                 catalogue = self._empty_catalogue()
                 catalogue.add_app_versions(app, self._is_private, self._store)
-                self._catalogues[app], self._offered[app] = catalogue, versions
+                self._catalogues[app] = catalogue
+                self._offered[app] = versions
 
     def version_for(self, platforms: tuple[str, ...], app: str = APP) -> AppVersion | None:
         return self._catalogues[app].version_for(platforms) if app in self._catalogues else None

@@ -63,11 +63,13 @@ class Standby:
 
     def start(self, listeners: Sequence[socket], tls_files: Sequence[Path]) -> None:
         """Start the process; *tls_files* are the certificate and its key, or empty for HTTP."""
-        ports, lock = [listener.fileno() for listener in listeners], self._port_lock.fileno()
+        ports = [listener.fileno() for listener in listeners]
+        lock = self._port_lock.fileno()
         with self._child_end:
             self._process = processes.start_python(
                 "the lab's standby process",
-                *("-m", "pyboinc.lab.standby"),
+                "-m",
+                "pyboinc.lab.standby",
                 *map(
                     str, [self._directory, os.getpid(), ",".join(map(str, ports)), lock, *tls_files]
                 ),

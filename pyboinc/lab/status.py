@@ -182,7 +182,8 @@ class StatusReader:
         )
 
     def _people(self, programs: list[ProgramStatus], cores: Counter[str]) -> list[PersonStatus]:
-        invited, history = AccessKeys(self._path).invited(), self._project.history
+        invited = AccessKeys(self._path).invited()
+        history = self._project.history
         seconds = Counter(history.totals)
         for program, hosted in self._batches.hosted().items():
             seconds.update({program.person: sum(hosted.dispatcher.run_times().values())})
@@ -193,7 +194,8 @@ class StatusReader:
         ]
 
     def _computer(self, host: Host, tasks: Counter[str], now: float) -> ComputerStatus:
-        presence, silence = self._project.computers.presence(host), max(0.0, now - host.last_rpc)
+        presence = self._project.computers.presence(host)
+        silence = max(0.0, now - host.last_rpc)
         state, reason = self._state(host, presence, tasks, silence)
         request = presence.manager_request
         if request and self._schedule and state is not ComputerState.REMOVED:

@@ -93,7 +93,8 @@ class MasterBatch:
                 print(config.usage(sys.argv[0]))
             sys.exit()
         self.caller = caller
-        argv, sharing = config.original_arguments(), config.FlagSharing(is_pool, find_backend)
+        argv = config.original_arguments()
+        sharing = config.FlagSharing(is_pool, find_backend)
         self.settings = config.load(path, arguments=arguments, argv=argv, sharing=sharing)
         self.directory = JobDirectory(path)
         guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs)
@@ -150,7 +151,9 @@ class MasterBatch:
 
     def open(self, for_executor: bool = False) -> None:
         """Lock the directory, and start or resume its batch; see :class:`BatchOpener`."""
-        directory, settings, run = self.directory, self.settings, self.caller.run_token
+        directory = self.directory
+        settings = self.settings
+        run = self.caller.run_token
         fresh = settings.fresh and _runs_with_fresh.get(directory.path) is not run
         opener = BatchOpener(
             directory, settings, self.calls, self.display, self.caller.program, for_executor
@@ -174,7 +177,8 @@ class MasterBatch:
         directory.master_lock.resume()
         if self.phase in directory.journal.phases:
             self.calls.continue_at(self.phase, directory.journal.phases[self.phase])
-            accept, program = self.settings.accept_changes, self.caller.program
+            accept = self.settings.accept_changes
+            program = self.caller.program
             update_slaves(directory, self.calls.archives, accept, program, self.phase)
             save_record_and_switch_archives(directory, self.backend)
 
@@ -198,7 +202,8 @@ class MasterBatch:
             self._submitter.submit_all()
 
     def _is_replay_only(self) -> bool:
-        record, journal = self.directory.run_record, self.directory.journal
+        record = self.directory.run_record
+        journal = self.directory.journal
         if record.batch is None or record.reruns:  # never submitted, or jobs are to be redone
             return False
         handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))

@@ -57,7 +57,8 @@ class BatchOpener:
         If *fresh* is true, the existing batch is abandoned.  Raises :class:`CheckpointMismatch` if
         the existing results came from a different slave or project.
         """
-        directory, settings = self.directory, self.settings
+        directory = self.directory
+        settings = self.settings
         for note in settings.notes:
             self.display.note(note)
         open_backend = find_backend(backend_name(settings))
@@ -117,7 +118,8 @@ class BatchOpener:
 
     def _check_settings(self) -> None:
         """Raise if a new batch could not start, so that the old one is not set aside in vain."""
-        path, settings = self.directory.path, self.settings
+        path = self.directory.path
+        settings = self.settings
         if not self.for_executor:  # a local pool may declare files outside the job directory
             IncludedFiles(path.resolve(), settings.include)  # raises if a pattern can't be used
         open_backend = find_backend(backend_name(settings))
@@ -152,7 +154,8 @@ class BatchOpener:
 
     def _start_batch(self) -> None:
         """Start a batch, reusing the seed of any earlier run that died before its first call."""
-        directory, settings = self.directory, self.settings
+        directory = self.directory
+        settings = self.settings
         earlier = directory.record
         seed = settings.seed
         if seed is None:
@@ -172,7 +175,9 @@ class BatchOpener:
         directory.begin(record)
 
     def _refuse_other_backend_or_copy(self) -> None:
-        directory, settings, record = self.directory, self.settings, self.directory.run_record
+        directory = self.directory
+        settings = self.settings
+        record = self.directory.run_record
         command = master_command(directory, self.program)
         name = backend_name(settings)
         if (record.backend, name) == ("lab", BUILT_IN_LAB):
@@ -188,7 +193,9 @@ class BatchOpener:
             copies.refuse_copy(directory, accepting, command_for_new_batch(command, record))
 
     def _update_record_and_slaves(self) -> None:
-        directory, settings, archives = self.directory, self.settings, self.calls.archives
+        directory = self.directory
+        settings = self.settings
+        archives = self.calls.archives
         record = directory.run_record
         self._merge_settings_into(record)
         if not (self.for_executor and settings.include):
@@ -245,8 +252,10 @@ class BatchOpener:
         return flags
 
     def _banner(self) -> str:
-        directory, record = self.directory, self.directory.run_record
-        total, handled = len(directory.program), directory.journal.handled
+        directory = self.directory
+        record = self.directory.run_record
+        total = len(directory.program)
+        handled = directory.journal.handled
         if not total:
             state = "a new batch"
         elif not self.for_executor:

@@ -70,7 +70,8 @@ class Calls:
         """Move to *position* in *phase*; the next *repeated* calls may come in any order."""
         if phase != self._phase:  # the program may have written files for its slaves in between
             self.archives.forget_slaves()
-        self._phase, self.position = phase, position
+        self._phase = phase
+        self.position = position
         self._replay = CallReplay(self._directory, self.classes, unordered_end=position + repeated)
 
     def record_call(self, slave: str, value: Any, limits: Mapping[str, Any]) -> int:
@@ -85,7 +86,8 @@ class Calls:
             place = f"the input of call {self.position}"
             self.guard.check(self._search.in_value("input", place, value))
         self.archives.preload_for_input(data)
-        spool, call_jobs = self._directory.spool, self._directory.program
+        spool = self._directory.spool
+        call_jobs = self._directory.program
         if self.position < len(call_jobs):
             self._replay.match(self.position, _Call(archive.slave, limits, data))
             return self._advance()
@@ -122,7 +124,8 @@ class Calls:
 
     def commit(self, replace: bool = False) -> None:
         """Make the calls so far durable.  With *replace*, they atomically supersede all others."""
-        directory, journal = self._directory, self._directory.journal
+        directory = self._directory
+        journal = self._directory.journal
         directory.spool.sync()
         if replace:
             journal.begin_edition(directory.program)

@@ -72,7 +72,8 @@ def update_slaves(
         has_only_failures=bool(outcomes) and _can_retry_every_job(directory),
     )
     case = decide(SLAVE_CASES, facts)
-    command, changes_text = master_command(directory, program), join_changes(changes)
+    command = master_command(directory, program)
+    changes_text = join_changes(changes)
     if case.decision is Decision.ASK:
         directory.save(directory.run_record)  # so that the next command need not repeat the limits
         input_changes = _find_input_changes(directory, program) if phase == 1 else []
@@ -98,7 +99,8 @@ def update_slaves(
 
 def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[str]:
     """Return the changes, other than to slaves, that affect the recorded calls of *program*."""
-    recorded, edition = recorded_fingerprint(directory), directory.journal.edition
+    recorded = recorded_fingerprint(directory)
+    edition = directory.journal.edition
     if recorded is None or program is None:
         return []
     current = take_fingerprint(directory.path, program, program_arguments(), recorded, edition)
@@ -137,7 +139,8 @@ def _use_current_slaves(
     other phases that ``pyboinc rerun`` has selected.  Return the archives, as jobs name them, that
     have changed; all of *phase* if none has, since the change may be in a package.
     """
-    record, versions = directory.run_record, SlaveVersions(directory)
+    record = directory.run_record
+    versions = SlaveVersions(directory)
     ran = {old: record.archive_to_run(old) for old in chain(*directory.spool.archives.values())}
     current_archives = set()
     phases = {phase}
@@ -163,7 +166,8 @@ def _use_current_slaves(
 
 def _mark_as_outdated(directory: JobDirectory, archives: Set[str]) -> None:
     """Have the jobs of *archives* done again, also those that the program does not call now."""
-    record, spool = directory.run_record, directory.spool
+    record = directory.run_record
+    spool = directory.spool
     if jobs := [job.sequence for job in spool.calls(0, len(spool)) if job.bundle in archives]:
         record.mark_for_rerun(OUTDATED, jobs)
         directory.save(record)
@@ -175,7 +179,8 @@ def _restart_jobs(directory: JobDirectory, keep_outcomes: bool) -> None:
     The backend sees no new archive then, and would resume them from their checkpoints.  So they
     are also withdrawn before they are reissued.
     """
-    record, spool = directory.run_record, directory.spool
+    record = directory.run_record
+    spool = directory.spool
     jobs = {
         job.sequence
         for job in spool.calls(0, len(spool))
@@ -191,7 +196,8 @@ def _restart_jobs(directory: JobDirectory, keep_outcomes: bool) -> None:
 
 def _withdraw_failed_jobs(directory: JobDirectory) -> None:
     """Have the jobs so far, all failed, done again: a master reissues withdrawn jobs it needs."""
-    record, failed = directory.run_record, {outcome.sequence for outcome in directory.outcomes()}
+    record = directory.run_record
+    failed = {outcome.sequence for outcome in directory.outcomes()}
     directory.journal.forget(failed)  # first, so that the next run repeats this after a crash
     record.withdrawn = as_ranges(sorted(failed.union(jobs_in(record.withdrawn))))
     directory.save(record)
@@ -226,8 +232,10 @@ def find_slave_changes(
     If *phase* is None, a slave counts as unchanged if it matches any phase.  Writes to
     *ignored_files*, and those by the program's result handlers, do not count.
     """
-    record, versions = directory.run_record, SlaveVersions(directory)
-    changes, phrases = find_changed_reads(directory), set()
+    record = directory.run_record
+    versions = SlaveVersions(directory)
+    changes = find_changed_reads(directory)
+    phrases = set()
     # Storage format 1 packed slaves differently, so its archives would always seem changed.
     is_unchanged_format_1 = record.files and not compare_format_1_hashes(directory)
     slaves = {} if is_unchanged_format_1 else archives_in_use(directory)
@@ -283,7 +291,8 @@ def outcomes_in_use(directory: JobDirectory) -> list[OutcomeFile]:
 
 def archives_in_use(directory: JobDirectory) -> dict[str, ArchivesByPhase]:
     """Return the archives of each slave that the program still calls; not those of executors."""
-    spool, called_jobs = directory.spool, directory.program
+    spool = directory.spool
+    called_jobs = directory.program
     slaves = {
         slave: set(archives)
         for slave, archives in spool.archives.items()
@@ -304,7 +313,8 @@ def archives_in_use(directory: JobDirectory) -> dict[str, ArchivesByPhase]:
 
 def compare_format_1_hashes(directory: JobDirectory) -> list[str]:
     """Return the changed files of a batch in storage format 1, which lists each file's hash."""
-    path, record = directory.path, directory.run_record
+    path = directory.path
+    record = directory.run_record
     recorded = [name for name in (record.program, *record.slaves) if name]
     names = [name for name in recorded if is_safe_relative_path(name) and (path / name).exists()]
     return describe_changes_since(record.files, path, names, record.include)

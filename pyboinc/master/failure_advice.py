@@ -87,7 +87,8 @@ def _pattern_for(root: Path, name: str) -> str:
 
     Return *name* itself if it has no suffix, has wildcards in its directory, or may not be sent.
     """
-    parent, suffix = os.path.split(name)[0], Path(name).suffix
+    parent = os.path.split(name)[0]
+    suffix = Path(name).suffix
     if not suffix or set(parent) & set("*?[") or not _may_be_sent(root, name):
         return name
     return os.path.join(parent, f"*{suffix}")

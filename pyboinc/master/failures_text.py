@@ -134,7 +134,8 @@ def signal_name(number: int) -> str:
 
 
 def _cause_key(failure: Failure, kinds: ErrorKinds) -> tuple[object, ...]:
-    stderr, summary = _explaining_stderr(failure), _summary(failure)
+    stderr = _explaining_stderr(failure)
+    summary = _summary(failure)
     if not stderr.strip():
         return (summary,)
     frames = own_frames(stderr)

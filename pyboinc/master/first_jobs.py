@@ -38,7 +38,8 @@ class EarlyFailureWatch:
     def __init__(self, directory: JobDirectory, backend: Backend) -> None:
         self._directory = directory
         self._backend = backend
-        record, counts = directory.run_record, backend.counts().as_known()
+        record = directory.run_record
+        counts = backend.counts().as_known()
         archives = chain.from_iterable(directory.spool.archives.values())
         self._slave_versions = sorted(set(map(record.archive_to_run, archives)))
         was_stopped_before = record.failing_archives == self._slave_versions
@@ -75,7 +76,8 @@ class EarlyFailureWatch:
         settings = suggested_settings(cause.failures, self._directory)
         command = with_settings(master_command(self._directory), settings)
         suffix = directory_suffix(self._directory.path)
-        failed, total = len(cause.jobs), len(self._directory.program)
+        failed = len(cause.jobs)
+        total = len(self._directory.program)
         consequence = (
             f"the rest of the {total} are not tried" if failed < total else "none is tried again"
         )

@@ -40,7 +40,8 @@ class OutcomeHandling:
 
     def replay(self) -> None:
         """Handle the outcomes that earlier runs handled in this phase, in the same order."""
-        batch, journal = self.batch, self._directory.journal
+        batch = self.batch
+        journal = self._directory.journal
         self.recorder.record_open_files()
         for recorded in journal.handled:
             if journal.program.phase_of(recorded.sequence) == batch.phase:
@@ -53,7 +54,8 @@ class OutcomeHandling:
         batch.calls.continue_at(batch.phase, len(journal.program))
 
     def _replay_outcome(self, recorded: HandledOutcome) -> None:
-        batch, calls = self.batch, self.batch.calls
+        batch = self.batch
+        calls = self.batch.calls
         file = self._directory.outcome(recorded.sequence, recorded.kind)
         # Jump to the recorded position: a job redone in a later phase has later calls.
         calls.continue_at(batch.phase, recorded.first_call, repeated=recorded.calls_made)

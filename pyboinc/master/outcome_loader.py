@@ -81,9 +81,11 @@ class OutcomeLoader:
         Redoing the job would not help: the new output would use the same class, and so might the
         input.
         """
-        journal, job = self._directory.journal, arrival.sequence
+        journal = self._directory.journal
+        job = arrival.sequence
         if job in journal.earlier_order or job in journal.handled.jobs:
-            module, name = unknown.module, unknown.name
+            module = unknown.module
+            name = unknown.name
             raise CheckpointMismatch(
                 f"earlier results have objects of the class {module}.{name}, which is gone. If you "
                 f"renamed it, add this line to {module.replace('.', '/')}.py: {name} = NEW_NAME. "
@@ -129,7 +131,8 @@ class OutcomeLoader:
         return None
 
     def _refuse(self, arrival: OutcomeFile, reason: str) -> None:
-        directory, job = self._directory, arrival.sequence
+        directory = self._directory
+        job = arrival.sequence
         directory.quarantine(reason, arrival.file, source=directory.directory_of(arrival))
         self._refusals[job] += 1
         if self._refusals[job] < MAX_REFUSALS:

@@ -54,7 +54,8 @@ class PhaseCalls:
             self._reuse_recorded_calls(make_calls)
 
     def _begin_new_phase(self, make_calls: MakeCalls) -> None:
-        calls, journal = self._batch.calls, self._directory.journal
+        calls = self._batch.calls
+        journal = self._directory.journal
         first_call = journal.call_count
         calls.continue_at(self._batch.phase, first_call)
         try:
@@ -91,7 +92,9 @@ class PhaseCalls:
             self._batch.tell(comparison.format_message(case.message))
             if case.decision is Decision.TAKE_NEW:
                 record = self._directory.run_record
-                record.slaves, record.preload = [], []  # refilled from the new calls
+                # These are refilled from the new calls.
+                record.slaves = []
+                record.preload = []
                 self._commit_new_edition(tracker)
         if case.decision is Decision.KEEP_RECORDED and facts.makes_same_calls:
             self._confirm_recorded_calls(tracker, comparison.why_later_calls_are_outdated)
@@ -120,11 +123,13 @@ class PhaseCalls:
 
         If some could not be recorded, such as an open file, it is run again just to set those.
         """
-        phase, repeated_its_calls = self._batch.phase, False
+        phase = self._batch.phase
+        repeated_its_calls = False
         if self._variables.is_incomplete(phase):
             with self._recorded_calls_set_aside() as recorded:
                 self._record_calls(make_calls)
-                first, end = recorded.count_up_to(phase - 1), self._directory.journal.phases[phase]
+                first = recorded.count_up_to(phase - 1)
+                end = self._directory.journal.phases[phase]
                 new_jobs = self._directory.journal.program.jobs(first)
                 repeated_its_calls = new_jobs == recorded.jobs(first, end)
         self._batch.tell(*self._variables.restore(make_calls, phase, repeated_its_calls))
@@ -139,7 +144,8 @@ class PhaseCalls:
     def _recorded_calls_set_aside(self) -> Iterator[CallJobMap]:
         """Yield the recorded calls; put them back on exit, unless a new edition replaced them."""
         journal = self._directory.journal
-        recorded, edition = journal.program, journal.edition
+        recorded = journal.program
+        edition = journal.edition
         first_call = recorded.count_up_to(self._batch.phase - 1)
         journal.program = recorded.truncated_copy(first_call)
         self._batch.calls.continue_at(self._batch.phase, first_call)

@@ -74,7 +74,8 @@ class ProgramVariables:
 
         The current edition's records are kept until the journal has switched to the new *edition*.
         """
-        run_record, current = self._directory.run_record, self._directory.journal.edition
+        run_record = self._directory.run_record
+        current = self._directory.journal.edition
         index = {
             key: name for key, name in run_record.variables.items() if key.startswith(f"{current}.")
         }

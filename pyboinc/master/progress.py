@@ -107,7 +107,8 @@ class Display:
             if bar := self._open_bar():
                 bar.draw(fraction, _bar_text(state), _bar_details(state))
             elif self._is_line_due(elapsed, fraction):
-                self._last_line_at, self._fraction_at_last_line = elapsed, fraction
+                self._last_line_at = elapsed
+                self._fraction_at_last_line = fraction
                 self._write_line(_line_text(state))
 
     def _is_line_due(self, elapsed: float, fraction: float) -> bool:
@@ -152,7 +153,8 @@ class Display:
         for text in errors:
             name, _, cause = text.partition(": ")
             if len(self._causes_shown) < MAX_CAUSES_SHOWN and self._causes_shown.is_new(cause):
-                instance, is_given_up = name.removesuffix(GIVEN_UP), name.endswith(GIVEN_UP)
+                instance = name.removesuffix(GIVEN_UP)
+                is_given_up = name.endswith(GIVEN_UP)
                 consequence = "its job is given up" if is_given_up else "it is tried again"
                 self.note(f"first error: {excerpt_line(redact(cause))} ({instance}; {consequence})")
         errors.clear()
@@ -179,7 +181,8 @@ class Display:
         return self._bar
 
     def _close_bar(self) -> None:
-        bar, self._bar = self._bar, None
+        bar = self._bar
+        self._bar = None
         if bar is not None:
             bar.close()
 
@@ -195,7 +198,8 @@ class Display:
         try:
             yield
         except (OSError, ValueError):
-            self._quiet, self._shows_progress = True, False
+            self._quiet = True
+            self._shows_progress = False
             with suppress(OSError, ValueError):
                 self._close_bar()  # restores sys.stdout
             if self._stream is sys.stderr:

@@ -81,7 +81,8 @@ class Fingerprinter:
         A run that *skipped_make_calls* has not read all the dependencies, so the recorded
         fingerprint supplies the list of what to cover.
         """
-        record, current_edition = self.directory.run_record, self.directory.journal.edition
+        record = self.directory.run_record
+        current_edition = self.directory.journal.edition
         extends_recorded = skipped_make_calls or edition == current_edition
         previous = recorded_fingerprint(self.directory) if extends_recorded else None
         fingerprint = self.take(previous, edition)
@@ -106,7 +107,8 @@ class RunComparison:
             self._slave_changes = changed_slaves.find_slave_changes(directory, phase=1)
         else:
             self._slave_changes = changed_slaves.find_relevant_slave_changes(directory, phase=1)
-        edition, recorded = directory.journal.edition, recorded_fingerprint(directory)
+        edition = directory.journal.edition
+        recorded = recorded_fingerprint(directory)
         self._handler_log = HandlerLog(directory.path, edition)
         self._has_fingerprint = recorded is not None
         self._recorded = recorded or Fingerprint()
@@ -156,7 +158,8 @@ class RunComparison:
 
     def _may_skip_phases(self) -> bool:
         """Whether the program looks for a file it saved after a phase: ``if exists("best")``."""
-        directory, log = self._directory, self._handler_log
+        directory = self._directory
+        log = self._handler_log
         has_ended_phase = directory.is_handled_up_to(1) or bool(directory.run_record.reruns)
         may_have_more_phases = len(directory.journal.phases) > 1 or not log.has_program_ended()
         return (
@@ -169,10 +172,12 @@ class RunComparison:
     def _check_later_calls(self) -> str | None:
         """Return why handlers or later phases may make different calls now; None if they won't."""
         # The last phase began only after all earlier phases were fully handled.
-        directory, last_phase = self._directory, max(self._directory.journal.phases)
+        directory = self._directory
+        last_phase = max(self._directory.journal.phases)
         if directory.run_record.reruns or not directory.is_handled_up_to(last_phase - 1):
             return _JOBS_REDONE
-        old_code, code = self._recorded.reads[ReadKind.CODE], self._current.reads[ReadKind.CODE]
+        old_code = self._recorded.reads[ReadKind.CODE]
+        code = self._current.reads[ReadKind.CODE]
         if self._program_changes or not code.items() <= old_code.items():
             return HANDLERS_CHANGED
         reads_changed = self._has_fingerprint and self._handler_log.have_inputs_changed()
@@ -180,8 +185,10 @@ class RunComparison:
 
     def call_facts(self, recorded: CallJobMap) -> CallFacts:
         """Compare the new calls, which are in ``directory.program``, with the *recorded* ones."""
-        directory, calls = self._directory, self._directory.program
-        jobs, recorded_jobs = calls.jobs(), recorded.jobs(0, directory.journal.phases[1])
+        directory = self._directory
+        calls = self._directory.program
+        jobs = calls.jobs()
+        recorded_jobs = recorded.jobs(0, directory.journal.phases[1])
         succeeded = [outcome.sequence for outcome in directory.outcomes() if outcome.kind == OUTPUT]
         reuses_every_job = self._count_reused_jobs() == len(jobs)
         return CallFacts(
@@ -220,7 +227,8 @@ class RunComparison:
     def format_message(self, template: str, choices: str = "") -> str:
         """Fill in the message of a case with the numbers, changes and commands of this run."""
         directory = self._directory
-        total, earlier = len(directory.program), self._count_reused_jobs()
+        total = len(directory.program)
+        earlier = self._count_reused_jobs()
         new = total - earlier
         changes = list(dict.fromkeys(self._program_changes + self._slave_changes))
         return template.format(
@@ -235,7 +243,8 @@ class RunComparison:
     def describe_choices(self) -> str:
         """Return the user's options when no earlier result matches the new calls."""
         assert self._program is not None, "no case asks the user of a notebook"
-        command, other = master_command(self._directory, self._program), self._other_program_name()
+        command = master_command(self._directory, self._program)
+        other = self._other_program_name()
         choices = (
             f"  {with_settings(command, {'keep_results': True})}\n"
             "      run the new calls, and keep the earlier results for a run that needs them\n"

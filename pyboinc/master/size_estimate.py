@@ -60,7 +60,8 @@ class SizeEstimator:
 
     def _measure_finished_jobs(self) -> None:
         """Time a few jobs whenever their number has grown by half, since each needs a query."""
-        directory, handled = self._directory, self._directory.journal.handled
+        directory = self._directory
+        handled = self._directory.journal.handled
         if len(handled) <= 1.5 * self._jobs_measured:
             return
         jobs = handled.jobs[self._jobs_measured :]

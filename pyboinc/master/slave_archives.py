@@ -71,7 +71,8 @@ class SlaveArchives:
         self._slaves.clear()
 
     def take_warnings(self) -> list[str]:
-        warnings, self._warnings = self._warnings, []
+        warnings = self._warnings
+        self._warnings = []
         return list(dict.fromkeys(warnings))
 
     def of_slaves(self) -> list[Bundle]:
@@ -106,7 +107,8 @@ class SlaveArchives:
         return {archive.slave for archive in self.of_all()} <= {*self._directory.run_record.slaves}
 
     def save_to_run_record(self) -> None:
-        record, archives = self._directory.run_record, self.of_all()
+        record = self._directory.run_record
+        archives = self.of_all()
         record.slaves = sorted({*record.slaves, *(archive.slave for archive in archives)})
         record.modules = sorted(set(record.modules).union(*(x.modules for x in archives)))
         record.packages = self.local_packages() | record.packages

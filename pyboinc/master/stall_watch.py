@@ -33,7 +33,8 @@ class StallWatch:
         if running is None:
             return None
         sequence, _sent_at = running
-        job, suffix = directory.program.call_of(sequence), directory_suffix(directory.path)
+        job = directory.program.call_of(sequence)
+        suffix = directory_suffix(directory.path)
         stall = (
             f"no result for {span_text(self._clock() - self._last_result_at)}, while all earlier "
             f"ones took {span_text(self._last_result_at - self._started_at)}: "
@@ -57,7 +58,8 @@ class StallWatch:
         """
         now = self._clock()
         if handled != self._handled:
-            self._handled, self._last_result_at = handled, now
+            self._handled = handled
+            self._last_result_at = now
         if handled == self._handled_at_start or counts.partial or not counts.running:
             return False
         earlier_results_took = self._last_result_at - self._started_at

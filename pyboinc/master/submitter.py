@@ -36,14 +36,17 @@ class Submitter:
 
     def defer(self) -> None:
         """Submit nothing for now, because every outcome is already here."""
-        self.is_deferred, self._job_count = True, len(self.directory.spool)
+        self.is_deferred = True
+        self._job_count = len(self.directory.spool)
         # Do not start the hosts: they would take a later phase's jobs, whose slave may be outdated.
         self.backend.all_is_handled()  # a notification, so that it can clean up
 
     def submit_all(self) -> None:
         """Submit all calls made so far, and let hosts start."""
-        directory, record = self.directory, self.directory.run_record
-        self.is_deferred, self._job_count = False, len(directory.spool)
+        directory = self.directory
+        record = self.directory.run_record
+        self.is_deferred = False
+        self._job_count = len(directory.spool)
         crash_point("begin batch")
         batch = self.backend.begin_batch(record.token)  # or find it, if it exists
         if batch != record.batch:

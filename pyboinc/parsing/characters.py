@@ -34,7 +34,8 @@ def unquoted(text: str) -> str:
     files, and when curly quotes are pasted from a web page.
     """
     text = text.strip()
-    first, last = plain_characters(text[:1]), plain_characters(text[-1:])
+    first = plain_characters(text[:1])
+    last = plain_characters(text[-1:])
     if len(text) > 1 and first == last and first in ('"', "'"):
         inner = text[1:-1]
         if first not in plain_characters(inner):

@@ -153,7 +153,9 @@ def _parse_part(part: re.Match[str], units: Units, whole: bool) -> float | None:
 
 def _split_digits(text: str, whole: bool) -> tuple[str, str] | None:
     """Return the digits before and after the decimal separator: "1.234,5" gives ("1234", "5")."""
-    integer, separator, decimals = text, "", ""
+    integer = text
+    separator = ""
+    decimals = ""
     last_mark = max(".,", key=text.rfind)
     if text.count(last_mark) == 1:  # a repeated mark groups thousands, as in 1,000,000
         integer, separator, decimals = text.rpartition(last_mark)

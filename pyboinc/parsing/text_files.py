@@ -61,7 +61,8 @@ def _detect_encoding(data: bytes) -> str:
         if data.startswith(mark):
             return encoding
     # In UTF-16, one of the two bytes of each ASCII character is zero.
-    even, odd = data[::2], data[1::2]
+    even = data[::2]
+    odd = data[1::2]
     if odd.count(0) > len(odd) / 2 and 0 not in even:
         return "utf-16-le"
     if even.count(0) > len(even) / 2 and 0 not in odd:

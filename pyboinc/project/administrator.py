@@ -91,7 +91,8 @@ def limit(
         if row.server_state == ServerState.IN_PROGRESS and deadline > row.report_deadline:
             rows[index] = row.copy(report_deadline=deadline)
     updated = workunit.copy()
-    updated.priority, updated.delay_bound = priority, delay_bound
+    updated.priority = priority
+    updated.delay_bound = delay_bound
     updated.max_error_results = max_error_results
     updated.max_total_results = updated.max_success_results = max_total_results
     if quorum != workunit.min_quorum:

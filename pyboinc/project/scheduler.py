@@ -191,7 +191,8 @@ def report(
         elif reason := _reason_to_ignore(rows[index], entry, same_user):
             ignored.append((entry.instance, reason))
         else:
-            rows[index], has_written = _with_report(rows[index], entry, now), True
+            rows[index] = _with_report(rows[index], entry, now)
+            has_written = True
     if not has_written:
         return Reported(workunit, tuple(results), tuple(ignored))
     return Reported(workunit.copy(transition_time=now), tuple(rows), tuple(ignored))

@@ -97,7 +97,8 @@ class Fingerprint:
         """Return a phrase for each difference between this fingerprint and *current*."""
         phrases = []
         if self.program != current.program:
-            old, new = self.program or "a notebook", current.program or "a notebook"
+            old = self.program or "a notebook"
+            new = current.program or "a notebook"
             phrases.append(f"the program was {old}, now {new}")
         if self.arguments != current.arguments:
             phrases.append("its arguments changed")
@@ -180,7 +181,8 @@ def _data_states(
     path_states: StateReader, previous: Fingerprint, changed_by_handlers: Iterable[str]
 ) -> _Reads:
     """Return the states of the data read; a file that handlers changed keeps its *previous* one."""
-    old, reads = previous.reads, PROGRAM_READS.names
+    old = previous.reads
+    reads = PROGRAM_READS.names
     new = {kind: path_states.states(kind, sorted(reads[kind]), old[kind]) for kind in _DATA_KINDS}
     for name in changed_by_handlers:
         for kind in (ReadKind.CONTENT, ReadKind.METADATA):

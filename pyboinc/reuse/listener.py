@@ -100,7 +100,8 @@ class Listener:
 
     def _switch_to(self, recorder: Recorder | None) -> Recorder | None:
         """Flush pending kernel events to the current recorder, then replace and return it."""
-        previous, self.recorder = self.recorder, None
+        previous = self.recorder
+        self.recorder = None
         files = [*self._folder_watcher.read_events()] if self._folder_watcher else []
         if previous is not None and files:
             previous.on_kernel_events(files)

@@ -226,7 +226,9 @@ class Dependencies:
             self.generators[_numbered(name, len(generators))] = generator
 
     def _add_function(self, function: types.FunctionType) -> None:
-        name, code, closure = self.register(function), function.__code__, closure_of(function)
+        name = self.register(function)
+        code = function.__code__
+        closure = closure_of(function)
         for variable in code.co_freevars:
             self._add_value(f"{name}.{variable}", closure.get(variable, "empty"))
         self._add_value(f"{name}.defaults", (function.__defaults__, function.__kwdefaults__))
@@ -367,7 +369,8 @@ class _KeyPickler(pickle.Pickler):
         Stored keys depend on every byte here, and even on whether a tuple is a constant: pickle
         writes an object that it has seen before as a reference.
         """
-        found, cls = self._found, type(value)
+        found = self._found
+        cls = type(value)
         if isinstance(value, types.FunctionType | types.ModuleType | type):
             return (found.register(value).encode(),)
         if stand_ins.is_shared_memory(value):

@@ -23,8 +23,10 @@ from typing import Any, cast
 from pyboinc.file_events import observing
 
 # The names of the events that are reported.
-VARIABLE_READ, INPUT_READ = "pyboinc.environ", "pyboinc.stdin"
-STAT_CALLED, LINK_READ = "pyboinc.stat", "pyboinc.readlink"
+VARIABLE_READ = "pyboinc.environ"
+INPUT_READ = "pyboinc.stdin"
+STAT_CALLED = "pyboinc.stat"
+LINK_READ = "pyboinc.readlink"
 
 STANDARD_INPUT = "/dev/stdin"
 """The name under which standard input is listed among the files that a program reads."""
@@ -99,7 +101,8 @@ def report_to(listener: Callable[[str, tuple[Any, ...]], None]) -> None:
 
 @cache  # so that it runs only once
 def _patch_all() -> None:
-    environ, environb = cast("Any", os.environ), cast("Any", os.environb)
+    environ = cast("Any", os.environ)
+    environb = cast("Any", os.environb)
     environ._data = environb._data = ReportingEnvironment(
         environ._data, lambda name: _listener(VARIABLE_READ, (name,))
     )

@@ -86,7 +86,8 @@ def hash_of_package(package: str, *, portable: bool = False) -> bytes:
         spec = find_spec(package)
         if spec is None:
             return b""
-        file, directories = spec.origin, spec.submodule_search_locations
+        file = spec.origin
+        directories = spec.submodule_search_locations
     path = file or next(iter(directories or []), "")
     site_packages = Path(path).parent if directories is None else Path(path).parent.parent
     # Matches a line of a RECORD that lists "package.py" or a file in "package/".

@@ -47,7 +47,8 @@ def random_states() -> dict[str, Any]:
     numpy_random = sys.modules.get("numpy.random")
     state = numpy_random.get_state(legacy=False) if numpy_random is not None else {}
     if state.get("bit_generator") == "MT19937":
-        words, position = _encode_words(state["state"]["key"].tolist()), state["state"]["pos"]
+        words = _encode_words(state["state"]["key"].tolist())
+        position = state["state"]["pos"]
         states["numpy"] = [words, position, state["has_gauss"], state["gauss"]]
     return states
 

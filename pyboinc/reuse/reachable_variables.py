@@ -213,7 +213,8 @@ def _own_variables(item: Any) -> Iterator[tuple[str, Variable]]:
 
 
 def _variables_of_function(function: FunctionType) -> Iterator[tuple[str, Variable]]:
-    prefix, code = function.__qualname__, function.__code__
+    prefix = function.__qualname__
+    code = function.__code__
     for name, cell in zip(code.co_freevars, function.__closure__ or (), strict=True):
         try:
             variable = Variable(cell.cell_contents, partial(setattr, cell, "cell_contents"))
@@ -242,7 +243,8 @@ def _variables_of_method(method: MethodType) -> dict[str, Variable]:
 
     Any name in the method's code may become an attribute, unless the class already defines it.
     """
-    owner, code = method.__self__, getattr(method.__func__, "__code__", None)
+    owner = method.__self__
+    code = getattr(method.__func__, "__code__", None)
     names = names_in(code) if code is not None and hasattr(owner, "__dict__") else set()
     names -= {name for cls in type(owner).__mro__ for name in vars(cls)}
     added = {name: _attribute_variable(owner, name, UNSET) for name in names}
@@ -251,9 +253,11 @@ def _variables_of_method(method: MethodType) -> dict[str, Variable]:
 
 def _global_variables(code: Any) -> Iterator[tuple[str, Variable]]:
     if type(code) is FunctionType:
-        namespace, names = code.__globals__, sorted(names_in(code.__code__))
+        namespace = code.__globals__
+        names = sorted(names_in(code.__code__))
     elif type(code) is ModuleType:
-        namespace, names = vars(code), [name for name in vars(code) if not name.startswith("__")]
+        namespace = vars(code)
+        names = [name for name in vars(code) if not name.startswith("__")]
     else:
         return
     prefix = "" if namespace.get("__name__") == "__main__" else f"{namespace.get('__name__')}."

@@ -136,7 +136,8 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_ReadEntry, s
     }
     record = {ReadKind.CONTENT: {name: tuple(entry.hashes) for name, entry in inputs.items()}}
     for change in find_changes(record, lambda kind, name: paths.state(kind, name) or MISSING):
-        entry, path = inputs[change.subject], paths.path_of(change.subject)
+        entry = inputs[change.subject]
+        path = paths.path_of(change.subject)
         new_hash = file_fingerprint(path) or MISSING
         removed_parents = [str(parent) for parent in Path(path).parents if not parent.exists()]
         by_program = not written.isdisjoint(map(paths.name_of, [path, *removed_parents]))

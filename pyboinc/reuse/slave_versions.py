@@ -81,7 +81,8 @@ class SlaveVersions:
         old = self._record.archive_to_run(old)
         if old == new:
             return []
-        old_members, new_members = self._members_of(old), self._members_of(new)
+        old_members = self._members_of(old)
+        new_members = self._members_of(new)
         if old_members is None or new_members is None:
             return [DependencyChange("the slave's earlier archive", "is gone")]
         if self._are_accepted(old_members, new_members):

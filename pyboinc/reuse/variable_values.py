@@ -184,7 +184,8 @@ def refill_in_place(targets: dict[str, Any], values: dict[str, Any]) -> dict[str
     for name, value in values.items():
         content = _content_of(value, targets.get(name))
         if content is not None and id(value) not in refilled_names:
-            refilled_names[id(value)], contents[name] = name, content
+            refilled_names[id(value)] = name
+            contents[name] = content
     pending = _point_at_targets(values | contents, refilled_names, targets)
     for name in contents:
         _refill(targets[name], pending[name])

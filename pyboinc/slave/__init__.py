@@ -139,7 +139,8 @@ class Instance:
             self._input = self._load_input()
             self._has_input = True
         if self.on_input_read is not None:
-            on_input_read, self.on_input_read = self.on_input_read, None
+            on_input_read = self.on_input_read
+            self.on_input_read = None
             on_input_read()
         return self._input
 

@@ -65,7 +65,8 @@ def modulus_of(public_key: str) -> int:
             f"this is not a PyBOINC public key, whose first line would be {KEY_FORMAT!r}; "
             "pyboinc keygen makes one"
         )
-    modulus, exponent = int(match.group(1), 16), int(match.group(2), 16)
+    modulus = int(match.group(1), 16)
+    exponent = int(match.group(2), 16)
     bits = modulus.bit_length()
     if not MIN_KEY_BITS <= bits <= _MAX_KEY_BITS or modulus % 2 == 0 or exponent != _EXPONENT:
         raise RejectedArchive(
@@ -102,7 +103,8 @@ def open_archive(data: bytes, public_key: str) -> tuple[dict[str, Any], bytes]:
             f"this is not a signed archive, whose first line would be {FORMAT!r}; "
             "pyboinc sign makes one from a slave's archive"
         )
-    signer, signature = header.group(1).decode(), header.group(2).decode()
+    signer = header.group(1).decode()
+    signature = header.group(2).decode()
     if signer != key_id(public_key):
         raise RejectedArchive(
             f"the slave's archive is signed by the key {signer}; "

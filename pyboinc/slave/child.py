@@ -35,7 +35,8 @@ class _Finder:
         directory, _, slave_name = os.fsdecode(bytes.fromhex(encoded_path)).rpartition("//")
         program = SlaveProgram(directory, slave_name)
         sys.meta_path.insert(0, program)
-        slot, task = os.environ[IN_SLOT], None
+        slot = os.environ[IN_SLOT]
+        task = None
         if os.path.exists(slot + "/init_data.xml"):
             from pyboinc.slave.boinc_api import Task
 

@@ -26,7 +26,8 @@ from pyboinc.slave.boinc_api import EXIT_ABORTED, EXIT_MEMORY_EXCEEDED, EXIT_TIM
 
 POLL_SECONDS = 0.1
 REPORT_SECONDS = 1.0  # also between checks that the client is alive
-SHORTEST_NAP_SECONDS, LONGEST_NAP_SECONDS = 0.2, 1.6
+SHORTEST_NAP_SECONDS = 0.2
+LONGEST_NAP_SECONDS = 1.6
 
 THROTTLE_SECONDS = 5.0
 """After a suspension has lasted this long, the naps start to double in length.
@@ -78,7 +79,8 @@ class Watcher:
 
         The client does not do this for a task that has already started.
         """
-        reason, status = self._task.memory_limit_message(), EXIT_MEMORY_EXCEEDED
+        reason = self._task.memory_limit_message()
+        status = EXIT_MEMORY_EXCEEDED
         if reason is None and now > self._deadline:
             reason = "deadline missed: the project no longer waits for this"
             status = EXIT_TIME_EXCEEDED
@@ -122,7 +124,8 @@ class Watcher:
         os._exit(status)
 
     def _stay_suspended(self) -> None:
-        nap, slept = SHORTEST_NAP_SECONDS, 0.0
+        nap = SHORTEST_NAP_SECONDS
+        slept = 0.0
         order = ""
         while "<resume/>" not in order:
             self._task.pause(nap)

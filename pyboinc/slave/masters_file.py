@@ -26,7 +26,8 @@ _FUTURE_FLAGS = sum(
 
 def compiled_statements(module_code: CodeType) -> Iterator[tuple[ast.stmt, CodeType]]:
     """Yield each top-level statement in the file of *module_code*, with code for it alone."""
-    path, flags = module_code.co_filename, module_code.co_flags & _FUTURE_FLAGS
+    path = module_code.co_filename
+    flags = module_code.co_flags & _FUTURE_FLAGS
     for statement in ast.parse(read_bytes(path)).body:
         tree = ast.Module([statement], [])
         yield statement, compile(tree, path, "exec", flags, dont_inherit=True)

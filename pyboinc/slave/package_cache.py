@@ -244,7 +244,8 @@ def _seconds_since_change(path: str) -> float:
 def remove_unused(cache: str) -> None:
     """Remove the entries whose file the client has deleted, and what killed jobs have left."""
     for name in os.listdir(cache) if os.path.isdir(cache) else ():
-        path, (entry, _, suffix) = os.path.join(cache, name), name.partition(".")
+        path = os.path.join(cache, name)
+        (entry, _, suffix) = name.partition(".")
         with suppress(OSError):  # another job may be doing the same
             if not suffix:
                 source = os.fsdecode(read_bytes(os.path.join(path, SOURCE_FILE)))

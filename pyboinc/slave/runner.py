@@ -53,7 +53,8 @@ def run(program: SlaveProgram) -> int:
             stdout.flush_with_tail()  # so that its output precedes any error message
         status = 0
     except SystemExit as exit_:
-        status, ending = _exit_status(exit_), "called sys.exit(0)"
+        status = _exit_status(exit_)
+        ending = "called sys.exit(0)"
     except BaseException as error:  # noqa: BLE001  # whatever a slave raises ends the job
         status = 1
         _print_error(error, program.directory, instance.working_directory)
@@ -98,7 +99,8 @@ def _print_error(error: BaseException, program_directory: str, working_directory
     if sys.excepthook is not sys.__excepthook__:
         sys.excepthook(type(error), error, error.__traceback__)
         return
-    stderr, sys.stderr = sys.stderr, io.StringIO()
+    stderr = sys.stderr
+    sys.stderr = io.StringIO()
     try:
         sys.__excepthook__(type(error), error, error.__traceback__)
         message = sys.stderr.getvalue()

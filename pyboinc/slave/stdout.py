@@ -34,7 +34,8 @@ class _ToStderr(io.RawIOBase):
 
     def write(self, data: bytes) -> int:  # type: ignore[override]  # TextIOWrapper writes bytes
         written = bytes(data)
-        head, rest = written[: self._head_bytes_left], written[self._head_bytes_left :]
+        head = written[: self._head_bytes_left]
+        rest = written[self._head_bytes_left :]
         self._head_bytes_left -= len(head)
         _write_to_stderr(head)
         if rest:
@@ -48,7 +49,8 @@ class _ToStderr(io.RawIOBase):
         if self._dropped_bytes:
             _write_to_stderr(b"\n[... %d bytes left out ...]\n" % self._dropped_bytes)
         _write_to_stderr(self._tail)
-        self._tail, self._dropped_bytes = b"", 0
+        self._tail = b""
+        self._dropped_bytes = 0
 
 
 def _write_to_stderr(data: bytes) -> None:

@@ -122,7 +122,8 @@ def memory_used() -> int:
         children.setdefault(entry.parent, []).append(entry.pid)
         more = _kernel.Process32Next(snapshot, ctypes.byref(entry))
     _kernel.CloseHandle(snapshot)
-    used, unvisited = 0, [os.getpid()]
+    used = 0
+    unvisited = [os.getpid()]
     while unvisited:
         pid = unvisited.pop()
         used += _memory_of(pid)

@@ -56,7 +56,8 @@ def _differences(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[st
 
 
 def _differences_of_objects(old: Any, new: Any, path: str, seen: _SeenPairs) -> Iterator[str]:
-    old_parts, new_parts = _parts(old), _parts(new)
+    old_parts = _parts(old)
+    new_parts = _parts(new)
     if old_parts is None or new_parts is None:
         if not _is_same(old, new):
             yield _describe_change(path, old, new)
@@ -133,12 +134,14 @@ def _parts_of_pandas_object(value: Any) -> dict[str, Any] | None:
 
 
 def _describe_change(path: str, old: Any, new: Any) -> str:
-    old_text, new_text = repr(old), repr(new)
+    old_text = repr(old)
+    new_text = repr(new)
     if any(redact(text) != text for text in (f"{path} = {old_text}", f"{path} = {new_text}")):
         return f"{redact(path) or 'it'} holds a credential, and has changed"
     pairs = enumerate(zip_longest(old_text, new_text))
     first_difference = next((position for position, (a, b) in pairs if a != b), 0)
-    old_text, new_text = _excerpt(old_text, first_difference), _excerpt(new_text, first_difference)
+    old_text = _excerpt(old_text, first_difference)
+    new_text = _excerpt(new_text, first_difference)
     if old_text == new_text:
         old_text = f"{type(old).__name__} {old_text}"
         new_text = f"{type(new).__name__} {new_text}"

@@ -131,7 +131,8 @@ def _text_of_call(slave: str, call: tuple[Any, ...] | bytes) -> str:
     if isinstance(call, bytes):
         *_, arguments, keywords = decode_for_display(call)
     else:
-        arguments, keywords = call, {}
+        arguments = call
+        keywords = {}
     if slave == _SLAVE_FOR_METHODS:
         return format_call(repr(arguments[0]), arguments[1:], keywords)
     _module, function = _module_and_function(slave)
@@ -173,7 +174,8 @@ def _local_results(output: bytes) -> str:
 
 def _results_of_local_calls(records: Sequence[Any]) -> _CallResults:
     """Extract the results from placeholders for the executor's ``CallRecord`` tuples."""
-    returned, tracebacks = [], {}
+    returned = []
+    tracebacks = {}
     printed: list[str] = []
     for index, record in enumerate(records):
         kind, value, _reads, _seeds, stdout_and_stderr, *_ = record.args

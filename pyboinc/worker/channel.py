@@ -73,7 +73,8 @@ class Channel:
             try:
                 data, received_fds, _, _ = socket.recv_fds(self._socket, missing, max_descriptors)
             except ConnectionResetError:
-                data, received_fds = b"", []
+                data = b""
+                received_fds = []
             if not data:
                 return None, descriptors
             descriptors += received_fds

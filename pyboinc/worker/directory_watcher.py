@@ -129,7 +129,8 @@ class DirectoryWatcher:
             while data:
                 watch, mask, _, length = _EVENT_HEADER.unpack_from(data)
                 end = _EVENT_HEADER.size + length
-                name, data = data[_EVENT_HEADER.size : end].rstrip(b"\0"), data[end:]
+                name = data[_EVENT_HEADER.size : end].rstrip(b"\0")
+                data = data[end:]
                 self.has_missed_events |= mask == InotifyEvent.Q_OVERFLOW
                 if (
                     name

@@ -77,7 +77,8 @@ def _enter_slot(slot: str) -> None:
 
 def _exit_with_keeper() -> None:
     """Arrange for this process to kill its children and exit when the keeper dies (Linux)."""
-    server, keeper = os.getpid(), os.getppid()
+    server = os.getpid()
+    keeper = os.getppid()
 
     def end_server(*_: object) -> None:
         if os.getpid() == server:  # forked slaves inherit this handler, and must ignore it

@@ -65,7 +65,8 @@ def call_in_fork(
     if child == 0:
         _write_answer(function, writer)
     os.close(writer)
-    answer, deadline = b"", time.monotonic() + seconds
+    answer = b""
+    deadline = time.monotonic() + seconds
     try:
         while (remaining := deadline - time.monotonic()) > 0:
             if not is_needed():

@@ -50,7 +50,8 @@ class SupervisedInstance:
 
     def report_exit(self, slave_exit: SlaveExit, shared_memory: int) -> dict[str, object]:
         """Check the limits one last time, and report how the instance ended."""
-        elapsed, wait_status = self.run_time(), slave_exit.wait_status
+        elapsed = self.run_time()
+        wait_status = slave_exit.wait_status
         by_signal = os.WIFSIGNALED(wait_status)
         status = os.WTERMSIG(wait_status) if by_signal else os.WEXITSTATUS(wait_status)
         peak = slave_exit.max_rss * _MAXRSS_UNIT - shared_memory
@@ -88,4 +89,5 @@ class SupervisedInstance:
 
     def _blame_output(self, size: int | None) -> None:
         if size is not None:
-            self.reason, self._bytes_used = "output too big", size
+            self.reason = "output too big"
+            self._bytes_used = size

@@ -135,7 +135,8 @@ class Worker:
             elif kind == "ready":
                 if content != self.isolation and not self.is_ready:
                     log.warning("slaves are spawned, not forked: their imports start threads")
-                self.isolation, self.is_ready = content, True
+                self.isolation = content
+                self.is_ready = True
             else:
                 log.warning("keeper[%d]: %s", self._keeper.pid, content)
         return ended

@@ -104,7 +104,9 @@ class BoincBackend(Backend):
     @property
     def _session(self) -> _Session:
         if self._cached_session is None:
-            directory, project, key = self._directory, self._project, self._settings.signing_key
+            directory = self._directory
+            project = self._project
+            key = self._settings.signing_key
             batch = BatchRows(self._database, self._app_id, self._batch_id)
             archives = Archives(directory, project, batch.id, key, self._archive_replacements)
             held = HeldJobs(directory, project, batch, archives)
@@ -133,7 +135,8 @@ class BoincBackend(Backend):
             project_checks.grant_write_access(self._project, self._directory.new)
             batch_id = self._find_or_create_batch(f"pyboinc-{token}")
             if batch_id != self._begun_batch_id:
-                self._begun_batch_id, self._cached_session = batch_id, None
+                self._begun_batch_id = batch_id
+                self._cached_session = None
             self._register(imports=[])
             wait_for_create_work(self._directory.state)  # before the session reads the workunits
             max_backups = min(self._settings.max_backups, backup_rows.MAX_STORED_BACKUPS)
@@ -160,7 +163,8 @@ class BoincBackend(Backend):
             )
         disk.crash_point("insert batch", name)
         description = f"{self._directory.run_record.program} in {self._directory.path}"
-        app, user = self._project.app, self._settings.batch_user
+        app = self._project.app
+        user = self._settings.batch_user
         return batch_table.create_batch(self._database, name, app, user, description)
 
     def _check_first_jobs(self) -> None:
@@ -193,7 +197,8 @@ class BoincBackend(Backend):
 
     def submit(self, first: int, last: int) -> None:
         """Create the missing and outdated workunits, then mark the batch as in progress."""
-        batch, job_maker = self._session.batch, self._session.job_maker
+        batch = self._session.batch
+        job_maker = self._session.job_maker
         state = batch.state()
         missing, outdated = job_maker.reconcile(first, last, self._submitted_count)
         if missing and not self._submitted:
@@ -358,7 +363,8 @@ class BoincBackend(Backend):
         return dict(cores)
 
     def platforms(self) -> tuple[list[str], bool]:
-        database, app = self._database, self._project.app
+        database = self._database
+        app = self._project.app
         query = "select homogeneous_redundancy or homogeneous_app_version from app where id=%s"
         is_homogeneous = database.execute(query, self._app_id)[0][0]
         active = app_versions.query_active_ids(database, app)
@@ -369,7 +375,8 @@ class BoincBackend(Backend):
 
     def all_is_handled(self) -> None:
         """Make :meth:`close` clean up if an earlier master was killed before it could."""
-        root, name = self._project.pyboinc_folder, str(self._batch_id)
+        root = self._project.pyboinc_folder
+        name = str(self._batch_id)
         self._has_leftover_files = any((root / kind / name).exists() for kind in PYBOINC_SUBFOLDERS)
 
     def retire(self) -> None:
@@ -395,7 +402,8 @@ class BoincBackend(Backend):
         watcher = self._session.watcher
         if not watcher.has_counted_all:
             watcher.count_without_delivering()
-        counts, job_count = self.counts(), len(self._directory.spool)
+        counts = self.counts()
+        job_count = len(self._directory.spool)
         if job_count and len(self._directory.journal.handled) >= job_count:
             self.retire()
         elif self._is_abandoned():

@@ -64,7 +64,8 @@ def restore_target(
     after outputs that disagree.
     """
     inconclusive = sum(row.validate_state == ValidateState.INCONCLUSIVE for row in results)
-    target, current = max(workunit.min_quorum, inconclusive + 1), workunit.target_nresults
+    target = max(workunit.min_quorum, inconclusive + 1)
+    current = workunit.target_nresults
     is_backup_due = current > max(target, count_live(results))
     if current != target and not is_backup_due:
         query = """

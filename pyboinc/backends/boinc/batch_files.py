@@ -42,7 +42,8 @@ class BatchFiles:
 
     def register(self, registration: BatchRegistration) -> None:
         """Write the batch's *registration*, unless it is up to date."""
-        path, data = self._registration, registration.to_bytes()
+        path = self._registration
+        data = registration.to_bytes()
         with disk.wrap_os_errors("write", path):
             if not path.is_file() or path.read_bytes() != data:
                 disk.crash_point("register", path.name)

@@ -134,11 +134,16 @@ def run_create_work(
     template = ensure_template(project, limits, is_held)
     command = [
         project.program_path("create_work"),
-        *("--appname", project.app),
-        *("--batch", str(batch)),
-        *("--wu_template", template),
-        *("--result_template", project.output_template),
-        *("--priority", str(limits.priority)),
+        "--appname",
+        project.app,
+        "--batch",
+        str(batch),
+        "--wu_template",
+        template,
+        "--result_template",
+        project.output_template,
+        "--priority",
+        str(limits.priority),
         "--stdin",
     ]
     lines = "".join(f"--wu_name {name} {' '.join(files)}\n" for name, files in jobs.items())

@@ -40,12 +40,21 @@ _MAX_ERROR_CHARACTERS = 300
 
 # MySQL's error numbers.
 _TEMPORARY_ERRORS = {
-    *(0, 2002, 2003),  # no connection
-    *(2006, 2013, 2014, 2055),  # the connection broke
-    *(1053, 1927, 4031),  # the server closed it: shutdown, KILL, inactivity
+    0,
+    2002,
+    2003,  # no connection
+    2006,
+    2013,
+    2014,
+    2055,  # the connection broke
+    1053,
+    1927,
+    4031,  # the server closed it: shutdown, KILL, inactivity
     1040,  # too many connections
-    *(1205, 1213),  # lock timeout, deadlock
-    *(1969, 3024),  # the statement's time limit, on MariaDB and on MySQL
+    1205,
+    1213,  # lock timeout, deadlock
+    1969,
+    3024,  # the statement's time limit, on MariaDB and on MySQL
 }
 _UNKNOWN_VARIABLE_ERROR = 1193
 _ACCESS_ERRORS = {1044, 1045, 1049, 1698}  # access denied, or unknown database
@@ -161,7 +170,8 @@ class Database:
         message = str(error.args[-1]) if error.args else type(error).__name__
         if isinstance(error, OSError) or number in _TEMPORARY_ERRORS:
             return _ServerUnavailable(message)
-        name, excerpt = self._login.database, message[:_MAX_ERROR_CHARACTERS]
+        name = self._login.database
+        excerpt = message[:_MAX_ERROR_CHARACTERS]
         if number in _ACCESS_ERRORS:
             return BackendError(
                 f"the project's database {name} denies access to {self._login.user}: "
@@ -187,7 +197,8 @@ class Database:
 
     def close(self) -> None:
         """Close the connection; the next statement opens another one."""
-        connection, self._connection = self._connection, None
+        connection = self._connection
+        self._connection = None
         if connection is not None:
             with suppress(Exception):  # the connection may be broken already
                 connection.close()

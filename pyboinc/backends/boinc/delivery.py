@@ -57,7 +57,9 @@ class Delivery:
 
     def deliver_kept_outputs(self) -> None:
         """Deliver the outputs that the assimilator set aside when it could not write to new/."""
-        kept, new, old = self._files.kept_directory, self._directory.new, self._directory.old
+        kept = self._files.kept_directory
+        new = self._directory.new
+        old = self._directory.old
         names = sorted(filter(OUTCOME_NAME.fullmatch, disk.listing_if_any(kept)))
         for name in names:
             if any(
@@ -72,7 +74,8 @@ class Delivery:
 
     def take_jobs_without_output(self) -> list[int]:
         """Return, and forget, the sequences of the jobs that succeeded but whose output is gone."""
-        sequences, self._jobs_without_output = self._jobs_without_output, set()
+        sequences = self._jobs_without_output
+        self._jobs_without_output = set()
         return sorted(sequences)
 
     def recover(self, sequences: Sequence[int]) -> list[int]:
@@ -136,7 +139,9 @@ class Delivery:
         words = line.decode("ascii", "replace").split()
         if len(words) != 3 or not words[1].isdecimal() or not words[2].isdecimal():
             return None
-        name, workunit_id, error_mask = parse_workunit_name(words[0]), int(words[1]), int(words[2])
+        name = parse_workunit_name(words[0])
+        workunit_id = int(words[1])
+        error_mask = int(words[2])
         if name is None or name.batch != self._batch.id:
             return None
         return Workunit(workunit_id, name, error_mask == 0, error_mask, is_purged=True)

@@ -110,7 +110,8 @@ class HostTracker:
         self._watch_for_outage(rows, patience, now)
         asking = [key for key, host in rows.items() if host.request_time > now - patience]
         idle = [key for key in asking if key not in tasks][:_MAX_IDLE_HOSTS]
-        hosts, samples = {}, {}
+        hosts = {}
+        samples = {}
         for host in (rows[key] for key in (*tasks, *idle) if key in rows):
             sample = _Sample(host.request_time, host.active_fraction)
             samples[host.id] = _follow(self._samples.get(host.id, sample), sample, patience)

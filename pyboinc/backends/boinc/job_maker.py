@@ -189,7 +189,8 @@ class JobMaker:
         Results that were already sent keep their limits, but their deadlines may be extended.  A
         job's own limits never change, so the query can skip rows that have the batch's limits.
         """
-        directory, batch = self._directory, self._batch
+        directory = self._directory
+        batch = self._batch
         batch_limits = Limits(**directory.job_limits)
         # Each of a job's backups, which `opaque` counts, has raised some of its limits by one.
         columns = [name + "-opaque" * (name in RAISED_LIMITS) for name in _COMPARED_COLUMNS]
@@ -198,7 +199,8 @@ class JobMaker:
             select id, name, {", ".join(columns)} from {OPEN_WORKUNITS_SQL}
             and batch=%s and id>%s and {UNFINISHED_SQL} and not ({equals_batch_limits})
             order by id limit {PAGE_SIZE}"""
-        last_id, batch_values = 0, _column_values(batch_limits)
+        last_id = 0
+        batch_values = _column_values(batch_limits)
         while rows := batch.database.execute(query, batch.app_id, batch.id, last_id, *batch_values):
             last_id = int(rows[-1][0])
             outdated: dict[Limits, list[int]] = defaultdict(list)  # IDs, by their new limits
@@ -288,7 +290,8 @@ class JobMaker:
 
     def _stage_jobs(self, calls: Mapping[str, SpooledCall]) -> _JobGroups:
         """Stage the files for these *calls*, which are keyed by the names of their workunits."""
-        spool, secret = self._directory.spool, self._files.read_or_create_secret()
+        spool = self._directory.spool
+        secret = self._files.read_or_create_secret()
         batch_limits = Limits(**self._directory.job_limits)
         jobs: _JobGroups = defaultdict(dict)
         for name, call in calls.items():

@@ -47,11 +47,14 @@ class User(NamedTuple):
         """Return a chmod command that grants *rights*, such as ``wx``; None if none is missing."""
         status = path.stat()
         # Only the first class that the user belongs to counts: owner, group or others.
-        user_class, shift = "o", 0
+        user_class = "o"
+        shift = 0
         if status.st_uid == self.uid:
-            user_class, shift = "u", 6
+            user_class = "u"
+            shift = 6
         elif status.st_gid in self.groups:
-            user_class, shift = "g", 3
+            user_class = "g"
+            shift = 3
         permissions = status.st_mode >> shift
         missing = [right for right in rights if not permissions & _PERMISSION_BITS[right]]
         if not missing or self.uid == 0:  # root needs no permission

@@ -175,7 +175,8 @@ class PolicyDaemon:
                 jobs[key] = _Job(workunit, int(backups), max_backups)
             job = jobs[key]
             result = Result(key, name, len(job.results), host=str(host_id) if host_id else None)
-            result.server_state, result.outcome = state, outcome
+            result.server_state = state
+            result.outcome = outcome
             result.validate_state = validate_state
             job.results.append(result)
             job.result_ids.append(result_id)
@@ -297,7 +298,8 @@ def _request_interval(config: Element) -> float:
 
 def run(project: Project, stop: threading.Event) -> None:
     """Review the project until *stop* is set or its daemons are stopped; outlast any outage."""
-    daemon, last_error = None, ""
+    daemon = None
+    last_error = ""
     was_down = True  # daemons start when the project does
     with closing(Database(project.login, READER_TIMEOUT_SECONDS)) as database:
         while not stop.is_set() and not (project.root / "stop_daemons").exists():

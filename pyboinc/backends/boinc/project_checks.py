@@ -47,7 +47,8 @@ def find_misplacement(project: Project) -> tuple[str, str] | None:
 
     Daemons in the old location do not deliver the outputs of batches registered in the new one.
     """
-    config, config_path = project.read_config(), project.root / CONFIG_XML
+    config = project.read_config()
+    config_path = project.root / CONFIG_XML
     directories = filter(None, map(config.value, _DIRECTORY_OPTIONS))
     for old_root in dict.fromkeys((project.root / path).parent for path in directories):
         remedy = f"replace {old_root} with {project.root} in {config_path}"
@@ -89,7 +90,8 @@ def _check_directories(project: Project) -> None:
 
 def grant_write_access(project: Project, directory: Path) -> None:
     """Let the project's owner, who runs the daemon that delivers outputs, write to *directory*."""
-    owner, group = project.root.stat().st_uid, project.root.stat().st_gid
+    owner = project.root.stat().st_uid
+    group = project.root.stat().st_gid
     status = directory.stat()
     if owner in (0, status.st_uid):  # root and the directory's owner need no grant
         return

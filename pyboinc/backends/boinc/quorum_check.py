@@ -64,7 +64,8 @@ def check_quorum(project: Project, quorum: int) -> None:
 
 def _find_config_problem(project: Project, quorum: int) -> Problem | None:
     config = project.read_config()
-    causes, remedies = [], []
+    causes = []
+    remedies = []
     setup_command = None
     if not requires_distinct_hosts(config):
         causes.append("a host may get all results of a job, and agree with itself")

@@ -162,7 +162,8 @@ def read_last_trickle(batch: BatchRows) -> tuple[str, float, str] | None:
 
 def _read_limits(directory: JobDirectory, sequence: int) -> tuple[Limits, set[str]]:
     """Return a job's limits, and the names of those that only an edit of the program can raise."""
-    overrides, record = directory.spool.call(sequence).limits, directory.run_record
+    overrides = directory.spool.call(sequence).limits
+    record = directory.run_record
     return Limits(**record.limits).replace(**overrides), {*overrides, *record.limits_in_program}
 
 
@@ -186,15 +187,21 @@ def make_attempt(row: ResultRow) -> Attempt:
     text = as_text(row.stderr)
     report = read_task_report(text)
     if row.is_withdrawn:
-        report, text = read_task_report(""), ""  # how it ended explains nothing
-        outcome, exit_status = WITHDRAWN, 0
+        # How it ended explains nothing.
+        report = read_task_report("")
+        text = ""
+        outcome = WITHDRAWN
+        exit_status = 0
     elif row.outcome in (Outcome.SUCCESS, Outcome.VALIDATE_ERROR) and not row.has_output:
         # The slave failed, even though the BOINC client reported success.
-        outcome, exit_status = CLIENT_ERROR, 1
+        outcome = CLIENT_ERROR
+        exit_status = 1
     elif row.server_state == ServerState.OVER:
-        outcome, exit_status = describe_outcome(row.outcome, row.validate_state), row.exit_status
+        outcome = describe_outcome(row.outcome, row.validate_state)
+        exit_status = row.exit_status
     else:
-        outcome, exit_status = "in progress", row.exit_status
+        outcome = "in progress"
+        exit_status = row.exit_status
     return Attempt(
         instance=int(row.name.rpartition("_")[2]),
         host=row.host_name or f"host {row.host_id}",
@@ -222,7 +229,8 @@ def _stderr_to_show(report: TaskReport, raw_text: str) -> str:
 
 def make_failure(workunit: Workunit, rows: Sequence[ResultRow], directory: JobDirectory) -> Failure:
     """Build the report for a *workunit* that has failed, given the *rows* of its results."""
-    sequence, error_mask = workunit.sequence, workunit.error_mask
+    sequence = workunit.sequence
+    error_mask = workunit.error_mask
     attempts = make_attempts(rows, directory, sequence)
     outcomes = {attempt.outcome for attempt in attempts}
     if outcomes == {OUTCOME_TEXTS[Outcome.NO_REPLY]} and not error_mask & ErrorMask.CANCELLED:

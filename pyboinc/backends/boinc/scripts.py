@@ -7,8 +7,11 @@ import shlex
 import sys
 from importlib.resources import files
 
-ASSIMILATE, VALIDATE, COMPARE = "pyboinc_assimilate", "pyboinc_validate", "pyboinc_compare"
-PRESENT, SAME = "pyboinc_present", "pyboinc_same"
+ASSIMILATE = "pyboinc_assimilate"
+VALIDATE = "pyboinc_validate"
+COMPARE = "pyboinc_compare"
+PRESENT = "pyboinc_present"
+SAME = "pyboinc_same"
 POLICY = "pyboinc_policy"
 
 NAMES = (ASSIMILATE, VALIDATE, COMPARE, PRESENT, SAME, POLICY)

@@ -165,7 +165,8 @@ class BatchWatcher:
             failed = handled_failures
         else:
             failed = min(finished, max(handled_failures, counted.failed))
-        unfinished, done = total - finished, finished - failed
+        unfinished = total - finished
+        done = finished - failed
         arrived = max(0, done - counted.done - purged)  # handled since the last count
         arriving = min(max(0, counted.arriving - arrived), unfinished)
         running, retries, backups = self._instances

@@ -116,12 +116,14 @@ class LabBackend(Backend):
                 return action()
             except _SessionExpired:
                 self._client.cancel_poll()
-                self._session, has_expired = None, True
+                self._session = None
+                has_expired = True
 
     def _ensure_session(self, token: str) -> _Session:
         if self._session is not None:
             return self._session
-        record, spool = self._directory.run_record, self._directory.spool
+        record = self._directory.run_record
+        spool = self._directory.spool
         fields = {
             "protocol": PROTOCOL,
             "computer": os.uname().nodename,
@@ -137,7 +139,9 @@ class LabBackend(Backend):
         # For a new batch, fail instead of retrying: the lab's address may be wrong.
         request = self._client.request_with_retries if record.batch else self._client.request
         reply = request(f"/{token}/begin", fields).fields
-        copy_size, copy_checksum = reply["bytes"], reply["checksum"]  # of the lab's spool
+        # These describe the lab's copy of the spool.
+        copy_size = reply["bytes"]
+        copy_checksum = reply["checksum"]
         if copy_size > spool.start_of(len(spool)) or copy_checksum != spool.checksum(copy_size):
             with suppress(LabUnreachable):
                 self._client.request(f"/{token}/leave", self._inbox.acknowledgement())
@@ -154,7 +158,8 @@ class LabBackend(Backend):
         self._session = session = cast(_Session, reply)
         self._session_id = reply.get("session")
         if self._session_id is not None:
-            self._counts, self._calls_at_lab = Counts.from_message(reply), reply["calls"]
+            self._counts = Counts.from_message(reply)
+            self._calls_at_lab = reply["calls"]
             self._lost = LostState(self._directory, self._submitted, reply)
             if self._lost.needs_repair and not record.abandoned:
                 self._repair(self._lost)
@@ -176,7 +181,8 @@ class LabBackend(Backend):
         self._submitted = max(self._submitted, last)
 
     def _send_calls(self, first: int, last: int) -> None:
-        spool, record = self._directory.spool, self._directory.run_record
+        spool = self._directory.spool
+        record = self._directory.run_record
         if self._lost is not None:
             first = min(first, self._calls_at_lab)
         scripts = {call.bundle: call.slave for call in spool.calls(first, last)}
@@ -206,7 +212,8 @@ class LabBackend(Backend):
 
     def _upload_archive(self, digest: str, description: str) -> None:
         """Upload an archive unless the lab has it; raise if its computers could not run it."""
-        session, archives = self._ensure_session(self._token), self._directory.archives
+        session = self._ensure_session(self._token)
+        archives = self._directory.archives
         if self._packages is not None:  # also for a known archive: its packages may have changed
             imports = set(archives.imports_of(digest))
             if not description.endswith(FUNCTION_SUFFIX):  # a slave's inputs may need these too
@@ -285,7 +292,8 @@ class LabBackend(Backend):
             reply = self._post("look-up", {"what": "counts", "arguments": []})
             return Counts.from_message({**reply, "counts": reply["answer"]})
         # The lab may have sent its counts before it got the latest jobs.
-        counts, newer = self._counts, max(0, self._submitted - self._counts.total)
+        counts = self._counts
+        newer = max(0, self._submitted - self._counts.total)
         return replace(counts, total=counts.total + newer, queued=counts.queued + newer)
 
     def describe(self, name: str) -> tuple[Attempt, ...]:
@@ -328,7 +336,8 @@ class LabBackend(Backend):
             fields = self._inbox.acknowledgement() | {"session": self._session_id}
             with suppress(LabUnreachable):
                 self._client.request(f"/{self._token}/leave", fields)
-            self._session, self._inbox = None, Inbox(self._directory)
+            self._session = None
+            self._inbox = Inbox(self._directory)
 
     # Requests about the batch.  They wait for the lab if it is down.
 
@@ -338,7 +347,8 @@ class LabBackend(Backend):
         return self._directory.run_record.token
 
     def _post(self, endpoint: str, fields: Mapping[str, Any], data: bytes = b"") -> Any:
-        path, fields = f"/{self._token}/{endpoint}", {**fields, "session": self._session_id}
+        path = f"/{self._token}/{endpoint}"
+        fields = {**fields, "session": self._session_id}
         return _unless_expired(self._client.request_with_retries(path, fields, data).fields)
 
     def _query(self, method: str, *arguments: Any) -> Any:
@@ -376,12 +386,14 @@ class Inbox:
 
     def forget(self, sequences: Iterable[int]) -> None:
         """Do not acknowledge the outcomes of these jobs, whose next ones have the same names."""
-        jobs, received = set(sequences), self._directory.of_this_batch(self._outcome_names)
+        jobs = set(sequences)
+        received = self._directory.of_this_batch(self._outcome_names)
         self._outcome_names = [each.file for each in received if each.sequence not in jobs]
 
     def receive(self, names_and_sizes: list[tuple[str, int]], data: bytes) -> None:
         """Process the files of one response; *data* holds their contents, one after another."""
-        self._outcome_names, self._answers = [], {}
+        self._outcome_names = []
+        self._answers = {}
         start = 0
         for name, size in names_and_sizes:
             content = data[start : start + size]
@@ -397,14 +409,16 @@ class Inbox:
             raise BackendError(
                 f"the lab sent a file with the invalid name {name!r:.100}; tell its administrator"
             )
-        new, old = self._directory.new, self._directory.old
+        new = self._directory.new
+        old = self._directory.old
         # A restored lab may report the failure of a job whose output is here.
         names = {name, name.replace(".error", ".out")}
         if not any((parent / each).exists() for parent in (new, old) for each in names):
             disk.publish(new / name, content)
 
     def _outputs_agree(self, question: bytes) -> bool:
-        path, record = self._directory.path, self._directory.run_record
+        path = self._directory.path
+        record = self._directory.run_record
         if self._validator is None:
             self._validator = Validator(path, UserClasses(path), record.max_output)
         self._validator.add(record.modules)

@@ -109,7 +109,8 @@ class DoorClient:
             if self._pending_poll is None:
                 self._pending_poll = _Exchange(self._url, path, self._http_headers, pack(fields))
             if self._pending_poll.wait(seconds):
-                exchange, self._pending_poll = self._pending_poll, None
+                exchange = self._pending_poll
+                self._pending_poll = None
                 return self._finish(exchange)
             if time.monotonic() > self._pending_poll.deadline:  # e.g. after a laptop was suspended
                 self.cancel_poll()
@@ -131,7 +132,8 @@ class DoorClient:
             message = unpack(body)
             explanation = message.fields.get("message", f"HTTP status {status}")
         except (ValueError, AttributeError):  # not from the lab, but perhaps from a proxy
-            message, explanation = None, f"HTTP status {status}"
+            message = None
+            explanation = f"HTTP status {status}"
         if status >= HTTPStatus.INTERNAL_SERVER_ERROR:
             is_paused = message is not None and message.fields.get("kind") == "JobDirectoryError"
             raise (LabPaused if is_paused else LabUnreachable)(self._url, explanation)

@@ -88,7 +88,8 @@ class InstalledPackages:
             absent = needed.setdefault(package, [])
             pending += [(each, "") for name in package.imports for each in self._providing(name)]
             for requirement in package.requires:
-                name, marker = canonicalize_name(requirement.name), requirement.marker
+                name = canonicalize_name(requirement.name)
+                marker = requirement.marker
                 if marker and not marker.evaluate({**environment, "extra": extra}):
                     continue
                 if name in self._distributions:

@@ -79,7 +79,8 @@ class LocalBackend(Backend):
     # The server.
 
     def options(self) -> ServerOptions:
-        record, settings = self._directory.record, self._settings
+        record = self._directory.record
+        settings = self._settings
         return ServerOptions(
             directory=str(self._directory.path),
             batch=self._directory.batch_number,

@@ -85,7 +85,8 @@ def _make_attempt(result: Result, execution: InstanceExecution) -> Attempt:
     outcome = describe_outcome(result.outcome, result.validate_state)
     exit_status = result.exit_status
     if is_withdrawn(result):
-        outcome, exit_status = WITHDRAWN, 0
+        outcome = WITHDRAWN
+        exit_status = 0
     return Attempt(
         instance=result.instance,
         host=result.host or "",

@@ -127,7 +127,8 @@ class Emulator:
 
     def create_job(self, call: SpooledCall, limits: Limits) -> None:
         """Create the job for one ``pyboinc_call`` of the user's program."""
-        job_id, name = workunit_id(self.batch, call.sequence), f"{self.batch}_{call.sequence}"
+        job_id = workunit_id(self.batch, call.sequence)
+        name = f"{self.batch}_{call.sequence}"
         # BOINC's rules ignore the resource limits (rsc_*), so those go into the details instead.
         columns: dict[str, Any] = {
             key: value for key, value in limits.workunit().items() if not key.startswith("rsc_")
@@ -219,10 +220,12 @@ class Emulator:
 
     def _update(self, job: StoredJob, workunit: Workunit, results: Iterable[Result]) -> None:
         """Replace a job's rows, and stage the changed ones; rules copy only what they change."""
-        old_results, old_retries = job.results, job.count_retries()
+        old_results = job.results
+        old_retries = job.count_retries()
         if job.workunit.succeeded and workunit.succeeded:
             results = _excuse_losers(workunit, old_results, tuple(results), self.now())
-        job.workunit, job.results = workunit, tuple(results)
+        job.workunit = workunit
+        job.results = tuple(results)
         self.tally.retries += job.count_retries() - old_retries
         self.store.stage_job(job)
         for instance, result in enumerate(job.results):
@@ -231,8 +234,10 @@ class Emulator:
 
     def settle(self, job: StoredJob) -> None:
         """Run BOINC's transitioner, validator and assimilator on *job*, and act on their output."""
-        old_workunit, old_results = job.workunit, job.results
-        is_valid, agree = partial(self.outputs.is_valid, job), partial(self.outputs.agree, job)
+        old_workunit = job.workunit
+        old_results = job.results
+        is_valid = partial(self.outputs.is_valid, job)
+        agree = partial(self.outputs.agree, job)
         if old_workunit.succeeded and old_workunit.min_quorum == 1 and _has_raced(job):
             # Nobody has asked for outputs to agree, so a late one only has to be valid itself.
             canonical = old_results[old_workunit.canonical_instance or 0].output

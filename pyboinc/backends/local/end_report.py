@@ -54,7 +54,8 @@ def stderr_to_store(
     text = read_stderr(request.slot)
     omitted = len(text) - _HEAD_LENGTH - _TAIL_LENGTH
     if omitted > 0 and not ended.reason and not ended.exit_status:
-        head, tail = text[:_HEAD_LENGTH], text[-_TAIL_LENGTH:]
+        head = text[:_HEAD_LENGTH]
+        tail = text[-_TAIL_LENGTH:]
         text = f"{head}\n[... {omitted} characters left out ...]\n{tail}"
     if text and not text.endswith("\n"):
         text += "\n"

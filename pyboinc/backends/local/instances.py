@@ -95,7 +95,8 @@ class InstanceRunner:
             if self._interrupted:
                 self._resume_instance(lane, *self._interrupted.pop())
             elif unsent := self._emulator.unsent.take(for_client=False):
-                quorum, siblings = unsent.job.workunit.min_quorum, unsent.job.results
+                quorum = unsent.job.workunit.min_quorum
+                siblings = unsent.job.results
                 if self._serves_clients and not self._hosts.may_take(quorum, siblings):
                     self._emulator.unsent.add(*unsent, for_clients_only=True)
                 else:
@@ -113,7 +114,8 @@ class InstanceRunner:
 
     def _resume_instance(self, lane: Lane, job: StoredJob, instance: int) -> None:
         """Start an instance again, as if its host had restarted together with the server."""
-        result, execution = job.results[instance], job.executions[instance]
+        result = job.results[instance]
+        execution = job.executions[instance]
         if result.server_state != ServerState.IN_PROGRESS:  # it was cancelled meanwhile
             self._used_slots.discard(execution.slot)
             return
@@ -132,7 +134,8 @@ class InstanceRunner:
     def _start_instance(
         self, lane: Lane, job: StoredJob, instance: int, plan: InstancePlan, slot_number: int
     ) -> None:
-        details, execution = job.details, job.executions[instance]
+        details = job.details
+        execution = job.executions[instance]
         is_restarted = FaultKind.RESTART in plan.faults
         execution.restart_point = (
             self._faults.restart_point(details.sequence, instance) if is_restarted else 0
@@ -183,7 +186,8 @@ class InstanceRunner:
         for started in self._started.values():
             if started.job_id != job_id:
                 continue
-            job, request = self._emulator.job(job_id), started.request
+            job = self._emulator.job(job_id)
+            request = started.request
             limits = _time_limit(job, started.plan), job.details.memory, job.details.disk
             if limits != (request.time_limit, request.memory, request.disk):
                 request.time_limit, request.memory, request.disk = limits

@@ -108,7 +108,8 @@ def reconcile_job(emulator: Emulator, call: SpooledCall, stored: WorkunitDetails
     # The call is authoritative: early versions of PyBOINC overwrote the job's archive digest.
     if (call.offset, call.bundle) != (stored.offset, stored.bundle):
         job = emulator.job(workunit_id(emulator.batch, call.sequence))
-        job.details.offset, job.details.bundle = call.offset, call.bundle
+        job.details.offset = call.offset
+        job.details.bundle = call.bundle
         emulator.store.stage_job(job)
 
 
@@ -131,14 +132,17 @@ def change_limits(emulator: Emulator, job_id: int, limits: Limits) -> None:
     priority_changed = limits.priority != job.workunit.priority
     # Errors from before a rerun don't count (see reruns.py).  Nor do those beyond a lowered limit,
     # which would otherwise fail the job at once.
-    disregarded, current = emulator.store.disregarded_counts(job_id), job.count_errors_and_results()
+    disregarded = emulator.store.disregarded_counts(job_id)
+    current = job.count_errors_and_results()
     if current.errors - disregarded.errors > limits.max_errors:
         disregarded = current
         emulator.store.stage_disregarded_counts(job_id, current)
     taken_back = sum(map(rules.is_withdrawn, job.results[disregarded.results :]))
     uncounted = disregarded.results + job.count_backups(disregarded.results) + taken_back
     details = job.details
-    details.memory, details.disk, details.fpops = limits.memory, limits.disk, limits.fpops
+    details.memory = limits.memory
+    details.disk = limits.disk
+    details.fpops = limits.fpops
     workunit, results = rules.limit(
         job.workunit,
         job.results,

@@ -56,7 +56,8 @@ class OutputChecker:
         """Whether two outputs of *job* agree; their bytes may differ, as those of equal sets do."""
         if digest == other_digest:
             return True
-        data, other_data = self._read(job, digest), self._read(job, other_digest)
+        data = self._read(job, digest)
+        other_data = self._read(job, other_digest)
         if data is None or other_data is None:
             return False
         is_local = job.details.slave.endswith(PROGRAM_SLAVE_ENDING)

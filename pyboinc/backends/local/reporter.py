@@ -138,7 +138,8 @@ class Reporter:
 
     def _upload(self, started: StartedInstance, ended: EndedInstance) -> Report:
         """Upload the instance's output, if any, and return the host's report."""
-        instance, faults = started.instance, started.plan.faults
+        instance = started.instance
+        faults = started.plan.faults
         if ended.reason == "output too big":
             return Report.error(instance, 0, ClientState.UPLOAD_FAILED)
         if ended.reason is not None:
@@ -158,7 +159,8 @@ class Reporter:
             output = disk.read_bounded(f"{request.slot}/out", request.max_output)
         except (FileNotFoundError, RejectedResult):
             output = b""
-        seed, sequence = self._faults.seed, sequence_of(started.job_id)
+        seed = self._faults.seed
+        sequence = sequence_of(started.job_id)
         garbage = make_garbage(seed, sequence, started.instance, output, request.max_output)
         if len(garbage) > request.max_output:
             return Report.error(started.instance, 0, ClientState.UPLOAD_FAILED)

@@ -83,7 +83,8 @@ def counts_of(tally: Tally, instances: Iterable[SentInstance], unlisted_count: i
     *unlisted_count* more jobs are running that are not among the *instances*.
     """
     running = list(filter(is_running, instances))
-    fractions, rates = [], []
+    fractions = []
+    rates = []
     for instance in running:
         if progress := read_progress(instance.slot):
             # With a quorum of 2, each instance is half of its job.

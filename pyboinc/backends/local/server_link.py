@@ -143,7 +143,8 @@ class ServerLink:
         channel, server_end = open_channel()
         try:
             with server_end:
-                self.private_server, self._lock = self._start_process(server_end), lock
+                self.private_server = self._start_process(server_end)
+                self._lock = lock
         except BaseException:
             channel.close()
             disk.close(lock)
@@ -172,7 +173,8 @@ class ServerLink:
     def _use_channel(self, channel: Channel) -> None:
         """Switch to a new server, and resend the commands that its predecessor did not finish."""
         close_in_forks(channel.fileno())  # a fork's copy would keep the server alive
-        self.channel, self.awaits_shared_server = channel, False
+        self.channel = channel
+        self.awaits_shared_server = False
         if self._are_hosts_started and _START not in self._unacknowledged:
             self._unacknowledged.insert(0, _START)
         channel.send(*self._unacknowledged)
@@ -193,7 +195,8 @@ class ServerLink:
 
     def disconnect(self) -> int | None:
         """Close the connection.  This ends a private server, whose exit status is returned."""
-        channel, private_server = self.channel, self.private_server
+        channel = self.channel
+        private_server = self.private_server
         self.channel = self.private_server = None
         if channel is not None:
             channel.end()

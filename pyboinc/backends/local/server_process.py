@@ -58,7 +58,9 @@ def start_server_process(
     """Start a server process that runs *module* and reads its commands from *channel_end*."""
     return processes.start_python(
         "the emulated project's server",
-        *("-m", module, options.as_json()),
+        "-m",
+        module,
+        options.as_json(),
         stdin=channel_end.fileno(),
         pass_fds=pass_fds,
     )

@@ -41,8 +41,10 @@ _RESULT_COLUMNS = [field.name for field in fields(Result) if field.name != "work
 _EXECUTION_COLUMNS = [field.name for field in fields(InstanceExecution)]
 _WORKUNIT_ROW = _WORKUNIT_COLUMNS + _DETAIL_COLUMNS
 _RESULT_ROW = _RESULT_COLUMNS + _EXECUTION_COLUMNS
-_workunit_values, _detail_values = attrgetter(*_WORKUNIT_COLUMNS), attrgetter(*_DETAIL_COLUMNS)
-_result_values, _execution_values = attrgetter(*_RESULT_COLUMNS), attrgetter(*_EXECUTION_COLUMNS)
+_workunit_values = attrgetter(*_WORKUNIT_COLUMNS)
+_detail_values = attrgetter(*_DETAIL_COLUMNS)
+_result_values = attrgetter(*_RESULT_COLUMNS)
+_execution_values = attrgetter(*_EXECUTION_COLUMNS)
 _SELECT_WORKUNITS = f"select {', '.join(_WORKUNIT_ROW)} from workunit"
 _SELECT_RESULTS = f"select {', '.join(_RESULT_ROW)} from result"
 
@@ -177,7 +179,9 @@ class Store:
             with suppress(sqlite3.Error):
                 self._database.rollback()  # the changes stay staged
             raise self._wrap_error(error) from error
-        self.staged_jobs, self._staged_results, self._staged_statements = {}, {}, {}
+        self.staged_jobs = {}
+        self._staged_results = {}
+        self._staged_statements = {}
 
     def time_of_last_commit(self) -> float:
         """Return the project's time at the last commit, or 0 if there was none."""
@@ -219,7 +223,8 @@ class Store:
         """Return the jobs with these workunit IDs, skipping those that don't exist."""
         id_list = f"({','.join(map(str, job_ids))})"
         jobs: dict[int, StoredJob] = {}
-        details_start, execution_start = len(_WORKUNIT_COLUMNS), len(_RESULT_COLUMNS)
+        details_start = len(_WORKUNIT_COLUMNS)
+        execution_start = len(_RESULT_COLUMNS)
         for row in self.execute(f"{_SELECT_WORKUNITS} where id in {id_list}"):
             workunit = Workunit(*row[:details_start])
             jobs[workunit.id] = StoredJob(workunit, (), WorkunitDetails(*row[details_start:]), {})

@@ -42,9 +42,11 @@ class Trickle(NamedTuple):
 
 def parse(instance: int, time: float, content: str) -> Trickle:
     """Parse the *content* of a trickle file: an optional variety tag, followed by text."""
-    variety, text = "", content
+    variety = ""
+    text = content
     if match := _VARIETY_PATTERN.match(content):
-        variety, text = match.group(1), content[match.end() :]
+        variety = match.group(1)
+        text = content[match.end() :]
     return Trickle(instance, time, unescape(variety), unescape(text.strip())[:MAX_TRICKLE_BYTES])
 
 

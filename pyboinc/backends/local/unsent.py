@@ -61,7 +61,8 @@ class UnsentQueue:
 
     def add(self, job: StoredJob, result: Result, for_clients_only: bool = False) -> None:
         """Add an instance at its position, as when it was taken but could not be sent."""
-        job_id, instance = job.workunit.id, result.instance
+        job_id = job.workunit.id
+        instance = result.instance
         jobs_ahead = self._jobs_ahead_of_retry.get((job_id, instance), job.details.sequence)
         entries = self._client_entries if for_clients_only else self._entries
         heapq.heappush(entries, _QueueEntry(-job.workunit.priority, jobs_ahead, job_id, instance))

@@ -97,7 +97,8 @@ class Uploads:
         Call this before the database refers to them.  Deliveries need no sync: if a power cut
         undoes the last ones, the next server delivers the files again.
         """
-        paths, self._unsynced_paths = self._unsynced_paths, set()
+        paths = self._unsynced_paths
+        self._unsynced_paths = set()
         if not paths:
             return
         disk.crash_point("sync uploads", self._directory)
@@ -112,7 +113,8 @@ class Uploads:
         self.deliver(self.due_deliveries.items())
         for name in self.due_deletions:
             self.delete(name)
-        self.due_deliveries, self.due_deletions = {}, []
+        self.due_deliveries = {}
+        self.due_deletions = []
 
     def deliver(self, deliveries: Iterable[tuple[str, str]]) -> None:
         """Move each (upload name, delivered name) into new/, skipping those already moved."""

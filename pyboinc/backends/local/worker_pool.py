@@ -122,7 +122,8 @@ class WorkerPool:
 
     def seconds_to_next_check(self, maximum: float) -> float:
         """Return the seconds until :meth:`rebalance` may have work, but at most *maximum*."""
-        now, lanes = time.monotonic(), self._lanes_with_work_to_share()
+        now = time.monotonic()
+        lanes = self._lanes_with_work_to_share()
         return max(0.0, min([maximum, *(lane.busy_since + QUEUE_SECONDS - now for lane in lanes)]))
 
     def _lanes_with_work_to_share(self) -> list[Lane]:
@@ -165,7 +166,8 @@ class WorkerPool:
                 lane.instance_count -= 1
                 self._mean_seconds += _LAST_INSTANCE_WEIGHT * (ended.elapsed - self._mean_seconds)
                 finished.append(ended)
-            lane.busy_since, lane.is_held_up = time.monotonic(), False
+            lane.busy_since = time.monotonic()
+            lane.is_held_up = False
         self._replace_worker_if_dead(lane)
         return finished
 
@@ -182,7 +184,8 @@ class WorkerPool:
 
     def _handle_worker_death(self, assignment: _Assignment) -> bool:
         """Replace the worker that died with this instance; return whether to run it again."""
-        lane, dead_worker = assignment.lane, assignment.lane.worker
+        lane = assignment.lane
+        dead_worker = assignment.lane.worker
         log.warning("worker %d died while it had %s", lane.number, assignment.request.name)
         assignment.worker_deaths += 1
         self._worker_deaths += 1

@@ -178,9 +178,11 @@ class Registry:
         host.cpid = request.cpid
         # A client that is told its ID starts counting again.
         host.rpc_seqno = request.rpc_seqno if host.id == request.hostid else -1
-        host.domain_name, host.address = request.domain_name or host.domain_name, request.address
+        host.domain_name = request.domain_name or host.domain_name
+        host.address = request.address
         host.last_rpc = self._clock()
-        host.cpus, host.system = request.cpus, request.system
+        host.cpus = request.cpus
+        host.system = request.system
         host.platform = request.platforms[0] if request.platforms else ""
         host.version = request.version
         self.save_host(host)

@@ -92,11 +92,13 @@ class TaskActivity:
         """
         if not self.has_started and abs(remaining - self.estimate) < _RESOLUTION_SECONDS:
             # After a long wait, expect as long again: the task ahead may never end.
-            self.waiting_at, self.started_at = now, now + max(queue_seconds, now - self.sent_at)
+            self.waiting_at = now
+            self.started_at = now + max(queue_seconds, now - self.sent_at)
             return
         if not self.has_started:
             self.started_at = self.waiting_at or min(self.started_at, now)
-            self.has_started, self.waiting_at = True, None
+            self.has_started = True
+            self.waiting_at = None
         # Without a reported fraction, the client's figure falls from the estimate along this curve.
         age = max(now - self.sent_at, _RESOLUTION_SECONDS) + _MIN_JOB_SECONDS
         lowest_guess = age * math.exp(-age / self.estimate) / -math.expm1(-age / self.estimate)
@@ -107,7 +109,8 @@ class TaskActivity:
             is_overdue = run > self.estimate
             fraction = run / (run + remaining) if is_overdue else 1 - remaining / self.estimate
             if fraction > _MIN_ADVANCE * self.fraction_done:
-                self.fraction_done, self.advanced_at = fraction, now
+                self.fraction_done = fraction
+                self.advanced_at = now
 
     def as_running(self, job_seconds: float, silent_since: float, now: float) -> Running:
         """Describe the task to the policy.  Progress that has stalled for half its time is void."""
@@ -144,7 +147,8 @@ class HostActivity:
     def observe_uptime(self, uptime: Uptime, now: float) -> None:
         """Decide whether the client is suspended.  It updates *uptime* every ten seconds."""
         silent_since = self.silent_since(now)
-        total, active = uptime.total - self.uptime.total, uptime.active - self.uptime.active
+        total = uptime.total - self.uptime.total
+        active = uptime.active - self.uptime.active
         # The first figures cover the client's whole life, and say little about the present.
         if total > 0 and active >= 0 and (self.uptime.total or not active):
             is_suspended = active < total / 2

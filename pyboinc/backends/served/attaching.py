@@ -70,7 +70,8 @@ class ManagedClients:
         self._access = access
         self._keeper = processes.start_python(
             "the process that supervises the BOINC clients",
-            *("-m", "pyboinc.backends.served.client_keeper"),
+            "-m",
+            "pyboinc.backends.served.client_keeper",
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
         )
@@ -87,7 +88,8 @@ class ManagedClients:
 
     def stop(self) -> None:
         """Stop the clients by closing the pipe to their keeper, and wait for it to exit."""
-        keeper, self._keeper = self._keeper, None
+        keeper = self._keeper
+        self._keeper = None
         if keeper is not None and keeper.stdin is not None:
             with suppress(OSError):
                 keeper.stdin.close()
@@ -107,7 +109,8 @@ class AddressAnnouncer:
         if self._is_quiet or self._has_announced:
             return
         self._has_announced = True
-        url, key = access.url, access.volunteer_key
+        url = access.url
+        key = access.volunteer_key
         sys.stderr.write(  # not say(), which would copy the key into a log that others can read
             f"pyboinc: BOINC clients find the project at {url}\n"
             f"pyboinc: to attach one: boinccmd --project_attach {url} {key}\n"

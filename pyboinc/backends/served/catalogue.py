@@ -93,7 +93,8 @@ class Catalogue:
 
     def _add_built_file(self, directory: Path, file: DownloadFile) -> DownloadFile:
         """Make an immutable copy of a built *file* in *directory*; return it with its signature."""
-        source, copy = directory / file.name, self._apps_directory / _BUILT_DIRECTORY / file.name
+        source = directory / file.name
+        copy = self._apps_directory / _BUILT_DIRECTORY / file.name
         data = source.read_bytes()
         if not copy.exists():
             disk.make_directory(copy.parent)

@@ -41,9 +41,18 @@ _PATH = "/usr/local/bin:/usr/bin:/bin"
 ClientVersion = tuple[int, int, int]
 
 _BACKOFF_OPTIONS = (
-    *("--sched_retry_delay_min", "1", "--sched_retry_delay_max", "2"),
-    *("--pers_retry_delay_min", "1", "--pers_retry_delay_max", "2"),
-    *("--master_fetch_interval", "5", "--master_fetch_retry_cap", "1000"),
+    "--sched_retry_delay_min",
+    "1",
+    "--sched_retry_delay_max",
+    "2",
+    "--pers_retry_delay_min",
+    "1",
+    "--pers_retry_delay_max",
+    "2",
+    "--master_fetch_interval",
+    "5",
+    "--master_fetch_retry_cap",
+    "1000",
 )
 """Cuts a client's back-off to seconds, from minutes (failed task) or a day (no server)."""
 
@@ -175,7 +184,8 @@ class Client:
         if self.process is None or self.process.poll() is None:
             return
         self.deaths += 1
-        status, self.process = self.process.returncode, None
+        status = self.process.returncode
+        self.process = None
         if self.deaths > _MAX_DEATHS:
             sys.stderr.write(
                 f"pyboinc: the BOINC client in {self.directory} died {self.deaths} times (the last "
@@ -235,7 +245,8 @@ def main() -> int:
     directory.mkdir(parents=True, exist_ok=True)
     lock = os.open(directory, os.O_RDONLY | os.O_CLOEXEC)
     fcntl.flock(lock, fcntl.LOCK_EX)  # wait until the keeper of a killed master has exited
-    program, keys = settings["program"], settings["keys"]
+    program = settings["program"]
+    keys = settings["keys"]
     version = _version_of(program)
     cpus = max(2, count_cores() // len(keys))  # every client runs at least two tasks at a time
     clients = []

@@ -254,7 +254,8 @@ class Connections:
 
 
 async def _wait_until_readable(sock: socket) -> None:
-    loop, is_readable = asyncio.get_running_loop(), asyncio.Event()
+    loop = asyncio.get_running_loop()
+    is_readable = asyncio.Event()
     loop.add_reader(sock, is_readable.set)
     try:
         await is_readable.wait()

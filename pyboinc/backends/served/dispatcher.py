@@ -94,8 +94,10 @@ class Dispatcher:
         self._times.restore(emulator.store, emulator.batch)
         self._hosts: dict[str, HostActivity] = {}  # by name
         self._stragglers = Stragglers(emulator, self._hosts, self._times, options.max_backups)
-        self._plan, self._plan_expiry = BackupPlan({}, set()), 0.0
-        self._known_capacity, self._capacity_expiry = (0, 0.0), 0.0
+        self._plan = BackupPlan({}, set())
+        self._plan_expiry = 0.0
+        self._known_capacity = (0, 0.0)
+        self._capacity_expiry = 0.0
         self._idle_workers = 0
         self._last_sent_at = emulator.now()
         for host in self._registry.all_hosts():
@@ -106,10 +108,12 @@ class Dispatcher:
 
     def observe(self, host: Host, request: Request) -> None:
         """Learn from a *request* whose reports are recorded; take back what others should do."""
-        now, activity = self._emulator.now(), self._update_tasks(host)
+        now = self._emulator.now()
+        activity = self._update_tasks(host)
         activity.observe_uptime(request.uptime, now)
         activity.cores = min(request.usable_cpus, _MAX_COUNTED_CORES)
-        activity.wants_work, activity.is_starved = request.work_seconds > 0, False
+        activity.wants_work = request.work_seconds > 0
+        activity.is_starved = False
         activity.due_at = now + request_interval(request.resource_share)
         for trickle in request.trickles:
             if task := activity.tasks.get(trickle.task):
@@ -152,13 +156,12 @@ class Dispatcher:
             due_at = self._emulator.now() + _REQUEST_SECONDS
             self._hosts[host.name] = HostActivity(min(host.cpus, _MAX_COUNTED_CORES), due_at)
         activity = self._hosts[host.name]
-        known, activity.tasks = activity.tasks, {}
+        known = activity.tasks
+        activity.tasks = {}
         for position, (job, result) in enumerate(self._needed_at(host)):
             if result.name not in known:
-                sent_at, estimate = (
-                    result.sent_time or 0.0,
-                    job.executions[result.instance].estimate,
-                )
+                sent_at = result.sent_time or 0.0
+                estimate = job.executions[result.instance].estimate
                 self._times.guess(estimate)
                 started_at = sent_at + self._queue_seconds(host, position)
                 known[result.name] = TaskActivity(sent_at, estimate, started_at)
@@ -197,7 +200,9 @@ class Dispatcher:
 
     def usage(self) -> Usage:
         """Count the time since this dispatcher was created; tasks that wait add none."""
-        now, used, expected = self._emulator.now(), self.reported_seconds, 0.0
+        now = self._emulator.now()
+        used = self.reported_seconds
+        expected = 0.0
         for _, _, task in self._tasks():
             seconds_run = max(0.0, task.seconds_run(now))
             used += seconds_run
@@ -250,8 +255,10 @@ class Dispatcher:
 
         In a lab, it may also have *other_tasks*, of other batches.
         """
-        activity, sent = self._update_tasks(host), []
-        activity.is_starved, activity.other_tasks = True, other_tasks
+        activity = self._update_tasks(host)
+        sent = []
+        activity.is_starved = True
+        activity.other_tasks = other_tasks
         if self._load(host.name).held < activity.cores:
             for job in self._planned_backups(host.name)[:limit]:
                 if self.check_sendable(JobResult(job, job.results[-1]), version):
@@ -295,7 +302,8 @@ class Dispatcher:
         return loads
 
     def _load(self, name: str) -> HostLoad:
-        host, job_seconds = self._hosts[name], self._times.seconds_on(name)
+        host = self._hosts[name]
+        job_seconds = self._times.seconds_on(name)
         if not host.is_starved:
             return HostLoad(name, host.cores, host.cores, job_seconds)
         # Short jobs end before the host can fetch more, so they don't count as held.
@@ -374,7 +382,8 @@ class Dispatcher:
     def check_sendable(self, job_result: JobResult, version: AppVersion) -> bool:
         """Return whether any host with *version* could run a result; if not, tell the user why."""
         job, result = job_result
-        seconds, delay_bound = estimated_seconds(job), job.workunit.delay_bound
+        seconds = estimated_seconds(job)
+        delay_bound = job.workunit.delay_bound
         if seconds > delay_bound:
             obstacle = (
                 f"it is estimated to take {seconds:.0f} s, longer than its delay_bound of "

@@ -52,7 +52,8 @@ class Key:
 
 def verify_signature(public: str, data: bytes, signature: str) -> bool:
     """Verify *signature* over *data* with the *public* key; both are in BOINC's text form."""
-    numbers, signature_bytes = _parse_key(public), from_hex_lines(signature)
+    numbers = _parse_key(public)
+    signature_bytes = from_hex_lines(signature)
     if numbers is None or len(signature_bytes) != _KEY_BYTES:
         return False
     modulus, exponent = numbers

@@ -85,7 +85,8 @@ class JobQueries:
 
     def program_names(self) -> Json:
         """Return the names of the user's main ``program`` and of its ``folder``, for titles."""
-        program, folder = "", self._directory.name
+        program = ""
+        folder = self._directory.name
         with suppress(OSError, RejectedResult, ValueError, KeyError):  # if none has run here yet
             path = self._state_directory / "run.json"
             record = json.loads(disk.read_bounded(path, MAX_RECORD_BYTES))

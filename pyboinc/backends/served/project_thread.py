@@ -80,7 +80,8 @@ class ProjectThreadCalls(ProjectCalls):
 
     def release_results(self) -> None:
         """Hand the held results to their callers; call this only after a commit."""
-        completions, self._completions = self._completions, []
+        completions = self._completions
+        self._completions = []
         for complete in completions:
             complete()
 

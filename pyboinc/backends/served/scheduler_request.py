@@ -92,17 +92,33 @@ _REPEATED_ELEMENTS = ("result", "msg_from_host", "alt_platform", "file_info")
 _SCANNED_IN_REQUEST = (
     *_REQUEST_ELEMENTS,
     *_REPEATED_ELEMENTS,
-    *("host_info", "code_sign_key", "other_results", "in_progress_results"),
-    *("working_global_preferences", "time_stats"),
+    "host_info",
+    "code_sign_key",
+    "other_results",
+    "in_progress_results",
+    "working_global_preferences",
+    "time_stats",
     # These are listed only so that the scanner skips them, with any look-alike tags inside.
-    *("global_preferences", "project_preferences", "stderr_out"),
-    *("net_stats", "disk_usage", "coprocs", "app_versions"),
-    *("cpu_req_secs", "cpu_req_instances"),
+    "global_preferences",
+    "project_preferences",
+    "stderr_out",
+    "net_stats",
+    "disk_usage",
+    "coprocs",
+    "app_versions",
+    "cpu_req_secs",
+    "cpu_req_instances",
 )
 _SCANNED_IN_TASK = (
     *_TASK_ELEMENTS,
-    *("stderr_out", "file_info"),
-    *("final_cpu_time", "platform", "version_num", "app_version_num", "plan_class"),  # skipped
+    "stderr_out",
+    "file_info",
+    # The rest are skipped.
+    "final_cpu_time",
+    "platform",
+    "version_num",
+    "app_version_num",
+    "plan_class",
 )
 
 
@@ -285,7 +301,8 @@ def _parse_task(text: str, stderr_texts: dict[str, str]) -> FinishedTask:
     state = values["state"]
     if state == ClientState.FILES_UPLOADED and not files:
         # A successful job always writes an output, so this is a failure that the client missed.
-        status, state = 1, ClientState.COMPUTE_ERROR
+        status = 1
+        state = ClientState.COMPUTE_ERROR
     return FinishedTask(
         name=values["name"],
         # The stderr is more exact than the status field, which adds 128 after a core dump, say.

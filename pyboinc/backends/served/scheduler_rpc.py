@@ -63,7 +63,8 @@ class Scheduler:
                 DELAY_AFTER_REFUSAL,
             )
         elif host := self._registry.find_or_add_host(account, request, self._held_results.at):
-            reply.account_name, reply.account_created = account.name, account.created
+            reply.account_name = account.name
+            reply.account_created = account.created
             if host.id != request.hostid:
                 reply.host_id = host.id
                 self._detach_lost_tasks(account, host, request)
@@ -146,7 +147,8 @@ class Scheduler:
 
     def _take_output(self, result_name: str, task: FinishedTask) -> bytes | None:
         """Collect the uploaded output and return its digest; None if missing or its MD5 differs."""
-        file_name, uploads = f"{result_name}{OUTPUT_SUFFIX}", self._emulator.uploads
+        file_name = f"{result_name}{OUTPUT_SUFFIX}"
+        uploads = self._emulator.uploads
         if file_name not in task.files:
             return None
         self._incoming.hand_over(file_name, uploads, result_name)

@@ -177,7 +177,8 @@ class ServedProject:
     def _find_job(self, name: re.Match[str] | None) -> StoredJob | None:
         if name is None:
             return None
-        batch, sequence = int(name["batch"]), int(name["sequence"])
+        batch = int(name["batch"])
+        sequence = int(name["sequence"])
         exists = batch == self.emulator.batch and sequence < self.emulator.tally.total
         return self.emulator.peek_job(workunit_id(batch, sequence)) if exists else None
 
@@ -192,7 +193,8 @@ class ServedProject:
 
     def make_assignment(self, job: StoredJob, result: Result, version: AppVersion) -> Assignment:
         """Describe *result* for a client that runs the app *version*."""
-        output_name, max_size = f"{result.name}{OUTPUT_SUFFIX}", self.emulator.max_output
+        output_name = f"{result.name}{OUTPUT_SUFFIX}"
+        max_size = self.emulator.max_output
         seconds = job.executions[result.instance].estimate or estimated_seconds(job)
         return Assignment(
             result_name=result.name,

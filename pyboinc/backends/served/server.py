@@ -82,7 +82,8 @@ class ServedServer(EmulatorServer):
 
     def _open_accounts(self) -> ProjectAccess:
         """Provide accounts for volunteers, and for the clients that PyBOINC starts itself."""
-        project, client_count = self._project, self._options.clients
+        project = self._project
+        client_count = self._options.clients
         for host in project.registry.hosts.values():
             if project.registry.accounts[host.account].client > client_count:
                 project.held_results.detach(host)  # an earlier run started more clients

@@ -92,7 +92,8 @@ class SharedServer:
             cleanup.callback(os.close, self._lock)
             ownership.claim_job_directory(self._path)
             os.close(wait_for_lock(local / "lock"))  # until an earlier project process has exited
-            host, port = self._options.host, self._options.port
+            host = self._options.host
+            port = self._options.port
             self._http_listener = listen_for_clients(local / "address", host, port)
             cleanup.enter_context(self._http_listener)
             wakeup = cleanup.enter_context(self._handling_signals())
@@ -156,7 +157,8 @@ class SharedServer:
                 Channel(connection).send({"refused": str(error), "kind": type(error).__name__})
                 return
             if master.pid != self._last_master_pid:
-                self._last_master_pid, self._restart_limit = master.pid, RestartLimit()
+                self._last_master_pid = master.pid
+                self._restart_limit = RestartLimit()
             log.info("master %d has connected", master.pid)
             self._stop_project()
             master_options = {name: master.options[name] for name in _MASTER_OPTIONS}
@@ -218,7 +220,8 @@ class SharedServer:
             raise directory_moved_error(self._path)
         lifeline, lifeline_end = socket.socketpair()
         with lifeline_end:
-            listener_fd, lifeline_fd = self._http_listener.fileno(), lifeline_end.fileno()
+            listener_fd = self._http_listener.fileno()
+            lifeline_fd = lifeline_end.fileno()
             options = replace(options, listener=listener_fd, lifeline=lifeline_fd)
             process = start_server_process(
                 ServedBackend.server_module,
@@ -240,7 +243,8 @@ class SharedServer:
                 raise getattr(errors, message["kind"])(message["refused"])
 
     def _stop_project(self) -> None:
-        project, self._project = self._project, None
+        project = self._project
+        self._project = None
         if project is None:
             return
         project.lifeline.close()

@@ -52,7 +52,8 @@ class Stragglers:
     ) -> BackupPlan:
         """Give the idle cores in *loads* to the stragglers among *jobs*."""
         now = self._emulator.now()
-        open_jobs, waiting = [], {}
+        open_jobs = []
+        waiting = {}
         for job in filter(self.is_open, jobs):
             sent = [row for row in job.results if row.server_state == ServerState.IN_PROGRESS]
             movable = [row.name for row in sent if self._may_take_back(job, row, now)]
@@ -99,7 +100,8 @@ class Stragglers:
 
     def add_backup(self, job: StoredJob) -> JobResult:
         """Give *job* a backup instance, which is unsent and not in the queue."""
-        store, job_id = self._emulator.store, job.workunit.id
+        store = self._emulator.store
+        job_id = job.workunit.id
         # Like the errors before a rerun, the backup's possible error is beyond the user's limit.
         errors, results = store.disregarded_counts(job_id)
         store.stage_disregarded_counts(job_id, DisregardedCounts(errors + 1, results))

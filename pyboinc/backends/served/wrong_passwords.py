@@ -31,7 +31,8 @@ class WrongPasswords:
     async def log_and_delay(self, request: web.Request, credential: str) -> None:
         """Handle a *request* with a wrong *credential*, such as "office password"."""
         self._count += 1
-        now, times = time.monotonic(), self._line_times
+        now = time.monotonic()
+        times = self._line_times
         if len(times) < MAX_LINES_PER_MINUTE or now - times[0] >= 60:
             times.append(now)
             say(

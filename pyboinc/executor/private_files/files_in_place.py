@@ -152,7 +152,8 @@ class _Write:
             with open(self.path, "rb") as file, self._open_content() as content:
                 file.seek(interrupted_at)
                 if file.read() == content.read(size - interrupted_at):
-                    self.offset, self._bytes_done = interrupted_at, size - interrupted_at
+                    self.offset = interrupted_at
+                    self._bytes_done = size - interrupted_at
 
     def is_outdated(self) -> bool:
         """Whether the job might write something else if it saw the file as it is now."""

@@ -23,8 +23,12 @@ from collections.abc import Iterable
 from typing import Any, NamedTuple
 
 # Flags of mount(2) and unshare(2), from Linux's mount.h and sched.h.
-_MS_REMOUNT, _MS_BIND, _MS_REC, _MS_SLAVE = 32, 4096, 16384, 1 << 19
-_CLONE_NEWNS, _CLONE_NEWUSER = 0x20000, 0x10000000
+_MS_REMOUNT = 32
+_MS_BIND = 4096
+_MS_REC = 16384
+_MS_SLAVE = 1 << 19
+_CLONE_NEWNS = 0x20000
+_CLONE_NEWUSER = 0x10000000
 
 _LINUX_CAPABILITY_VERSION_3 = 0x20080522
 _NO_CAPABILITIES = bytes(24)  # two zeroed `struct __user_cap_data_struct`
@@ -66,12 +70,14 @@ def enter_namespace() -> None:
 
     Raises ``OSError`` if the system does not allow it.
     """
-    user, group = os.geteuid(), os.getegid()
+    user = os.geteuid()
+    group = os.getegid()
     if user == 0:  # root
         _call_c_function("unshare", _CLONE_NEWNS)
     else:  # also enter a user namespace, and map our own IDs into it
         _call_c_function("unshare", _CLONE_NEWNS | _CLONE_NEWUSER)
-        users, groups = f"{user} {user} 1", f"{group} {group} 1"
+        users = f"{user} {user} 1"
+        groups = f"{group} {group} 1"
         for name, text in (("setgroups", "deny"), ("uid_map", users), ("gid_map", groups)):
             with open(f"/proc/self/{name}", "w", encoding="ascii") as file:
                 file.write(text)
@@ -91,7 +97,8 @@ def mount_all(directories: Iterable[str], shared: Iterable[str], scratch: str) -
         if os.stat(path).st_dev in _mounted or os.statvfs(path).f_flag & os.ST_RDONLY:
             continue
         position = paths.index(path)
-        upper, lower = f"{SCRATCH_MOUNT}/upper{position}", f"{_MOUNT_ROOT}/lower{position}"
+        upper = f"{SCRATCH_MOUNT}/upper{position}"
+        lower = f"{_MOUNT_ROOT}/lower{position}"
         overlay = Overlay(position, path, upper, lower)
         shared_paths = filter(os.path.exists, (os.path.join(path, name) for name in shared))
         exempt = {*shared_paths, *_mount_points(), *_writable_foreign_directories(path)}

@@ -107,9 +107,11 @@ class ChangeCollector:
         """Yield the changes under the directory *prefix* of *overlay*, parents first."""
         for entry in sorted(os.listdir(f"{overlay.upper}/{prefix}")):
             name = prefix + entry
-            upper, lower = f"{overlay.upper}/{name}", f"{overlay.lower}/{name}"
+            upper = f"{overlay.upper}/{name}"
+            lower = f"{overlay.lower}/{name}"
             status = os.lstat(upper)
-            file_type, mode = stat.S_IFMT(status.st_mode), stat.S_IMODE(status.st_mode)
+            file_type = stat.S_IFMT(status.st_mode)
+            mode = stat.S_IMODE(status.st_mode)
             if file_type == stat.S_IFCHR:  # a whiteout: the overlay's marker for a deleted file
                 yield Change("removed", overlay.position, name)
             elif file_type == stat.S_IFLNK and is_in_lower_layer(target := os.readlink(upper)):

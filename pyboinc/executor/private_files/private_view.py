@@ -295,7 +295,8 @@ class SharingHook:
         self._uses.on_open(paths, flags)
         if not (event.writes or self._has_locked) or flags & os.O_EXCL:
             return
-        is_private, is_real = os.path.lexists(paths.upper), os.path.lexists(paths.lower)
+        is_private = os.path.lexists(paths.upper)
+        is_real = os.path.lexists(paths.lower)
         is_in_place = not flags & (os.O_TRUNC | os.O_APPEND)
         if self._has_locked:
             if not is_private and (is_real or event.writes):

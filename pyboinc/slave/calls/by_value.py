@@ -84,7 +84,8 @@ def make_function(code: CodeType, module: str, name: str, shares_globals: bool) 
         variables = vars(sys.modules[module])
     closure = tuple(CellType() for _ in code.co_freevars)
     function = FunctionType(code, variables, code.co_name, None, closure)
-    function.__qualname__, function.__module__ = name, module
+    function.__qualname__ = name
+    function.__module__ = module
     return function
 
 
@@ -96,14 +97,16 @@ def function_of_script(name: str, code: CodeType, defaults: Any, keyword_default
     function = imported_attribute("__main__", name)
     if function is None:
         function = make_function(code, "__main__", name, True)
-        function.__defaults__, function.__kwdefaults__ = defaults, keyword_defaults
+        function.__defaults__ = defaults
+        function.__kwdefaults__ = keyword_defaults
     return function
 
 
 def fill_function(function: Any, state: Any) -> None:
     """Complete a function from :func:`make_function`; the two steps let it refer to itself."""
     defaults, keyword_defaults, attributes, variables, closure = state
-    function.__defaults__, function.__kwdefaults__ = defaults, keyword_defaults
+    function.__defaults__ = defaults
+    function.__kwdefaults__ = keyword_defaults
     for name, value in attributes.items():
         setattr(function, name, value)
     function.__globals__.update(variables)

@@ -224,7 +224,9 @@ class CallInstance(slave.Instance):
         self, job: slave.Instance, index: int, total: int, classes: ModuleRegistry | None = None
     ) -> None:
         super().__init__(job.slot, classes or job.classes)
-        self._job, self._index, self._total = job, index, total
+        self._job = job
+        self._index = index
+        self._total = total
 
     def get_input(self) -> Any:
         raise SlaveError("a function that an Executor calls gets its input as arguments")

@@ -11,7 +11,8 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-_STR_PREFIX, _PATH_PREFIX = "path ", "Path "
+_STR_PREFIX = "path "
+_PATH_PREFIX = "Path "
 """The prefixes of an encoded ``str`` and an encoded ``Path``; stored jobs fix them."""
 
 

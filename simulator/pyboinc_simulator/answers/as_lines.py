@@ -91,7 +91,8 @@ def expand_containers(lines: Iterable[str]) -> list[str]:
         match = _CONTAINER_PATTERN.search(line)
         value = _parse(match[0]) if match else None
         if match and isinstance(value, dict | set | list):
-            before, after = line[: match.start()], line[match.end() :]
+            before = line[: match.start()]
+            after = line[match.end() :]
             # A record on a line of its own, as in JSON Lines, is one row of a table.
             items = lines_of_value(value) if isinstance(value, list) else [_text(value)]
             expanded += [f"{before}{item}{after}" for item in items]

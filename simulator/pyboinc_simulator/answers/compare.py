@@ -166,7 +166,8 @@ def _with_stable_names(expected: Answer, actual: Answer, repeats: Sequence[Answe
     counts = Counter(map(_pattern_of, expected.files))
 
     def renamed(answer: Answer) -> Answer:
-        files, seen = {}, Counter[str]()
+        files = {}
+        seen = Counter[str]()
         for name in sorted(answer.files, reverse=True):  # those of the last master come first
             pattern = _pattern_of(name)
             seen[pattern] += 1

@@ -83,7 +83,9 @@ class LineDifference:
     def note(self, change: ChangeKind, missing: Iterable[str], added: Iterable[str]) -> None:
         """Record lines that differ; only those of the most serious change are kept."""
         if change > self.change:
-            self.change, self.missing, self.added = change, [], []
+            self.change = change
+            self.missing = []
+            self.added = []
         if change == self.change != ChangeKind.NONE:
             self.missing += missing
             self.added += added
@@ -121,14 +123,17 @@ def compare_lines(
     difference = LineDifference()
     if expected == actual:
         return difference
-    old, new, others = _tables(expected), _tables(actual), list(map(_tables, repeats))
+    old = _tables(expected)
+    new = _tables(actual)
+    others = list(map(_tables, repeats))
     numbers = _NumberRule(tolerance, allows_residuals)
     # If words vary, as random names do, the actual text has lines that no other run has.
     words_vary = any(old.keys() - other.keys() and other.keys() - old.keys() for other in others)
     for shape in {**old, **new}:
         if old.get(shape) == new.get(shape):
             continue
-        old_rows, new_rows = old.get(shape, []), new.get(shape, [])
+        old_rows = old.get(shape, [])
+        new_rows = new.get(shape, [])
         other_rows = [other.get(shape, []) for other in others]
         columns = _varying_columns(old_rows, other_rows)
         if columns is None or (words_vary and not old_rows):
@@ -137,7 +142,8 @@ def compare_lines(
         if columns and tolerance is not None:
             columns = _beyond_tolerance(columns, old_rows, other_rows, numbers)
         if columns:
-            old_rows, new_rows = _masked(old_rows, columns), _masked(new_rows, columns)
+            old_rows = _masked(old_rows, columns)
+            new_rows = _masked(new_rows, columns)
             difference.masked.append(old_rows[0].line)
         if is_progress:
             _compare_progress(old_rows, new_rows, difference)
@@ -208,7 +214,8 @@ def _masked_row(row: _Row, columns: set[int]) -> _Row:
 
 def _unmatched(rows: Sequence[_Row], others: Sequence[_Row]) -> list[_Row]:
     """Return those *rows* for which *others* have no equal row left."""
-    available, unmatched = _count(others), []
+    available = _count(others)
+    unmatched = []
     for row in rows:
         available[row.values] -= 1
         if available[row.values] < 0:
@@ -223,7 +230,8 @@ def _lines(rows: Iterable[_Row]) -> list[str]:
 def _compare_rows(
     old: list[_Row], new: list[_Row], difference: LineDifference, numbers: _NumberRule
 ) -> None:
-    missing, added = _unmatched(old, new), _unmatched(new, old)
+    missing = _unmatched(old, new)
+    added = _unmatched(new, old)
     if not missing and not added:
         return
     change = numbers.change(missing, added)
@@ -244,7 +252,8 @@ def _compare_bare_values(
 
 
 def _compare_progress(old: list[_Row], new: list[_Row], difference: LineDifference) -> None:
-    missing, added = _unmatched(old, new), _unmatched(new, old)
+    missing = _unmatched(old, new)
+    added = _unmatched(new, old)
     if missing and (moved := _moved_columns(old, new)) and not moved.are_numbered:
         difference.note(ChangeKind.POSITION, _lines(missing), _lines(added))
 

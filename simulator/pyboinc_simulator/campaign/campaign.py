@@ -192,7 +192,8 @@ class Campaign:
         files_used: dict[str, FileUse] = {}
         for ended in reversed(exits):
             for path, fields in ended.report.files_used.items():
-                name, use = self._name_of(Path(path), directory), FileUse(*fields)
+                name = self._name_of(Path(path), directory)
+                use = FileUse(*fields)
                 is_read = use.is_read or files_used.get(name, use).is_read
                 files_used[name] = use._replace(is_read=is_read)
         return Run(
@@ -237,7 +238,8 @@ class Campaign:
 
     @contextmanager
     def _copied_program(self, title: str, is_baseline: bool) -> Iterator[Path]:
-        copy, temporary = self._directory / "run", self._directory / "tmp"
+        copy = self._directory / "run"
+        temporary = self._directory / "tmp"
         try:
             temporary.mkdir()
             copy_tree(self._pristine_copy, copy, link_if_large)
@@ -262,7 +264,8 @@ class Campaign:
     @contextmanager
     def after_baseline(self) -> Iterator[Validator]:
         """Put the files that the baseline left at their paths; yield the program's validator."""
-        copy, stored = self._directory / "run", self._directory / "baseline"
+        copy = self._directory / "run"
+        stored = self._directory / "baseline"
         stored.rename(copy)
         try:
             directory = copy / self._program_in_copy

@@ -156,7 +156,8 @@ def _data_in_current_directory(program: Path, arguments: Sequence[str]) -> dict[
     The names come from its source and its arguments.  This supports the common layout in which
     users run ``python scripts/fit.py`` from the parent of ``scripts`` and ``data``.
     """
-    current, original = Path.cwd(), program.parent.resolve()
+    current = Path.cwd()
+    original = program.parent.resolve()
     if current == original:
         return {}
     files = {}

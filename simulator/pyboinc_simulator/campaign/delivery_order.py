@@ -18,7 +18,8 @@ class DeliveryOrder(Generic[T]):
     """Holds outcomes back, and releases them in the order of a *scenario*."""
 
     def __init__(self, scenario: Scenario) -> None:
-        first, last = scenario.find(Kind.FIRST), scenario.find(Kind.LAST)
+        first = scenario.find(Kind.FIRST)
+        last = scenario.find(Kind.LAST)
         self._ranks = {event.job: rank - len(first) for rank, event in enumerate(first)}
         self._ranks |= {event.job: rank for rank, event in enumerate(last, 1)}
         self._is_reversed = bool(scenario.find(Kind.REVERSED))

@@ -124,7 +124,8 @@ class InstanceRunner:
 
     def _alter(self, job: DistinctJob, number: int, instance: int, end: InstanceEnd) -> InstanceEnd:
         """Change numbers in the output of the first instance, or of all if all jobs are wrong."""
-        classes, right = self.validator.classes, self.output(job, end)
+        classes = self.validator.classes
+        right = self.output(job, end)
         if self._scenario.find(Kind.ALL_WRONG):  # on purpose, no validator sees these
             with suppress(EncodeError, RejectedResult):
                 altered = alter(classes.decode(right), far_off)
@@ -225,7 +226,8 @@ class InstanceRunner:
 
     def fate_of(self, task: HostTask, sequence: int, end: InstanceEnd) -> TaskFate:
         """Return what the simulated host must do with *task* for it to come to *end*."""
-        seconds, report_delay = task.cpu_seconds, 0.0
+        seconds = task.cpu_seconds
+        report_delay = 0.0
         if FaultKind.RESTART in end.faults:
             share_done, _, _ = self._faults.details(sequence, task.instance)
             seconds *= 1.0 + share_done  # this share of the work was lost, and is done again

@@ -53,7 +53,9 @@ class ForkServer:
                     # It gets its own session: ^C reaches only this process, which then stops it.
                     process = processes.start_python(
                         "a master",
-                        *("-m", "pyboinc_simulator.campaign.fork_server", *self._preload),
+                        "-m",
+                        "pyboinc_simulator.campaign.fork_server",
+                        *self._preload,
                         stdin=child_channel,
                         env={**environment, "PYTHONHASHSEED": str(self._hash_seed)},
                     )
@@ -81,14 +83,16 @@ class ForkServer:
     def after_fork(self) -> None:
         """Drop the inherited server after a fork, so that the child launches its own."""
         if self._running is not None:
-            (process, channel), self._running = self._running, None
+            (process, channel) = self._running
+            self._running = None
             channel.close()
             process.returncode = 0  # not this process's child, and not to be waited for
 
     def close(self) -> None:
         """Stop the server.  A running master exits too, once its requests go unanswered."""
         if self._running is not None:
-            (process, channel), self._running = self._running, None
+            (process, channel) = self._running
+            self._running = None
             channel.end()
             process.wait()
 
@@ -109,7 +113,8 @@ class Master:
         debugger: Sequence[int] | None = None,
     ) -> None:
         self._server = server
-        self._copy, self._original = str(directory), str(program.path.parent)
+        self._copy = str(directory)
+        self._original = str(program.path.parent)
         # The files are closed in wait() or kill().
         streams = [(directory.parent / name).open("w+b") for name in ("stdout", "stderr")]
         stack, stack_for_master = _open_stack_file(directory.parent)

@@ -83,15 +83,19 @@ class ProgramJob:
 
     def database_rows(self) -> StoredJob:
         """Return the job's current state as rows of the local emulator's database."""
-        workunit, state = self.workunit, self.workunit.state
+        workunit = self.workunit
+        state = self.workunit.state
         row = state.workunit.copy()
-        row.id, row.name, row.priority = workunit.sequence, self.name, workunit.template.priority
+        row.id = workunit.sequence
+        row.name = self.name
+        row.priority = workunit.template.priority
         results = tuple(map(self._database_row, state.results))
         details = WorkunitDetails.from_call(self.call, self.limits)
         executions = {}
         for instance, sent in self.sent_instances.items():
             execution = InstanceExecution(python=PYTHON_VERSION, platform=PLATFORM_NAME)
-            execution.signal, execution.stderr = int(sent.end.by_signal), sent.end.stderr
+            execution.signal = int(sent.end.by_signal)
+            execution.stderr = sent.end.stderr
             if results[instance].received_time is not None:
                 execution.elapsed = sent.reported_at - sent.sent_at
             executions[instance] = execution
@@ -100,12 +104,14 @@ class ProgramJob:
     def _database_row(self, result_without_times: Result) -> Result:
         """Return a copy of an instance's row with the times and host that the simulator omits."""
         row = result_without_times.copy()
-        row.workunit, row.workunit_name = self.workunit.sequence, self.name
+        row.workunit = self.workunit.sequence
+        row.workunit_name = self.name
         sent = self.sent_instances.get(row.instance)
         if sent is None:
             row.report_deadline = NEVER
             return row
-        row.host, row.sent_time = sent.host, sent.sent_at
+        row.host = sent.host
+        row.sent_time = sent.sent_at
         row.report_deadline = sent.sent_at + self.limits.delay_bound
         if row.received_time is not None:
             row.received_time = sent.reported_at

@@ -178,7 +178,8 @@ def _parse_event(phrase: str) -> Event:
     for kind in Kind:
         if match := re.fullmatch(kind.value.format(**_FIELD_PATTERNS), text):
             fields = match.groupdict()
-            name, job = fields.get("name", ""), fields.get("job")
+            name = fields.get("name", "")
+            job = fields.get("job")
             if kind in _NAMES and name not in _NAMES[kind]:
                 raise ConfigurationError(f'"{phrase}": {suggest_name(name, _NAMES[kind])}')
             if name in _STEPS and kind in PROBE_KINDS and not int(fields["number"]):

@@ -79,13 +79,12 @@ class StartRequest(NamedTuple):
 
 def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -> None:
     """Run the requested program.  This installs process-wide hooks, so call it only once."""
-    start, observer = Start(*request.start), MasterObserver()
+    start = Start(*request.start)
+    observer = MasterObserver()
     scratch = Path(request.directory).parent
     if start.temporary_directory is not None:
-        os.environ["TMPDIR"], scratch = (
-            start.temporary_directory,
-            Path(start.temporary_directory).parent,
-        )
+        os.environ["TMPDIR"] = start.temporary_directory
+        scratch = Path(start.temporary_directory).parent
         if "tempfile" in sys.modules:
             vars(sys.modules["tempfile"])["tempdir"] = None
     guard = WriteGuard(str(scratch), request.original)

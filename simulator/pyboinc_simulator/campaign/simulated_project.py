@@ -116,7 +116,9 @@ class Project:
         self.batches: dict[str, SimulatedBatch] = {}  # by the master's token
         self._batch = SimulatedBatch(0)  # the current one
         self._newer_archives: dict[str, str] = {}  # the replacement for each old code archive
-        self._wait_numbers, self._report_numbers = count(1), count(1)  # they index random draws
+        # These numbers index random draws.
+        self._wait_numbers = count(1)
+        self._report_numbers = count(1)
 
     def add_to_trace(self, text: str) -> None:
         self.trace.append(f"{self.world.now:.3f} {text}")
@@ -161,7 +163,8 @@ class Project:
                 self.last_error = error
                 master.send({"refused": str(error), "kind": type(error).__name__})
                 continue
-            counts, errors = self._batch.counts().to_message(), self._runner.first_errors.take()
+            counts = self._batch.counts().to_message()
+            errors = self._runner.first_errors.take()
             master.send({"answer": answer, **counts, "errors": errors})
         return report
 
@@ -253,7 +256,8 @@ class Project:
 
     def _choose_fate(self, task: HostTask) -> TaskFate:
         """Decide how an instance will end, at the moment it is sent to a host."""
-        job, instance = self.jobs[task.job.sequence], task.instance
+        job = self.jobs[task.job.sequence]
+        instance = task.instance
         shift = 1 + task.job.sequence % _OTHER_HOST_COUNT if self._has_other_hosts else 0
         host = f"host-{task.host.number + 1 + shift}"
         if instance >= job.limits.quorum:
@@ -300,7 +304,8 @@ class Project:
         self._deliver(order.release())
 
     def _next_outcomes(self) -> list[JobOutcome]:
-        counts, outcomes = self._batch.counts(), self.world.run_until_outcome()
+        counts = self._batch.counts()
+        outcomes = self.world.run_until_outcome()
         if not outcomes:
             raise BackendError(
                 f"after {self.world.now / DAY:.0f} days of virtual time nothing happens any more, "
@@ -327,7 +332,8 @@ class Project:
     def _deliver(self, outcomes: Sequence[JobOutcome]) -> None:
         """Put outcomes into new/.  A late result may replace a job's earlier failure."""
         for outcome in outcomes:
-            job, accepted = self.jobs[outcome.job.sequence], outcome.instance
+            job = self.jobs[outcome.job.sequence]
+            accepted = outcome.instance
             if job.state is JobState.REPLACED:
                 continue
             self.arrivals.append(outcome.job.sequence)

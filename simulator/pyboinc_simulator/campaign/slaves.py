@@ -391,7 +391,8 @@ class Slaves:
             worker.release_in_fork()
         for assignment in reversed(self._running.values()):
             self._requeue(assignment.job)
-        self._workers, self._running = [], {}
+        self._workers = []
+        self._running = {}
         self._directory = directory
         self._make_directories()
 

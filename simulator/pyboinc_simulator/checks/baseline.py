@@ -60,7 +60,8 @@ def has_worked(run: Run) -> bool:
 
 def require_jobs(experiments: Experiments) -> None:
     """Raise ``ConfigurationError`` if the program gives a simulation nothing to work with."""
-    baseline, program = experiments.baseline, experiments.options.program
+    baseline = experiments.baseline
+    program = experiments.options.program
     ended = baseline.last_exit
     if ended.report.reads_stdin and not (baseline.calls and has_worked(baseline)):
         raise ConfigurationError(f"{program} cannot be simulated. {_STDIN_ADVICE}")
@@ -138,7 +139,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
 
 def _failed_job(experiments: Experiments, job: int | None = None) -> Finding | None:
     """Report *job*, or the first one that has failed, also if the project has not given it up."""
-    baseline, jobs = experiments.baseline, JobExperiments(experiments)
+    baseline = experiments.baseline
+    jobs = JobExperiments(experiments)
     if not baseline.failures:
         return None
     job = min(baseline.failures) if job is None else job

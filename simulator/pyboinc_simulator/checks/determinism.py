@@ -53,7 +53,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     jobs = JobExperiments(experiments)
     job = jobs.job_of(scenario)
-    probe, first = scenario.probe_of(job) or Probe(), jobs.output_of(job)
+    probe = scenario.probe_of(job) or Probe()
+    first = jobs.output_of(job)
     for shift in range(1, 1 + _HASH_SEEDS_TRIED):
         result = jobs.probe(job, probe._replace(hash_seed_shift=shift))
         if (second := result.output) is None:
@@ -63,7 +64,9 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
             break
     else:
         return None
-    location, cause, fix = "", "", ""
+    location = ""
+    cause = ""
+    fix = ""
     evidence = jobs.show(job, exact_difference(first, second))
     with experiments.explaining():
         location, cause, fix = _explain(jobs, job)

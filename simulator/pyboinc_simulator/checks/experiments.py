@@ -43,10 +43,12 @@ _EXTRAS_LEFT_OUT = "further experiments were left out for lack of time; --time-b
 
 _STDERR_LINES_SHOWN = 20
 
-_SLOWDOWN, _GRACE_SECONDS = 10, 20.0
+_SLOWDOWN = 10
+_GRACE_SECONDS = 20.0
 """An experiment is stuck if it is silent for so many times the baseline's time, and the grace."""
 
-_JOB_GROWTH, _SPARE_JOBS = 10, 1000
+_JOB_GROWTH = 10
+_SPARE_JOBS = 1000
 
 _NOISE = Scenario.of(Event(Kind.OTHER_HOSTS)), Scenario.of(Event(Kind.OTHER_SEEDS))
 
@@ -240,10 +242,12 @@ class Experiments:
     @contextmanager
     def debugging(self, is_on: bool) -> Iterator[None]:
         """Let a ``breakpoint()`` stop the runs in the body if *is_on*, for as long as it takes."""
-        slaves, watchdog = self.campaign.slaves, self.campaign.watchdog
+        slaves = self.campaign.slaves
+        watchdog = self.campaign.watchdog
         before = slaves.debugger, watchdog.timeout
         if is_on and self.options.debugger is not None:
-            slaves.debugger, watchdog.timeout = self.options.debugger, None
+            slaves.debugger = self.options.debugger
+            watchdog.timeout = None
         try:
             yield
         finally:
@@ -289,7 +293,8 @@ class Experiments:
             watchdog.timeout, watchdog.max_jobs = before
 
     def judge(self, run: Run, more_repeats: Collection[Run] = ()) -> Trial:
-        expected, actual = self.baseline.last_exit, run.last_exit
+        expected = self.baseline.last_exit
+        actual = run.last_exit
         if expected.exit_code != actual.exit_code:
             summary = f"it ends with {exit_text(actual.exit_code)}"
             if expected.exit_code:

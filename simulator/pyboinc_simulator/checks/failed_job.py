@@ -81,7 +81,8 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
 
 def _mentions_failure(baseline: Run, run: Run) -> bool:
     """Whether *run* says anything that the baseline does not, or counts its lost jobs."""
-    before, now = _all_lines(baseline), _all_lines(run)
+    before = _all_lines(baseline)
+    now = _all_lines(run)
     shapes_before = Counter(map(shape_of, before))
     shapes_now = Counter(map(shape_of, now))
     failed = len(baseline.failures)

@@ -109,7 +109,8 @@ class Verdict:
 
 def run_cases(experiments: Experiments, on_share: Callable[[float], None]) -> list[Verdict]:
     """Perform the requested runs, in parallel; *on_share* learns what share of them has begun."""
-    options, cases = experiments.options, _cases(experiments)
+    options = experiments.options
+    cases = _cases(experiments)
     total = sum(1 + case.master_crashes + len(case.crash_at) for case in cases)
     starts: dict[int, int] = {}
 
@@ -152,7 +153,8 @@ def _cases(experiments: Experiments) -> list[Case]:
 
 
 def run_case(experiments: Experiments, case: Case, on_start: OnProgress = lambda _: None) -> Run:
-    options, baseline = experiments.options, experiments.baseline
+    options = experiments.options
+    baseline = experiments.baseline
     kill_points = [KillPoint(number) for number in case.crash_at]
     kill_points += choose_kill_points(case.seed, case.master_crashes, baseline.last_exit.steps)
     faults = options.settings.fault_plan(case.seed)
@@ -240,7 +242,8 @@ def _has_answer_of(experiments: Experiments, scenario: Scenario, run: Run) -> bo
 
 
 def _explain(experiments: Experiments, verdict: Verdict) -> Finding:
-    run, trial = verdict.run, verdict.trial
+    run = verdict.run
+    trial = verdict.trial
     kills = tuple(f"the master was killed before {step}" for step in run.kill_steps)
     finding = Finding(
         NAME,

@@ -31,8 +31,15 @@ DEFAULT_HOSTS = 50
 
 _CHECK_KEYWORDS = ("select", "ignore", "strict", "time_budget", "timeout", "keep", "scenario")
 _OTHER_KEYWORDS = (
-    *("hosts", "seed", "seeds", "master_crashes", "crash_at", "every_crash_point"),
-    *("arguments", "check", *_CHECK_KEYWORDS),
+    "hosts",
+    "seed",
+    "seeds",
+    "master_crashes",
+    "crash_at",
+    "every_crash_point",
+    "arguments",
+    "check",
+    *_CHECK_KEYWORDS,
 )
 
 _TEST_NAME_VARIABLE = "PYTEST_CURRENT_TEST"
@@ -168,12 +175,18 @@ class Simulations:
         variables = sorted(item for item in os.environ.items() if item[0] != _TEST_NAME_VARIABLE)
         settings = options.settings
         key = (
-            *(options.master_program, tuple(files), tuple(variables), Path.cwd()),
-            *(settings.workers, settings.isolation, options.keep),
+            options.master_program,
+            tuple(files),
+            tuple(variables),
+            Path.cwd(),
+            settings.workers,
+            settings.isolation,
+            options.keep,
         )
         if self._campaign is None or key != self._campaign_key:
             self.close()
-            self._campaign, self._campaign_key = make_campaign(options), key
+            self._campaign = make_campaign(options)
+            self._campaign_key = key
         return self._campaign
 
     def close(self) -> None:
@@ -200,7 +213,8 @@ def _merge(results: Iterable[CheckResult]) -> dict[str, CheckResult]:
 
 def _require_faults(report: Report) -> CheckResult:
     """Warn if the test has asked for faults and none struck, which a passing test does not show."""
-    options, result = report.options, CheckResult(faults.NAME)
+    options = report.options
+    result = CheckResult(faults.NAME)
     is_requested = not options.settings.fault_plan(options.seed).is_fault_free
     runs = [verdict.run for verdict in report.verdicts]
     if is_requested and runs and not any(run.faults or run.kill_steps for run in runs):
@@ -212,17 +226,22 @@ def _require_faults(report: Report) -> CheckResult:
 
 
 def _summarise(report: Report, campaign: Campaign) -> Simulated:
-    options, run, not_compared = report.options, report.baseline, {}
+    options = report.options
+    run = report.baseline
+    not_compared = {}
     flags = ["--select", ",".join(selected_checks(options))]
     if options.scenario is not None:
-        run, flags = _run_of_scenario(report, campaign), ["--scenario", str(options.scenario)]
+        run = _run_of_scenario(report, campaign)
+        flags = ["--scenario", str(options.scenario)]
     elif report.verdicts:
         # A seed is added if no fault struck; that run has none of the requested kills.
         with_kills = [verdict for verdict in report.verdicts if verdict.run.kill_steps]
         verdict = report.verdicts[-1]
         if verdict.is_extra and with_kills:
             verdict = with_kills[-1]
-        run, flags, not_compared = verdict.run, verdict.case.flags(), verdict.not_compared
+        run = verdict.run
+        flags = verdict.case.flags()
+        not_compared = verdict.not_compared
     return Simulated(
         stdout=run.last_exit.stdout,
         exit_code=run.last_exit.exit_code,
@@ -243,7 +262,8 @@ def _summarise(report: Report, campaign: Campaign) -> Simulated:
 
 def _run_of_scenario(report: Report, campaign: Campaign) -> Run:
     """Return the run of the requested scenario; raises if a job never reached its interruption."""
-    scenario, experiments = report.options.scenario, Experiments(report.options, campaign)
+    scenario = report.options.scenario
+    experiments = Experiments(report.options, campaign)
     assert scenario is not None
     for job in scenario.jobs:
         if job < len(report.baseline.calls) and (probe := scenario.probe_of(job)):

@@ -432,8 +432,10 @@ def _is_negligible(difference: LineDifference) -> bool:
 
 def exact_difference(expected: bytes, actual: bytes) -> LineDifference:
     """Return the lines in which two outputs differ, if only in the last digit."""
-    old, new = lines_of_output(expected), lines_of_output(actual)
-    missing, added = set(old) - set(new), set(new) - set(old)
+    old = lines_of_output(expected)
+    new = lines_of_output(actual)
+    missing = set(old) - set(new)
+    added = set(new) - set(old)
     return LineDifference(ChangeKind.VALUE, sorted(missing), sorted(added))
 
 

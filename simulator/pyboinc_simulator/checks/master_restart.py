@@ -35,12 +35,15 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     if not trial.change:
         require_observed(scenario, trial.run)
         return None
-    location, cause, fix = trial.location, "", ""
+    location = trial.location
+    cause = ""
+    fix = ""
     with experiments.explaining():
         earliest = Scenario.of(Event(Kind.KILLED, number=1))
         may_shrink = scenario != experiments.options.scenario
         if may_shrink and experiments.still_shows(earliest, trial.change):
-            scenario, trial = earliest, experiments.attempt(earliest)
+            scenario = earliest
+            trial = experiments.attempt(earliest)
         files = _files_to_blame(experiments, scenario, trial)
         cause, fix = _explain(experiments, files, trial)
         if files and not trial.breakage:

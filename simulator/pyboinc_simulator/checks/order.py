@@ -34,7 +34,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         result.not_checked.append("there is only one job")
         return
     # What handlers submit may depend on a few particular results, which one shuffle rarely moves.
-    baseline, seed = experiments.baseline, experiments.options.seed
+    baseline = experiments.baseline
+    seed = experiments.options.seed
     submissions = sum(one.times for one in baseline.last_exit.steps if one.step == "make jobs")
     shuffles = _SHUFFLES_IF_ADAPTIVE if submissions > 1 and not baseline.uses_executor else 1
     first, *others = (Event(Kind.SHUFFLED, number=seed + number) for number in range(shuffles))

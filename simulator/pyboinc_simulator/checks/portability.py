@@ -228,7 +228,8 @@ def _explain(
 
 def _disagreement(jobs: JobExperiments, job: int, probe: Probe) -> JobTrial:
     """Judge *probe* as a quorum would, unless the job disagrees even with itself."""
-    expected, result = jobs.output_of(job), jobs.probe(job, probe)
+    expected = jobs.output_of(job)
+    result = jobs.probe(job, probe)
     if result.output is None:
         reason = jobs.failure_of(job, result)[-1].strip()
         raise NotObserved(f"job {job} has no output with {Trait.LAST_BITS}: {reason}")

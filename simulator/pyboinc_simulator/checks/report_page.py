@@ -61,7 +61,8 @@ def _bold(status: str, text: str) -> str:
 
 
 def _answer(report: Report) -> str:
-    run, lines = report.baseline, [excerpt_line(line) for line in report.answer]
+    run = report.baseline
+    lines = [excerpt_line(line) for line in report.answer]
     if (earlier := len(lines) - _MAX_ANSWER_LINES) > 0:
         lines[:earlier] = [f"({pluralize(earlier, 'earlier line')})"]
     printed = escape("\n".join(lines))

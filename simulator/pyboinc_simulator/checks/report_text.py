@@ -49,7 +49,8 @@ class TextReport:
 
 
 def answer_lines(report: Report) -> Iterator[str]:
-    lines, run = [line for line in report.answer if line.strip()], report.baseline
+    lines = [line for line in report.answer if line.strip()]
+    run = report.baseline
     heading = (
         f"without faults: exit code {run.last_exit.exit_code}, {pluralize(len(run.calls), 'job')}"
     )

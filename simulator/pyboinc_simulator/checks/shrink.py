@@ -22,7 +22,9 @@ def shrink(events: Sequence[T], fails: Callable[[list[T]], bool]) -> list[T] | N
     while candidates and not (needed and fails(needed)):
         if len(needed) == MAX_EVENTS:
             return None
-        passing, failing = 0, len(candidates)  # lengths of prefixes
+        # The lengths of two prefixes.
+        passing = 0
+        failing = len(candidates)
         while failing - passing > 1:
             middle = (passing + failing) // 2
             if fails(candidates[:middle] + needed):

@@ -48,7 +48,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     tried = 0
     accepted: dict[tuple[Kind, str], list[Event]] = {}
     for job in chain.from_iterable(jobs.sample()):
-        output, has_quorum = jobs.output_of(job), jobs.calls[job].limits.quorum > 1
+        output = jobs.output_of(job)
+        has_quorum = jobs.calls[job].limits.quorum > 1
         with experiments.campaign.after_baseline() as validator:
             for event, slips_through in _try_wrong_outputs(validator, job, output, has_quorum):
                 tried += 1

@@ -17,12 +17,23 @@ from pyboinc_simulator.plan.metrics import HOST_ON, HostPeriod
 from pyboinc_simulator.volunteers.availability import DAY, HOUR
 
 # Okabe and Ito's colour-blind-safe palette.
-BLUE, ORANGE, GREEN, RED = "#0072b2", "#e69f00", "#009e73", "#d55e00"
-PURPLE, SKY, GREY, LIGHT_GREY = "#cc79a7", "#56b4e9", "#8a8f98", "#e3e6ea"
+BLUE = "#0072b2"
+ORANGE = "#e69f00"
+GREEN = "#009e73"
+RED = "#d55e00"
+PURPLE = "#cc79a7"
+SKY = "#56b4e9"
+GREY = "#8a8f98"
+LIGHT_GREY = "#e3e6ea"
 COLOURS = (BLUE, ORANGE, GREEN, RED, PURPLE, SKY, GREY)
 
-WIDTH, HEIGHT = 760, 280
-_LEFT, _RIGHT, _TOP, _BOTTOM = 88, 16, 26, 44  # margins around the plot area
+WIDTH = 760
+HEIGHT = 280
+# The margins around the plot area.
+_LEFT = 88
+_RIGHT = 16
+_TOP = 26
+_BOTTOM = 44
 _Y_LABEL_X = _LEFT - 7  # where the labels of the y axis end
 _LINE_HEIGHT = 17
 _HEADROOM = 1.06  # the top of the y axis, relative to the highest value
@@ -126,7 +137,8 @@ class _Axes:
 
     def svg(self, *content: str, title: str) -> str:
         """Return the chart: these axes, with *content* on top."""
-        bottom, right = self.height - _BOTTOM, WIDTH - _RIGHT
+        bottom = self.height - _BOTTOM
+        right = WIDTH - _RIGHT
         parts = []
         y_ticks = choose_ticks(self.y_min, self.y_max, 5) if self.y_label else []
         for value, label in _label_ticks(y_ticks):
@@ -162,7 +174,9 @@ def _horizontal_line(y: float, colour: str) -> str:
 
 def _legend(series: Sequence[Series]) -> str:
     """Draw the names and colours of *series* at the top left."""
-    swatch_width, character_width, gap = 14, 7, 16
+    swatch_width = 14
+    character_width = 7
+    gap = 16
     parts = []
     x = float(_LEFT + 8)
     for entry in series:
@@ -176,7 +190,8 @@ def _legend(series: Sequence[Series]) -> str:
 
 def _padded_range(values: Sequence[float]) -> tuple[float, float]:
     """Return the range of *values* with a tenth more on either side, but not below 0."""
-    low, high = min(values, default=0.0), max(values, default=1.0)
+    low = min(values, default=0.0)
+    high = max(values, default=1.0)
     margin = (high - low or high or 1.0) / 10
     return max(0.0, low - margin), high + margin
 
@@ -232,16 +247,19 @@ def draw_cdf(
     points = [(axes.x_min, 0.0)]
     dots = []
     for rank, value in enumerate(ordered, 1):
-        step_bottom, step_top = (value, (rank - 1) / len(values)), (value, rank / len(values))
+        step_bottom = (value, (rank - 1) / len(values))
+        step_top = (value, rank / len(values))
         points += [step_bottom, step_top]
         dots.append(_dot(axes, step_top, BLUE, format_number(value)))
     points.append((axes.x_max, len(ordered) / len(values)))
     staircase = axes.svg_points(points)
     line = f'<polyline points="{staircase}" fill="none" stroke="{BLUE}" stroke-width="2"/>'
     parts = [line, *dots]
-    top, bottom = axes.y(1.0), axes.y(0.0)
+    top = axes.y(1.0)
+    bottom = axes.y(0.0)
     for row, (value, names) in enumerate(names_at.items()):  # a row for each, or labels overlap
-        x, label = axes.x(value), f"{', '.join(names)}: {format_number(value)}"
+        x = axes.x(value)
+        label = f"{', '.join(names)}: {format_number(value)}"
         parts.append(
             f'<line x1="{x}" y1="{top}" x2="{x}" y2="{bottom}" stroke="{RED}" '
             'stroke-dasharray="4 3"/>'
@@ -264,7 +282,9 @@ def draw_bars(
     format_value: Callable[[float], str] = format_number,
 ) -> str:
     """Draw a labelled horizontal bar for each ``(name, value)`` pair."""
-    left, right_margin, row_height = 200, 150, 26
+    left = 200
+    right_margin = 150
+    row_height = 26
     height = row_height * max(len(values), 1) + 12
     max_value = max([value for _, value in values], default=0.0) or 1.0
     parts = []
@@ -310,7 +330,8 @@ def draw_timeline(
             x = axes.x(activity.start / unit.seconds)
             width = max(round(axes.x(min(activity.end, end) / unit.seconds) - x, 1), 0.4)
             padding = 1 if activity.kind == HOST_ON else 4  # a job's bar lies within the uptime's
-            top, bar_height = y + padding, row_height - 2 * padding - 1
+            top = y + padding
+            bar_height = row_height - 2 * padding - 1
             parts.append(
                 f'<rect x="{x}" y="{top}" width="{width}" height="{bar_height}" '
                 f'fill="{colours[activity.kind]}"><title>{escape(activity.description)}</title></rect>'

@@ -245,7 +245,8 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
 
     *host_counts* holds the number of hosts in each plan of the sweep.
     """
-    low, high = min(host_counts), max(host_counts)
+    low = min(host_counts)
+    high = max(host_counts)
     hosts = count_text(low, "host") if low == high else f"{low:,} to {high:,} hosts"
     names = " + ".join(map(with_preset_name, plan.hosts)) or "as recorded"
     kinds = "" if "hosts" in swept_names else f" ({names})"

@@ -106,7 +106,8 @@ class _Simulation:
 
     def run(self, on_progress: Callable[[Progress], object]) -> None:
         """Advance until all jobs are finished, the time is up or nothing more can happen."""
-        world, time_limit = self._world, self._plan.days * DAY
+        world = self._world
+        time_limit = self._plan.days * DAY
         # A stock project takes days over any batch; PyBOINC's may take minutes.
         sampling_interval = HOUR / 4 if self._plan.scheduler_name == "stock" else HOUR / 4096
         next_progress = 0.0
@@ -145,7 +146,8 @@ class _Simulation:
             self._failed.discard(job.sequence)  # a late result has replaced the failure
 
     def _take_sample(self) -> None:
-        done, failed = self._world.counters.jobs_done, len(self._failed)
+        done = self._world.counters.jobs_done
+        failed = len(self._failed)
         running = max(self._jobs_begun - done - failed, 0)
         unsent = self._plan.jobs - self._jobs_begun
         self._samples.append(JobCounts(self._world.now, unsent, running, done, failed))
@@ -164,13 +166,17 @@ class _Simulation:
         )
 
     def _metrics(self, end: float) -> dict[str, float]:
-        counters, jobs, done = self._world.counters, self._plan.jobs, self._world.counters.jobs_done
+        counters = self._world.counters
+        jobs = self._plan.jobs
+        done = self._world.counters.jobs_done
         # Work stops at *end*, but hosts keep contacting the server until the last sample.  An
         # instant run counts as one second, because rates are divided by these times.
-        days, simulated_seconds = (end or 1.0) / DAY, max(self._world.now, 1.0)
+        days = (end or 1.0) / DAY
+        simulated_seconds = max(self._world.now, 1.0)
         world = self._world
         unreported = math.fsum(host.unreported_seconds(world.now) for host in world.hosts)
-        extra_seconds, needed_seconds = self._other_seconds + unreported, self._needed_seconds
+        extra_seconds = self._other_seconds + unreported
+        needed_seconds = self._needed_seconds
         tail_days = math.inf
         if self._is_finished:
             tail_start = list(self._finish_times.values())[math.ceil(0.9 * jobs) - 1]

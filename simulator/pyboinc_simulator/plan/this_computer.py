@@ -29,7 +29,8 @@ def describe_time_alone(*batches: tuple[float, float]) -> str:
     Each batch is a pair: the total size of its jobs and the size of the largest, in GFLOP.
     """
     days = [days_alone(*batch) for batch in batches]
-    shortest, longest = days_text(min(days)), days_text(max(days))
+    shortest = days_text(min(days))
+    longest = days_text(max(days))
     times = shortest if shortest == longest else f"{shortest} to {longest}"
     return f"{times} on this computer's {pluralize(count_cores(), 'core')}"
 
@@ -45,7 +46,8 @@ def measure_gflops() -> float:
     This times a chain of dependent additions, like the operations in BOINC's benchmark.  It uses
     the fastest of many short rounds, because other programs can only slow a round down.
     """
-    numbers, sums = np.ones(_ADDITIONS_PER_ROUND), np.empty(_ADDITIONS_PER_ROUND)
+    numbers = np.ones(_ADDITIONS_PER_ROUND)
+    sums = np.empty(_ADDITIONS_PER_ROUND)
     durations = []
     for _ in range(_ROUNDS):
         began = thread_time()

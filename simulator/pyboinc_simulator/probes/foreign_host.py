@@ -28,9 +28,32 @@ from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import Step, Trait
 
 _INEXACT_FUNCTIONS = (
-    *("exp", "expm1", "log", "log1p", "log2", "log10", "sin", "cos", "tan", "sinh", "cosh", "tanh"),
-    *("asin", "acos", "atan", "atan2", "arcsin", "arccos", "arctan", "arctan2"),
-    *("erf", "erfc", "gamma", "lgamma", "pow", "power"),
+    "exp",
+    "expm1",
+    "log",
+    "log1p",
+    "log2",
+    "log10",
+    "sin",
+    "cos",
+    "tan",
+    "sinh",
+    "cosh",
+    "tanh",
+    "asin",
+    "acos",
+    "atan",
+    "atan2",
+    "arcsin",
+    "arccos",
+    "arctan",
+    "arctan2",
+    "erf",
+    "erfc",
+    "gamma",
+    "lgamma",
+    "pow",
+    "power",
 )
 """The functions of ``math`` and numpy whose last bit IEEE 754 leaves to the system's library."""
 
@@ -172,7 +195,9 @@ class _OtherLastBit:
     """Stands for an inexact *function*, and rounds its results the other way for the user."""
 
     def __init__(self, function: Any, name: str, observer: Observer) -> None:
-        self._function, self._name, self._observer = function, name, observer
+        self._function = function
+        self._name = name
+        self._observer = observer
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._function, name)
@@ -242,7 +267,8 @@ class _Entries:
 
 
 def _reverse_listings(observer: Observer) -> None:
-    real_listdir, real_scandir = os.listdir, os.scandir
+    real_listdir = os.listdir
+    real_scandir = os.scandir
 
     def reverse(path: Any, entries: list[Any]) -> list[Any]:
         directory = path_of(path)
@@ -263,7 +289,8 @@ def _reverse_listings(observer: Observer) -> None:
 def _fix_random_numbers(observer: Observer) -> None:
     import random
 
-    source, real_seed = random.Random(0), random.Random.seed
+    source = random.Random(0)
+    real_seed = random.Random.seed
 
     def system_bytes(size: int) -> bytes:
         if observer.location() and not observer.is_importing():  # numpy seeds itself then

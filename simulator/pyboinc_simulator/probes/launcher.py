@@ -147,7 +147,9 @@ class ProbedJob:
         with (slot / STDERR).open("wb") as stderr:
             process = processes.start_python(
                 "a probe",
-                *("-m", "pyboinc_simulator.probes.probe_process", json.dumps(order)),
+                "-m",
+                "pyboinc_simulator.probes.probe_process",
+                json.dumps(order),
                 cwd=slot,
                 env=environment,
                 stdin=subprocess.DEVNULL,

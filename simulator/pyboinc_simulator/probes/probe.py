@@ -27,8 +27,14 @@ class Trait(StrEnum):
 
 
 FOREIGN_TRAITS = (
-    *(Trait.NO_FILES, Trait.NO_NETWORK, Trait.NO_PROGRAMS, Trait.ENCODING, Trait.WINDOWS),
-    *(Trait.TIME_ZONE, Trait.FILE_ORDER, Trait.HASH_SEED),
+    Trait.NO_FILES,
+    Trait.NO_NETWORK,
+    Trait.NO_PROGRAMS,
+    Trait.ENCODING,
+    Trait.WINDOWS,
+    Trait.TIME_ZONE,
+    Trait.FILE_ORDER,
+    Trait.HASH_SEED,
 )
 """The traits that should not change the output of any job."""
 

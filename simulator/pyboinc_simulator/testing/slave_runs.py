@@ -93,7 +93,10 @@ class SlaveRunner:
         archive.write_bytes(bundle.data)
         self._classes = UserClasses(directory)
         self._classes.add(bundle.modules)
-        self._scratch, self._check, self._terminal, self._around = scratch, check, terminal, around
+        self._scratch = scratch
+        self._check = check
+        self._terminal = terminal
+        self._around = around
         self._job = ProbedJob(
             archive=str(archive),
             slave=bundle.slave,
@@ -137,7 +140,8 @@ class SlaveRunner:
         self, result: ProbeResult, resumed_after: tuple[int, ...], directory: Path
     ) -> None:
         __tracebackhide__ = True
-        slave, kills = self._job.slave, len(result.observed(Step.KILLED))
+        slave = self._job.slave
+        kills = len(result.observed(Step.KILLED))
         if result.output is None and self._check:
             if result.exit_code is None:
                 ending = f"has not ended after {self._job.timeout} s (timeout=)"
@@ -158,7 +162,8 @@ def _new_files(directory: Path, sent: Path) -> dict[str, bytes]:
     """Return the content of the files in *directory* that differ from those in *sent*."""
     files = {}
     for path in sorted(filter(Path.is_file, directory.rglob("*"))):
-        name, content = os.path.relpath(path, directory), path.read_bytes()
+        name = os.path.relpath(path, directory)
+        content = path.read_bytes()
         if not (sent / name).is_file() or (sent / name).read_bytes() != content:
             files[name] = content
     return files

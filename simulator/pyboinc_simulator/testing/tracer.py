@@ -19,13 +19,16 @@ if TYPE_CHECKING:
     from types import FrameType
     from typing import Any
 
-SOURCES, ARCS = "sources", "arcs"
+SOURCES = "sources"
+ARCS = "arcs"
 """File names.  The first has the size and path of each measured file, separated by NULs."""
 
 _HIGH_DESCRIPTOR = 200  # a forked slave closes the low ones
 _YIELDS = opmap["YIELD_VALUE"], opmap["RESUME"]
 
-_stat, _write = os.stat, os.write  # a probe may replace functions of `os`
+# A probe may replace functions of `os`.
+_stat = os.stat
+_write = os.write
 
 
 class Tracer:

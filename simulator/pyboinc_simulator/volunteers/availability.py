@@ -79,7 +79,9 @@ class Availability:
         joins_at: float = 0.0,
         leaves_at: float = math.inf,
     ) -> None:
-        self._model, self._stream, self._leaves_at = model, stream, leaves_at
+        self._model = model
+        self._stream = stream
+        self._leaves_at = leaves_at
         self._cycle_number = 0
         self._next_cycles: list[tuple[float, float]] = []
         """The cached cycles that follow the current one."""
@@ -133,17 +135,21 @@ class Availability:
         """Return the earliest time from now on at which the host is up, or infinity."""
         if self._now < self.up_until:
             return self._now
-        index, start = 0, self.down_until
+        index = 0
+        start = self.down_until
         while start < math.inf:
             up_until, down_until = self._later_cycle(index, start)
             if start < up_until:
                 break
-            index, start = index + 1, down_until
+            index = index + 1
+            start = down_until
         return start
 
     def time_of_uptime(self, uptime: float) -> float:
         """Return the time, now or later, at which the host reaches *uptime*, or infinity."""
-        offset, up_until, down_until = self.uptime_offset, self.up_until, self.down_until
+        offset = self.uptime_offset
+        up_until = self.up_until
+        down_until = self.down_until
         index = 0
         while uptime - offset > up_until:
             if down_until == math.inf:

@@ -27,8 +27,16 @@ _SECOND_FACTOR: Final = 0x94D049BB133111EB
 _UNIT_SCALE: Final = 2.0**-53
 
 # The purposes of draws.  Never renumber them: existing seeds would give different results.
-SPEED, CORES, UP, LIFETIME, JOINING = 0, 1, 2, 4, 5
-ERROR, BACKOFF, TRUST, RELIABILITY, CONNECTION = 6, 8, 9, 11, 12
+SPEED = 0
+CORES = 1
+UP = 2
+LIFETIME = 4
+JOINING = 5
+ERROR = 6
+BACKOFF = 8
+TRUST = 9
+RELIABILITY = 11
+CONNECTION = 12
 JOB_SIZE = 13
 
 WordArray = NDArray[np.uint64]

@@ -108,9 +108,11 @@ def _parse_group(text: str) -> HostGroup:
     if ":" in text:
         kind, _, count = text.rpartition(":")
     elif _is_bare_count(text):
-        kind, count = presets.DEFAULT_HOSTS, text
+        kind = presets.DEFAULT_HOSTS
+        count = text
     else:
-        kind, count = text, ""
+        kind = text
+        count = ""
     name, slash, availability = kind.partition("/")
     group = _find_preset(name)
     if slash:

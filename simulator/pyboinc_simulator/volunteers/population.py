@@ -31,8 +31,10 @@ from pyboinc_simulator.volunteers.availability import (
 from pyboinc_simulator.volunteers.draws import FloatArray
 
 GIGA = 1e9
-DEFAULT_GFLOPS, ONE_CORE = constant(5.0), constant(1.0)
-_ALWAYS_ZERO, _UNLIMITED = constant(0.0), constant(math.inf)
+DEFAULT_GFLOPS = constant(5.0)
+ONE_CORE = constant(1.0)
+_ALWAYS_ZERO = constant(0.0)
+_UNLIMITED = constant(math.inf)
 
 MAX_HOSTS = 10_000_000
 """The largest population: more hosts than BOINC has ever had, and about 1 GB of arrays."""
@@ -133,7 +135,8 @@ class Population:
         model = self._groups[group].availability
         if isinstance(model, HostTraces):
             model = model.of_host(host - self._first_hosts[group])
-        joins_at, leaves_at = self.joins_at.item(host), self.leaves_at.item(host)
+        joins_at = self.joins_at.item(host)
+        leaves_at = self.leaves_at.item(host)
         return Availability(model, self._up_streams.item(host), joins_at, leaves_at)
 
     def computers(self) -> Iterator[Computer]:

@@ -58,8 +58,18 @@ _DATE_PATTERN = re.compile(
 """Matches a date, such as 2024-01-31 or 31.1.2024, and an optional time of day."""
 
 _MONTHS = (
-    *("january", "february", "march", "april", "may", "june", "july", "august"),
-    *("september", "october", "november", "december"),
+    "january",
+    "february",
+    "march",
+    "april",
+    "may",
+    "june",
+    "july",
+    "august",
+    "september",
+    "october",
+    "november",
+    "december",
 )
 
 _NAMED_MONTH_PATTERNS = (
@@ -338,11 +348,13 @@ def _parse_date(text: str, date: re.Match[str], is_day_first: bool | None) -> fl
     if is_day_first is None and date["separator"] == ".":
         is_day_first = True
     if len(first) == 4:
-        year, day = first, last
+        year = first
+        day = last
     elif len(last) != 4 or is_day_first is None:
         raise ValueError(f"{text!r} can be two dates; write it as 2024-01-31 15:00")
     else:
-        year, (day, month) = last, (first, month) if is_day_first else (month, first)
+        year = last
+        (day, month) = (first, month) if is_day_first else (month, first)
     try:
         midnight = datetime(int(year), int(month), int(day))
         moment = datetime.combine(midnight, _parse_clock(date["clock"] or "00:00"))

@@ -85,7 +85,9 @@ class Clock:
         self._stop_time = -inf
 
     def _ring_alarms(self) -> None:
-        times, first_at, others_at = self._times, self._first_at, self._others_at
+        times = self._times
+        first_at = self._first_at
+        others_at = self._others_at
         for event_count in count(self.event_count):
             now = times[0]
             if now > self._stop_time:

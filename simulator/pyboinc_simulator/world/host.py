@@ -76,8 +76,10 @@ class SimulatedHost:
         self._server = server
         self._availability = computer.availability
         self._cores = computer.cores
-        self._joins_at, self._leaves_at = computer.joins_at, computer.leaves_at
-        self._downstream, self._upstream = computer.downstream, computer.upstream
+        self._joins_at = computer.joins_at
+        self._leaves_at = computer.leaves_at
+        self._downstream = computer.downstream
+        self._upstream = computer.upstream
         self._latency = computer.latency
         self._report_sampler = report_sampler
         self._next_reports = bytearray()
@@ -138,7 +140,9 @@ class SimulatedHost:
     def _stay_off(self, now: float) -> float:
         """Return when the computer is next on.  A host that has left drops all its tasks."""
         if now >= self._leaves_at:
-            self._running, self._queue, self._unreported = [], [], []
+            self._running = []
+            self._queue = []
+            self._unreported = []
             return inf
         availability = self._availability
         self._postpone_reports(self._finish_tasks(now, availability.uptime))
@@ -149,7 +153,8 @@ class SimulatedHost:
 
     def _next_event_time(self, uptime: float, min_backlog: float) -> float:
         """Return when the host next reports, finishes, starts or requests a task, or leaves."""
-        running, due = self._running, self._report_at
+        running = self._running
+        due = self._report_at
         if running:
             availability = self._availability
             finish_at = running[0].finish_uptime - availability.uptime_offset
@@ -172,7 +177,8 @@ class SimulatedHost:
 
         Returns infinity if a task finishes first, because the time is recomputed at that point.
         """
-        running, backlog = self._running, self._backlog(uptime)
+        running = self._running
+        backlog = self._backlog(uptime)
         if backlog < min_backlog + _ROUNDING_SECONDS:
             return self._may_request_at
         if running:
@@ -232,7 +238,8 @@ class SimulatedHost:
         A task whose input will arrive while the computer is still on is started in advance, with a
         later start time.  That saves an event, and no other task could overtake it.
         """
-        running, queue = self._running, self._queue
+        running = self._running
+        queue = self._queue
         while queue and len(running) < self._cores:
             task = queue[0]
             if task.downloaded_at <= now:
@@ -254,7 +261,8 @@ class SimulatedHost:
 
     def _finish_tasks(self, now: float, uptime: float) -> list[HostTask]:
         """Upload the outputs of finished tasks, and return the tasks that are to be reported."""
-        running, finished = self._running, []
+        running = self._running
+        finished = []
         while running and running[0].finish_uptime <= uptime + _ROUNDING_SECONDS:
             task = running.pop(0)
             self._sum_of_finish_uptimes = (
@@ -285,11 +293,13 @@ class SimulatedHost:
 
     def _report(self, just_finished: list[HostTask], now: float) -> None:
         """Contact the server: report all uploaded tasks, and drop those that it no longer needs."""
-        server, tasks = self._server, just_finished
+        server = self._server
+        tasks = just_finished
         server.counters.requests += 1
         if self._report_at < inf:
             tasks = self._unreported + just_finished
-            self._unreported, self._report_at = [], inf
+            self._unreported = []
+            self._report_at = inf
         for task in tasks:
             if task.reportable_at > now + _UPLOAD_MARGIN_SECONDS:
                 self._postpone_reports([task])

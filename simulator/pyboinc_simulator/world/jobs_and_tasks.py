@@ -63,7 +63,8 @@ class HostTask:
         return self.cpu_seconds - min(max(self.finish_uptime - uptime, 0.0), self.cpu_seconds)
 
     def assign_fate(self, fate: TaskFate, sent_at: float) -> None:
-        self.report, self.cpu_seconds = fate.report, fate.cpu_seconds
+        self.report = fate.report
+        self.cpu_seconds = fate.cpu_seconds
         self.reportable_at = sent_at + fate.min_report_delay
         self.is_reported_twice = fate.is_reported_twice
 

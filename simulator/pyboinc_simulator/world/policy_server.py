@@ -88,7 +88,8 @@ class PolicyServer(SimulatedServer):
 
     def assign(self, client: ScheduledHost, held: int, now: float) -> list[HostTask]:
         """Return the new tasks for a *client* that has *held* unfinished ones."""
-        host, tasks = client.record, []
+        host = client.record
+        tasks = []
         while client.backups:
             job = client.backups.pop()
             self._add_backup(job)
@@ -188,7 +189,8 @@ class PolicyServer(SimulatedServer):
             self._clients[host].poll(now)
 
     def _open_jobs(self) -> Iterator[OpenJob]:
-        work, interval = self._size.work, self.policies.request_interval
+        work = self._size.work
+        interval = self.policies.request_interval
         for job, tasks in self._tasks.items():
             state = job.state
             if state.unsent or state.daemons_due or state.workunit.finished:
@@ -196,7 +198,8 @@ class PolicyServer(SimulatedServer):
             running = []
             for task in tasks:
                 client = self._clients[task.host]
-                started_at, silent_since = client.started_at[task], client.off_since + interval
+                started_at = client.started_at[task]
+                silent_since = client.off_since + interval
                 running.append(Running(work / client.record.flops, started_at, silent_since))
             needed = policy.successes_needed(state.workunit, state.results)
             yield OpenJob(job, needed, running, self._backups.get(job, 0), job.hosts)

@@ -51,7 +51,9 @@ class PromptHost(SimulatedHost):
 
     def _step(self, now: float) -> float:
         """Report, abort, request and start tasks; return the time of the next event."""
-        availability, server, client = self._availability, self._server, self._client
+        availability = self._availability
+        server = self._server
+        client = self._client
         if now >= availability.up_until:
             availability.advance_to(now)
             if not availability.is_up:
@@ -63,7 +65,8 @@ class PromptHost(SimulatedHost):
         self._report(self._finish_tasks(now, uptime), now)
         if client.unneeded:
             self._abort(client.unneeded, uptime)
-        running, queue = self._running, self._queue
+        running = self._running
+        queue = self._queue
         tasks = server.assign(client, len(running) + len(queue), now)
         reply_at = server.schedule_reply(now, len(tasks)) if server.replies_take_time else now
         self._receive(tasks, now, reply_at)

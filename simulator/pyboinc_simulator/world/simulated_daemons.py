@@ -85,7 +85,9 @@ class _Daemon:
     ) -> None:
         self._backend = backend
         self._event = event
-        self._interval, self._phase, self._duration = interval, phase, duration
+        self._interval = interval
+        self._phase = phase
+        self._duration = duration
         self._passes: deque[list[Job]] = deque()  # the jobs of each scheduled pass
         self._wakes_at = 0.0  # for the last of these passes
 
@@ -94,7 +96,8 @@ class _Daemon:
         if self._passes and now <= self._wakes_at:
             self._passes[-1].append(job)
             return
-        interval, phase = self._interval, self._phase
+        interval = self._interval
+        phase = self._phase
         self._wakes_at = ceil((now - phase) / interval) * interval + phase if interval else now
         self._passes.append([job])
         clock.set_alarm(self, self._wakes_at + self._duration)
@@ -146,7 +149,8 @@ class Backend:
             self._daemons[event].enqueue(job, self._clock)
 
     def _record_verdicts(self, job: Job, verdicts: tuple[tuple[int, bool], ...]) -> None:
-        counters, work = self._counters, job.flops
+        counters = self._counters
+        work = job.flops
         for instance, is_valid in verdicts:
             if is_valid:
                 counters.valid += 1

@@ -129,7 +129,8 @@ class SimulatedServer:
         if self.policies.daily_result_quota:
             day = int(now / DAY)
             if day != host.last_request_day:
-                host.last_request_day, host.tasks_sent_before_today = day, host.tasks_sent
+                host.last_request_day = day
+                host.tasks_sent_before_today = host.tasks_sent
             sent_today = host.tasks_sent - host.tasks_sent_before_today
             max_tasks = min(max_tasks, host.quota * host.cores - sent_today)
         return 0 if now - host.last_sent_at < self.policies.min_sendwork_interval else max_tasks
@@ -144,7 +145,8 @@ class SimulatedServer:
                 self._replicate_unless_trusted(job, host)
             host.tasks_sent += 1
             host.last_sent_at = now
-        state, deadlines = job.state, job.deadlines
+        state = job.state
+        deadlines = job.deadlines
         job.state = (state.changes[instance][SEND] or state.after(SEND, instance)).new_state
         job.hosts[instance] = host
         self.counters.sent += 1
@@ -176,7 +178,9 @@ class SimulatedServer:
         return replied_at
 
     def accept_report(self, host: HostRecord, task: HostTask) -> None:
-        job, event, counters = task.job, task.report, self.counters
+        job = task.job
+        event = task.report
+        counters = self.counters
         if self.on_task_event is not None:
             self.on_task_event(event, task)
         job.deadlines.awaited.pop(task, None)

@@ -27,7 +27,8 @@ NOW: Final = 0.0
 
 ANY_HOST: Final = ""
 
-RIGHT_OUTPUT, UNUSABLE_OUTPUT = "right", "garbage"
+RIGHT_OUTPUT = "right"
+UNUSABLE_OUTPUT = "garbage"
 """Labels of outputs; a wrong one is ("wrong", instance)."""
 
 DAEMONS = rules.DEFAULT_ORDER
@@ -271,7 +272,8 @@ def _is_usable(output: Output) -> bool:
 
 def _new_verdicts(before: Results, after: Results) -> tuple[tuple[int, bool], ...]:
     """Return ``(instance, is_valid)`` for each verdict in *after* that is not in *before*."""
-    valid, invalid = rules.ValidateState.VALID, rules.ValidateState.INVALID
+    valid = rules.ValidateState.VALID
+    invalid = rules.ValidateState.INVALID
     return tuple(
         (new.instance, new.validate_state == valid)
         for old, new in zip(before, after, strict=False)  # new instances have no verdict

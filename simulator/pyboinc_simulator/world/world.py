@@ -109,7 +109,8 @@ class World:
             self.clock.run_until(min(until, self.now + idle_seconds))
             if self.now >= until or self._count_task_events() == events_before:
                 break
-        outcomes, self._outcomes = self._outcomes, []
+        outcomes = self._outcomes
+        self._outcomes = []
         return outcomes
 
     def _keep_outcome(self, job: Job, assimilation: Assimilation) -> None:

@@ -102,7 +102,8 @@ class Register(RunProgram):
 
     def do(self, root: Path) -> None:
         output = self.run(root)
-        project, record = self.project, self.project.record
+        project = self.project
+        record = self.project.record
         registered = read_registration_if_possible(project.login, project.app)
         if registered and not self.labels <= registered.labels(project.app, self.versions):
             raise self.make_error(output)

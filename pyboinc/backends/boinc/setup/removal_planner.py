@@ -193,7 +193,8 @@ class RemovalPlanner:
 
     def _plan_files_of_batches(self) -> None:
         """Plan to delete what users' programs left behind, except for undelivered outputs."""
-        project, own = self._project, self._project.pyboinc_folder
+        project = self._project
+        own = self._project.pyboinc_folder
         for name in _list_contents(project.root / "templates"):
             if re.fullmatch(rf"{project.app}_[0-9a-f]{{16}}_in", name):
                 self._plan_delete(f"templates/{name}")
@@ -225,7 +226,8 @@ class RemovalPlanner:
 
 def _refuse_while_in_use(project: OwnedProject) -> None:
     """Raise if any batch, output or job is outstanding, or if that can't be determined."""
-    batches, kept = project.pyboinc_folder / "batches", project.pyboinc_folder / "kept"
+    batches = project.pyboinc_folder / "batches"
+    kept = project.pyboinc_folder / "kept"
     running = []
     for batch in _list_contents(batches):
         directory = BatchRegistration.from_bytes((batches / batch).read_bytes()).job_directory

@@ -67,7 +67,8 @@ class AddBuiltVersions:
         return "build  app versions, and add them to apps/, project.xml and the database"
 
     def do(self, root: Path) -> None:
-        project, plan = self.project, SetupPlan(self.project)
+        project = self.project
+        plan = SetupPlan(self.project)
         public_key = signing.public_key(signing.load(project.server_key_file))
         # Hosts cache files by name, so the numbers of retired versions can't be used again.
         registered = registration.read_registration_if_possible(project.login, project.app)

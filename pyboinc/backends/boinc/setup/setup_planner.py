@@ -166,7 +166,9 @@ class SetupPlanner:
                 self._plan.steps.append(SetMode(self._project.relative_name(key), 0o600))
 
     def _plan_key_and_versions(self) -> None:
-        project, request, steps = self._project, self._request, self._plan.steps
+        project = self._project
+        request = self._request
+        steps = self._plan.steps
         # The key that setup made is only a default: it yields to the owner's key and versions.
         may_replace_key = request.force or bool(project.record.uses_server_key and request.apps)
         used_server_key = project.record.uses_server_key
@@ -195,15 +197,14 @@ class SetupPlanner:
 
     def _uses_server_key(self) -> bool:
         """Return whether the project's key is, or is to be, the private key on this server."""
-        project, request = self._project, self._request
+        project = self._project
+        request = self._request
         if request.public_key:
             return False
         if project.record.uses_server_key and project.server_key_file.exists():
             return True
-        has_key, app_directory = (
-            project.public_key_file.exists(),
-            project.path(f"apps/{project.app}"),
-        )
+        has_key = project.public_key_file.exists()
+        app_directory = project.path(f"apps/{project.app}")
         is_key_chosen = bool(has_key or request.apps or versions_in(app_directory))
         if request.make_key and is_key_chosen:
             raise ConfigurationError(
@@ -240,7 +241,8 @@ class SetupPlanner:
 
     def _plan_config_xml(self) -> ConfigEditor:
         """Plan to edit config.xml and restart the affected daemons; return the edited file."""
-        project, app = self._project, self._project.app
+        project = self._project
+        app = self._project.app
         before, _ = project.read_xml(CONFIG_XML)
         config = ConfigEditor(before, project.record.edits.setdefault(CONFIG_XML, []))
         old_daemons = config.daemons
@@ -322,7 +324,8 @@ class SetupPlanner:
 
     def _plan_record(self) -> None:
         """Plan to save the record as soon as its directory exists, ahead of all other steps."""
-        steps, save_record = self._plan.steps, self._project.save_record_step()
+        steps = self._plan.steps
+        save_record = self._project.save_record_step()
         if steps and self._project.read_file(save_record.name) != save_record.data:
             make_directory = MakeDirectory(PYBOINC_FOLDER)
             position = steps.index(make_directory) + 1 if make_directory in steps else 0

@@ -16,7 +16,9 @@ from pyboinc import disk
 from pyboinc.errors import BackendError
 from pyboinc.formatting import shell_quote
 
-_DIRECTORY_MODE, _FILE_MODE, _PROGRAM_MODE = 0o2775, 0o664, 0o775
+_DIRECTORY_MODE = 0o2775
+_FILE_MODE = 0o664
+_PROGRAM_MODE = 0o775
 """Group-writable modes for PyBOINC's files; the project's group includes the web server's user."""
 
 _SECRET_ELEMENT_PATTERN = re.compile(
@@ -90,17 +92,21 @@ class WriteFile:
             return f"write  {self.name} ({len(self.data):,} bytes)"
         backup_line = f"keep   {self.backup}  (a backup)\n" if self.backup else ""
         names = f"a/{self.name}", f"b/{self.name}"
-        old, new = _lines_without_secrets(self.before), _lines_without_secrets(self.data)
+        old = _lines_without_secrets(self.before)
+        new = _lines_without_secrets(self.data)
         return backup_line + "\n".join(difflib.unified_diff(old, new, *names, lineterm=""))
 
     def do(self, root: Path) -> None:
         path = Path(os.path.realpath(root / self.name))
         if self.is_program:
-            group_source, mode = root, _PROGRAM_MODE
+            group_source = root
+            mode = _PROGRAM_MODE
         elif path.exists():
-            group_source, mode = path, stat.S_IMODE(path.stat().st_mode)
+            group_source = path
+            mode = stat.S_IMODE(path.stat().st_mode)
         else:
-            group_source, mode = root, _FILE_MODE
+            group_source = root
+            mode = _FILE_MODE
         if self.backup and self.before is not None:
             _write(root / self.backup, self.before, group_source, mode)
         _write(path, self.data, group_source, mode)

@@ -44,7 +44,10 @@ from pyboinc.validation.output_rules import OutputValidator
 from pyboinc.validation.stand_in_classes import compare_without_classes
 from pyboinc.worker.isolated_validator import NoAnswer, call_in_fork
 
-ACCEPT, RETRY_LATER, PROJECT_BROKEN, REJECT = 0, 3, 4, 20
+ACCEPT = 0
+RETRY_LATER = 3
+PROJECT_BROKEN = 4
+REJECT = 20
 
 TIMEOUT_SECONDS = 60.0
 """How long the user's functions may run before the output is rejected."""
@@ -127,7 +130,8 @@ def _compare(paths: list[Path]) -> str | None:
     """Return why two results disagree, or None.  Each half of *paths* belongs to one of them."""
     outputs = [_read_output(path) for path in paths]
     half = len(paths) // 2
-    first, second = outputs[:half], outputs[half:]
+    first = outputs[:half]
+    second = outputs[half:]
     disagreement = f"does not agree with {paths[half].name}"
 
     def check(rules: OutputValidator) -> str | None:
