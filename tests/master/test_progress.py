@@ -267,22 +267,24 @@ def test_failed_terminal_is_not_retried() -> None:
     assert stream.writes < 20
 
 
-def test_closed_stream_gets_no_output() -> None:
-    """Robust: a display made for a closed stream says nothing."""
+def test_display_on_a_closed_stream_prints_nowhere_else(capfd: pytest.CaptureFixture) -> None:
     stream = io.StringIO()
     stream.close()
     shown = display(stream, Clock())
     shown.note("attention")
     shown.close()
+    assert capfd.readouterr() == ("", "")
 
 
-def test_master_runs_without_stderr(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Robust: a master started without any stderr runs."""
+def test_display_without_stderr_does_not_print_to_stdout(
+    capfd: pytest.CaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(sys, "stderr", None)
     shown = Display(settings())
     shown.note("attention")
     shown.show(counts(1), 1)
     shown.close()
+    assert capfd.readouterr().out == ""
 
 
 def test_show_computes_nothing_between_updates(monkeypatch: pytest.MonkeyPatch) -> None:
