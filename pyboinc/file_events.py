@@ -13,11 +13,9 @@ Every job imports this module, so it imports only what jobs load anyway.
 from __future__ import annotations
 
 import os
-from functools import wraps
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
-    from collections.abc import Callable
     from typing import Any
 
 # The operations.
@@ -136,23 +134,6 @@ def _unquote(text: str) -> str:
         is_escape = len(part) >= 2 and _HEX_DIGITS.issuperset(part[:2])
         decoded += bytes([int(part[:2], 16)]) + part[2:] if is_escape else b"%" + part
     return os.fsdecode(decoded)
-
-
-def observing(function: Callable[..., Any], report: Callable[[Any, int | None], None]) -> Any:
-    """Return a replacement for ``os.stat`` or another *function* of ``os`` with no audit event.
-
-    It calls *report* with the path and the ``dir_fd`` before each call.
-    """
-
-    @wraps(function)
-    def observed(path: Any, **keywords: Any) -> Any:
-        report(path, keywords.get("dir_fd"))
-        return function(path, **keywords)
-
-    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
-        if function in functions:
-            functions.add(observed)
-    return observed
 
 
 def path_of(file: object, directory: int | None = None) -> str | None:

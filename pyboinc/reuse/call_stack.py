@@ -15,7 +15,6 @@ from typing import NamedTuple
 
 from pyboinc.user_code import is_stdlib_file, is_users_file
 
-_OBSERVERS = "pyboinc.reuse.", "pyboinc.file_events"
 _IMPORT_MODULES = ("importlib._bootstrap", "_frozen_importlib")
 
 _INTERMEDIATE_MODULES = frozenset(
@@ -71,7 +70,7 @@ class Request(NamedTuple):
 def current_request() -> Request:
     """Return the request that raised the current audit event."""
     frame: FrameType | None = sys._getframe()
-    while frame is not None and _module_of(frame).startswith(_OBSERVERS):
+    while frame is not None and _module_of(frame).startswith("pyboinc.reuse."):
         frame = frame.f_back
     library_frames: list[tuple[str, str]] = []
     while frame is not None:

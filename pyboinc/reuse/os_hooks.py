@@ -15,12 +15,10 @@ import sys
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from fcntl import ioctl
-from functools import cache
+from functools import cache, wraps
 from hashlib import blake2b
 from termios import FIONREAD
 from typing import Any, cast
-
-from pyboinc.file_events import observing
 
 # The names of the events that are reported.
 VARIABLE_READ = "pyboinc.environ"
@@ -114,8 +112,21 @@ def _patch_all() -> None:
 
 
 def _patch_stat_and_readlink() -> None:
-    os.stat = observing(os.stat, lambda *arguments: _listener(STAT_CALLED, arguments))
-    os.readlink = observing(os.readlink, lambda *arguments: _listener(LINK_READ, arguments))
+    real_stat, real_readlink = os.stat, os.readlink
+
+    @wraps(real_stat)
+    def stat(path: Any, *, dir_fd: int | None = None, follow_symlinks: bool = True) -> Any:
+        _listener(STAT_CALLED, (path, dir_fd))
+        return real_stat(path, dir_fd=dir_fd, follow_symlinks=follow_symlinks)
+
+    @wraps(real_readlink)
+    def readlink(path: Any, *, dir_fd: int | None = None) -> Any:
+        _listener(LINK_READ, (path, dir_fd))
+        return real_readlink(path, dir_fd=dir_fd)
+
+    for functions in (os.supports_dir_fd, os.supports_fd, os.supports_follow_symlinks):
+        functions.update(new for new in (stat, readlink) if new.__wrapped__ in functions)
+    os.stat, os.readlink = stat, readlink
 
 
 def _reporting_input(read: Callable[..., Any]) -> Callable[..., Any]:

@@ -5,16 +5,12 @@ them.  :mod:`pyboinc.worker.read_recorder` leaves an *entry* for each: a small f
 data file's name and the hashes of its versions that count as unchanged, each ending in a zero byte.
 An entry with a suffix, such as ``.written``, says that slaves or the program write the data file.
 A change that they made themselves does not invalidate any result.
-
-An entry for a directory that slaves list has its names.  A file that is added or removed counts
-like one that is changed.
 """
 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable, Iterator
-from fnmatch import fnmatch
+from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -22,14 +18,14 @@ from typing import NamedTuple
 from pyboinc import disk
 from pyboinc.analysis.file_digests import file_fingerprint, load_digests
 from pyboinc.jobdir import JobDirectory
-from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
 from pyboinc.reuse.fingerprint import files_written_by_program
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import DependencyChange, ReadKind, StateReader, find_changes
-from pyboinc.reuse.recorder import is_hidden, may_be_data
+from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.files import READ_BY_SLAVES
-from pyboinc.user_code import is_shared_folder
-from pyboinc.worker.read_recorder import LISTING_SUFFIX, MISSING, WRITTEN_SUFFIX
+from pyboinc.worker.read_recorder import WRITTEN_SUFFIX
+
+_MISSING = "is gone"  # stored in place of a hash
 
 
 class _ReadEntry(NamedTuple):
@@ -38,23 +34,13 @@ class _ReadEntry(NamedTuple):
     hashes: list[str]
 
 
-class _ChangedListing(NamedTuple):
-    location: Path
-    new_entry: bytes
-    changes_by_user: dict[str, str]
-    """How each file has changed, by its name."""
-
-
 def find_changed_reads(directory: JobDirectory) -> list[DependencyChange]:
     """Return the changes that the user has made to files that slaves read."""
-    changes = {}
-    for entry, new_hash, by_program in _find_changed_files(directory):
-        if not by_program:
-            description = "is new" if entry.hashes == [MISSING] else "changed"
-            changes[entry.data_file] = MISSING if new_hash == MISSING else description
-    for listing in _find_changed_listings(directory):
-        changes |= listing.changes_by_user
-    return [DependencyChange(*change) for change in changes.items()]
+    return [
+        DependencyChange(entry.data_file, "is gone" if new_hash == _MISSING else "changed")
+        for entry, new_hash, by_program in _find_changed_files(directory)
+        if not by_program
+    ]
 
 
 def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
@@ -68,53 +54,10 @@ def record_changed_reads(directory: JobDirectory, accept: bool) -> None:
         location = entry.location
         # The list of the program's writes is reset when it makes new calls, so mark the file here.
         # One that it has only moved away stays watched: the user may put new data in its place.
-        if by_program and new_hash != MISSING:
+        if by_program and new_hash != _MISSING:
             location = location.with_suffix(WRITTEN_SUFFIX)
         contents[location] = os.fsencode("\0".join([entry.data_file, *hashes, ""]))
-    for listing in _find_changed_listings(directory):
-        contents[listing.location] = listing.new_entry
     disk.publish_all(contents)
-
-
-def _find_changed_listings(directory: JobDirectory) -> Iterator[_ChangedListing]:
-    entries = list(_read_entries(directory.state / READ_BY_SLAVES))
-    listings = [entry for entry in entries if entry.location.suffix == LISTING_SUFFIX]
-    if not listings:
-        return
-    paths = StateReader(directory.path, handler_changes={})
-    written = _written_files(directory, entries)
-    # The program's own change also explains the directories that lead to the file.
-    explained = written | {str(parent) for name in written for parent in Path(name).parents}
-    # Whether the program has moved a file that slaves read is decided by its content.
-    read = {entry.data_file for entry in entries if not entry.location.suffix}
-    explained |= {name for name in read if not os.path.lexists(paths.path_of(name))}
-    for entry in listings:
-        listed = os.path.normpath(paths.path_of(entry.data_file))
-        patterns, *old_names = entry.hashes
-        names = set(disk.listing_if_any(Path(listed)))
-        if names == set(old_names) or (names and is_shared_folder(listed)):
-            continue
-        changes = {}
-        for name in sorted(names.symmetric_difference(old_names)):
-            path = os.path.join(listed, name)
-            is_selected = any(fnmatch(name, pattern) for pattern in patterns.split("/"))
-            is_outcomes = paths.name_of(path) in OUTCOME_DIRECTORIES
-            is_data = may_be_data(path) and not is_hidden(path) and not is_outcomes
-            if is_selected and is_data and paths.name_of(path) not in explained:
-                changes[paths.name_of(path)] = "is new" if name in names else MISSING
-        new_entry = os.fsencode("\0".join([entry.data_file, patterns, *sorted(names), ""]))
-        yield _ChangedListing(entry.location, new_entry, changes)
-
-
-def _written_files(directory: JobDirectory, entries: Iterable[_ReadEntry]) -> set[str]:
-    """Return the names of the files that the program or its slaves have changed."""
-    paths = StateReader(directory.path, handler_changes={})
-    written = files_written_by_program(directory)  # in earlier runs
-    written.update(map(paths.name_of, PROGRAM_READS.written))  # in this run
-    written.update(
-        entry.data_file for entry in entries if entry.location.suffix not in ("", LISTING_SUFFIX)
-    )
-    return written
 
 
 def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_ReadEntry, str, bool]]:
@@ -124,7 +67,9 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_ReadEntry, s
         return
     load_digests(directory.state)  # a cache that spares hashing unchanged files
     paths = StateReader(directory.path, handler_changes={})
-    written = _written_files(directory, entries.values())
+    written = files_written_by_program(directory)  # in earlier runs
+    written.update(map(paths.name_of, PROGRAM_READS.written))  # in this run
+    written.update(entry.data_file for location, entry in entries.items() if location.suffix)
     written_hashes = cache(lambda: {file_fingerprint(paths.path_of(name)) for name in written})
 
     inputs = {
@@ -135,13 +80,13 @@ def _find_changed_files(directory: JobDirectory) -> Iterator[tuple[_ReadEntry, s
         and may_be_data(paths.path_of(entry.data_file))
     }
     record = {ReadKind.CONTENT: {name: tuple(entry.hashes) for name, entry in inputs.items()}}
-    for change in find_changes(record, lambda kind, name: paths.state(kind, name) or MISSING):
+    for change in find_changes(record, lambda kind, name: paths.state(kind, name) or _MISSING):
         entry = inputs[change.subject]
         path = paths.path_of(change.subject)
-        new_hash = file_fingerprint(path) or MISSING
+        new_hash = file_fingerprint(path) or _MISSING
         removed_parents = [str(parent) for parent in Path(path).parents if not parent.exists()]
         by_program = not written.isdisjoint(map(paths.name_of, [path, *removed_parents]))
-        if new_hash == MISSING and not by_program:  # it may have moved the file, say to done/
+        if new_hash == _MISSING and not by_program:  # it may have moved the file, say to done/
             by_program = not written_hashes().isdisjoint(entry.hashes)
         yield entry, new_hash, by_program
 

@@ -3,14 +3,12 @@
 If a file that a job read has changed by the next run, the user is told that results may be stale.
 The record is a directory with one entry per file, named by a hash of the file's path:
 
-    HASH            a job read the file, or found it missing
+    HASH            a job read the file
     HASH.written    a job wrote it, so a change is the program's own doing
     HASH.open-PID   a job has it open as a database and may write it; remains after a kill
-    HASH.listing    a job listed the directory
 
-An entry contains the path and a digest of the content, each followed by a zero byte.  That of a
-listing has the path, the glob patterns that select names, and then each name.  Every job runs this
-code, so it imports only modules that jobs load anyway.
+An entry contains the path and a digest of the content, each followed by a zero byte.  Every job
+runs this code, so it imports only modules that jobs load anyway.
 """
 
 from __future__ import annotations
@@ -28,21 +26,10 @@ from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from types import FrameType
     from typing import Any
 
 WRITTEN_SUFFIX = ".written"
-LISTING_SUFFIX = ".listing"
-MISSING = "is gone"  # stored in place of a digest
-
 _MAX_VALUES_SEARCHED = 1000
-
-_CHANGES = file_events.MAKE_DIRECTORY, file_events.REMOVE, file_events.REMOVE_DIRECTORY
-
-_PATTERN_POSITIONS = {"glob.glob": 0, "pathlib.Path.glob": 1, "pathlib.Path.rglob": 1}
-"""Which argument of an audit event is a glob pattern."""
-
-_PATH_MODULES = "genericpath", "glob", "pathlib", "posixpath"
 
 _FILE_CLOCK = 5 if sys.platform == "linux" else time.CLOCK_REALTIME
 """The clock used for file timestamps; 5 is Linux's CLOCK_REALTIME_COARSE."""
@@ -66,13 +53,8 @@ class ReadRecorder:
         self._start_time_ns = time.clock_gettime_ns(_FILE_CLOCK)
         self._seen_paths: set[str] = set()
         self._databases: set[str] = set()
-        self._missing: set[str] = set()
-        self._listed: set[str] = set()
-        self._glob_patterns: set[str] = set()  # for single names, such as "*.csv"
-        self._own_prefixes = f"{state_directory}/", f"{real_slots_directory}/"
         self._open_suffix = f".open-{os.getpid()}"
         sys.addaudithook(self._audit_hook)
-        os.stat = file_events.observing(os.stat, self._on_stat)
 
     def finish(self, job_input: object) -> None:
         """Record the files that C libraries may have used: databases, and paths in the input.
@@ -88,43 +70,21 @@ class ReadRecorder:
                     os.unlink(self._entry_path(path, self._open_suffix))
             except (OSError, ValueError):
                 pass  # not a valid file name, or the disk is full
-        try:
-            self._record_created_files()
-        except OSError:
-            pass  # a listed directory is gone, or the disk is full
-
-    def _record_created_files(self) -> None:
-        """Record what has appeared where the job has looked, as its subprocess may have made it."""
-        paths = list(self._missing)
-        for directory in filter(self._has_changed_during_job, list(self._listed)):
-            paths += [f"{directory}/{name}" for name in os.listdir(directory)]
-        for path in filter(self._has_changed_during_job, paths):
-            self._write_entry(path, WRITTEN_SUFFIX)
-
-    def _has_changed_during_job(self, path: str) -> bool:
-        if not os.path.exists(path):
-            return False
-        return self._start_time_ns <= os.stat(path).st_ctime_ns <= time.time_ns()
 
     def _audit_hook(self, name: str, arguments: tuple[Any, ...]) -> None:
-        if name in _PATTERN_POSITIONS:
-            self._glob_patterns.update(str(arguments[_PATTERN_POSITIONS[name]]).split("/"))
         event = file_events.decode(name, arguments)
         if event is None:
             return
         try:
             if event.operation == file_events.DATABASE:
                 self._on_connect(event.path)
-            elif event.writes or event.operation in _CHANGES:
+            elif event.writes or event.operation in (file_events.REMOVE, file_events.REMOVE_TREE):
                 self._on_write(event.path)
             elif event.operation == file_events.RENAME:
                 self._on_write(event.path)
                 self._on_write(event.target)
             elif event.operation == file_events.OPEN:
                 self._on_read(event.path)
-                self._on_lookup(event.path, sys._getframe(1))
-            elif event.operation == file_events.LIST:
-                self._on_listing(event.path, sys._getframe(1))
         except (OSError, ValueError):
             pass  # the job's own operation will report any error
 
@@ -134,38 +94,6 @@ class ReadRecorder:
             self._seen_paths.add(path)
             if not self._has_entry(path):
                 self._record_use(path)
-
-    def _on_stat(self, file: Any, directory: int | None) -> None:
-        try:
-            if path := file_events.path_of(file, directory):
-                self._on_lookup(path, sys._getframe(2))
-        except (OSError, ValueError):
-            pass  # the job's own operation will report any error
-
-    def _on_lookup(self, path: str, caller: FrameType) -> None:
-        """Record a file that the slave's own code misses; libraries look for many in vain."""
-        while caller.f_back is not None and _module_of(caller) in _PATH_MODULES:
-            caller = caller.f_back
-        is_slaves = caller.f_code.co_filename.startswith(self._own_prefixes)
-        if is_slaves and self._data_path(path) and not os.path.lexists(path):
-            self._missing.add(path)
-            self._write_entry(path, content_digest=MISSING)
-
-    def _on_listing(self, directory: str, caller: FrameType) -> None:
-        module = _module_of(caller)
-        is_import = module in ("importlib", "_frozen_importlib_external") or directory in sys.path
-        if is_import or module == "pyboinc" or not self._data_path(directory):
-            return
-        is_glob = module in _PATH_MODULES and caller.f_code.co_name != "iterdir"
-        patterns = "/".join(sorted(self._glob_patterns)) if is_glob else "*"
-        self._listed.add(directory)
-        name = self._stored_path(f"{directory}/") or "."
-        entry = self._entry_path(f"{name}\0{patterns}", LISTING_SUFFIX)
-        if not (os.path.exists(entry) and os.path.getsize(entry)):
-            names = os.listdir(directory) if os.path.isdir(directory) else []
-            fields = name, patterns, *names, ""
-            os.makedirs(self._record_directory, 0o700, exist_ok=True)
-            write_bytes(entry, os.fsencode("\0".join(fields)))
 
     def _on_write(self, file: str) -> None:
         if path := self._data_path(file):
@@ -185,7 +113,7 @@ class ReadRecorder:
     def _record_use(self, path: str) -> None:
         if not os.path.isfile(path):
             return
-        if self._has_changed_during_job(path):
+        if self._start_time_ns <= os.stat(path).st_ctime_ns <= time.time_ns():
             self._write_entry(path, WRITTEN_SUFFIX)  # by a subprocess, for example
         elif not self._has_entry(path):
             self._seen_paths.add(path)  # so that the hook ignores our own read
@@ -208,10 +136,6 @@ class ReadRecorder:
     def _stored_path(self, path: str) -> str:
         """Return *path*, relative if it is in the job directory, which may be moved."""
         return path.removeprefix(self._job_directory)
-
-
-def _module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
 
 
 def _find_paths(job_input: object) -> Iterator[str]:
