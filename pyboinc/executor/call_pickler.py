@@ -17,7 +17,12 @@ from weakref import WeakMethod, ref
 
 from pyboinc import disk
 from pyboinc.executor.exceptions import append_advice
-from pyboinc.executor.pickles import dumps, has_local_function, key_suffix_of, save_pickle
+from pyboinc.executor.pickles import (
+    cache_invalidation_suffix,
+    dumps,
+    has_local_function,
+    save_pickle,
+)
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
 from pyboinc.executor.surroundings import find_dependencies
 from pyboinc.reuse.hashing import digest, text_of
@@ -56,7 +61,7 @@ class CallPickler:
         self.has_shared_memory = False
         """Whether the function or the arguments of any call so far have it."""
         self.function_digest = self._hash_dependencies(dependencies)
-        self._key_suffix = key_suffix_of(function)
+        self._suffix = cache_invalidation_suffix(function)
         self._original = _weak_reference(function)
         self._names_read = dependencies.names_read
         self._call_counts = call_counts
@@ -89,7 +94,7 @@ class CallPickler:
             if state == self._first_state:
                 return _IN_COPY
         path = save_pickle(dumps(function), self._directory)
-        identity = self._hash_dependencies(dependencies) + key_suffix_of(function)
+        identity = self._hash_dependencies(dependencies) + cache_invalidation_suffix(function)
         return _SavedFunction(function, path, identity)
 
     def _pickle_call(
@@ -107,7 +112,7 @@ class CallPickler:
             self.first_arguments = self._hash_objects({**dict(enumerate(arguments, 1)), **keywords})
         identity = saved.digest + self._hash_dependencies(dependencies) + seeds
         if has_local_function(content):
-            identity += key_suffix_of((arguments, keywords))
+            identity += cache_invalidation_suffix((arguments, keywords))
         return Call(content, self._unique_key(identity), needs_reseeding=bool(states))
 
     def _hash_objects(self, arguments: dict[Any, Any]) -> dict[str, str]:
@@ -135,7 +140,7 @@ class CallPickler:
 
     def _unique_key(self, identity: bytes) -> bytes:
         """Return a key for the call with this *identity*; repeats of a call get distinct keys."""
-        key = digest(self.function_digest, identity + self._key_suffix)
+        key = digest(self.function_digest, identity + self._suffix)
         repeats = self._call_counts[key]
         self._call_counts[key] += 1
         return digest(key, b"%d" % repeats) if repeats else key

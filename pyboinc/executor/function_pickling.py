@@ -2,7 +2,7 @@
 
 Local jobs and volunteers both get such a function *by value*: its code, defaults, attributes and
 closure.  It shares the globals of the module that defines its code, which for a decorator's wrapper
-is not its ``__module__``.  A function from ``exec`` gets a copy of the globals that it uses.
+is not its ``__module__``.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import marshal
 import sys
 from collections.abc import Callable
+from pickle import PicklingError
 from types import CodeType, FunctionType
 from typing import Any
 
@@ -29,13 +30,13 @@ def is_local_function(value: Any) -> bool:
 
 
 def reduce_function(
-    function: FunctionType, is_kept: Callable[[Any], bool] = lambda _: True
+    function: FunctionType, module: str | None, is_kept: Callable[[Any], bool] = lambda _: True
 ) -> tuple[Any, ...]:
     """Return the value of ``__reduce__`` that pickles *function* by value.
 
-    An attribute or a copied global variable is left out unless it *is_kept*.
+    It shares the globals of *module*, or gets a copy of those that it uses if that is None.  An
+    attribute is left out unless it *is_kept*.
     """
-    module = _defining_module(function)
     variables = {}
     if module is None:
         names = sorted(function.__globals__.keys() & names_in(function.__code__))
@@ -53,7 +54,7 @@ def reduce_function(
         function.__defaults__,
         function.__kwdefaults__,
         {name: value for name, value in attributes.items() if is_kept(value)},
-        {name: value for name, value in variables.items() if is_kept(value)},
+        variables,
         closure_of(function),
     )
     return by_value.make_function, arguments, state, None, None, by_value.fill_function
@@ -64,9 +65,28 @@ def reduce_bytecode(code: CodeType) -> tuple[Any, ...]:
     return by_value.code_from_bytes, (marshal.dumps(code), list(sys.version_info[:2]))
 
 
-def _defining_module(function: FunctionType) -> str | None:
+def defining_module(function: FunctionType) -> str | None:
     """Return the name of the module whose globals *function* uses; None if it has its own."""
     for name in (function.__module__, function.__globals__.get("__name__", "")):
         if function.__globals__ is getattr(sys.modules.get(name), "__dict__", None):
             return name
     return None
+
+
+def module_with_same_globals(function: FunctionType) -> str:
+    """Return a module in which *function* finds the same globals as in its own namespace.
+
+    Raise ``PicklingError`` if there is none.  A copy of the globals would not do, because other
+    functions of that namespace would not see what this one assigns.
+    """
+    if name := defining_module(function):
+        return name
+    own = function.__globals__
+    shared = getattr(sys.modules.get(function.__module__), "__dict__", None)
+    used = own.keys() & names_in(function.__code__)
+    if shared is None or any(name not in shared or shared[name] is not own[name] for name in used):
+        raise PicklingError(
+            f"the function {function.__qualname__} has globals that belong to no imported module; "
+            "define it in a module, or create it inside the call"
+        )
+    return function.__module__

@@ -25,7 +25,12 @@ from typing import Any
 
 from pyboinc import disk
 from pyboinc.errors import RejectedResult
-from pyboinc.executor.function_pickling import is_local_function, reduce_bytecode, reduce_function
+from pyboinc.executor.function_pickling import (
+    is_local_function,
+    module_with_same_globals,
+    reduce_bytecode,
+    reduce_function,
+)
 from pyboinc.reuse.stand_ins import is_shared_memory
 from pyboinc.slave.calls.by_value import make_function
 from pyboinc.slave.calls.random_generators import is_generator
@@ -105,25 +110,28 @@ class _Pickler(pickle.Pickler):
         return NotImplemented
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
-        return reduce_function(function, is_kept=_can_pickle)
+        return reduce_function(function, module_with_same_globals(function), _can_be_copied)
 
 
 class _FunctionFinder(_Pickler):
-    """Lists the local functions in a value, but not those in their attributes; keeps no pickle."""
+    """Lists the local functions in a value, and pickles them without their attributes."""
 
-    def __init__(self) -> None:
-        discard = types.SimpleNamespace(write=len)
-        super().__init__(discard, _PROTOCOL, buffer_callback=lambda _: False)
+    def __init__(self, file: Any) -> None:
+        self.buffers: list[pickle.PickleBuffer] = []  # so that no array is copied
+        super().__init__(file, _PROTOCOL, buffer_callback=self.buffers.append)
         self.functions: list[types.FunctionType] = []
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
         self.functions.append(function)
-        return reduce_function(function, is_kept=lambda _: False)
+        return reduce_function(function, module_with_same_globals(function), lambda _: False)
 
 
-def _can_pickle(value: Any) -> bool:
+def _can_be_copied(value: Any) -> bool:
+    file = io.BytesIO()
+    finder = _FunctionFinder(file)
     try:
-        _FunctionFinder().dump(value)
+        finder.dump(value)
+        _Unpickler(io.BytesIO(file.getvalue()), buffers=finder.buffers).load()
     except Exception:  # noqa: BLE001  # pickling the user's objects may raise anything
         return False
     return True
@@ -134,13 +142,13 @@ def has_local_function(data: bytes) -> bool:
     return make_function.__name__.encode() in data
 
 
-def key_suffix_of(value: Any) -> bytes:
+def cache_invalidation_suffix(value: Any) -> bytes:
     """Return bytes for the key of a call that has *value*; they are empty for most values.
 
     Earlier releases pickled a local function without its attributes, and with the globals of its
     ``__module__``.  Where that matters, the suffix keeps their results from being reused.
     """
-    finder = _FunctionFinder()
+    finder = _FunctionFinder(types.SimpleNamespace(write=len))
     with suppress(Exception):  # a value that can't be pickled was not pickled then either
         finder.dump(value)
     for function in finder.functions:

@@ -26,7 +26,7 @@ from typing import Any
 from pyboinc import codec
 from pyboinc.archive.credential_guard import is_copy_of_environment
 from pyboinc.codec.class_checks import imported_attribute
-from pyboinc.executor.function_pickling import reduce_bytecode, reduce_function
+from pyboinc.executor.function_pickling import defining_module, reduce_bytecode, reduce_function
 from pyboinc.reuse.object_keys import AUTOMATIC_ATTRIBUTES, Dependencies, is_importable
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path
@@ -191,7 +191,7 @@ def _source_of(file: str) -> str | bytes:
 def _reduce_function(function: FunctionType) -> Any:
     """Reduce *function* for pickle; return ``NotImplemented`` if its name is enough."""
     if not _can_import(function):
-        return reduce_function(function)
+        return reduce_function(function, defining_module(function))
     if function.__module__ != "__main__" or function.__closure__:
         return NotImplemented
     # The script may define it only under `if __name__ == "__main__"`, so the code is sent too.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import marshal
+import pickle
 import sys
 import threading
 from pathlib import Path
@@ -50,9 +51,7 @@ def with_module(module):
     return lambda x: module.floor(x / 2)
 
 def generated():
-    namespace = dict(SCALE=7, __name__="__main__")
-    exec("def formula(x): return SCALE * x", namespace)
-    return namespace["formula"]
+    return eval("lambda x: SCALE * x", dict(globals()))
 
 CALLABLES = dict(
     decorated=lambda: units.in_millimetres(width),
@@ -111,11 +110,23 @@ def test_callables_give_the_serial_result_on_simulated_volunteers(tmp_path: Path
     assert "all as in a loop" in ran.stdout
 
 
-def test_attribute_that_cannot_be_pickled_does_not_fail_the_function() -> None:
+class Unloadable:
+    def __reduce__(self) -> tuple:
+        return int, ("not a number",)
+
+
+def test_function_with_globals_of_its_own_is_refused() -> None:
+    function = eval("lambda: UNITS", {"__name__": __name__, "UNITS": "others"})
+    with pytest.raises(pickle.PicklingError, match="belong to no imported module"):
+        pickles.dumps(function)
+
+
+def test_attribute_that_cannot_be_copied_does_not_fail_the_function() -> None:
     def function() -> int:
         return 1
 
     function.lock = threading.Lock()
+    function.error = Unloadable()
     function.factor = 5
     assert vars(pickles.loads(pickles.dumps(function))) == {"factor": 5}
 
