@@ -30,7 +30,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     slaves_with_checkpoints: set[str] = set()
     jobs_with_warning: set[int] = set()
     is_declared = experiments.options.sameness.is_declared
-    tried_on_many_jobs: set[object] = set()  # the kinds of interruption
+    tried_on_many_jobs: set[object] = set()  # a slave, and the points at which it is killed
     for job in jobs.each(result):
         tried.append(job)
         slave = jobs.calls[job].job.slave
@@ -45,10 +45,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             result.exercised[:] = [
                 f"{pluralize(len(kills), 'job')} killed and resumed, {times} in all"
             ]
-            kind = slave, *((event.kind, event.name) for event in scenario)
-            is_new = is_declared and kind not in tried_on_many_jobs
+            points = slave, *((event.kind, event.name, event.number) for event in scenario)
+            is_new = is_declared and points not in tried_on_many_jobs
             if finding is None and is_new and _may_be_biased(jobs, job, trial):
-                tried_on_many_jobs.add(kind)
+                tried_on_many_jobs.add(points)
                 finding = examine(experiments, jobs.on_many_jobs(scenario))
             if finding is None:
                 continue
@@ -210,9 +210,6 @@ def _judge(experiments: Experiments, scenario: Scenario, trial: JobTrial) -> Fin
     jobs = JobExperiments(experiments)
     answer = jobs.effect_on_answer(scenario, trial)
     if experiments.options.sameness.is_declared and not experiments.check_values_differ(answer):
-        many = jobs.on_many_jobs(scenario)
-        if experiments.options.scenario == scenario != many:
-            experiments.mark_not_checked(f"a bias, which needs the scenario '{many}'")
         return None
     # A finished file may be a cache too, whose hits the answer counts.
     is_cache = may_be_cache or (Step.OUTPUT in steps and not _accumulates(jobs, scenario, trial))

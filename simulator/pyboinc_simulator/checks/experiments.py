@@ -32,6 +32,10 @@ from pyboinc_simulator.probes.observer import describe_error
 
 MIN_TIME_BUDGET = 60.0
 
+_TOLERATED = (
+    "a small bias: the answer changes, but is the same by your definition in the cases tried"
+)
+
 TOLERANCE_HINT = (
     "the numbers differ only a little; if that is acceptable, set `tolerance` under [simulate] in "
     "pyboinc.toml"
@@ -206,7 +210,16 @@ class Experiments:
             self.incomplete_reasons.append(reason)
 
     def check_values_differ(self, trial: Trial) -> bool:
-        """Whether the answer has other values.  If that can't be told, the check is incomplete."""
+        """Whether the answer has other values.
+
+        If that can't be told, the check is incomplete.  If only the user's rule makes the answer
+        the same, the check says so, because a fault that hits more jobs may exceed that rule.
+        """
+        is_accepted = self.options.sameness.is_declared and not trial.change
+        if is_accepted and trial.run is not None and not self._is_explaining:
+            repeats = [one.answer for one in self.repeats]
+            if compare(self.baseline.answer, trial.run.answer, repeats).change is ChangeKind.VALUE:
+                self.not_checked_notes.insert(0, _TOLERATED)
         if trial.change is ChangeKind.LAYOUT:
             name = trial.comparison.worst[0].where
             self.mark_incomplete(

@@ -116,8 +116,16 @@ class JobExperiments:
         """Extend *scenario* to many jobs, if one job's error may vanish in a declared tolerance."""
         if scenario.find(Kind.ALIKE) or not self._experiments.options.sameness.is_declared:
             return scenario
+        job = self.job_of(scenario)
         count = min(len(self.calls), _MAX_JOBS_ALIKE)
-        return Scenario.of(*scenario, Event(Kind.ALIKE, self.job_of(scenario), count))
+        slaves = [call.job.slave for call in self.calls]
+        slave = slaves[job]
+        if 2 * slaves[:count].count(slave) < min(slaves.count(slave), count):
+            self._experiments.mark_incomplete(
+                f"a bias of {slave} could not be tested, because most of the first {count} jobs "
+                "have another slave; simulate a program that calls it first"
+            )
+        return Scenario.of(*scenario, Event(Kind.ALIKE, job, count))
 
     def exit_of(self, job: int) -> SlaveExit:
         return self._campaign.slaves.exit_of(self.calls[job].job)
@@ -272,7 +280,7 @@ class JobExperiments:
         experiments = self._experiments
         part = _describe_part(job, trial.varying_lines)
         is_declared = experiments.options.sameness.is_declared
-        if self._depends_on_randomness(job):
+        if self.depends_on_randomness(job):
             if is_declared:
                 return self._repeat_with_fixed_randomness(job, probe, trial)
             experiments.mark_incomplete(
@@ -311,7 +319,7 @@ class JobExperiments:
         evidence = "with fixed random numbers:", *repeated.evidence
         return replace(trial, evidence=evidence, is_random=True)
 
-    def _depends_on_randomness(self, job: int) -> bool:
+    def depends_on_randomness(self, job: int) -> bool:
         """Whether a part of the output is steady with fixed randomness, and varies without.
 
         The runs alternate, so that a coarse timestamp or duration does not look like that.

@@ -161,6 +161,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
             answer = jobs.effect_on_answer(scenario, trial)
             if not experiments.check_values_differ(answer):
                 return None
+        if scenario.find(Kind.ALIKE):
             severity = Severity.WARNING
         elif trait == Trait.HASH_SEED:
             is_wrong = _needs_one_hash_seed(experiments, scenario, job)
@@ -185,8 +186,6 @@ def _needs_one_hash_seed(experiments: Experiments, scenario: Scenario, job: int)
 
     Volunteers never have.  If the hash only seeds random numbers, each answer may be valid.
     """
-    if scenario.find(Kind.ALIKE):  # many jobs have had the same seed, and the answer differs
-        return False
     count = len(experiments.baseline.calls)
     if count > _MAX_JOBS_RECOMPUTED or experiments.baseline.seconds > _MAX_SECONDS_RECOMPUTED:
         return False

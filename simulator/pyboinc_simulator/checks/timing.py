@@ -66,14 +66,16 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         fix = "Keep the time out of the computation; take a seed from the job's input"
     else:
         title = "a job's output depends on how fast the clock runs"
-        evidence = _difference_by_speed(jobs, job)
+        is_random = experiments.options.sameness.is_declared and jobs.depends_on_randomness(job)
+        evidence = _difference_by_speed(jobs, job, (Trait.FIXED_RANDOM,) if is_random else ())
+        if evidence:  # not for another year: the jobs would all get one seed from the same clock
+            scenario = jobs.on_many_jobs(scenario)
         cause = "it reads {}, which jumps by hours on a host that is suspended"
         fix = "Limit the job's work by a number of steps, and not by time"
     if not evidence:
         return None
     result = jobs.probe(job, _FAST)
     if not jobs.failure_of(job, result):
-        scenario = jobs.on_many_jobs(scenario)
         answer = experiments.attempt(scenario)
         if not experiments.check_values_differ(answer):
             return None
@@ -172,18 +174,25 @@ def _difference_by_start(jobs: JobExperiments, job: int) -> tuple[str, ...]:
     return jobs.show(job, difference) if difference.change is ChangeKind.VALUE else ()
 
 
-def _difference_by_speed(jobs: JobExperiments, job: int) -> tuple[str, ...]:
-    """Compare a fast clock with the real one.  Durations and timestamps may differ."""
-    result = jobs.probe(job, _FAST)
-    expected = jobs.output_of(job)
+def _difference_by_speed(
+    jobs: JobExperiments, job: int, traits: tuple[Trait, ...]
+) -> tuple[str, ...]:
+    """Compare a fast clock with the real one, on a host with *traits*.
+
+    Durations and timestamps may differ.
+    """
+    real = Probe(traits)
+    fast = Probe((Trait.FAST_CLOCK, *traits))
+    other_year = Probe((Trait.OTHER_YEAR, *traits))
+    result = jobs.probe(job, fast)
+    expected = (jobs.probe(job, real).output if traits else None) or jobs.output_of(job)
     if result.output == expected:
         return ()
     if failure := jobs.failure_of(job, result):
         return failure
-    fast, other_year = (
-        lines_of_output(jobs.probe(job, probe).output or b"") for probe in (_FAST, _OTHER_YEAR)
-    )
-    if compare_lines(fast, lines_of_output(expected), [other_year]).change is not ChangeKind.VALUE:
+    lines = lines_of_output(result.output or b"")
+    repeat = lines_of_output(jobs.probe(job, other_year).output or b"")
+    if compare_lines(lines, lines_of_output(expected), [repeat]).change is not ChangeKind.VALUE:
         return ()
-    trial = jobs.confirm(job, _FAST, Probe(), expected)
+    trial = jobs.confirm(job, fast, real, expected)
     return trial.evidence or trial.doubt

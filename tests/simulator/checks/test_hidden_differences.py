@@ -410,7 +410,12 @@ output = 1.5 if os.path.exists(cache) else 1.0
 open(cache, "w").close()""",
     "timing": """\
 began = time.monotonic()
-output = 1.5 if time.monotonic() - began > 5 else 1.0""",
+output = (1.5 if time.monotonic() - began > 5 else 1.0) + random.random() / 1000""",
+    "checkpoint": """\
+start = pyboinc_load_checkpoint() or 0
+for step in range(start, 3):
+    pyboinc_save_checkpoint(step + 1)
+output = (1.5 if start == 3 else 1.0) + random.random() / 1000""",
 }
 
 
@@ -419,4 +424,22 @@ output = 1.5 if time.monotonic() - began > 5 else 1.0""",
 def test_error_of_one_job_does_not_vanish_in_the_tolerance(tmp_path: Path, check: str) -> None:
     files = program(CHANGE_ONE_JOB_BY_HALF[check], jobs=6, end="print(sum(results.values()))")
     files["pyboinc.toml"] = "simulate.tolerance = 0.2"
-    assert only_check(tmp_path, files, check)["status"] in ("warning", "incomplete")
+    assert only_check(tmp_path, files, check)["status"] in ("error", "warning", "incomplete")
+
+
+@pytest.mark.slow
+def test_change_that_only_the_tolerance_excuses_is_listed(tmp_path: Path) -> None:
+    files = program(CHANGE_ONE_JOB_BY_HALF["timing"], end="print(results[1])")
+    files["pyboinc.toml"] = "simulate.tolerance = 0.9"
+    check = only_check(tmp_path, files, "timing")
+    assert check["status"] == "ok"
+    assert any("a small bias" in note for note in check["not_checked"])
+
+
+@pytest.mark.slow
+def test_failure_that_counts_as_zero_does_not_vanish_in_the_tolerance(tmp_path: Path) -> None:
+    more = "lambda failure: results.setdefault(-len(results), 0.0)"
+    end = "print(sum(results.values()) / len(results))"
+    files = program("output = 1.0", jobs=16, more=more, end=end)
+    files["pyboinc.toml"] = "simulate.tolerance = 0.1"
+    assert only_check(tmp_path, files, "failed-job")["status"] == "warning"
