@@ -13,9 +13,11 @@ Every job imports this module, so it imports only what jobs load anyway.
 from __future__ import annotations
 
 import os
+import sys
 
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
+    from collections.abc import Callable
     from typing import Any
 
 # The operations.
@@ -68,6 +70,17 @@ class FileEvent:
     def writes(self) -> bool:
         """Whether the file's content can change through this operation."""
         return bool(self.flags & _WRITE_FLAGS)
+
+
+def add_hook(callback: Callable[[FileEvent], None]) -> None:
+    """Call *callback* before each operation on a file, until the interpreter shuts down."""
+    is_finalizing = sys.is_finalizing  # by then, the globals of any module may be None
+
+    def hook(name: str, arguments: tuple[Any, ...]) -> None:
+        if not is_finalizing() and (event := decode(name, arguments)):
+            callback(event)
+
+    sys.addaudithook(hook)
 
 
 def decode(event: str, arguments: tuple[Any, ...]) -> FileEvent | None:

@@ -18,9 +18,9 @@ from weakref import WeakMethod, ref
 from pyboinc import disk
 from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.pickles import (
-    cache_invalidation_suffix,
     dumps,
     has_local_function,
+    has_wrapper_or_attributes,
     save_pickle,
 )
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
@@ -61,7 +61,7 @@ class CallPickler:
         self.has_shared_memory = False
         """Whether the function or the arguments of any call so far have it."""
         self.function_digest = self._hash_dependencies(dependencies)
-        self._suffix = cache_invalidation_suffix(function)
+        self._suffix = _invalidation_suffix(function)
         self._original = _weak_reference(function)
         self._names_read = dependencies.names_read
         self._call_counts = call_counts
@@ -94,7 +94,7 @@ class CallPickler:
             if state == self._first_state:
                 return _IN_COPY
         path = save_pickle(dumps(function), self._directory)
-        identity = self._hash_dependencies(dependencies) + cache_invalidation_suffix(function)
+        identity = self._hash_dependencies(dependencies) + _invalidation_suffix(function)
         return _SavedFunction(function, path, identity)
 
     def _pickle_call(
@@ -112,7 +112,7 @@ class CallPickler:
             self.first_arguments = self._hash_objects({**dict(enumerate(arguments, 1)), **keywords})
         identity = saved.digest + self._hash_dependencies(dependencies) + seeds
         if has_local_function(content):
-            identity += cache_invalidation_suffix((arguments, keywords))
+            identity += _invalidation_suffix((arguments, keywords))
         return Call(content, self._unique_key(identity), needs_reseeding=bool(states))
 
     def _hash_objects(self, arguments: dict[Any, Any]) -> dict[str, str]:
@@ -165,6 +165,14 @@ class CallPickler:
                 disk.publish(path, hash_of_package(package))
             self._package_hashes[package] = path.read_bytes()
         return self._package_hashes[package]
+
+
+def _invalidation_suffix(value: Any) -> bytes:
+    """Return bytes that change the key of a call if earlier releases pickled *value* wrongly.
+
+    They gave a local function the globals of its ``__module__``, and no attributes.
+    """
+    return b" whole functions" if has_wrapper_or_attributes(value) else b""
 
 
 def _weak_reference(function: Any) -> Callable[[], Any]:

@@ -167,6 +167,11 @@ def variables_read_by_name(reads: Reads) -> list[str]:
 def describe_change(name: str) -> str:
     if name.startswith(INHERITED_PREFIX):
         name = VARIABLE_PREFIX + name.removeprefix(INHERITED_PREFIX)
+    if name == UNWATCHED:
+        return (
+            "the last run could not watch the folder (raise the fs.inotify limits, or run the "
+            "program in a folder with fewer subfolders)"
+        )
     if name == ARGUMENTS:
         return "the program's arguments were changed"
     if name == WORKING_DIRECTORY:
@@ -178,9 +183,4 @@ def describe_change(name: str) -> str:
     if name.startswith(CREATED_PREFIX):
         return f"{name.removeprefix(CREATED_PREFIX)} is not as the last run left it"
     name = name.removeprefix(OPENED_PREFIX).removeprefix(UNOPENED_PREFIX)
-    if name == UNWATCHED:
-        return (
-            "the last run could not watch the folder (raise the fs.inotify limits, or run the "
-            "program in a folder with fewer subfolders)"
-        )
     return f"{name} were changed" if name.startswith(PATTERN_PREFIX) else f"{name} was changed"

@@ -18,13 +18,11 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-import sys
 from collections import defaultdict
 from collections.abc import Iterable
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path
-from typing import Any
 from zlib import crc32
 
 from pyboinc import disk, file_events
@@ -84,9 +82,8 @@ class FileJournal:
             return
         _recording.add((pid, self._path))
 
-        def on_audit_event(name: str, arguments: tuple[Any, ...]) -> None:
-            event = file_events.decode(name, arguments)
-            if event is None or event.operation != file_events.OPEN or os.getpid() != pid:
+        def on_file_event(event: file_events.FileEvent) -> None:
+            if event.operation != file_events.OPEN or os.getpid() != pid:
                 return
             with suppress(OSError, ValueError):  # open() itself reports these
                 path = event.path
@@ -101,7 +98,7 @@ class FileJournal:
                         if is_users and event.writes:
                             self.append("output", [path])
 
-        sys.addaudithook(on_audit_event)
+        file_events.add_hook(on_file_event)
 
     def new_lines(self, kind: str) -> list[str]:
         """Return the paths in the lines of this *kind* that were added since the last call."""

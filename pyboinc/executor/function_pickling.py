@@ -16,6 +16,7 @@ from typing import Any
 
 from pyboinc.closures import closure_of
 from pyboinc.codec.class_checks import imported_attribute
+from pyboinc.reuse.compiled_code import names_used
 from pyboinc.slave.calls import by_value
 from pyboinc.slave.program import names_in
 
@@ -83,7 +84,8 @@ def module_with_same_globals(function: FunctionType) -> str:
         return name
     own = function.__globals__
     shared = getattr(sys.modules.get(function.__module__), "__dict__", None)
-    used = own.keys() & names_in(function.__code__)
+    global_names, _ = names_used(function.__code__)
+    used = own.keys() & global_names
     if shared is None or any(name not in shared or shared[name] is not own[name] for name in used):
         raise PicklingError(
             f"the function {function.__qualname__} has globals that belong to no imported module; "

@@ -39,6 +39,7 @@ from pyboinc.executor.call_recorder import read_by_program
 from pyboinc.executor.earlier_results import IMPORTS_FILE
 from pyboinc.executor.fresh_import import start_fresh_process
 from pyboinc.executor.local_runner import LocalRunner, writable_directories
+from pyboinc.executor.pickles import has_wrapper_or_attributes
 from pyboinc.executor.program_calls import Arguments, Call
 from pyboinc.executor.program_copy import ProgramCopy
 from pyboinc.executor.surroundings import hash_process_settings
@@ -131,9 +132,11 @@ class FunctionSnapshot:
         """Share the pool's *latest* copy of the program if that will do, or else fork one."""
         archive = f"{self.state_directory}/bundles/{self.local_archive.digest}"
         runner = live.runner
+        # A wrapper may compare what it holds with its module's objects, which only a fork keeps.
         if (
             latest
             and not runner.private_files
+            and not has_wrapper_or_attributes(runner.function)
             and latest.adopt(archive, runner, live.key_of_objects)
         ):
             self.copy = latest

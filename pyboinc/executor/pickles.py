@@ -8,7 +8,6 @@ secret key (HMAC), so that data from anywhere else is never unpickled.
 from __future__ import annotations
 
 import hmac
-import importlib
 import io
 import marshal
 import mmap
@@ -31,6 +30,7 @@ from pyboinc.executor.function_pickling import (
     reduce_bytecode,
     reduce_function,
 )
+from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.stand_ins import is_shared_memory
 from pyboinc.slave.calls.by_value import make_function
 from pyboinc.slave.calls.random_generators import is_generator
@@ -105,8 +105,6 @@ class _Pickler(pickle.Pickler):
             return self.reduce_function(value)
         if type(value) is types.CodeType:
             return reduce_bytecode(value)
-        if type(value) is types.ModuleType and sys.modules.get(value.__name__) is value:
-            return importlib.import_module, (value.__name__,)
         return NotImplemented
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
@@ -126,9 +124,23 @@ class _FunctionFinder(_Pickler):
         return reduce_function(function, module_with_same_globals(function), lambda _: False)
 
 
+class _AttributeTester(_FunctionFinder):
+    """Refuses what could fail a call that never reads the attribute.
+
+    The user's class may be newer than the worker, and a copy's ``__del__`` may release what the
+    original still needs.
+    """
+
+    def reducer_override(self, value: Any) -> Any:
+        cls = value if isinstance(value, type) else type(value)
+        if is_users_module(cls.__module__) or hasattr(cls, "__del__"):
+            raise pickle.PicklingError(f"{cls.__qualname__} is not copied as an attribute")
+        return super().reducer_override(value)
+
+
 def _can_be_copied(value: Any) -> bool:
     file = io.BytesIO()
-    finder = _FunctionFinder(file)
+    finder = _AttributeTester(file)
     try:
         finder.dump(value)
         _Unpickler(io.BytesIO(file.getvalue()), buffers=finder.buffers).load()
@@ -142,21 +154,17 @@ def has_local_function(data: bytes) -> bool:
     return make_function.__name__.encode() in data
 
 
-def cache_invalidation_suffix(value: Any) -> bytes:
-    """Return bytes for the key of a call that has *value*; they are empty for most values.
-
-    Earlier releases pickled a local function without its attributes, and with the globals of its
-    ``__module__``.  Where that matters, the suffix keeps their results from being reused.
-    """
+def has_wrapper_or_attributes(value: Any) -> bool:
+    """Whether *value* has a local function with attributes, or with another module's globals."""
     finder = _FunctionFinder(types.SimpleNamespace(write=len))
-    with suppress(Exception):  # a value that can't be pickled was not pickled then either
+    with suppress(Exception):  # the functions that were found until then still count
         finder.dump(value)
     for function in finder.functions:
         module = sys.modules.get(function.__module__)
         has_other_globals = function.__globals__ is not getattr(module, "__dict__", None)
         if has_other_globals or vars(function).keys() - {"__wrapped__"}:
-            return b" whole functions"
-    return b""
+            return True
+    return False
 
 
 def _rebuild_function(

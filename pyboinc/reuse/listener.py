@@ -41,6 +41,7 @@ class Listener:
         self.recorder = recorder
         self._folder_watcher: DirectoryWatcher | None = None
         self._directories_seen: set[str] = set()
+        self._is_finalizing = sys.is_finalizing  # by then, this module's globals may be None
         self._paused_threads: set[int] = set()  # threads that are running PyBOINC's own code
         self._file_callbacks: dict[str, Callable[[Recorder, FileEvent], None]] = {
             file_events.OPEN: _on_open,
@@ -75,6 +76,8 @@ class Listener:
     def _dispatch(self, event: str, arguments: tuple[Any, ...]) -> None:
         recorder = self.recorder
         if recorder is None or not (event in self._callbacks or event in recorder.audit_hooks):
+            return
+        if self._is_finalizing():
             return
         thread = get_ident()
         if thread in self._paused_threads:

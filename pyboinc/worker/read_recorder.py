@@ -26,7 +26,6 @@ from pyboinc.slave.files import READ_BY_SLAVES, write_bytes
 TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
 if TYPE_CHECKING:
     from collections.abc import Iterator
-    from typing import Any
 
 WRITTEN_SUFFIX = ".written"
 _MAX_VALUES_SEARCHED = 1000
@@ -54,7 +53,7 @@ class ReadRecorder:
         self._seen_paths: set[str] = set()
         self._databases: set[str] = set()
         self._open_suffix = f".open-{os.getpid()}"
-        sys.addaudithook(self._audit_hook)
+        file_events.add_hook(self._on_file_event)
 
     def finish(self, job_input: object) -> None:
         """Record the files that C libraries may have used: databases, and paths in the input.
@@ -71,10 +70,7 @@ class ReadRecorder:
             except (OSError, ValueError):
                 pass  # not a valid file name, or the disk is full
 
-    def _audit_hook(self, name: str, arguments: tuple[Any, ...]) -> None:
-        event = file_events.decode(name, arguments)
-        if event is None:
-            return
+    def _on_file_event(self, event: file_events.FileEvent) -> None:
         try:
             if event.operation == file_events.DATABASE:
                 self._on_connect(event.path)

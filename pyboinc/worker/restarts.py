@@ -18,15 +18,11 @@ from pyboinc import file_events
 from pyboinc.slave import CHECKPOINT, FILES_DIRECTORY, OUTPUT
 from pyboinc.worker.slots import RESTART_MARKER
 
-TYPE_CHECKING = False  # importing `typing` would slow down the start of each worker
-if TYPE_CHECKING:
-    from typing import Any
-
 
 def kill_at(point: int, slot: str) -> None:
     """Kill this process at restart *point*, and leave a marker in its *slot*; 0 means never."""
     if point:
-        sys.addaudithook(_StepCounter(point, os.path.realpath(slot)).on_audit_event)
+        file_events.add_hook(_StepCounter(point, os.path.realpath(slot)).on_file_event)
 
 
 class _StepCounter:
@@ -37,9 +33,8 @@ class _StepCounter:
         self._uses_checkpoints = False
         self._pid = os.getpid()
 
-    def on_audit_event(self, audit_event: str, arguments: tuple[Any, ...]) -> None:
-        event = file_events.decode(audit_event, arguments)
-        if event is None or event.operation not in (file_events.OPEN, file_events.RENAME):
+    def on_file_event(self, event: file_events.FileEvent) -> None:
+        if event.operation not in (file_events.OPEN, file_events.RENAME):
             return
         if os.getpid() != self._pid:  # the steps of child processes have no fixed order
             return

@@ -26,7 +26,7 @@ def in_millimetres(function):
 """
 
 PROGRAM = """
-import functools, math
+import functools
 import pyboinc, units
 
 SCALE = 2
@@ -47,8 +47,8 @@ def with_attribute(factor):
     scaled.factor = factor
     return scaled
 
-def with_module(module):
-    return lambda x: module.floor(x / 2)
+def with_closure(divisor):
+    return lambda x: x / divisor
 
 def generated():
     return eval("lambda x: SCALE * x", dict(globals()))
@@ -58,7 +58,7 @@ CALLABLES = dict(
     decorated_builtin=lambda: units.in_millimetres(abs),
     decorated_twice=lambda: units.in_millimetres(units.in_millimetres(width)),
     attribute=lambda: with_attribute(5),
-    closure=lambda: with_module(math),
+    closure=lambda: with_closure(2),
     generated=generated,
     partial=lambda: functools.partial(units.in_millimetres(width)),
     method=lambda: Ruler(4).measure,
@@ -110,6 +110,11 @@ def test_callables_give_the_serial_result_on_simulated_volunteers(tmp_path: Path
     assert "all as in a loop" in ran.stdout
 
 
+class Finalized:
+    def __del__(self) -> None:
+        """Stands for removing a directory that the function uses."""
+
+
 class Unloadable:
     def __reduce__(self) -> tuple:
         return int, ("not a number",)
@@ -127,6 +132,7 @@ def test_attribute_that_cannot_be_copied_does_not_fail_the_function() -> None:
 
     function.lock = threading.Lock()
     function.error = Unloadable()
+    function.workspace = Finalized()
     function.factor = 5
     assert vars(pickles.loads(pickles.dumps(function))) == {"factor": 5}
 
@@ -135,3 +141,28 @@ def test_stored_wrapper_gets_the_globals_of_the_module_that_defines_it() -> None
     """Earlier releases stored the module of the wrapped function."""
     code = marshal.dumps((lambda: UNITS).__code__)
     assert pickles._rebuild_function(code, "math", "floor", None, None, None)() == UNITS
+
+
+LATER_FUNCTIONS = """
+import numpy, pyboinc, units
+
+def double(x):
+    return 2 * x
+
+def main():
+    import units
+    with pyboinc.ProcessPoolExecutor(1) as pool:
+        pool.submit(abs, 1).result()
+        print(pool.submit(numpy.errstate(all="ignore")(double), 3).result())
+        units.SCALE = 5
+        print(pool.submit(lambda x: units.SCALE * x, 3).result())
+
+main()
+"""
+
+
+@pytest.mark.slow
+def test_later_function_has_the_current_objects_of_its_modules(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path, {"app.py": LATER_FUNCTIONS, "units.py": UNITS})
+    ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
+    assert ran.stdout == "6\n15\n", ran.stderr

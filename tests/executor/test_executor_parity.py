@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import subprocess
 import sys
 from pathlib import Path
 
@@ -77,3 +79,31 @@ def test_line_for_a_closed_log_does_not_go_to_one_with_another_number(tmp_path: 
     for _ in ("computed", "reused"):
         ran = workdir.run(command=[sys.executable, "app.py"], environ={"PYBOINC_BACKEND": "local"})
         assert ran.stdout == "['line\\n', '']\n", ran.stderr
+
+
+CLEANS_UP_AT_EXIT = """
+import os
+from pyboinc import ProcessPoolExecutor
+
+class Workspace:
+    def __del__(self, remove=os.rmdir):
+        remove("workspace")
+
+def work(number):
+    return number
+
+os.mkdir("workspace")
+work.workspace = Workspace()
+with ProcessPoolExecutor(1) as pool:
+    print(pool.submit(work, 1).result())
+"""
+
+
+@pytest.mark.slow
+def test_finalizer_can_use_files_while_the_interpreter_shuts_down(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path, {"app.py": CLEANS_UP_AT_EXIT})
+    environ = os.environ | {"PYBOINC_BACKEND": "local"}
+    command = [sys.executable, "app.py"]
+    ran = subprocess.run(command, cwd=workdir.path, env=environ, capture_output=True, check=True)
+    assert b"Exception ignored" not in ran.stderr
+    assert not (workdir.path / "workspace").exists()

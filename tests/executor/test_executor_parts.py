@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from pyboinc.executor import archive_for_volunteers, function_for_volunteers
+from pyboinc.executor import archive_for_volunteers, call_reads, function_for_volunteers
 from pyboinc.executor.call_encoder import CallEncoder
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
@@ -92,3 +92,7 @@ def test_archive_lists_only_pickled_definitions(
     assert function.definitions_revision == pickled
     function.encode_calls(abs, [((re.compile("b"),), {})])
     assert function.definitions_revision == pickled + 2
+
+
+def test_unwatched_folder_is_not_described_as_a_variable() -> None:
+    assert call_reads.describe_change(call_reads.UNWATCHED).startswith("the last run could not")

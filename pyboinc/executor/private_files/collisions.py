@@ -9,11 +9,9 @@ from __future__ import annotations
 
 import fcntl
 import os
-import sys
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
 
 from pyboinc import file_events
 from pyboinc.executor.private_files.own_files import content_hash
@@ -29,11 +27,10 @@ class _PathLocks:
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o666)
         self._identity = os.fstat(self.descriptor)
         self._on_overwrite = on_overwrite
-        sys.addaudithook(self._on_audit_event)
+        file_events.add_hook(self._on_file_event)
 
-    def _on_audit_event(self, name: str, arguments: tuple[Any, ...]) -> None:
-        event = file_events.decode(name, arguments)
-        if event is not None and event.flags & os.O_TRUNC:
+    def _on_file_event(self, event: file_events.FileEvent) -> None:
+        if event.flags & os.O_TRUNC:
             with suppress(OSError, ValueError):  # the call's own open() reports these
                 path = event.path
                 if is_users_file(path) and "/.pyboinc/" not in path and self._is_open():
