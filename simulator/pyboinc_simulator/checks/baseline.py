@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections import Counter
+from contextlib import suppress
 from dataclasses import replace
 
 from pyboinc.errors import ConfigurationError
@@ -17,6 +19,7 @@ from pyboinc_simulator.campaign.simulated_run import Run
 from pyboinc_simulator.checks import portability
 from pyboinc_simulator.checks.experiments import (
     Experiments,
+    NotObserved,
     end_of_stderr,
     exit_text,
 )
@@ -100,6 +103,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     )
     for warning in filter(None, [*baseline.last_exit.report.warnings, seeds]):
         result.add(Finding(NAME, Severity.WARNING, warning))
+    _check_equal_inputs(experiments, result)
     if not has_worked(baseline):
         return
     if compared:
@@ -123,6 +127,21 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         with experiments.outside_budget():
             result.add(_compare_with_local_run(experiments, result))
         result.exercised.append("the same calls in a local pool")
+
+
+def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
+    """Jobs with equal inputs share one output here, but on volunteers each draws its own."""
+    jobs = JobExperiments(experiments)
+    counts = Counter(call.job for call in jobs.calls)
+    repeated = [job for job, call in enumerate(jobs.calls) if counts[call.job] > 1]
+    for job, *_ in jobs.sample(repeated):
+        with suppress(NotObserved):  # the checks of single jobs say why it cannot run alone
+            if jobs.depends_on_randomness(job):
+                result.incomplete.append(
+                    f"{counts[jobs.calls[job].job]} jobs have the input of job {job} and draw "
+                    "unseeded random numbers, but share one output in a simulation; give each job "
+                    "its number as part of the input"
+                )
 
 
 def _describe_run(baseline: Run) -> str:

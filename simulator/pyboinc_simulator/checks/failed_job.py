@@ -21,8 +21,6 @@ from pyboinc_simulator.checks.miscounted_failures import find_miscount
 
 NAME = "failed-job"
 
-_MAX_FAILURES = 10
-
 
 def run(experiments: Experiments, result: CheckResult) -> None:
     # A large pool's jobs have many calls, and are retried in halves; its last has one.
@@ -44,11 +42,6 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         # An early failure matters only to a program that continues after one.
         if finding is not None or not experiments.has_baseline_exit_code(experiments.run(scenario)):
             return
-    # The effect of one failure may vanish in a declared tolerance.
-    many = jobs[1::4][:_MAX_FAILURES]
-    if experiments.options.sameness.is_declared and len(chosen) > 1 and len(many) > 1:
-        result.add(examine(experiments, Scenario.of(*(Event(Kind.FAILS, job) for job in many))))
-        result.exercised.append(f"{len(many)} jobs fail")
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:

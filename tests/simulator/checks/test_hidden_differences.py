@@ -437,9 +437,19 @@ def test_change_that_only_the_tolerance_excuses_is_listed(tmp_path: Path) -> Non
 
 
 @pytest.mark.slow
-def test_failure_that_counts_as_zero_does_not_vanish_in_the_tolerance(tmp_path: Path) -> None:
+def test_failure_whose_effect_is_within_the_tolerance_is_listed(tmp_path: Path) -> None:
     more = "lambda failure: results.setdefault(-len(results), 0.0)"
     end = "print(sum(results.values()) / len(results))"
     files = program("output = 1.0", jobs=16, more=more, end=end)
     files["pyboinc.toml"] = "simulate.tolerance = 0.1"
-    assert only_check(tmp_path, files, "failed-job")["status"] == "warning"
+    assert "a small bias" in only_check(tmp_path, files, "failed-job")["not_checked"][0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("output", "status"), [("random.random()", "incomplete"), ("1", "ok")])
+def test_random_jobs_with_equal_inputs_are_not_passed_as_independent(
+    tmp_path: Path, output: str, status: str
+) -> None:
+    files = program(f"output = {output}", jobs=3)
+    files["app_master.py"] = files["app_master.py"].replace('.py", number)', '.py", 1)')
+    assert only_check(tmp_path, files, "baseline")["status"] == status
