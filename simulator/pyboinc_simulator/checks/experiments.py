@@ -32,10 +32,6 @@ from pyboinc_simulator.probes.observer import describe_error
 
 MIN_TIME_BUDGET = 60.0
 
-_TOLERATED = (
-    "a small bias: the answer changes, but is the same by your definition in the cases tried"
-)
-
 TOLERANCE_HINT = (
     "the numbers differ only a little; if that is acceptable, set `tolerance` under [simulate] in "
     "pyboinc.toml"
@@ -155,6 +151,8 @@ class Experiments:
         """The differences that could not be judged, until a check reports them."""
         self.not_checked_notes: list[str] = []
         """What was left out of a job's output, until a check reports it."""
+        self.has_tolerated_change = False
+        """Whether the current check has changed the answer within the user's rule."""
         self.budget = options.time_budget or max(MIN_TIME_BUDGET, self.baseline.seconds)
         self._deadline = time.monotonic() + self.budget
         self._check_began = time.monotonic()
@@ -221,7 +219,7 @@ class Experiments:
         if is_accepted and trial.run is not None and not self._is_explaining:
             repeats = [one.answer for one in self.repeats]
             if compare(self.baseline.answer, trial.run.answer, repeats).change is ChangeKind.VALUE:
-                self.not_checked_notes.insert(0, _TOLERATED)
+                self.has_tolerated_change = True
         if trial.change is ChangeKind.LAYOUT:
             name = trial.comparison.worst[0].where
             self.mark_incomplete(

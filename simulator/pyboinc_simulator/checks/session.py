@@ -196,6 +196,11 @@ def _checking(report: Report, name: str, experiments: Experiments) -> Iterator[C
     experiments.incomplete_reasons.clear()
     result.not_checked += experiments.not_checked_notes[:1]
     experiments.not_checked_notes.clear()
+    if experiments.has_tolerated_change and not result.findings:
+        result.not_checked.append(
+            "a small bias: the answer changes, but within your definition of the same answer"
+        )
+    experiments.has_tolerated_change = False
     for message in experiments.explanation_errors:
         title = "causes or locations may be missing, through a fault of PyBOINC"
         if not any(finding.is_advisory for finding in report.findings):
