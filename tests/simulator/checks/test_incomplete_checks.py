@@ -86,7 +86,7 @@ def test_crash_of_a_check_is_reported_as_pyboincs_fault(
 BREAKS_THE_OBSERVER = """\
 import sys
 if observer := sys.modules.get("pyboinc_simulator.probes.interruptions"):
-    observer.path_of = None
+    observer.file_events = None
 """
 
 
