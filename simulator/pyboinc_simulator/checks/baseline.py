@@ -103,7 +103,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     )
     for warning in filter(None, [*baseline.last_exit.report.warnings, seeds]):
         result.add(Finding(NAME, Severity.WARNING, warning))
-    _check_equal_inputs(experiments, result)
+    with experiments.outside_budget():
+        _check_equal_inputs(experiments, result)
     if not has_worked(baseline):
         return
     if compared:
@@ -134,8 +135,13 @@ def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
     jobs = JobExperiments(experiments)
     counts = Counter(call.job for call in jobs.calls)
     repeated = [job for job, call in enumerate(jobs.calls) if counts[call.job] > 1]
+    if repeated:  # a sample cannot show that none of them varies
+        result.not_checked.append(
+            f"whether jobs with equal inputs return different outputs: {len(repeated)} such jobs "
+            "share theirs in a simulation"
+        )
     for job, *_ in jobs.sample(repeated):
-        with suppress(NotObserved):  # the checks of single jobs say why it cannot run alone
+        with suppress(NotObserved):  # the note above covers a job that cannot run alone
             if jobs.depends_on_randomness(job):
                 result.incomplete.append(
                     f"{counts[jobs.calls[job].job]} jobs have the input of job {job} and draw "

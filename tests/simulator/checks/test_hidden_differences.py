@@ -452,4 +452,7 @@ def test_random_jobs_with_equal_inputs_are_not_passed_as_independent(
 ) -> None:
     files = program(f"output = {output}", jobs=3)
     files["app_master.py"] = files["app_master.py"].replace('.py", number)', '.py", 1)')
-    assert only_check(tmp_path, files, "baseline")["status"] == status
+    report = simulate(write(tmp_path, files), "--select=baseline", "--time-budget=1e-9")
+    (check,) = report["checks"]
+    assert check["status"] == status
+    assert any("3 such jobs share" in note for note in check["not_checked"])
