@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import sys
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -51,6 +52,7 @@ def test_slave_is_killed_at_chosen_step(
     (tmp_path / "files/state").touch()
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(restarts, "sys", interpreter := Mock())
+    monkeypatch.setattr(sys, "addaudithook", interpreter.addaudithook)
     monkeypatch.setattr(os, "kill", kill := Mock())
     restarts.kill_at(point, str(tmp_path))
     (hook,) = interpreter.addaudithook.call_args.args
