@@ -72,12 +72,16 @@ class FileEvent:
         return bool(self.flags & _WRITE_FLAGS)
 
 
-def add_hook(callback: Callable[[FileEvent], None]) -> None:
-    """Call *callback* before each operation on a file, until the interpreter shuts down."""
+def add_hook(callback: Callable[[FileEvent], None], *operations: str) -> None:
+    """Call *callback* before each of these *operations*, until the interpreter shuts down.
+
+    Other events are not decoded, because an absolute path is slow to find in a very deep tree.
+    """
+    names = {name for name, operation in OPERATIONS.items() if operation in operations}
     is_finalizing = sys.is_finalizing  # by then, the globals of any module may be None
 
     def hook(name: str, arguments: tuple[Any, ...]) -> None:
-        if not is_finalizing() and (event := decode(name, arguments)):
+        if name in names and not is_finalizing() and (event := decode(name, arguments)):
             callback(event)
 
     sys.addaudithook(hook)

@@ -83,7 +83,7 @@ class FileJournal:
         _recording.add((pid, self._path))
 
         def on_file_event(event: file_events.FileEvent) -> None:
-            if event.operation != file_events.OPEN or os.getpid() != pid:
+            if os.getpid() != pid:
                 return
             with suppress(OSError, ValueError):  # open() itself reports these
                 path = event.path
@@ -98,7 +98,7 @@ class FileJournal:
                         if is_users and event.writes:
                             self.append("output", [path])
 
-        file_events.add_hook(on_file_event)
+        file_events.add_hook(on_file_event, file_events.OPEN)
 
     def new_lines(self, kind: str) -> list[str]:
         """Return the paths in the lines of this *kind* that were added since the last call."""

@@ -53,7 +53,15 @@ class ReadRecorder:
         self._seen_paths: set[str] = set()
         self._databases: set[str] = set()
         self._open_suffix = f".open-{os.getpid()}"
-        file_events.add_hook(self._on_file_event)
+        file_events.add_hook(
+            self._on_file_event,
+            file_events.OPEN,
+            file_events.DATABASE,
+            file_events.TRUNCATE,
+            file_events.RENAME,
+            file_events.REMOVE,
+            file_events.REMOVE_TREE,
+        )
 
     def finish(self, job_input: object) -> None:
         """Record the files that C libraries may have used: databases, and paths in the input.

@@ -22,7 +22,8 @@ from pyboinc.worker.slots import RESTART_MARKER
 def kill_at(point: int, slot: str) -> None:
     """Kill this process at restart *point*, and leave a marker in its *slot*; 0 means never."""
     if point:
-        file_events.add_hook(_StepCounter(point, os.path.realpath(slot)).on_file_event)
+        counter = _StepCounter(point, os.path.realpath(slot))
+        file_events.add_hook(counter.on_file_event, file_events.OPEN, file_events.RENAME)
 
 
 class _StepCounter:
@@ -34,8 +35,6 @@ class _StepCounter:
         self._pid = os.getpid()
 
     def on_file_event(self, event: file_events.FileEvent) -> None:
-        if event.operation not in (file_events.OPEN, file_events.RENAME):
-            return
         if os.getpid() != self._pid:  # the steps of child processes have no fixed order
             return
         name = self._name_in_slot(event.target_name or event.name)

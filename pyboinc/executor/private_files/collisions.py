@@ -27,7 +27,7 @@ class _PathLocks:
         self.descriptor = os.open(file, os.O_RDWR | os.O_CREAT, 0o666)
         self._identity = os.fstat(self.descriptor)
         self._on_overwrite = on_overwrite
-        file_events.add_hook(self._on_file_event)
+        file_events.add_hook(self._on_file_event, file_events.OPEN)
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
         if event.flags & os.O_TRUNC:
