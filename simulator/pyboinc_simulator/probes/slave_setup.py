@@ -22,7 +22,7 @@ def install() -> None:
     if original := os.environ.pop(ORIGINAL_VARIABLE, None):
         scratch = os.environ.pop(SCRATCH_VARIABLE)
         guard = WriteGuard(scratch, original)
-        guard.protect_databases()
+        guard.patch_sqlite()
 
         def on_audit_event(event: str, arguments: tuple[Any, ...]) -> None:
             if event == debugger.EVENT:

@@ -25,7 +25,11 @@ from pyboinc.errors import ConfigurationError
 LARGE_FILE_BYTES = 1 << 20
 """Larger files are hard-linked and copied only on write, because most are only read."""
 
-_REMOVALS = file_events.REMOVE, file_events.REMOVE_DIRECTORY, file_events.REMOVE_TREE
+_REMOVALS = file_events.REMOVE, file_events.REMOVE_TREE
+"""An empty directory holds no data, and may be the program's own lock, so it may be removed."""
+
+_POSITION_OF_FACTORY = 4
+"""The index of ``factory`` among the arguments of ``sqlite3.connect`` that follow the database."""
 
 
 def link_if_large(source: str, target: str) -> None:
@@ -56,28 +60,50 @@ class WriteGuard:
             self._before_removal(event.name)
             self._before_write(event.target_name, in_place=False)
 
-    def protect_databases(self) -> None:
-        """Make ``sqlite3.connect`` open a URI in the original directory read-only.
+    def patch_sqlite(self, copy: str | None = None) -> None:
+        """Replace ``sqlite3.connect`` and ``Connection``, so that no URI opens an original file.
 
-        The audit hook could only refuse it, which would fail a program that never writes to it.
+        They open that database in *copy*, the program's directory, or read-only if there is none.
+        The audit hook could only refuse the URI, which would fail a correct program.
         """
         connect = sqlite3.connect
+        safe_address = self._safe_address
+
+        class Connection(sqlite3.Connection):
+            __module__ = "sqlite3"
+            __qualname__ = "Connection"
+            __slots__ = ()
+
+            def __init__(self, database: Any, *arguments: Any, **keywords: Any) -> None:
+                super().__init__(safe_address(database, copy), *arguments, **keywords)
 
         @wraps(connect)
         def guarded_connect(database: Any, *arguments: Any, **keywords: Any) -> Any:
-            event = file_events.decode("sqlite3.connect", (database,))
-            is_uri = event is not None and event.name != os.fsdecode(database)
-            if event is not None and is_uri and event.writes:
-                file = Path(os.path.realpath(event.name))
-                if self._is_protected(file):
-                    note = f"the program may only read {file}, as {self._advice(file)}"
-                    print(f"pyboinc: {note}", file=sys.stderr)
-                    database = f"{file.as_uri()}?mode=ro"
-                    keywords["uri"] = True
-            return connect(database, *arguments, **keywords)
+            if len(arguments) <= _POSITION_OF_FACTORY:
+                keywords.setdefault("factory", Connection)
+            return connect(safe_address(database, copy), *arguments, **keywords)
 
-        vars(sqlite3)["connect"] = guarded_connect
-        vars(sqlite3.dbapi2)["connect"] = guarded_connect
+        for module in (sqlite3, sqlite3.dbapi2):
+            vars(module).update(connect=guarded_connect, Connection=Connection)
+
+    def _safe_address(self, database: Any, copy: str | None) -> Any:
+        event = file_events.decode("sqlite3.connect", (database,))
+        if event is None or event.name == os.fsdecode(database):  # it is no file's URI
+            return database
+        file = Path(os.path.realpath(event.name))
+        if not self._is_protected(file):
+            return database
+        if copy is not None:
+            copied_file = Path(copy, file.relative_to(self._original))
+            if copied_file.exists() or not file.exists():
+                options = os.fsdecode(database).partition("?")[2]
+                return f"{copied_file.as_uri()}?{options}"
+        if not event.writes:
+            return database
+        print(
+            f"pyboinc: the program may only read {file}, as {self._advice(file)}", file=sys.stderr
+        )
+        return f"{file.as_uri()}?mode=ro"
 
     def _before_write(self, path: str, in_place: bool = True) -> None:
         file = Path(os.path.realpath(path))
