@@ -1,4 +1,4 @@
-"""Decodes Python's audit events about files, for every observer that installs an audit hook.
+"""Decodes Python's audit events about files, for the observers that install an audit hook.
 
 Each audit event has its own arguments.  A path may be text, bytes, a descriptor, a name relative
 to a directory's descriptor, or an SQLite URI.  :func:`decode` turns them all into one form::

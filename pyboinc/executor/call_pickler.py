@@ -19,8 +19,8 @@ from pyboinc import disk
 from pyboinc.executor.exceptions import append_advice
 from pyboinc.executor.pickles import (
     dumps,
-    has_local_function,
     has_wrapper_or_attributes,
+    may_have_local_function,
     save_pickle,
 )
 from pyboinc.executor.program_calls import Arguments, Call, is_plain
@@ -111,7 +111,7 @@ class CallPickler:
         if not self.first_arguments:
             self.first_arguments = self._hash_objects({**dict(enumerate(arguments, 1)), **keywords})
         identity = saved.digest + self._hash_dependencies(dependencies) + seeds
-        if has_local_function(content):
+        if may_have_local_function(content):
             identity += _invalidation_suffix((arguments, keywords))
         return Call(content, self._unique_key(identity), needs_reseeding=bool(states))
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import marshal
 import sys
-from collections.abc import Callable
+from collections.abc import Container
 from pickle import PicklingError
 from types import CodeType, FunctionType
 from typing import Any
@@ -31,12 +31,12 @@ def is_local_function(value: Any) -> bool:
 
 
 def reduce_function(
-    function: FunctionType, module: str | None, is_kept: Callable[[Any], bool] = lambda _: True
+    function: FunctionType, module: str | None, left_out: Container[str] = ()
 ) -> tuple[Any, ...]:
     """Return the value of ``__reduce__`` that pickles *function* by value.
 
-    It shares the globals of *module*, or gets a copy of those that it uses if that is None.  An
-    attribute is left out unless it *is_kept*.
+    It shares the globals of *module*, or gets a copy of those that it uses if that is None.  It
+    does not get the attributes that *left_out* names.
     """
     variables = {}
     if module is None:
@@ -45,7 +45,7 @@ def reduce_function(
     code = function.__code__
     arguments = code, module or function.__module__, function.__qualname__, module is not None
 
-    attributes = dict(vars(function))
+    attributes = {name: value for name, value in vars(function).items() if name not in left_out}
     blank = by_value.make_function(*arguments)
     for name in _METADATA:
         if getattr(function, name) != getattr(blank, name):
@@ -54,7 +54,7 @@ def reduce_function(
     state = (
         function.__defaults__,
         function.__kwdefaults__,
-        {name: value for name, value in attributes.items() if is_kept(value)},
+        attributes,
         variables,
         closure_of(function),
     )

@@ -18,6 +18,7 @@ import sys
 import types
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
@@ -30,6 +31,7 @@ from pyboinc.executor.function_pickling import (
     reduce_bytecode,
     reduce_function,
 )
+from pyboinc.log import say
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.stand_ins import is_shared_memory
 from pyboinc.slave.calls.by_value import make_function
@@ -108,7 +110,10 @@ class _Pickler(pickle.Pickler):
         return NotImplemented
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
-        return reduce_function(function, module_with_same_globals(function), _can_be_copied)
+        left_out = [name for name, value in vars(function).items() if not _can_be_copied(value)]
+        for name in left_out:
+            _warn_of_attribute(function.__qualname__, name)
+        return reduce_function(function, module_with_same_globals(function), left_out)
 
 
 class _FunctionFinder(_Pickler):
@@ -121,7 +126,7 @@ class _FunctionFinder(_Pickler):
 
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
         self.functions.append(function)
-        return reduce_function(function, module_with_same_globals(function), lambda _: False)
+        return reduce_function(function, module_with_same_globals(function), vars(function))
 
 
 class _AttributeTester(_FunctionFinder):
@@ -149,13 +154,25 @@ def _can_be_copied(value: Any) -> bool:
     return True
 
 
-def has_local_function(data: bytes) -> bool:
+@cache  # once for each attribute
+def _warn_of_attribute(function_name: str, name: str) -> None:
+    say(
+        f"pyboinc: warning: the attribute {name} of the function {function_name} cannot be copied "
+        "to another process; if it is needed there, use a closure or an argument"
+    )
+
+
+def may_have_local_function(data: bytes) -> bool:
     """Whether the pickle *data* may contain a function by value."""
     return make_function.__name__.encode() in data
 
 
 def has_wrapper_or_attributes(value: Any) -> bool:
-    """Whether *value* has a local function with attributes, or with another module's globals."""
+    """Whether *value* has a local function with attributes, or with another module's globals.
+
+    The search ends at an object that cannot be pickled.  No release has pickled such a *value*, so
+    none has pickled it wrongly.
+    """
     finder = _FunctionFinder(types.SimpleNamespace(write=len))
     with suppress(Exception):  # the functions that were found until then still count
         finder.dump(value)

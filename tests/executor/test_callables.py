@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import marshal
 import pickle
+import re
 import sys
 import threading
 from pathlib import Path
@@ -126,7 +127,9 @@ def test_function_with_globals_of_its_own_is_refused() -> None:
         pickles.dumps(function)
 
 
-def test_attribute_that_cannot_be_copied_does_not_fail_the_function() -> None:
+def test_attribute_that_cannot_be_copied_is_left_out_with_a_warning(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
     def function() -> int:
         return 1
 
@@ -135,6 +138,9 @@ def test_attribute_that_cannot_be_copied_does_not_fail_the_function() -> None:
     function.workspace = Finalized()
     function.factor = 5
     assert vars(pickles.loads(pickles.dumps(function))) == {"factor": 5}
+    pickles.dumps(function)
+    warned = re.findall(r"warning: the attribute (\w+)", capsys.readouterr().err)
+    assert warned == ["lock", "error", "workspace"]
 
 
 def test_stored_wrapper_gets_the_globals_of_the_module_that_defines_it() -> None:

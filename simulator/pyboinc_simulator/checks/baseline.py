@@ -138,7 +138,7 @@ def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
     if repeated:  # a sample cannot show that none of them varies
         result.not_checked.append(
             f"whether jobs with equal inputs return different outputs: {len(repeated)} such jobs "
-            "share theirs in a simulation"
+            "share one output for each input here; if they may differ, add a number to each input"
         )
     for job, *_ in jobs.sample(repeated):
         with suppress(NotObserved):  # the note above covers a job that cannot run alone

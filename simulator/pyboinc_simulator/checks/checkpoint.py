@@ -49,7 +49,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             is_new = is_declared and points not in tried_on_many_jobs
             if finding is None and is_new and _may_be_biased(jobs, job, trial):
                 tried_on_many_jobs.add(points)
-                finding = examine(experiments, jobs.on_many_jobs(scenario))
+                finding = examine(experiments, jobs.extend_to_many_jobs(scenario))
             if finding is None:
                 continue
             if finding.severity is Severity.ERROR:

@@ -112,7 +112,7 @@ class JobExperiments:
             raise ConfigurationError(f'this check takes a scenario of one job, not "{scenario}"')
         return scenario.jobs[0]
 
-    def on_many_jobs(self, scenario: Scenario) -> Scenario:
+    def extend_to_many_jobs(self, scenario: Scenario) -> Scenario:
         """Extend *scenario* to many jobs, if one job's error may vanish in a declared tolerance."""
         if scenario.find(Kind.ALIKE) or not self._experiments.options.sameness.is_declared:
             return scenario

@@ -157,7 +157,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         # Such a job may rightly return another output, so the answer decides.
         answer = jobs.effect_on_answer(scenario, trial)
         if not experiments.check_values_differ(answer):
-            scenario = jobs.on_many_jobs(scenario)
+            scenario = jobs.extend_to_many_jobs(scenario)
             answer = jobs.effect_on_answer(scenario, trial)
             if not experiments.check_values_differ(answer):
                 return None

@@ -69,7 +69,7 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
         is_random = experiments.options.sameness.is_declared and jobs.depends_on_randomness(job)
         evidence = _difference_by_speed(jobs, job, (Trait.FIXED_RANDOM,) if is_random else ())
         if evidence:  # not for another year: the jobs would all get one seed from the same clock
-            scenario = jobs.on_many_jobs(scenario)
+            scenario = jobs.extend_to_many_jobs(scenario)
         cause = "it reads {}, which jumps by hours on a host that is suspended"
         fix = "Limit the job's work by a number of steps, and not by time"
     if not evidence:
