@@ -122,48 +122,24 @@ def test_write_guard_allows_a_lock_directory(file: Path, tmp_path: Path) -> None
     assert not lock.exists()
 
 
-@pytest.fixture
-def database_guard(file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> WriteGuard:
-    """Make *file* a database with one row, and undo the guard's patch after the test."""
-    with closing(sqlite3.connect(file)) as database:
-        database.execute("create table rates as select 7")
-    for module in (sqlite3, sqlite3.dbapi2):
-        monkeypatch.setattr(module, "connect", sqlite3.connect)
-        monkeypatch.setattr(module, "Connection", sqlite3.Connection)
-    return WriteGuard(str(tmp_path / "scratch"), str(file.parent))
-
-
 @pytest.mark.parametrize("opener", ["connect", "Connection"])
 def test_original_database_can_be_read_but_not_written_by_its_uri(
-    file: Path, database_guard: WriteGuard, opener: str
+    file: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, opener: str
 ) -> None:
-    database_guard.patch_sqlite()
+    with closing(sqlite3.connect(file)) as database:
+        database.execute("create table rates as select 7")
+    for module in (sqlite3, sqlite3.dbapi2):  # so that the guard's change is undone
+        monkeypatch.setattr(module, "connect", sqlite3.connect)
+        monkeypatch.setattr(module, "Connection", sqlite3.Connection)
+    guard = WriteGuard(str(tmp_path / "scratch"), str(file.parent))
+    guard.patch_sqlite()
 
-    with hooked(database_guard.on_audit_event):
+    with hooked(guard.on_audit_event):
         database = getattr(sqlite3, opener)(f"{file.as_uri()}?mode=rw", uri=True)
     with closing(database):
         assert database.execute("select * from rates").fetchall() == [(7,)]
         with pytest.raises(sqlite3.OperationalError, match="readonly"):
             database.execute("delete from rates")
-
-
-@pytest.mark.parametrize("opener", ["connect", "Connection"])
-def test_uri_of_the_original_database_opens_its_copy(
-    file: Path, tmp_path: Path, database_guard: WriteGuard, opener: str
-) -> None:
-    copy = shutil.copytree(file.parent, tmp_path / "scratch/copy")
-    original_bytes = file.read_bytes()
-    database_guard.patch_sqlite(str(copy))
-
-    with hooked(database_guard.on_audit_event):
-        writer = getattr(sqlite3, opener)(file.as_uri(), uri=True)
-        reader = getattr(sqlite3, opener)(f"{file.as_uri()}?mode=ro", uri=True)
-    with closing(writer), closing(reader):
-        assert isinstance(writer, sqlite3.Connection)
+        assert isinstance(database, sqlite3.Connection)
         with pytest.raises(TypeError, match="cannot pickle"):
-            pickle.dumps(writer)
-        writer.executescript("pragma journal_mode=wal; update rates set [7] = 8")
-        assert reader.execute("select * from rates").fetchall() == [(8,)]
-        with pytest.raises(sqlite3.OperationalError, match="readonly"):
-            reader.execute("delete from rates")
-    assert file.read_bytes() == original_bytes
+            pickle.dumps(database)

@@ -112,7 +112,8 @@ class _Pickler(pickle.Pickler):
     def reduce_function(self, function: types.FunctionType) -> tuple[Any, ...]:
         left_out = [name for name, value in vars(function).items() if not _can_be_copied(value)]
         for name in left_out:
-            _warn_of_attribute(function.__qualname__, name)
+            if name != "__wrapped__":  # `functools.wraps` set it, and the closure has it too
+                _warn_of_attribute(function.__qualname__, name)
         return reduce_function(function, module_with_same_globals(function), left_out)
 
 

@@ -136,6 +136,7 @@ def test_attribute_that_cannot_be_copied_is_left_out_with_a_warning(
     function.lock = threading.Lock()
     function.error = Unloadable()
     function.workspace = Finalized()
+    function.__wrapped__ = Unloadable()
     function.factor = 5
     assert vars(pickles.loads(pickles.dumps(function))) == {"factor": 5}
     pickles.dumps(function)

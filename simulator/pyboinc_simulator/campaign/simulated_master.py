@@ -109,7 +109,7 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
         simulated.passed_trials = scratch / "passed-trials"
     faulthandler.register(STACK_SIGNAL, stack_descriptor)
     fix_entropy(start.entropy)
-    guard.patch_sqlite(request.directory)
+    guard.patch_sqlite()
     sys.addaudithook(guard.on_audit_event)
     sys.addaudithook(observer.on_audit_event)
     sys.meta_path.append(OriginalTreeFinder(request.directory, request.original))

@@ -60,11 +60,11 @@ class WriteGuard:
             self._before_removal(event.name)
             self._before_write(event.target_name, in_place=False)
 
-    def patch_sqlite(self, copy: str | None = None) -> None:
-        """Replace ``sqlite3.connect`` and ``Connection``, so that no URI opens an original file.
+    def patch_sqlite(self) -> None:
+        """Replace ``sqlite3.connect`` and ``Connection``, so that a URI only reads an original.
 
-        They open that database in *copy*, the program's directory, or read-only if there is none.
-        The audit hook could only refuse the URI, which would fail a correct program.
+        The audit hook could only refuse the URI, which would fail a program that never writes.
+        Opening the copy instead would hide the program's writes from its other absolute paths.
         """
         connect = sqlite3.connect
         safe_address = self._safe_address
@@ -75,34 +75,27 @@ class WriteGuard:
             __slots__ = ()
 
             def __init__(self, database: Any, *arguments: Any, **keywords: Any) -> None:
-                super().__init__(safe_address(database, copy), *arguments, **keywords)
+                super().__init__(safe_address(database), *arguments, **keywords)
 
         @wraps(connect)
         def guarded_connect(database: Any, *arguments: Any, **keywords: Any) -> Any:
             if len(arguments) <= _POSITION_OF_FACTORY:
                 keywords.setdefault("factory", Connection)
-            return connect(safe_address(database, copy), *arguments, **keywords)
+            return connect(safe_address(database), *arguments, **keywords)
 
         for module in (sqlite3, sqlite3.dbapi2):
             vars(module).update(connect=guarded_connect, Connection=Connection)
 
-    def _safe_address(self, database: Any, copy: str | None) -> Any:
+    def _safe_address(self, database: Any) -> Any:
         event = file_events.decode("sqlite3.connect", (database,))
-        if event is None or event.name == os.fsdecode(database):  # it is no file's URI
+        is_uri = event is not None and event.name != os.fsdecode(database)
+        if event is None or not is_uri or not event.writes:
             return database
         file = Path(os.path.realpath(event.name))
         if not self._is_protected(file):
             return database
-        if copy is not None:
-            copied_file = Path(copy, file.relative_to(self._original))
-            if copied_file.exists() or not file.exists():
-                options = os.fsdecode(database).partition("?")[2]
-                return f"{copied_file.as_uri()}?{options}"
-        if not event.writes:
-            return database
-        print(
-            f"pyboinc: the program may only read {file}, as {self._advice(file)}", file=sys.stderr
-        )
+        note = f"the program may only read {file}, as {self._advice(file)}"
+        print(f"pyboinc: {note}", file=sys.stderr)
         return f"{file.as_uri()}?mode=ro"
 
     def _before_write(self, path: str, in_place: bool = True) -> None:
