@@ -99,7 +99,7 @@ def _scenarios(
             f"job {job} has saved a checkpoint in the baseline, but none was seen when it ran alone"
         )
     if unseen and is_thorough:
-        names = shorten_list(unseen, _MAX_FILES_SHOWN)
+        names = shorten_list(list(dict.fromkeys(unseen)), _MAX_FILES_SHOWN)
         result.note_not_checked(f"a kill while a C library or another process writes {names}")
     # A file that is opened once is still empty at all other points.
     if unseen or any(map(observed.observed, _WRITING_STEPS)):

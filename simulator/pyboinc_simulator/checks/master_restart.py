@@ -80,7 +80,18 @@ def _files_to_blame(
     for name in suspects[:_MAX_FILES_TRIED] if len(files) > 1 else ():
         if experiments.attempt(scenario, undone=[name]).change < trial.change:
             return {name: files[name]}
-    return files
+    # The finding points to the first file, which should not be a log that happens to be there.
+    uncompared = trial.comparison.not_compared
+    return {name: files[name] for name in sorted(files, key=lambda name: name in uncompared)}
+
+
+def _has_grown(experiments: Experiments, trial: Trial, name: str) -> bool:
+    """Whether the file *name* is a part of the answer, and is longer than without a restart."""
+    if trial.run is None or name not in {one.where for one in trial.comparison.differences}:
+        return False
+    expected = experiments.baseline.answer.files.get(name)
+    actual = trial.run.answer.files.get(name)
+    return expected is not None and actual is not None and actual.size > expected.size
 
 
 def _explain(experiments: Experiments, files: dict[str, FileUse], trial: Trial) -> tuple[str, str]:
@@ -97,7 +108,7 @@ def _explain(experiments: Experiments, files: dict[str, FileUse], trial: Trial) 
         return "", ""
     names = shorten_list(list(files), _MAX_FILES_SHOWN)
     confirmed = f"if the killed master's changes to {names} are undone, the answer is right"
-    if any(use.is_appended for use in files.values()):
+    if any(use.is_appended and _has_grown(experiments, trial, name) for name, use in files.items()):
         return (
             f"{_REPLAY}, and appends them a second time; {confirmed}",
             "Empty the file when the program starts, or write it once after all results",

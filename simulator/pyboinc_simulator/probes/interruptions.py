@@ -58,6 +58,8 @@ class Interrupter:
                 self._pause()
             self._written.discard(path)  # from now on, SQLite writes it
             self._on_shared_write(path, "open")
+            if path in self._shared:  # its commits have no audit events
+                self._observer.record_once(Step.UNSEEN_SHARED_WRITE, self._shared.name_of(path))
         elif use.operation != file_events.RENAME:
             self._on_open(path, use.flags)
         elif path == self._checkpoint:

@@ -456,3 +456,42 @@ def test_random_jobs_with_equal_inputs_are_not_passed_as_independent(
     (check,) = report["checks"]
     assert check["status"] == status
     assert any("3 such jobs share" in note for note in check["not_checked"])
+
+
+SKIPS_SAVED_RESULTS = """\
+if not os.path.exists(f"{job.input}.txt"):
+        print(job.input, file=open("run.log", "a"), flush=True)
+        print(output, file=open(f"{job.input}.txt", "w"), flush=True)
+        results[job.input] = output"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("handler", "is_appended_again"),
+    [(SKIPS_SAVED_RESULTS, False), ('print(output, file=open("all.txt", "a"), flush=True)', True)],
+    ids=["skips", "appends"],
+)
+def test_appending_is_the_cause_only_if_a_file_has_grown(
+    tmp_path: Path, handler: str, is_appended_again: bool
+) -> None:
+    files = program(jobs=4, handler=handler, end="print(len(results))")
+    (finding,) = simulate(write(tmp_path, files), "--select=master-restart")["findings"]
+    assert "are undone, the answer is right" in finding["cause"]
+    assert ("appends them a second time" in finding["cause"]) == is_appended_again
+
+
+USES_A_SHARED_DATABASE = """\
+import sqlite3, tempfile
+database = sqlite3.connect(tempfile.gettempdir() + "/scratch.db")
+database.executescript("create table if not exists t(x); insert into t values (1); delete from t")
+output = number"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["checkpoint", "shared-host"])
+def test_kill_between_commits_to_a_shared_database_is_listed_as_not_checked(
+    tmp_path: Path, name: str
+) -> None:
+    check = only_check(tmp_path, program(USES_A_SHARED_DATABASE, jobs=3), name)
+    note = "a kill while a C library or another process writes $TMPDIR/scratch.db"
+    assert note in check["not_checked"]
