@@ -110,7 +110,7 @@ def _explain(experiments: Experiments, files: dict[str, FileUse], trial: Trial) 
     confirmed = f"if the killed master's changes to {names} are undone, the answer is right"
     if any(use.is_appended and _has_grown(experiments, trial, name) for name, use in files.items()):
         return (
-            f"{_REPLAY}, and appends them a second time; {confirmed}",
+            f"{_REPLAY}, and appends to what the killed master has written; {confirmed}",
             "Empty the file when the program starts, or write it once after all results",
         )
     cause = f"{_REPLAY}, but finds the files as the killed master has left them; {confirmed}"

@@ -477,7 +477,7 @@ def test_appending_is_the_cause_only_if_a_file_has_grown(
     files = program(jobs=4, handler=handler, end="print(len(results))")
     (finding,) = simulate(write(tmp_path, files), "--select=master-restart")["findings"]
     assert "are undone, the answer is right" in finding["cause"]
-    assert ("appends them a second time" in finding["cause"]) == is_appended_again
+    assert ("appends to" in finding["cause"]) == is_appended_again
 
 
 USES_A_SHARED_DATABASE = """\
