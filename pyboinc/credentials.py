@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import os
 import re
+from bisect import bisect_left
 from collections.abc import Iterator
 from functools import lru_cache
 from typing import NamedTuple
@@ -150,8 +151,20 @@ _SECOND_OF_PAIR = (  # a digit tells the value from a second name
 )
 _ELEMENT = r">(?P<secret>[^<\n]{1,200})</"
 _BEFORE_SETTING = r"|-|export|set|[\w.-]+\."
-_SETTING = rf"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?{_BARE}(?=[ \t\r]*(#|$|\n| ;))"
+_SETTING_OPERATOR = r"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?"
+_SETTING = rf"{_SETTING_OPERATOR}{_BARE}(?=[ \t\r]*(#|$|\n| ;))"
+# A message or a repr has put text around the setting's line.  Its value ends the line or the
+# string, or else a digit tells it from a word of a sentence.
+_SHOWN_SETTINGS = (
+    _SETTING,
+    rf"""{_SETTING_OPERATOR}{_BARE}(?=["'])""",
+    rf"{_SETTING_OPERATOR}(?=\S{{0,500}}\d){_BARE}",
+)
 _CONNECTION_STRING = r"(?i)\b(uid|user|user id|server|host|dsn|driver|dbname|database)="
+
+_ESCAPE = r"""\\([nrt"'\\])"""
+_CONTROL_CHARACTERS = {"n": "\n", "r": "\r", "t": "\t"}
+_MAX_ESCAPE_LEVELS = 2  # as in the repr of JSON
 
 _MAX_CONTEXT = 200
 _MIN_RANDOM_LENGTH = 8
@@ -167,26 +180,20 @@ class Credential(NamedTuple):
 
 def find_credentials(text: str, *, is_python: bool = False) -> list[Credential]:
     """Return the credentials in *text*, in order.  In Python, an unquoted word is not a value."""
-    return _find(text, is_python, counts_quotes=True)
+    return _find(text, is_python, is_shown=False)
 
 
 def redact(text: str) -> str:
     """Return *text* with each credential replaced by ``***``.
 
-    Quotes are not counted, because prose has apostrophes, and hiding too much does little harm.
+    This finds more than `find_credentials`, because hiding too much does little harm: a setting
+    need not have a line of its own, and quotes are not counted, since prose has apostrophes.
     """
     for value in credentials_in_environment().values():
         text = text.replace(value, HIDDEN)
     parts: list[str] = []
     position = 0
-    # Text is often shown as a repr, whose escapes would join a credential to the word before it.
-    unescaped = text.replace("\\n", " \n").replace("\\r", "  ").replace("\\t", "  ")
-    found = [
-        credential
-        for variant in {text, unescaped}  # they have the same length
-        for credential in _find(variant, is_python=False, counts_quotes=False)
-    ]
-    for start, end, _ in sorted(found):
+    for start, end, _ in sorted(_find_in_shown_text(text, _MAX_ESCAPE_LEVELS)):
         if start >= position:
             parts += text[position:start], HIDDEN
         position = max(position, end)
@@ -274,8 +281,22 @@ def _positions(word: str, text: str) -> Iterator[int]:
         position = text.find(word, position + len(word))
 
 
-def _find(text: str, is_python: bool, counts_quotes: bool) -> list[Credential]:
-    found = [*_find_by_form(text), *_find_by_name(text, is_python, counts_quotes)]
+def _find_in_shown_text(text: str, levels: int) -> Iterator[Credential]:
+    """Yield the credentials in *text*, also beneath *levels* of escaping by ``repr`` or JSON."""
+    yield from _find(text, is_python=False, is_shown=True)
+    if not levels:
+        return
+    matches = re.finditer(_ESCAPE, text)
+    escapes = [match.start() - index for index, match in enumerate(matches)]  # once unescaped
+    if not escapes:
+        return
+    unescaped = re.sub(_ESCAPE, lambda match: _CONTROL_CHARACTERS.get(match[1], match[1]), text)
+    for start, end, kind in _find_in_shown_text(unescaped, levels - 1):
+        yield Credential(start + bisect_left(escapes, start), end + bisect_left(escapes, end), kind)
+
+
+def _find(text: str, is_python: bool, is_shown: bool) -> list[Credential]:
+    found = [*_find_by_form(text), *_find_by_name(text, is_python, is_shown)]
     return sorted(found, key=lambda credential: credential.start)
 
 
@@ -288,7 +309,7 @@ def _find_by_form(text: str) -> Iterator[Credential]:
                     yield Credential(*match.span("secret"), kind)
 
 
-def _find_by_name(text: str, is_python: bool, counts_quotes: bool) -> Iterator[Credential]:
+def _find_by_name(text: str, is_python: bool, is_shown: bool) -> Iterator[Credential]:
     lower = text.replace("\u0130", "I").lower()  # the only letter whose lower case is longer
     for word in _WORDS_IN_NAMES:
         for position in _positions(word, lower) if word in lower else ():
@@ -297,14 +318,12 @@ def _find_by_name(text: str, is_python: bool, counts_quotes: bool) -> Iterator[C
             )
             if rest is None:
                 continue
-            if credential := _credential_after(
-                text, position, rest.end(), is_python, counts_quotes
-            ):
+            if credential := _credential_after(text, position, rest.end(), is_python, is_shown):
                 yield credential
 
 
 def _credential_after(
-    text: str, inside: int, end: int, is_python: bool, counts_quotes: bool
+    text: str, inside: int, end: int, is_python: bool, is_shown: bool
 ) -> Credential | None:
     """Return the credential that follows the name which includes *inside* and stops at *end*."""
     line = text[max(0, inside - _MAX_CONTEXT) : inside].rpartition("\n")[2]
@@ -326,6 +345,8 @@ def _credential_after(
     is_in_string = before.count('"') % 2 or before.count("'") % 2
     if before.endswith("--"):
         patterns.append(f"(?:=| (?=\\S*\\d))['\"]?{_BARE}")
+    elif is_shown:
+        patterns += _SHOWN_SETTINGS
     elif not is_python and re.fullmatch(_BEFORE_SETTING, before.strip()):
         patterns.append(_SETTING)
     if is_in_string or not is_python:
@@ -338,7 +359,7 @@ def _credential_after(
         if match is None:
             continue
         quote = match.groupdict().get("quote")
-        if counts_quotes and quote and (before + text[end : match.start("quote")]).count(quote) % 2:
+        if not is_shown and quote and (before + text[end : match.start("quote")]).count(quote) % 2:
             continue  # the quote ends a string, as in print("password: ", word, "!")
         if kind := kind_of_named_value(name, match["secret"]):
             return Credential(*match.span("secret"), kind)

@@ -5,6 +5,7 @@ All credentials here are made up.  Tokens are assembled, so that no scanner repo
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import subprocess
@@ -133,6 +134,39 @@ def test_credential_is_found_and_redacted(template: str) -> None:
     text = template if template == URL else template.replace("@", SECRET)
     assert find_credentials(text, is_python=template in PYTHON_WITH_CREDENTIALS)
     assert SECRET not in redact(text)
+
+
+WAYS_TO_SHOW = {
+    "error": lambda text: f"ValueError: {text}",
+    "sentence": lambda text: f"cannot parse {text} (line 3)",
+    "repr": repr,
+    "repr with both quotes": lambda text: repr(f"{text}\n'\""),
+    "dict": lambda text: repr({"config": text, "n": 1}),
+    "bytes": lambda text: repr(text.encode()),
+    "json": json.dumps,
+    "repr of json": lambda text: f"KeyError: {json.dumps({'config': text})!r}",
+}
+
+
+@pytest.mark.parametrize("way", WAYS_TO_SHOW)
+def test_credential_is_redacted_inside_other_text(way: str) -> None:
+    templates = PYTHON_WITH_CREDENTIALS + OTHER_TEXT_WITH_CREDENTIALS
+    texts = [text if text == URL else text.replace("@", SECRET) for text in templates]
+    shown = [redact(WAYS_TO_SHOW[way](text)) for text in texts]
+    assert [text for text in shown if "made" in text or "123" in text] == []
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("ValueError: password: swordfish", "ValueError: password: ***"),
+        (r"'a\tb\npassword: swordfish\nn: 1'", r"'a\tb\npassword: ***\nn: 1'"),
+        (r'"{\"password\": \"swordfish\"}"', r'"{\"password\": \"***\"}"'),
+        ("wrong password: please try again", "wrong password: please try again"),
+    ],
+)
+def test_redaction_keeps_the_text_around_a_credential(text: str, expected: str) -> None:
+    assert redact(text) == expected
 
 
 @pytest.mark.parametrize("token", TOKENS, ids=range(len(TOKENS)))

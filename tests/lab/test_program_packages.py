@@ -281,7 +281,7 @@ def test_files_left_out_of_a_source_tree_are_named(
 ) -> None:
     site.install({"grids/__init__.py": "", "grids/.zarray": "{}"}, "src")
     site.submit("grids")
-    assert "hidden or may be secret: grids/.zarray;" in capsys.readouterr().err
+    assert "hidden or may hold secrets: grids/.zarray;" in capsys.readouterr().err
 
 
 def test_package_with_a_credential_is_not_sent(site: Site) -> None:

@@ -93,8 +93,9 @@ class PackageSender:
         if package.withheld:
             names = printable_line(shorten_list(package.withheld, _MAX_NAMES_SHOWN))
             self._say(
-                f"not sent with {package.name}, because they are hidden or may be secret: {names}; "
-                "a package that is installed from a wheel is sent whole, for every host to read"
+                f"not sent with {package.name}, because they are hidden or may hold secrets: "
+                f"{names}; a package that is installed from a wheel is sent whole, for every host "
+                "to read"
             )
         packed = BytesIO()
         search = CredentialSearch()
