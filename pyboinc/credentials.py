@@ -155,16 +155,17 @@ _SETTING_OPERATOR = r"[ \t]*[=:][ \t]*(?:(?:Bearer|Basic|Token) )?"
 _SETTING = rf"{_SETTING_OPERATOR}{_BARE}(?=[ \t\r]*(#|$|\n| ;))"
 # A message or a repr has put text around the setting's line.  Its value ends the line or the
 # string, or else a digit tells it from a word of a sentence.
-_SHOWN_SETTINGS = (
-    _SETTING,
-    rf"""{_SETTING_OPERATOR}{_BARE}(?=["'])""",
-    rf"{_SETTING_OPERATOR}(?=\S{{0,500}}\d){_BARE}",
+_NO_PORT = r"(?!:\d)"
+_EMBEDDED_SETTINGS = (
+    _NO_PORT + _SETTING,
+    rf"""{_NO_PORT}{_SETTING_OPERATOR}{_BARE}(?=["'])""",
+    rf"{_NO_PORT}{_SETTING_OPERATOR}(?=\S{{0,500}}\d){_BARE}",
 )
+_IN_BRACES = r"=\{(?!\w{0,2000}+\})(?P<secret>[^}\n]{1,2000}+)\}"  # but not a template's {name}
 _CONNECTION_STRING = r"(?i)\b(uid|user|user id|server|host|dsn|driver|dbname|database)="
 
-_ESCAPE = r"""\\([nrt"'\\])"""
-_CONTROL_CHARACTERS = {"n": "\n", "r": "\r", "t": "\t"}
-_MAX_ESCAPE_LEVELS = 2  # as in the repr of JSON
+_ESCAPE = r"""(?<!\\)\\++([nrt"'])"""  # each repr doubles the backslashes
+_WHITESPACE = {"n": "\n", "r": " ", "t": " "}
 
 _MAX_CONTEXT = 200
 _MIN_RANDOM_LENGTH = 8
@@ -193,7 +194,7 @@ def redact(text: str) -> str:
         text = text.replace(value, HIDDEN)
     parts: list[str] = []
     position = 0
-    for start, end, _ in sorted(_find_in_shown_text(text, _MAX_ESCAPE_LEVELS)):
+    for start, end, _ in sorted(_find_in_shown_text(text)):
         if start >= position:
             parts += text[position:start], HIDDEN
         position = max(position, end)
@@ -281,18 +282,23 @@ def _positions(word: str, text: str) -> Iterator[int]:
         position = text.find(word, position + len(word))
 
 
-def _find_in_shown_text(text: str, levels: int) -> Iterator[Credential]:
-    """Yield the credentials in *text*, also beneath *levels* of escaping by ``repr`` or JSON."""
+def _find_in_shown_text(text: str) -> Iterator[Credential]:
+    """Yield the credentials in *text*, and those that escaping by ``repr`` or JSON obscures."""
     yield from _find(text, is_python=False, is_shown=True)
-    if not levels:
-        return
-    matches = re.finditer(_ESCAPE, text)
-    escapes = [match.start() - index for index, match in enumerate(matches)]  # once unescaped
+    escapes = []  # their positions in the unescaped text
+    removed = [0]  # the number of backslashes before each of them, and in all
+    for match in re.finditer(_ESCAPE, text):
+        escapes.append(match.start() - removed[-1])
+        removed.append(removed[-1] + len(match[0]) - 1)
     if not escapes:
         return
-    unescaped = re.sub(_ESCAPE, lambda match: _CONTROL_CHARACTERS.get(match[1], match[1]), text)
-    for start, end, kind in _find_in_shown_text(unescaped, levels - 1):
-        yield Credential(start + bisect_left(escapes, start), end + bisect_left(escapes, end), kind)
+    unescaped = re.sub(_ESCAPE, lambda match: _WHITESPACE.get(match[1], match[1]), text)
+    for start, end, kind in _find(unescaped, is_python=False, is_shown=True):
+        yield Credential(
+            start + removed[bisect_left(escapes, start)],
+            end + removed[bisect_left(escapes, end)],
+            kind,
+        )
 
 
 def _find(text: str, is_python: bool, is_shown: bool) -> list[Credential]:
@@ -345,14 +351,14 @@ def _credential_after(
     is_in_string = before.count('"') % 2 or before.count("'") % 2
     if before.endswith("--"):
         patterns.append(f"(?:=| (?=\\S*\\d))['\"]?{_BARE}")
-    elif is_shown:
-        patterns += _SHOWN_SETTINGS
     elif not is_python and re.fullmatch(_BEFORE_SETTING, before.strip()):
         patterns.append(_SETTING)
+    if is_shown:
+        patterns += _EMBEDDED_SETTINGS
     if is_in_string or not is_python:
         if name.lower() == "pwd" and re.search(_CONNECTION_STRING, before + text[end : end + 99]):
             name = "password"  # elsewhere it is the working directory
-            patterns.append(r"=\{(?P<secret>[^}\n]*[^\w}\n][^}\n]*)\}")
+            patterns.append(_IN_BRACES)
         patterns += f"={_BARE}", f": (?:Bearer|Basic|[Tt]oken) {_BARE}"
     for pattern in patterns:
         match = re.compile(pattern).match(text, end)

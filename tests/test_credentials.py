@@ -163,6 +163,7 @@ def test_credential_is_redacted_inside_other_text(way: str) -> None:
         (r"'a\tb\npassword: swordfish\nn: 1'", r"'a\tb\npassword: ***\nn: 1'"),
         (r'"{\"password\": \"swordfish\"}"', r'"{\"password\": \"***\"}"'),
         ("wrong password: please try again", "wrong password: please try again"),
+        ("see https://db-auth:8443/a-1.whl", "see https://db-auth:8443/a-1.whl"),
     ],
 )
 def test_redaction_keeps_the_text_around_a_credential(text: str, expected: str) -> None:
@@ -177,7 +178,10 @@ def test_token_is_found_under_any_name(token: str) -> None:
 @pytest.mark.parametrize("separator", ["\n", "\r\n", "\t"], ids=repr)
 def test_credential_after_an_escape_is_redacted(separator: str) -> None:
     for token in TOKENS:
-        assert "***" in redact(repr(f"a{separator}{token}"))
+        text = f"a{separator}{token}"
+        for _ in range(4):
+            text = repr(text)
+            assert "***" in redact(text)
     assert SECRET not in redact(repr(f"a{separator}token={SECRET}{separator}b"))
 
 
@@ -275,6 +279,12 @@ def test_comment_of_a_key_may_look_like_an_escaped_newline(comment: str) -> None
 def test_mention_of_a_key_before_a_hash_passes(value: str) -> None:
     text = f'marker: "-----BEGIN {"PRIVATE"} KEY-----"\nlabel: x\nrevision: {value}\n'
     assert find_credentials(text) == []
+
+
+@pytest.mark.parametrize("unclosed", ["pwd={;uid=", "\\"])
+def test_long_repetitive_text_is_redacted(unclosed: str) -> None:
+    """A host can send such text, and a pattern that backtracks would need hours for it."""
+    assert SECRET not in redact(f"{unclosed * 20_000} password={SECRET}")
 
 
 def test_password_after_an_apostrophe_is_redacted() -> None:
