@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
+from itertools import count
 from typing import Any
 
 import numpy as np
@@ -16,13 +17,22 @@ from pyboinc.worker.slave_faults import parts_of, replace_part
 Alteration = Callable[[Any], Any]
 
 ROOT = "output"
+_DIFFERENT_FACTORS = 5
 _MAX_ZEROED = 1000
 _MAX_DEPTH = 20  # also ends a cycle
 
 
-def far_off(number: Any) -> Any:
-    """Return 50 % more than *number*, in the same type; an integer changes by at least 1."""
-    return number * 1.5 if is_float(number) else number + number // 2 + (number >= 0)
+def far_off(number: Any, divisor: int = 2) -> Any:
+    """Return *number* plus a *divisor*-th of it, in the same type; an integer always changes."""
+    if is_float(number):
+        return number * (1 + 1 / divisor)
+    return number + number // divisor + (number >= 0)
+
+
+def all_far_off(output: Any, job: int) -> Any:
+    """Return *output* with every number changed, by factors that do not cancel in a ratio."""
+    positions = count(job)
+    return alter(output, lambda number: far_off(number, 2 + next(positions) % _DIFFERENT_FACTORS))
 
 
 def not_a_number(number: Any) -> Any:

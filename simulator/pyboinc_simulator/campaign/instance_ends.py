@@ -21,6 +21,7 @@ from pyboinc.parsing.spelling import suggest_name
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
 from pyboinc_simulator.campaign.altered_outputs import (
+    all_far_off,
     alter,
     far_off,
     not_a_number,
@@ -128,7 +129,7 @@ class InstanceRunner:
         right = self.output(job, end)
         if self._scenario.find(Kind.ALL_WRONG):  # on purpose, no validator sees these
             with suppress(EncodeError, RejectedResult):
-                altered = alter(classes.decode(right), far_off)
+                altered = all_far_off(classes.decode(right), number)
                 return end._replace(output=classes.encode(altered, "output"))
         if self._scenario.find(Kind.ZEROS, job=number):  # nor these
             with suppress(EncodeError, RejectedResult):

@@ -349,8 +349,12 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
                 _NOT_COMPARED,
                 evidence=masked,
                 cause=(
-                    "it differs in every run, and the rest stays the same if all results are wrong"
+                    "it differs in every run, and the rest stayed the same when the numbers in all "
+                    "outputs were changed"
                 ),
-                fix="Seed its random numbers, or say in [simulate] how much the answer may vary",
+                fix=(
+                    "If this is the answer, seed its random numbers, or say in [simulate] how much "
+                    "it may vary"
+                ),
             )
             result.add(finding)

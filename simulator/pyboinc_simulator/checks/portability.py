@@ -99,6 +99,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             suspects = [*(one for one in suspects if one != Trait.HASH_SEED), Trait.LAST_BITS]
         if trial.result.observed(Step.LOOKUP):
             suspects.append(Trait.ALL_FILES)
+        if trial.result.observed(Step.PROCESS):
+            result.note_not_checked("the processes that jobs start, on a host unlike this one")
         for trait in suspects:
             finding = None if trait in found else examine(experiments, _scenario(job, trait))
             if finding is not None:

@@ -43,7 +43,10 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         result.exercised.append("the date changes midway")
     jobs = JobExperiments(experiments)
     for job, *_ in jobs.sample():
-        if jobs.observe(job).observed(Step.CLOCK):
+        steps = jobs.observe(job)
+        if steps.observed(Step.PROCESS):
+            result.note_not_checked("the clocks of the processes that jobs start")
+        if steps.observed(Step.CLOCK):
             scenarios = (Scenario.of(Event(Kind.HOST, job, name=trait)) for trait in TRAITS)
             findings = (examine(experiments, scenario) for scenario in scenarios)
             result.add(next(filter(None, findings), None))

@@ -166,6 +166,16 @@ def watch_lookups(observer: Observer, supplies_files: bool = False) -> None:
     _before_file_access(observer, on_path)
 
 
+def watch_processes(observer: Observer) -> None:
+    """Record whether the job starts another program."""
+
+    def on_event(*_: object) -> None:
+        if observer.location() and not observer.is_importing():
+            observer.record_once(Step.PROCESS)
+
+    observer.add_hook(("subprocess.Popen", "os.system", "os.posix_spawn"), on_event)
+
+
 def _hide_programs(observer: Observer) -> None:
     own = observer.order.slot, observer.order.program_directory
 

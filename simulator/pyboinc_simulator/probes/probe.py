@@ -63,6 +63,8 @@ class Step(StrEnum):
     """It looks for a checkpoint."""
     LOOKUP = "lookup"
     """It looks for a file that it does not have, and that the program's directory has."""
+    PROCESS = "process"
+    """It starts another program, in which no trait is imitated."""
     KILLED = "killed"
     SHARED_USE = "shared use"
     """It reads a shared file, or starts a program that may, after it has changed one."""

@@ -35,6 +35,7 @@ def main(order: ProbeOrder) -> int:
     for trait in order.traits:
         if trait in foreign_host.INSTALLERS:
             foreign_host.INSTALLERS[trait](observer)
+    foreign_host.watch_processes(observer)
     clocks.install(observer, next((trait for trait in order.traits if trait in CLOCK_TRAITS), None))
     observer.add_hook(interruptions.EVENTS, interruptions.Interrupter(observer).on_audit_event)
     observer.record(Step.STARTED)

@@ -495,3 +495,30 @@ def test_kill_between_commits_to_a_shared_database_is_listed_as_not_checked(
     check = only_check(tmp_path, program(USES_A_SHARED_DATABASE, jobs=3), name)
     note = "a kill while a C library or another process writes $TMPDIR/scratch.db"
     assert note in check["not_checked"]
+
+
+STARTS_A_PROCESS = """\
+import subprocess, sys
+subprocess.run([sys.executable, "-c", "pass"], check=True)
+output = number"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", ["portability", "timing"])
+@pytest.mark.parametrize("slave", [STARTS_A_PROCESS, "output = number"], ids=["process", "none"])
+def test_process_that_a_job_starts_is_listed_as_not_checked(
+    tmp_path: Path, name: str, slave: str
+) -> None:
+    check = only_check(tmp_path, program(slave, jobs=3), name)
+    is_listed = any("processes that jobs start" in note for note in check["not_checked"])
+    assert is_listed == (slave == STARTS_A_PROCESS)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "ratio", ["results[1][0] / results[2][0]", "results[1][0] / results[1][1]"], ids=["jobs", "job"]
+)
+def test_ratio_of_results_counts_as_a_compared_answer(tmp_path: Path, ratio: str) -> None:
+    end = f'print(round({ratio}, 4)); print("took", time.time() % 1, "s")'
+    files = program("output = number + 1.0, number + 2.0", jobs=4, end=end)
+    assert simulate(write(tmp_path, files), "--select=baseline,order")["findings"] == []
