@@ -16,6 +16,7 @@ from typing import Any
 from pyboinc import errors
 from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.errors import PyboincError, RejectedResult
+from pyboinc.formatting import printable
 
 _SILENT_EXCEPTIONS = SystemExit, KeyboardInterrupt, GeneratorExit
 """Raising one of these from a future would end the program without an explanation."""
@@ -29,7 +30,7 @@ class SlaveTraceback(PyboincError):
     """The traceback from the job's process, attached as ``__cause__`` to the rebuilt exception."""
 
     def __str__(self) -> str:
-        return f'\n"""\n{self.args[0]}"""'
+        return f'\n"""\n{printable(self.args[0])}"""'
 
 
 def is_encoded_exception(value: Any) -> bool:
@@ -89,7 +90,7 @@ def _instantiate(cls: type[BaseException], arguments: tuple[Any, ...]) -> BaseEx
 
 def error_from_traceback(traceback_text: str) -> PyboincError:
     """Return a substitute for an exception that can't be rebuilt: its traceback's last line."""
-    return PyboincError(traceback_text.rstrip().rpartition("\n")[2])
+    return PyboincError(printable(traceback_text.rstrip().rpartition("\n")[2]))
 
 
 def append_advice(error: BaseException, advice: str) -> None:

@@ -33,3 +33,12 @@ def test_any_exception_description_can_be_rebuilt(name: str, arguments: Any, kin
     error = rebuild_exception(("builtins", name, arguments, {"code": 1}, "Traceback\nit failed\n"))
     assert isinstance(error, kind)
     assert "it failed" in str(error.__cause__)
+
+
+def test_traceback_from_a_host_is_escaped_but_its_exception_is_unchanged() -> None:
+    text = "\x1b[2Jfailed"
+    error = rebuild_exception(("builtins", "ValueError", (text,), {}, f"Traceback\n{text}\n"))
+    assert error.args == (text,)
+    assert "Traceback\n\\x1b[2Jfailed" in str(error.__cause__)
+    substitute = rebuild_exception(("unknown", "Error", (text,), {}, f"Traceback\n{text}\n"))
+    assert str(substitute) == "\\x1b[2Jfailed"
