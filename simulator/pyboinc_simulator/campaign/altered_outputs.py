@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
-from itertools import count
+from itertools import cycle, islice
 from typing import Any
 
 import numpy as np
@@ -17,22 +17,27 @@ from pyboinc.worker.slave_faults import parts_of, replace_part
 Alteration = Callable[[Any], Any]
 
 ROOT = "output"
-_DIFFERENT_FACTORS = 5
+_UNEVEN_FACTORS = 2, 3, 5, 7, 4
 _MAX_ZEROED = 1000
 _MAX_DEPTH = 20  # also ends a cycle
 
 
-def far_off(number: Any, divisor: int = 2) -> Any:
-    """Return *number* plus a *divisor*-th of it, in the same type; an integer always changes."""
-    if is_float(number):
-        return number * (1 + 1 / divisor)
-    return number + number // divisor + (number >= 0)
+def far_off(number: Any) -> Any:
+    """Return 50 % more than *number*, in the same type; an integer changes by at least 1."""
+    return number * 1.5 if is_float(number) else number + number // 2 + (number >= 0)
 
 
-def all_far_off(output: Any, job: int) -> Any:
-    """Return *output* with every number changed, by factors that do not cancel in a ratio."""
-    positions = count(job)
-    return alter(output, lambda number: far_off(number, 2 + next(positions) % _DIFFERENT_FACTORS))
+def uneven_alteration(job: int) -> Alteration:
+    """Return an alteration for the output of *job* whose factors do not cancel in a ratio."""
+    factors = islice(cycle(_UNEVEN_FACTORS), job % len(_UNEVEN_FACTORS), None)
+
+    def multiply(number: Any) -> Any:
+        if not isinstance(number, np.ndarray):
+            return number * next(factors)
+        pattern = np.roll(_UNEVEN_FACTORS, next(factors)).astype(number.dtype)
+        return number * np.resize(pattern, number.shape)
+
+    return multiply
 
 
 def not_a_number(number: Any) -> Any:

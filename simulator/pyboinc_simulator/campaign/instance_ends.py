@@ -21,11 +21,11 @@ from pyboinc.parsing.spelling import suggest_name
 from pyboinc.worker.isolated_validator import Validator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
 from pyboinc_simulator.campaign.altered_outputs import (
-    all_far_off,
     alter,
     far_off,
     not_a_number,
     numbers_in,
+    uneven_alteration,
     zeroed,
 )
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
@@ -127,9 +127,12 @@ class InstanceRunner:
         """Change numbers in the output of the first instance, or of all if all jobs are wrong."""
         classes = self.validator.classes
         right = self.output(job, end)
-        if self._scenario.find(Kind.ALL_WRONG):  # on purpose, no validator sees these
+        # On purpose, no validator sees these.
+        if events := self._scenario.find(Kind.ALL_WRONG, Kind.ALL_UNEVEN):
+            is_uneven = events[0].kind is Kind.ALL_UNEVEN
+            alteration = uneven_alteration(number) if is_uneven else far_off
             with suppress(EncodeError, RejectedResult):
-                altered = all_far_off(classes.decode(right), number)
+                altered = alter(classes.decode(right), alteration)
                 return end._replace(output=classes.encode(altered, "output"))
         if self._scenario.find(Kind.ZEROS, job=number):  # nor these
             with suppress(EncodeError, RejectedResult):

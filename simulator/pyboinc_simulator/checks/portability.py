@@ -88,19 +88,18 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     jobs = JobExperiments(experiments)
     found: set[str] = set()
     for count, job in enumerate(jobs.each(result), 1):
-        # One probe has all traits; only if that fails are they tried one by one.
         remaining = tuple(trait for trait in FOREIGN_TRAITS if trait not in found)
         has_quorum = jobs.calls[job].limits.quorum > 1
-        trial = jobs.attempt(job, Probe(remaining))
-        suspects = _suspects(jobs, job, remaining, trial) if trial.evidence else []
-        if trial.evidence and not suspects:
-            result.incomplete.append(f"job {job} differs on another host, but no one trait does it")
+        trial, suspects = _try_together(jobs, job, remaining, result)
+        if trial.result.observed(Step.PROCESS):
+            result.note_not_checked("the processes that jobs start, on a host unlike this one")
+            # Workers of multiprocessing inherit the other traits only if they are forked.
+            forking = tuple(trait for trait in remaining if trait != Trait.WINDOWS)
+            suspects = list(dict.fromkeys(suspects + _try_together(jobs, job, forking, result)[1]))
         if has_quorum:  # the check of determinism reports the hash seed
             suspects = [*(one for one in suspects if one != Trait.HASH_SEED), Trait.LAST_BITS]
         if trial.result.observed(Step.LOOKUP):
             suspects.append(Trait.ALL_FILES)
-        if trial.result.observed(Step.PROCESS):
-            result.note_not_checked("the processes that jobs start, on a host unlike this one")
         for trait in suspects:
             finding = None if trait in found else examine(experiments, _scenario(job, trait))
             if finding is not None:
@@ -110,6 +109,18 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     if packages := sorted(experiments.campaign.slaves.packages):
         flags = " ".join(f"--with {name}" for name in packages)
         result.not_checked.append(f"whether hosts have what jobs import: pyboinc build {flags}")
+
+
+def _try_together(
+    jobs: JobExperiments, job: int, traits: tuple[Trait, ...], result: CheckResult
+) -> tuple[JobTrial, list[Trait]]:
+    """Probe *job* with all *traits*; only if that changes it, find those that do so alone."""
+    trial = jobs.attempt(job, Probe(traits))
+    suspects = _suspects(jobs, job, traits, trial) if trial.evidence else []
+    reason = f"job {job} differs on another host, but no one trait does it"
+    if trial.evidence and not suspects and reason not in result.incomplete:
+        result.incomplete.append(reason)
+    return trial, suspects
 
 
 def _suspects(

@@ -51,8 +51,8 @@ def run(experiments: Experiments, result: CheckResult) -> None:
             findings = (examine(experiments, scenario) for scenario in scenarios)
             result.add(next(filter(None, findings), None))
             result.exercised.append(f"job {job} with other clocks")
-    if not result.exercised:
-        result.not_checked.append("no timeout and no clock was seen in use")
+    if not result.exercised:  # the first note is shown as the reason for skipping
+        result.not_checked.insert(0, "no timeout and no clock was seen in use")
 
 
 def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -514,11 +515,39 @@ def test_process_that_a_job_starts_is_listed_as_not_checked(
     assert is_listed == (slave == STARTS_A_PROCESS)
 
 
+READS_IN_A_WORKER = """\
+import multiprocessing
+from pyboinc import pyboinc_return_output
+def size(path):
+    return len(open(path, "rb").read())
+if __name__ == "__main__":
+    with multiprocessing.Pool(1) as pool:
+        pyboinc_return_output(pool.apply(size, [{path!r}]))"""
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize(("is_portable", "status"), [(False, "error"), (True, "ok")])
+def test_host_traits_reach_the_workers_of_a_job(
+    tmp_path: Path, is_portable: bool, status: str
+) -> None:
+    (tmp_path / "table.txt").write_text("1")
+    path = os.devnull if is_portable else str(tmp_path / "table.txt")
+    files = program()
+    files["app_slave.py"] = READS_IN_A_WORKER.format(path=path)
+    assert only_check(tmp_path, files, "portability")["status"] == status
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("kind", ["tuple", "numpy.array"])
 @pytest.mark.parametrize(
-    "ratio", ["results[1][0] / results[2][0]", "results[1][0] / results[1][1]"], ids=["jobs", "job"]
+    "answer",
+    ["results[1][0] / results[2][0]", "results[1][0] / results[1][1]", "results[4][1] > 8.9"],
+    ids=["ratio of jobs", "ratio in a job", "threshold"],
 )
-def test_ratio_of_results_counts_as_a_compared_answer(tmp_path: Path, ratio: str) -> None:
-    end = f'print(round({ratio}, 4)); print("took", time.time() % 1, "s")'
-    files = program("output = number + 1.0, number + 2.0", jobs=4, end=end)
-    assert simulate(write(tmp_path, files), "--select=baseline,order")["findings"] == []
+def test_answer_beside_a_duration_counts_as_compared(
+    tmp_path: Path, answer: str, kind: str
+) -> None:
+    slave = f"import numpy; output = {kind}([number + 1.0, number + 2.0])"
+    end = f'print(round(float({answer}), 4)); print("took", time.time() % 1, "s")'
+    master = write(tmp_path, program(slave, jobs=4, end=end))
+    assert simulate(master, "--select=baseline,order")["findings"] == []
