@@ -59,7 +59,9 @@ with open("rows.txt", "a") as file:
     for step in range(pyboinc_load_checkpoint() or 0, 3):
         print(step, file=file, flush=True)
         pyboinc_save_checkpoint(step + 1)
-output = gzip.compress(open("rows.txt", "rb").read(), mtime=os.getpid())"""
+# Letters only: a blank or a comma would split the bytes into parts that can be compared.
+letters = bytes(ord("a") + os.getpid() // 26**place % 26 for place in range(4))
+output = gzip.compress(open("rows.txt", "rb").read(), mtime=int.from_bytes(letters, "little"))"""
 
 
 @pytest.mark.slow
