@@ -32,6 +32,7 @@ def uneven_alteration(job: int) -> Alteration:
     factors = islice(cycle(_UNEVEN_FACTORS), job % len(_UNEVEN_FACTORS), None)
 
     def multiply(number: Any) -> Any:
+        number = far_off(number)  # a factor alone would leave a count of 0 as it is
         if not isinstance(number, np.ndarray):
             return number * next(factors)
         pattern = np.roll(_UNEVEN_FACTORS, next(factors)).astype(number.dtype)

@@ -311,15 +311,6 @@ def _without_calls(experiments: Experiments, local: Run) -> Run:
     return replace(local, answer=replace(local.answer, files=files, printed_earlier=()))
 
 
-def _depends_on_results(experiments: Experiments) -> bool:
-    """Whether the compared part of the answer may change with the numbers in the outputs."""
-    for kind in Kind.ALL_WRONG, Kind.ALL_UNEVEN:  # the first one's factor cancels in a ratio
-        wrong = experiments.attempt(Scenario.of(Event(kind)))
-        if wrong.change or wrong.run is None or not wrong.run.wrong:
-            return True
-    return False
-
-
 def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
     """After all other checks: report it if what they had to leave out is the answer itself."""
     if not result.exercised:  # the check was not selected, but its run took place
@@ -337,7 +328,10 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
         if use.is_read and name in repeat.files_outside
     ]
     with experiments.outside_budget():
-        depends_on_results = _depends_on_results(experiments)
+        depends_on_results = any(
+            wrong.change or wrong.run is None or not wrong.run.wrong
+            for wrong in experiments.attempt_other_numbers()
+        )
         if state:
             name, use = state[0]
             finding = Finding(

@@ -91,14 +91,17 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         remaining = tuple(trait for trait in FOREIGN_TRAITS if trait not in found)
         has_quorum = jobs.calls[job].limits.quorum > 1
         trial, suspects = _try_together(jobs, job, remaining, result)
+        lookups = trial.result.observed(Step.LOOKUP)
         if trial.result.observed(Step.PROCESS):
             result.note_not_checked("the processes that jobs start, on a host unlike this one")
             # Workers of multiprocessing inherit the other traits only if they are forked.
             forking = tuple(trait for trait in remaining if trait != Trait.WINDOWS)
-            suspects = list(dict.fromkeys(suspects + _try_together(jobs, job, forking, result)[1]))
+            trial, more_suspects = _try_together(jobs, job, forking, result)
+            suspects += [trait for trait in more_suspects if trait not in suspects]
+            lookups = lookups or trial.result.observed(Step.LOOKUP)
         if has_quorum:  # the check of determinism reports the hash seed
             suspects = [*(one for one in suspects if one != Trait.HASH_SEED), Trait.LAST_BITS]
-        if trial.result.observed(Step.LOOKUP):
+        if lookups:
             suspects.append(Trait.ALL_FILES)
         for trait in suspects:
             finding = None if trait in found else examine(experiments, _scenario(job, trait))

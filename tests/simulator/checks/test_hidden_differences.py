@@ -553,3 +553,29 @@ def test_answer_beside_a_duration_counts_as_compared(
     end = f'print(round(float({answer}), 4)); print("took", time.time() % 1, "s")'
     master = write(tmp_path, program(slave, jobs=4, end=end))
     assert simulate(master, "--select=baseline,order")["findings"] == []
+
+
+@pytest.mark.slow
+def test_counts_of_zero_do_not_hide_that_the_answer_was_not_compared(tmp_path: Path) -> None:
+    end = "print('estimate', sum(results.values()) + time.time() % 1)"
+    master = write(tmp_path, program("output = 0", jobs=3, end=end))
+    (finding,) = simulate(master, "--select=baseline,order")["findings"]
+    assert finding["title"] == "the answer could not be compared"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("row", "status"), [("round(output[0] / output[1], 4)", "error"), ("'done'", "warning")]
+)
+def test_dated_rows_of_ratios_are_not_taken_for_a_log(
+    tmp_path: Path, row: str, status: str
+) -> None:
+    append = f"print(datetime.now(), job.input, {row}, file=open('rows.txt', 'a'), flush=True)"
+    files = program(
+        "output = number + 1.0, number + 3.0",
+        jobs=4,
+        before="from datetime import datetime",
+        handler=f"results[job.input] = output; {append}",
+        end="print(results[4][0])" if status == "error" else "print(results[4][0] / results[1][0])",
+    )
+    assert only_check(tmp_path, files, "master-restart")["status"] == status
