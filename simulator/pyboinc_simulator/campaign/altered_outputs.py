@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterator
-from itertools import cycle, islice
 from typing import Any
 
 import numpy as np
@@ -17,7 +16,6 @@ from pyboinc.worker.slave_faults import parts_of, replace_part
 Alteration = Callable[[Any], Any]
 
 ROOT = "output"
-_UNEVEN_FACTORS = 2, 3, 5, 7, 4
 _MAX_ZEROED = 1000
 _MAX_DEPTH = 20  # also ends a cycle
 
@@ -25,20 +23,6 @@ _MAX_DEPTH = 20  # also ends a cycle
 def far_off(number: Any) -> Any:
     """Return 50 % more than *number*, in the same type; an integer changes by at least 1."""
     return number * 1.5 if is_float(number) else number + number // 2 + (number >= 0)
-
-
-def uneven_alteration(job: int) -> Alteration:
-    """Return an alteration for the output of *job* whose factors do not cancel in a ratio."""
-    factors = islice(cycle(_UNEVEN_FACTORS), job % len(_UNEVEN_FACTORS), None)
-
-    def multiply(number: Any) -> Any:
-        number = far_off(number)  # a factor alone would leave a count of 0 as it is
-        if not isinstance(number, np.ndarray):
-            return number * next(factors)
-        pattern = np.roll(_UNEVEN_FACTORS, next(factors)).astype(number.dtype)
-        return number * np.resize(pattern, number.shape)
-
-    return multiply
 
 
 def not_a_number(number: Any) -> Any:

@@ -25,7 +25,6 @@ from pyboinc_simulator.campaign.altered_outputs import (
     far_off,
     not_a_number,
     numbers_in,
-    uneven_alteration,
     zeroed,
 )
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
@@ -127,12 +126,9 @@ class InstanceRunner:
         """Change numbers in the output of the first instance, or of all if all jobs are wrong."""
         classes = self.validator.classes
         right = self.output(job, end)
-        # On purpose, no validator sees these.
-        if events := self._scenario.find(Kind.ALL_WRONG, Kind.ALL_UNEVEN):
-            is_uneven = events[0].kind is Kind.ALL_UNEVEN
-            alteration = uneven_alteration(number) if is_uneven else far_off
+        if self._scenario.find(Kind.ALL_WRONG):  # on purpose, no validator sees these
             with suppress(EncodeError, RejectedResult):
-                altered = alter(classes.decode(right), alteration)
+                altered = alter(classes.decode(right), far_off)
                 return end._replace(output=classes.encode(altered, "output"))
         if self._scenario.find(Kind.ZEROS, job=number):  # nor these
             with suppress(EncodeError, RejectedResult):

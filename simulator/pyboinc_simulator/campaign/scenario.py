@@ -57,7 +57,6 @@ class Kind(Enum):
     CLOCK_FORWARD = "the clock is set forward after {number} results"
     OTHER_SEEDS = "the master draws other random numbers"
     ALL_WRONG = "every job returns other numbers"
-    ALL_UNEVEN = "every job returns other proportions"
 
 
 ORDER_KINDS = frozenset({Kind.REVERSED, Kind.SHUFFLED, Kind.FIRST, Kind.LAST})

@@ -328,10 +328,8 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
         if use.is_read and name in repeat.files_outside
     ]
     with experiments.outside_budget():
-        depends_on_results = any(
-            wrong.change or wrong.run is None or not wrong.run.wrong
-            for wrong in experiments.attempt_other_numbers()
-        )
+        wrong = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG)))
+        depends_on_results = bool(wrong.change) or wrong.run is None or not wrong.run.wrong
         if state:
             name, use = state[0]
             finding = Finding(
@@ -351,12 +349,12 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
                 _NOT_COMPARED,
                 evidence=masked,
                 cause=(
-                    "it differs in every run, and the rest stayed the same when the numbers in all "
-                    "outputs were changed"
+                    "it differs in every run, and the rest stays the same if all numbers in the "
+                    "outputs grow by half"
                 ),
                 fix=(
                     "If this is the answer, seed its random numbers, or say in [simulate] how much "
-                    "it may vary"
+                    "it may vary; if the answer is a ratio beside it, print this to stderr"
                 ),
             )
             result.add(finding)

@@ -271,11 +271,6 @@ class Experiments:
         except NoEnd as error:
             return Trial(None, breakage=(f"it does not end: {error.cause}",))
 
-    def attempt_other_numbers(self) -> Iterator[Trial]:
-        """Yield trials in which all jobs return other numbers, to show what depends on them."""
-        for kind in Kind.ALL_WRONG, Kind.ALL_UNEVEN:  # the first one's factor cancels in a ratio
-            yield self.attempt(Scenario.of(Event(kind)))
-
     def run(self, scenario: Scenario, undone: Collection[str] = ()) -> Run:
         key = scenario, frozenset(undone)
         if key not in self._runs:

@@ -63,9 +63,8 @@ def _only_changes_journals(experiments: Experiments, trial: Trial) -> bool:
         return False
     if not names <= trial.comparison.varying:
         return False
-    comparisons = [wrong.comparison for wrong in experiments.attempt_other_numbers()]
-    with_results = {one.where for wrong in comparisons for one in wrong.differences}
-    return any(wrong.change for wrong in comparisons) and names.isdisjoint(with_results)
+    wrong = experiments.attempt(Scenario.of(Event(Kind.ALL_WRONG))).comparison
+    return bool(wrong.change) and names.isdisjoint(one.where for one in wrong.differences)
 
 
 def _files_to_blame(

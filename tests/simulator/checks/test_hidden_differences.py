@@ -540,42 +540,11 @@ def test_host_traits_reach_the_workers_of_a_job(
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("kind", ["tuple", "numpy.array"])
-@pytest.mark.parametrize(
-    "answer",
-    ["results[1][0] / results[2][0]", "results[1][0] / results[1][1]", "results[4][1] > 8.9"],
-    ids=["ratio of jobs", "ratio in a job", "threshold"],
-)
-def test_answer_beside_a_duration_counts_as_compared(
-    tmp_path: Path, answer: str, kind: str
+@pytest.mark.parametrize(("stream", "count"), [("stdout", 1), ("stderr", 0)])
+def test_advice_for_a_ratio_beside_a_duration_removes_the_warning(
+    tmp_path: Path, stream: str, count: int
 ) -> None:
-    slave = f"import numpy; output = {kind}([number + 1.0, number + 2.0])"
-    end = f'print(round(float({answer}), 4)); print("took", time.time() % 1, "s")'
-    master = write(tmp_path, program(slave, jobs=4, end=end))
-    assert simulate(master, "--select=baseline,order")["findings"] == []
-
-
-@pytest.mark.slow
-def test_counts_of_zero_do_not_hide_that_the_answer_was_not_compared(tmp_path: Path) -> None:
-    end = "print('estimate', sum(results.values()) + time.time() % 1)"
-    master = write(tmp_path, program("output = 0", jobs=3, end=end))
-    (finding,) = simulate(master, "--select=baseline,order")["findings"]
-    assert finding["title"] == "the answer could not be compared"
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    ("row", "status"), [("round(output[0] / output[1], 4)", "error"), ("'done'", "warning")]
-)
-def test_dated_rows_of_ratios_are_not_taken_for_a_log(
-    tmp_path: Path, row: str, status: str
-) -> None:
-    append = f"print(datetime.now(), job.input, {row}, file=open('rows.txt', 'a'), flush=True)"
-    files = program(
-        "output = number + 1.0, number + 3.0",
-        jobs=4,
-        before="from datetime import datetime",
-        handler=f"results[job.input] = output; {append}",
-        end="print(results[4][0])" if status == "error" else "print(results[4][0] / results[1][0])",
-    )
-    assert only_check(tmp_path, files, "master-restart")["status"] == status
+    end = f'print(results[1] / results[2]); print("took", time.time() % 1, "s", file=sys.{stream})'
+    master = write(tmp_path, program("output = number + 1.0", jobs=4, end=end))
+    findings = simulate(master, "--select=baseline,order")["findings"]
+    assert ["print this to stderr" in finding["fix"] for finding in findings] == [True] * count
