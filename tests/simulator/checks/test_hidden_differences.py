@@ -73,7 +73,8 @@ def test_varying_bytes_do_not_hide_that_a_resumed_job_changes_the_answer(tmp_pat
 
 
 FILES_ROWS_BY_THE_HOUR = {
-    "before": "from datetime import datetime\ndef key(): return f'{datetime.now():%F %H}'",
+    # One instant, so that only the simulation changes the hour, and the real clock does not.
+    "before": "now = time.time()\ndef key(): return time.strftime('%F %H', time.localtime(now))",
     "handler": "results.setdefault(key(), []).append(output)",
     "end": "print('total', sum(results[key()]))",
 }
