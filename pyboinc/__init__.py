@@ -75,6 +75,8 @@ if TYPE_CHECKING:
     from pyboinc.executor.pool import Pool as Pool
     from pyboinc.master.functions import pyboinc_call as pyboinc_call
     from pyboinc.master.functions import pyboinc_master as pyboinc_master
+    from pyboinc.master.stored_results import load_results as load_results
+    from pyboinc.slave import pyboinc_cores as pyboinc_cores
     from pyboinc.slave import pyboinc_fraction_done as pyboinc_fraction_done
     from pyboinc.slave import pyboinc_get_input as pyboinc_get_input
     from pyboinc.slave import pyboinc_load_checkpoint as pyboinc_load_checkpoint

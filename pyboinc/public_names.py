@@ -22,7 +22,12 @@ if TYPE_CHECKING:  # importing typing takes longer than importing all of a slave
 
 __version__ = "0.1.0"
 
-_MASTER_MODULES = ("master.functions", "executor.executor", "executor.pool")
+_MASTER_MODULES = (
+    "master.functions",
+    "master.stored_results",
+    "executor.executor",
+    "executor.pool",
+)
 """The modules that only masters need, which are slow to import."""
 
 MODULE_BY_NAME = {
@@ -49,7 +54,9 @@ MODULE_BY_NAME = {
     "SlaveError": "errors",
     "bitwise": "codec.agreement",
     "close_to": "codec.agreement",
+    "load_results": "master.stored_results",
     "pyboinc_call": "master.functions",
+    "pyboinc_cores": "slave",
     "pyboinc_fraction_done": "slave",
     "pyboinc_get_input": "slave",
     "pyboinc_load_checkpoint": "slave",
@@ -79,9 +86,9 @@ It must not replace a program's own class with a common name such as ``Configura
 def __getattr__(name: str) -> Any:
     if name == "__all__":
         already_defined = sys._getframe(1).f_globals.keys() & _STANDARD_NAMES
-        return [
-            public for public in MODULE_BY_NAME if public not in already_defined | _SPECIFIC_ERRORS
-        ]
+        # A program may well have its own function load_results.
+        left_out = {*already_defined, *_SPECIFIC_ERRORS, "load_results"}
+        return [public for public in MODULE_BY_NAME if public not in left_out]
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:

@@ -14,7 +14,8 @@ import json
 import os
 import sys
 import time
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, suppress
 from functools import lru_cache
 from hashlib import sha256
 from pathlib import Path
@@ -24,7 +25,7 @@ from pyboinc.analysis.content_key import content_key, hash_file
 from pyboinc.os_support import disk
 from pyboinc.system.descriptors import open_descriptors
 
-_MIN_BYTES_SAVED = 16_000_000
+_MIN_BYTES_SAVED = 1_000_000
 """Digests of smaller files are quick to compute, and are not saved between runs."""
 
 _RECENT_NANOSECONDS = 2_000_000_000
@@ -47,7 +48,8 @@ _saved: dict[str, tuple[int, int, int, int, str]] = {}  # the content of _CACHE_
 _FIELDS_WITHOUT_EFFECT = frozenset({"ctx", "kind", "type_comment", "type_ignores"})
 
 
-def _cached_digest(path: str) -> str:
+def file_digest(path: str) -> str:
+    """Return the SHA-256 of a file; raises ``OSError``."""
     status = os.stat(path)
     metadata = status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
     # Decide this first: hashing may take so long that a recent change no longer looks recent.
@@ -83,21 +85,29 @@ def file_fingerprint(path: str) -> str | None:
     try:
         if not os.path.isfile(path):
             return None  # reading a pipe or a device could consume its data, or block forever
-        return content_key(path, _cached_digest)
+        return content_key(path, file_digest)
     except OSError:
         return None
 
 
 def _compute_digest(path: str, status: os.stat_result) -> str:
-    descriptor = find_open_descriptor(status)
-    if descriptor is None:
+    if find_open_descriptor(status) is None:
         return hash_file(path)
     digest = sha256()
-    offset = 0
-    while data := os.pread(descriptor, 1 << 20, offset):
-        digest.update(data)
-        offset += len(data)
+    for chunk in chunks_keeping_locks(path):
+        digest.update(chunk)
     return digest.hexdigest()
+
+
+def chunks_keeping_locks(path: str | Path, offset: int = 0) -> Iterator[bytes]:
+    """Yield a file from *offset* on, without releasing the POSIX locks that this process holds."""
+    with ExitStack() as opened:
+        descriptor = find_open_descriptor(os.stat(path))
+        if descriptor is None:
+            descriptor = opened.enter_context(open(path, "rb")).fileno()
+        while data := os.pread(descriptor, 1 << 20, offset):
+            yield data
+            offset += len(data)
 
 
 def find_open_descriptor(status: os.stat_result) -> int | None:
@@ -159,7 +169,12 @@ def source_digest(name: str, data: bytes) -> str:
             return tree_digest(ast.parse(data), b"__doc__" in data)
         except (SyntaxError, ValueError, RecursionError, MemoryError):
             pass  # not valid in this version of Python, so fall back to the bytes
-    return "bytes " + sha256(data).hexdigest()
+    return bytes_digest(sha256(data).hexdigest())
+
+
+def bytes_digest(digest: str) -> str:
+    """Return :func:`source_digest` for a file that is not Python code, given its SHA-256."""
+    return f"bytes {digest}"
 
 
 def tree_digest(tree: ast.AST, keeps_docstrings: bool) -> str:

@@ -1,7 +1,8 @@
 """Reads the user's files that are to be sent to hosts, and enforces the limits on them.
 
 These files end up on strangers' computers, so only files in the job directory are accepted.  Every
-host has to download them, so their number and total size are limited too.
+host has to download them, so their number and total size are limited too.  Data files that do not
+fit into an archive are sent apart from it, as *large files* (:mod:`pyboinc.slave.large_files`).
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from unicodedata import normalize
 from pyboinc.analysis.file_digests import read_keeping_locks, wal_file_of
 from pyboinc.errors import ConfigurationError
 from pyboinc.parsing.spelling import suggest_name
+from pyboinc.slave.large_files import MAX_LARGE_FILES
 
 #: The file in which users define their input and output classes.  It is sent with every slave.
 TYPES_FILE = "app_types.py"
@@ -25,6 +27,9 @@ MAX_ARCHIVE_BYTES = 64_000_000
 
 #: The maximum number of entries (files and directories) in a zip file that every system can read.
 MAX_MEMBERS = 65_534
+
+#: A file of at most this size is never sent apart from the archive of the program that needs it.
+MAX_SMALL_BYTES = 1 << 20
 
 _SQLITE_HEADER = b"SQLite format 3\0"
 _WAL_HEADER_BYTES = 32
@@ -75,17 +80,44 @@ def spelt_as_on_disk(path: Path) -> Path:
     return parent / path.name
 
 
-def read_inside(root: Path, path: Path) -> bytes:
-    """Return the content of a file in *root*; raise if it is a link to a file elsewhere."""
+def require_inside(root: Path, path: Path) -> None:
+    """Raise if *path*, which is in *root*, is a link to a file elsewhere."""
     real = Path(os.path.realpath(path))  # Path.resolve() raises an error for a loop of links
     if not real.is_relative_to(root):
         raise ConfigurationError(
             f"{path} is a link that leads out of the job directory, to {real}; put a copy there"
         )
+
+
+def read_inside(root: Path, path: Path) -> bytes:
+    """Return the content of a file in *root*; raise if it is a link to a file elsewhere."""
+    require_inside(root, path)
     try:
         return content_to_send(path)
     except OSError as error:
         raise unreadable_file_error(path, error) from None
+
+
+def read_beginning(path: Path) -> bytes:
+    """Return the beginning of a file that may be too large to read, or all of a small one."""
+    try:
+        return read_keeping_locks(path, MAX_SMALL_BYTES)
+    except OSError as error:
+        raise unreadable_file_error(path, error) from None
+
+
+def choose_large_files(
+    data_sizes: Mapping[str, int], other_bytes: int, limit: int = MAX_ARCHIVE_BYTES
+) -> list[str]:
+    """Return the data files to send apart, given their sizes and the bytes of all other files.
+
+    There are none if everything fits within *limit*.  Such jobs also run on hosts with an app
+    version that does not know large files.
+    """
+    if sum(data_sizes.values()) + other_bytes <= limit:
+        return []
+    largest = sorted(data_sizes, key=lambda name: (-data_sizes[name], name))[:MAX_LARGE_FILES]
+    return [name for name in largest if data_sizes[name] > MAX_SMALL_BYTES]
 
 
 def content_to_send(path: Path) -> bytes:
@@ -139,6 +171,9 @@ class FileSet:
         self.program_name = self.name_of(program)
         self.contents: dict[str, bytes] = {}
         self.executable: set[str] = set()
+        #: the data files that have not been read, and have an empty entry in ``contents``.  After
+        #: :meth:`read_what_fits`, these are the large files.
+        self.unread: dict[str, Path] = {}
         self._total_bytes = 0
 
     def name_of(self, path: Path) -> str:
@@ -159,14 +194,44 @@ class FileSet:
             self.executable.add(name)
         return data
 
+    def add_data(self, path: Path, name: str | None = None) -> bytes:
+        """Like :meth:`add`, but read and return only the beginning of a file that is not small."""
+        if not os.path.isfile(path) or os.stat(path).st_size <= MAX_SMALL_BYTES:
+            return self.add(path, name)
+        require_inside(self.root, path)
+        beginning = read_beginning(path)
+        name = name or self.name_of(path)
+        self.contents[name] = b""
+        self.unread[name] = path
+        return beginning
+
+    def read_what_fits(self) -> None:
+        """Read the unread files, except those that are to be sent apart from the archive."""
+        sizes = self.sizes()
+        unread_sizes = {name: sizes[name] for name in self.unread}
+        large = choose_large_files(unread_sizes, sum(map(len, self.contents.values())))
+        check_size(self.program_name, {name: sizes[name] for name in sizes.keys() - large})
+        for name in self.unread.keys() - large:
+            self.add(self.unread.pop(name), name)
+
     def rename(self, name: str, new_name: str) -> None:
         self.contents[new_name] = self.contents.pop(name)
+        if name in self.unread:
+            self.unread[new_name] = self.unread.pop(name)
         if name in self.executable:
             self.executable.remove(name)
             self.executable.add(new_name)
 
     def sizes(self) -> dict[str, int]:
-        return {name: len(data) for name, data in self.contents.items()}
+        sizes = {name: len(data) for name, data in self.contents.items()}
+        return sizes | {name: size_of(path) for name, path in self.unread.items()}
+
+
+def size_of(path: Path) -> int:
+    try:
+        return os.stat(path).st_size
+    except OSError as error:
+        raise unreadable_file_error(path, error) from None
 
 
 class ArchiveTooLarge(ConfigurationError):
@@ -179,8 +244,9 @@ def check_size(program: str, sizes: Mapping[str, int]) -> None:
         largest = max(sizes, key=lambda name: sizes[name])
         raise ArchiveTooLarge(
             f"the files of {program} are too large to send to every host: "
-            f"{MAX_ARCHIVE_BYTES:,} bytes at most; the largest is {largest} with "
-            f"{sizes[largest]:,}. Pass each job its share of large data as input"
+            f"{MAX_ARCHIVE_BYTES:,} bytes at most, not counting {MAX_LARGE_FILES} large data "
+            f"files; the largest of the rest is {largest} with {sizes[largest]:,}. Put data files "
+            "together into one, such as a zip file, or let each call name the files that it needs"
         )
 
 

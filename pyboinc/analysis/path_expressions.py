@@ -32,7 +32,7 @@ from pyboinc.analysis.syntax import (
     operands_of,
     receiver_of,
 )
-from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.slave.files_left import is_log_file
 
 #: Functions of ``os`` and ``subprocess`` that run a command.
 _COMMAND_FUNCTIONS = frozenset(
@@ -226,7 +226,7 @@ def files_only_written(tree: ast.AST) -> list[str]:
 def _is_result_file(path: str) -> bool:
     """Return whether *path* is recognisably a file below the working directory, and not a log."""
     starts_elsewhere = path.startswith(("/", "~", "../", f"{UNKNOWN}/")) or MODULE_DIRECTORY in path
-    if starts_elsewhere or ANY_DEPTH in path or LOG_FILE_NAME.search(path):
+    if starts_elsewhere or ANY_DEPTH in path or is_log_file(path):
         return False
     directory, _, name = path.rpartition("/")
     has_stem_and_suffix = re.search(r"\w.*\.\w+$", path) is not None

@@ -20,6 +20,7 @@ from pyboinc.analysis.path_expressions import files_only_written
 from pyboinc.analysis.program_modules import ProgramModules, is_master
 from pyboinc.analysis.send_policy import (
     RequestedBy,
+    Withheld,
     is_pyboinc_file,
     problem_with_name,
     reason_not_to_send,
@@ -27,6 +28,7 @@ from pyboinc.analysis.send_policy import (
 from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import Remark, pluralize, printable_line, shorten_list
 from pyboinc.slave.files_left import FILES_LEFT_ADVICE
+from pyboinc.slave.output_files import is_declared
 
 _SHELL_SHEBANG_PATTERN = re.compile(rb"#![^\n]*\b(ba|da|k|z)?sh\b")
 
@@ -34,11 +36,14 @@ _MAX_UNSENT_SHOWN = 5
 
 
 def find_program_files(
-    job_directory: Path, program: str, include: Sequence[str] = ()
+    job_directory: Path, program: str, include: Sequence[str] = (), outputs: Sequence[str] = ()
 ) -> ProgramFiles:
-    """Find all files that *program* needs, plus the files matched by *include*."""
+    """Find all files that *program* needs, plus the files matched by *include*.
+
+    *outputs* are the patterns of the files that its jobs return.
+    """
     modules = ProgramModules(Path(job_directory), program)
-    program_files = ProgramFiles(modules)
+    program_files = ProgramFiles(modules, outputs)
     # A slave needs the class of its input, even if it never imports the file that defines it.
     if (modules.root / TYPES_FILE).is_file():
         program_files.include(modules.root / TYPES_FILE)
@@ -56,6 +61,7 @@ def find_program_files(
     add_master_outputs(program_files.data, modules.root, modules.slave_modules)
     program_files.add_referenced_files(withheld_matches=included.files_left_out)
 
+    program_files.files.read_what_fits()
     for name in program_files.files.contents:
         if problem := problem_with_name(name):
             raise ConfigurationError(f"{printable_line(name)} cannot be sent to hosts: {problem}")
@@ -63,7 +69,8 @@ def find_program_files(
         program_files.notes.append(note)
     # Files that a slave writes and never reads stay on its host, so warn that they will be lost.
     main = modules.parsed[0]
-    if not main.belongs_to_master and (lost_files := files_only_written(main.tree)):
+    may_lose_files = not (main.belongs_to_master or outputs)
+    if may_lose_files and (lost_files := files_only_written(main.tree)):
         program_files.notes.append(
             f"{program_files.name} writes {_format_names(lost_files)}, {FILES_LEFT_ADVICE}"
         )
@@ -77,7 +84,8 @@ class ProgramFiles:
     Use :func:`find_program_files` to get a complete one.
     """
 
-    def __init__(self, modules: ProgramModules) -> None:
+    def __init__(self, modules: ProgramModules, outputs: Sequence[str] = ()) -> None:
+        self._outputs = outputs
         self.modules = modules
         self.files = modules.files
         self.name = modules.files.program_name
@@ -152,7 +160,11 @@ class ProgramFiles:
             return None
         if name in self.files.contents or is_pyboinc_file(name, path):
             return None
-        if reason := reason_not_to_send(name, path, requested_by):
+        reason = reason_not_to_send(name, path, requested_by)
+        # It may be a result of an earlier run, which would make the slave seem changed.
+        if not reason and is_declared(name, self._outputs) and path.suffix != ".py":
+            reason = Withheld("it matches the setting outputs")
+        if reason:
             advice = f'; if hosts need it, add include = ["{name}"] to pyboinc.toml'
             return f"{reason}{'' if reason.is_private_key else advice}"
         if problem := problem_with_name(name):
@@ -171,7 +183,7 @@ class ProgramFiles:
         return None
 
     def _add_data_or_script(self, path: Path, name: str | None = None) -> None:
-        content = self.files.add(path, name)
+        content = self.files.add_data(path, name)
         if path.suffix == ".sh" or _SHELL_SHEBANG_PATTERN.match(content):
             self.data.add_script(content.decode(errors="replace"), path)
 
@@ -183,7 +195,7 @@ class ProgramFiles:
             more_files = pluralize(len(unsent) - _MAX_UNSENT_SHOWN, "more unsent file")
             self.notes.append(f"{self.name} names {more_files}")
         if self.referenced_files:
-            size = sum(len(self.files.contents[name]) for name in self.referenced_files)
+            size = sum(map(self.files.sizes().__getitem__, self.referenced_files))
             names = _format_names(self.referenced_files)
             self.notes.append(Remark(f"{self.name} is sent with {names} ({size:,} bytes)"))
 

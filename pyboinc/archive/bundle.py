@@ -6,20 +6,23 @@ description of its contents.
 The archive's bytes depend only on the files' names, contents and executable bits, so its digest
 identifies the version of the slave.  Besides the user's files, it holds a few generated ones.  They
 tell the host how to import the modules, and record the digests of the files that the slave uses
-from outside the job directory.
+from outside the job directory.  Others list the large files that are sent apart from the archive,
+and the patterns of the files that jobs return.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field, replace
 from hashlib import sha256
 from pathlib import Path
 
-from pyboinc.analysis.job_files import check_size
 from pyboinc.analysis.outside_files import find_outside_files
 from pyboinc.analysis.program_files import find_program_files
+from pyboinc.archive import large_files
 from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.slave.files import OUTPUTS_MEMBER
+from pyboinc.slave.large_files import LargeFile
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
 
@@ -32,7 +35,7 @@ class Bundle:
     data: bytes
     #: the path of the slave, relative to both the job directory and the archive
     slave: str
-    #: the paths of the user's files in the archive, sorted
+    #: the paths of the user's files, including the large ones, sorted
     members: tuple[str, ...]
     #: the names of the user's modules in import order, followed by any extra directories to search
     #: for them, such as "src/".  They share one tuple because the job directory stores them so.
@@ -48,20 +51,35 @@ class Bundle:
     #: for an archive that a pool has made, the names of the large arguments that are stored in it,
     #: so that calls can refer to them instead of each carrying a copy
     parts: frozenset[str] = frozenset()
+    #: the large files that must be stored with the archive, each with the user's file
+    large: large_files.Sources = field(default_factory=dict)
+
+    def with_call_files(self, files: Iterable[LargeFile]) -> Bundle:
+        """Return the variant of this archive for a call that also needs these large *files*."""
+        if not (call_files := list(files)):
+            return self
+        data = large_files.with_call_files(self.data, call_files)
+        return replace(self, digest=sha256(data).hexdigest(), data=data)
 
 
-def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle:
+def pack(
+    job_directory: Path, slave: str, include: Sequence[str] = (), outputs: Sequence[str] = ()
+) -> Bundle:
     """Pack *slave*, the modules and data that it uses, and the files matched by *include*.
 
     *slave* is a path in *job_directory*.  *include* lists files, whole directories or glob patterns
-    (``**`` is allowed).  Raises ``ConfigurationError`` if a file is missing, is outside the job
-    directory or is not valid Python, or if the total size is too large.
+    (``**`` is allowed), and *outputs* likewise lists the files that jobs return.  Raises
+    ``ConfigurationError`` if a file is missing, is outside the job directory or is not valid
+    Python, or if the total size is too large.
     """
-    program = find_program_files(job_directory, slave, include)
+    program = find_program_files(job_directory, slave, include, outputs)
     files = program.files
     modules = program.modules
     generated_files, outside_notes = find_outside_files(program)
-    check_size(slave, files.sizes())
+    large = large_files.describe(files.root, files.unread)
+    generated_files |= large_files.as_members(large)
+    if outputs:
+        generated_files[OUTPUTS_MEMBER] = "\n".join(sorted(set(outputs))).encode()
 
     module_names = list(modules.local)
     # The program imports its job directory as this package, as in "import campaign.model".  So each
@@ -73,7 +91,8 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
     if directories:
         generated_files[SEARCH_PATH_FILE] = "\n".join(directories).encode()
 
-    data = uncompressed_zip(files.contents | generated_files, files.executable)
+    contents = {name: data for name, data in files.contents.items() if name not in files.unread}
+    data = uncompressed_zip(contents | generated_files, files.executable)
     source_files = {program.name, *map(files.name_of, modules.local.values())}
     return Bundle(
         digest=sha256(data).hexdigest(),
@@ -85,4 +104,5 @@ def pack(job_directory: Path, slave: str, include: Sequence[str] = ()) -> Bundle
         preload=tuple(modules.preload),
         data_files=tuple(sorted(files.contents.keys() - source_files)),
         notes=(*program.notes, *outside_notes),
+        large=large,
     )

@@ -7,8 +7,9 @@ A failure is also stored as JSON, in the job's ``.error`` file.  Both objects li
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, fields
+from pathlib import Path
 from typing import Any
 
 from pyboinc.backends.attempts import (
@@ -20,6 +21,7 @@ from pyboinc.backends.attempts import (
 )
 from pyboinc.backends.causes import cause_of_end
 from pyboinc.errors import RejectedResult
+from pyboinc.jobdir.output_files import OutputFiles
 
 _CANCELLED_BIT = 16
 """``WU_ERROR_CANCELLED`` in BOINC's error mask (db/boinc_db_types.h)."""
@@ -115,23 +117,26 @@ def _check_types(record: Failure | Attempt) -> None:
 
 
 class Job:
-    """A job as its handler sees it: ``index``, ``name``, ``input``, ``attempts``, ``host``.
+    """A job as its handler sees it: ``index``, ``name``, ``input``, ``files``, ``host``.
 
     ``index`` is the zero-based number of the call.  Everything else is loaded on demand:
     ``attempts`` is a tuple of :class:`Attempt`, and ``input`` is the value passed to
     ``pyboinc_call``.  ``host`` names the host whose output was accepted; ``sent`` and ``received``
     are the times it got the job and answered (seconds since the epoch).
 
+    ``files`` has the paths of the files that the job has returned (the setting ``outputs``).  It is
+    a sequence that also takes names, as in ``job.files["plots/a.png"]``.
+
     A master passes the functions *describe* and *load_input*, which load the attempts and the
-    input.  To test a handler, pass *input* and *attempts* instead.  If you pass *host*, a
-    successful attempt on that host is added:
+    input.  To test a handler, pass *input* and *attempts* instead, and *files* as a mapping of
+    names to paths.  If you pass *host*, a successful attempt on that host is added:
 
     >>> job = Job(3, input=16, host="alice")
     >>> job.input, job.host
     (16, 'alice')
     """
 
-    __slots__ = ("_attempts", "_load_attempts", "_load_input", "index", "name")
+    __slots__ = ("_attempts", "_load_attempts", "_load_input", "files", "index", "name")
 
     def __init__(
         self,
@@ -143,7 +148,9 @@ class Job:
         input: Any = None,
         host: str = "",
         attempts: Sequence[Attempt] = (),
+        files: OutputFiles | Mapping[str, Path] | None = None,
     ) -> None:
+        self.files = files if isinstance(files, OutputFiles) else OutputFiles(lambda: files or {})
         if host:
             attempts = (*attempts, Attempt(len(attempts), host, SUCCESS))
         self.index = index

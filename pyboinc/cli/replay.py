@@ -24,7 +24,7 @@ from zipfile import ZipFile
 import click
 
 from pyboinc import codec, slave
-from pyboinc.archive import bundle
+from pyboinc.archive import bundle, large_files
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends.local import LocalBackend
 from pyboinc.cli.options import directory_argument, echo
@@ -36,9 +36,12 @@ from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master.failures_text import signal_name
 from pyboinc.messages.formatting import excerpt, pluralize
 from pyboinc.os_support import disk
+from pyboinc.reuse.slave_versions import like_call_of
 from pyboinc.server.batch.records import InstanceExecution
 from pyboinc.slave.calls import CALLS_BUDGET, FUNCTION_VERSION_FILE
 from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
+from pyboinc.slave.cores import variables_for
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.validation.shown_values import program_name, texts_of_job, tracebacks_in
 from pyboinc.worker import processes
 from pyboinc.worker.slots import RESTART_MARKER
@@ -80,7 +83,8 @@ def _replay(batch: StoredBatch, sequence: int, slot: Path, pdb: bool, current: b
         program = f"{program_name(job.slave, batch.path)} {version}".rstrip()
         echo(f"pyboinc: job {batch.display_name(sequence)}, {program}, in {slot}", err=True)
         arguments = [str(archive.absolute()), job.slave, str(max_output)]
-        status = _run_slave(slot, arguments, _recorded_execution(batch, sequence), pdb)
+        cores = {**batch.record.limits, **job.limits}.get("cores", 1)
+        status = _run_slave(slot, arguments, _recorded_execution(batch, sequence), pdb, cores)
     if status != 0 or not (slot / slave.OUTPUT).exists():
         if status < 0:
             echo(f"pyboinc: the slave was killed by {signal_name(-status)}", err=True)
@@ -104,12 +108,13 @@ def _choose_archive(
     ``--accept-changes``, or if *current* is set.  Otherwise the job's original archive is used.
     """
     try:
-        packed = bundle.pack(batch.path, job.slave, batch.record.include)
+        packed = bundle.pack(batch.path, job.slave, batch.record.include, batch.record.outputs)
+        packed = like_call_of(job.bundle, packed, batch.directory)
     except ConfigurationError:  # the current files are missing or broken
         if current:
             raise
         return _original_archive(batch, job), "as it was when it was called"
-    archive = slot / "current.zip"
+    archive = slot / "bundles" / "current.zip"
     original_digest = job.bundle
     if packed.digest == original_digest:
         version = ""
@@ -120,7 +125,10 @@ def _choose_archive(
     else:
         version = "as it was when it was called (--current runs it as it is now)"
         return _original_archive(batch, job), version
+    disk.make_directory(archive.parent)
     disk.publish(archive, packed.data)
+    stored = batch.directory.large_files
+    large_files.provide(packed.data, packed.large, stored, slot / LARGE_FILES_DIRECTORY)
     return archive, version
 
 
@@ -143,7 +151,9 @@ def _recorded_execution(batch: StoredBatch, sequence: int) -> InstanceExecution:
     return InstanceExecution()
 
 
-def _run_slave(slot: Path, arguments: list[str], execution: InstanceExecution, pdb: bool) -> int:
+def _run_slave(
+    slot: Path, arguments: list[str], execution: InstanceExecution, pdb: bool, cores: int
+) -> int:
     """Run the slave in *slot*; return its exit status, which is -N if signal N killed it."""
     runner = "pyboinc.cli.replay_debugger" if pdb else "pyboinc.slave.runner"
     python = [sys.executable, "-P", "-m"]
@@ -151,6 +161,8 @@ def _run_slave(slot: Path, arguments: list[str], execution: InstanceExecution, p
         environment = dict(os.environ)
     else:
         environment = processes.slave_environment() | processes.slot_variables(str(slot))
+    if cores > 1:
+        environment |= variables_for(cores)
     if execution.hash_seed:
         environment["PYTHONHASHSEED"] = str(execution.hash_seed)
     if execution.restart_point:

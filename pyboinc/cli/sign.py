@@ -30,6 +30,7 @@ from pyboinc.messages.formatting import printable, printable_line
 from pyboinc.os_support import disk
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, key_id, open_archive
 from pyboinc.slave.calls import LIBRARY_DIRECTORY, SUMMARY_FILE
+from pyboinc.slave.large_files import LARGE_FILES_MEMBER, from_member
 
 
 @dataclass(frozen=True)
@@ -75,6 +76,10 @@ class SignableArchive:
         for name, data in files.items():
             if data == library_files.get(name):
                 unchanged += 1
+            elif name == LARGE_FILES_MEMBER:
+                for file in from_member(data):
+                    name_shown = printable_line(file.name)
+                    yield f"  {file.size:>10,} {file.digest[:16]} {name_shown} (sent apart)"
             elif not name.endswith("/"):
                 yield f"  {len(data):>10,} {sha256(data).hexdigest()[:16]} {printable_line(name)}"
         if unchanged:

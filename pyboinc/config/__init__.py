@@ -135,9 +135,11 @@ class Settings:
     memory: float
     disk: float
     fpops: float
+    cores: int
     max_backups: int
     max_output: int
     include: tuple[str, ...]
+    outputs: tuple[str, ...]
     send_env: tuple[str, ...]
     allow_credentials: tuple[str, ...]
     reuse: str

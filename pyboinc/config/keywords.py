@@ -24,6 +24,7 @@ class LimitKeywords(TypedDict, total=False):
     memory: float | str | None
     disk: float | str | None
     fpops: float | str | None
+    cores: int | str | None
 
 
 class SettingKeywords(LimitKeywords, total=False):
@@ -51,6 +52,7 @@ class SettingKeywords(LimitKeywords, total=False):
     max_backups: int | str | None
     max_output: float | str | None
     include: Iterable[PurePath | str] | PurePath | None
+    outputs: Iterable[PurePath | str] | PurePath | None
     send_env: Iterable[str] | None
     allow_credentials: Iterable[PurePath | str] | PurePath | None
     reuse: str | None

@@ -1,4 +1,4 @@
-"""Defines the limits of a job (time, memory, disk, retries, redundancy) and their messages.
+"""Defines the limits of a job (time, memory, disk, cores, retries, quorum) and their messages.
 
 The master stores the limits with each job, and backends translate them into the columns of BOINC's
 *workunit* (job) table.  The names follow BOINC, except that ``max_errors`` is BOINC's
@@ -19,6 +19,9 @@ from pyboinc.parsing.spelling import suggest_name
 
 TEN_YEARS = 10 * 365 * 24 * 60 * 60
 
+MAX_CORES = 512
+MAX_DISK = 1e15
+
 #: The parser for each limit.  The maxima are far beyond any real job; they only catch typos, and
 #: numbers that would overflow a column of BOINC's database.
 LIMIT_READERS: dict[str, Reader] = {
@@ -27,8 +30,9 @@ LIMIT_READERS: dict[str, Reader] = {
     "quorum": whole_number(1, 1_000),
     "priority": whole_number(-(2**31), 2**31 - 1),
     "memory": positive_number(1e15, BYTES),
-    "disk": positive_number(1e15, BYTES),
+    "disk": positive_number(MAX_DISK, BYTES),
     "fpops": positive_number(1e24, OPERATIONS),
+    "cores": whole_number(1, MAX_CORES),
 }
 
 _MAX_HOST_FLOPS = 1e15
@@ -62,7 +66,8 @@ class Limits:
     * ``quorum``: how many instances are created initially; a majority of them must agree;
     * ``priority``: jobs with a higher priority are sent first;
     * ``memory``, ``disk`` (bytes): the most that an instance may use;
-    * ``fpops``: the estimated number of floating-point operations of an instance.
+    * ``fpops``: the estimated number of floating-point operations of an instance;
+    * ``cores``: the processor cores that a host reserves for an instance.
 
     The defaults are those of BOINC's ``create_work``, but with more retries.  A value may have a
     unit:
@@ -78,6 +83,7 @@ class Limits:
     memory: float = 500e6
     disk: float = 1e9
     fpops: float = 3.6e12
+    cores: int = 1
 
     def __post_init__(self) -> None:
         for name in LIMIT_READERS:

@@ -210,6 +210,22 @@ def file_names(value: object) -> tuple[str, ...]:
     return tuple(filter(None, (str(name).strip() for name in names)))
 
 
+def output_patterns(value: object) -> tuple[str, ...]:
+    """Read the patterns of the files that jobs return, like :func:`file_names`."""
+    patterns = file_names(value)
+    for pattern in patterns:
+        parts = [part for part in pattern.split("/") if part != "."]
+        if pattern.startswith(("/", "~")) or ".." in parts:
+            raise ValueError("leads out of a job's working directory; give a relative path in it")
+        if any(part.startswith(".") for part in parts):
+            raise ValueError("names a hidden file, which no job can return; give another name")
+        if "\\" in pattern or not pattern.isprintable():
+            raise ValueError(
+                'has a backslash or a control character; give for example "plots/*.png"'
+            )
+    return patterns
+
+
 def faults(value: object) -> dict[FaultKind, float]:
     """Read the probabilities of faults: a mapping of kinds, or "crash=0.05,late=0.02"."""
     try:

@@ -86,10 +86,10 @@ def count_cores() -> int:
         return os.cpu_count() or 1
 
 
-def _limit(name: str, metavar: str, help: str) -> Setting:  # noqa: A002  # named as in Setting
+def _limit(name: str, metavar: str, help: str, **options: Any) -> Setting:  # noqa: A002
     """Declare the setting for the job limit *name*, with its parser and default from `limits`."""
     default = getattr(limits.Limits(), name)
-    return Setting(name, limits.LIMIT_READERS[name], default, help, metavar)
+    return Setting(name, limits.LIMIT_READERS[name], default, help, metavar, **options)
 
 
 def _switch(name: str, help: str, **options: Any) -> Setting:  # noqa: A002
@@ -190,7 +190,7 @@ SETTINGS: tuple[Setting, ...] = (
         "workers",
         readers.whole_number(1, 1_000),
         default=count_cores,
-        help="how many slaves run at once on this computer",
+        help="how many cores slaves use on this computer; one each, unless they ask for more",
         metavar="N",
         default_text="the number of cores; 0 if real clients do the work",
     ),
@@ -256,6 +256,7 @@ SETTINGS: tuple[Setting, ...] = (
     _limit("memory", "BYTES", "how much memory an instance may use"),
     _limit("disk", "BYTES", "how much disk space an instance may use"),
     _limit("fpops", "N", "the estimated number of floating-point operations of an instance"),
+    _limit("cores", "N", "how many cores a host reserves for an instance", yields_to_program=True),
     Setting(
         "max_backups",
         readers.whole_number(0, 100),
@@ -269,7 +270,7 @@ SETTINGS: tuple[Setting, ...] = (
         "max_output",
         readers.whole_number(1, 2**40, quantities.BYTES),
         default=64_000_000,
-        help="the largest output that is accepted, in bytes",
+        help="the largest output that is accepted, in bytes, including its files",
         metavar="BYTES",
     ),
     Setting(
@@ -279,6 +280,16 @@ SETTINGS: tuple[Setting, ...] = (
         help="more files that the slave needs: names or patterns in the job directory",
         metavar="PATTERN",
         multiple=True,
+        default_text="none",
+    ),
+    Setting(
+        "outputs",
+        readers.output_patterns,
+        default=(),
+        help="the files that jobs write and return: names, directories or patterns",
+        metavar="PATTERN",
+        multiple=True,
+        yields_to_program=True,
         default_text="none",
     ),
     Setting(

@@ -31,7 +31,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
 from pyboinc.executor import simulation_hooks
-from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
+from pyboinc.executor.archive_for_volunteers import JobFiles, Needs, VolunteerArchive
 from pyboinc.executor.call_reads import (
     ARGUMENTS,
     MISSING,
@@ -59,7 +59,7 @@ from pyboinc.reuse.record import EXISTS
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.calls.portable_paths import relative_name
-from pyboinc.slave.files_left import FILES_LEFT_ADVICE as FILES_LEFT_WARNING
+from pyboinc.slave.files_left import warning_in
 
 _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
@@ -179,6 +179,9 @@ class ArchiveBuilder:
         has_changed = first_change(needs.reads, self.function.program.job_directory, {})
         if has_changed or self._included_files() != needs.included_files:
             return None
+        has_large_files = self.store.archives.has_large_files(stored.path.stem)
+        if needs.outputs != list(self.settings.outputs) or not has_large_files:
+            return None
         # Old releases packed the whole environment for a call that started a subprocess.  Such an
         # archive must not be sent again.
         has_whole_environment = DependencyKind.VARIABLE.name_of(ALL_VARIABLES) in needs.reads
@@ -201,10 +204,18 @@ class ArchiveBuilder:
             bundle = replace(bundle, notes=tuple(map(_explain_replaced, replaced)))
         return VolunteerArchive(self.function, revision, needs, bundle)
 
-    def encode_input(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> bytes:
-        """Return the input of a job for hosts.  Unlike a trial, it may stop early."""
+    def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> JobFiles:
+        """Return the stored archive and the input of a job.  Unlike a trial, it may stop early."""
         limit = overrun_seconds(self.settings, calls, self.call_time.seconds)
-        return archive.encode_input(calls, self.store.guard, limit)
+        job = archive.prepare_job(calls, self.store.guard, self.launcher.max_output, limit)
+        if job.bundle is not archive.bundle:
+            self.store.archives.store(job.bundle)
+        return job
+
+    def _prepare_trial(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> JobFiles:
+        job = archive.prepare_job(calls, self.store.guard, self.launcher.max_output)
+        self.store.archives.store_large_files(job.bundle)
+        return job
 
     def time_sample(self, calls: Sequence[VolunteerCall]) -> None:
         """Run a sample of *calls* locally, only to measure how long a call takes."""
@@ -221,7 +232,14 @@ class ArchiveBuilder:
         named_files = {self.function.program.recorded_name(path): path for path in first_call.files}
         # A file that only this call names is sent with the call, not in the archive.
         files_of_this_call = {name for name, path in named_files.items() if use_counts[path] == 1}
+        outputs = list(self.settings.outputs)
+        roots = packing.output_roots(self.function)
+        named_reads = (path for name, path in named_files.items() if name in reads)
         needs = Needs(
+            outputs=outputs,
+            reads_outputs=any(
+                packing.matches_outputs(path, roots, outputs) for path in named_reads
+            ),
             reads={name: state for name, state in reads.items() if name not in files_of_this_call},
             output_folders=self._output_directories(local),
             sends_named_files=not named_files.keys().isdisjoint(reads),
@@ -230,6 +248,9 @@ class ArchiveBuilder:
         yield needs
         if named_files and not needs.sends_named_files:  # a C library may have read them
             needs = replace(needs, sends_named_files=True)
+            yield needs
+        if not all(needs.sends_named_file(path, roots) for path in named_files.values()):
+            needs = replace(needs, reads_outputs=True)
             yield needs
         # A host imports the script, which may define other functions or classes if it does not get
         # the same command line.
@@ -302,11 +323,11 @@ class ArchiveBuilder:
         self, archive: VolunteerArchive, local: Trial, calls: Sequence[VolunteerCall]
     ) -> tuple[TrialPair, str | None]:
         """Run *calls* in the sandbox; return both trials, and a description of any problem."""
-        job_input = archive.encode_input(calls, self.store.guard)
-        marker = _passed_trial_marker(archive, job_input)
+        job = self._prepare_trial(archive, calls)
+        marker = _passed_trial_marker(archive.needs, job)
         if marker is not None and marker.exists():
             return TrialPair(self.function.name, local, local._replace(stderr="")), None
-        sandboxed = self.launcher.run_in_sandbox(archive.bundle, job_input)
+        sandboxed = self.launcher.run_in_sandbox(*job)
         trials = TrialPair(self.function.name, local, sandboxed)
         problem = trials.describe_difference()
         if problem:
@@ -350,9 +371,7 @@ class ArchiveBuilder:
         """Whether a second sandboxed trial differs from the first, as if it depended on hash()."""
         if trials.remote.output.exceptions:
             return False
-        again = self.launcher.run_in_sandbox(
-            archive.bundle, archive.encode_input(calls, self.store.guard)
-        )
+        again = self.launcher.run_in_sandbox(*self._prepare_trial(archive, calls))
         return trials._replace(local=again).describe_difference() is not None
 
     def _notes(self, trials: TrialPair) -> Iterator[str]:
@@ -367,9 +386,8 @@ class ArchiveBuilder:
             yield Remark(f"a call of {name}() takes long, so only its beginning was tried here")
         if any(record.printed != ("", "") for record in local.output.records):
             yield Remark(f"what {name}() prints on other computers is shown by: pyboinc output JOB")
-        for line in sandboxed.stderr.splitlines():
-            if FILES_LEFT_WARNING in line:
-                yield f"{name}() {line}"
+        if files_left := warning_in(sandboxed.stderr):
+            yield f"{name}() {files_left}"
         if unsent := sorted(variable for _, variable in self.function.unsent_variables):
             yield (
                 f"{shorten_list(unsent, _MAX_NAMES_SHOWN)} cannot be sent: each job creates its "
@@ -386,7 +404,7 @@ def _explain_replaced(name: str) -> str:
     )
 
 
-def _passed_trial_marker(archive: VolunteerArchive, job_input: bytes) -> Path | None:
+def _passed_trial_marker(needs: Needs, job: JobFiles) -> Path | None:
     """Return the path that is created when this trial passes; None outside a simulation.
 
     A simulation starts the same program many times, and the trial takes most of each start.  The
@@ -397,11 +415,11 @@ def _passed_trial_marker(archive: VolunteerArchive, job_input: bytes) -> Path | 
     # Leave out the manifest and the version file, which differ in each run: they contain the names
     # of temporary files and the state of the environment.  The archive's needs are hashed instead
     # of the manifest.
-    with ZipFile(BytesIO(archive.bundle.data)) as members:
+    with ZipFile(BytesIO(job.bundle.data)) as members:
         checksums = {member.filename: member.CRC for member in members.infolist()}
     del checksums[MANIFEST_FILE], checksums[FUNCTION_VERSION_FILE]
-    reads = {name: "" for name, state in archive.needs.reads.items() if state != MISSING}
-    contents = checksums, replace(archive.needs, reads=reads), job_input
+    reads = {name: "" for name, state in needs.reads.items() if state != MISSING}
+    contents = checksums, replace(needs, reads=reads), job.input
     return simulation_hooks.passed_trials / sha256(repr(contents).encode()).hexdigest()
 
 

@@ -27,13 +27,20 @@ from itertools import islice
 from pathlib import Path
 from textwrap import TextWrapper, shorten
 from types import ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 from zipfile import ZipFile
 
 from pyboinc import codec
-from pyboinc.analysis.job_files import check_size, content_to_send
+from pyboinc.analysis.job_files import (
+    MAX_ARCHIVE_BYTES,
+    check_size,
+    choose_large_files,
+    content_to_send,
+    size_of,
+)
 from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
 from pyboinc.app_versions import slave_half
+from pyboinc.archive import large_files
 from pyboinc.archive.bundle import Bundle
 from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
 from pyboinc.archive.job_kind import JobKind
@@ -43,14 +50,19 @@ from pyboinc.credentials import environment, hide_environment, kind_of_named_val
 from pyboinc.executor.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
+from pyboinc.jobdir.archive_store import ArchiveStore
+from pyboinc.jobdir.paths import JobPaths
 from pyboinc.master.caller import program_arguments
+from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.messages.formatting import Remark, shell_quote, shorten_list
 from pyboinc.messages.log import replace_in_log
 from pyboinc.slave import calls as layout
-from pyboinc.slave.calls.call_runner import FILE_PREFIX
+from pyboinc.slave.calls.call_files import limit_attachments
+from pyboinc.slave.calls.call_runner import FILE_PREFIX, LARGE_FILE_PREFIX
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.slave.calls.unsent_files import hash_of_name
+from pyboinc.slave.output_files import is_declared
 
 _MAX_LOCAL_FILES = 100_000
 _MAX_FILES_SHOWN = 5
@@ -84,6 +96,37 @@ class Needs:
     """Whether the program's command-line arguments are sent, because results depend on them."""
     named_variables: list[str] = field(default_factory=list)
     """The environment variables that the setting ``send_env`` names."""
+    outputs: list[str] = field(default_factory=list)
+    """The patterns of the files that calls return."""
+    reads_outputs: bool = False
+    """Whether the first call read a file that its arguments name, and that matches ``outputs``.
+
+    If it did not, such files are taken to be what earlier runs have left, and are not sent.
+    """
+
+    def sends_named_file(self, path: str, roots: Iterable[str]) -> bool:
+        """Whether a file goes with the calls that name it; *roots* are those of ``outputs``."""
+        is_input = self.reads_outputs or not matches_outputs(path, roots, self.outputs)
+        return self.sends_named_files and is_input
+
+
+def matches_outputs(path: str, roots: Iterable[str], outputs: Collection[str]) -> bool:
+    """Whether the patterns *outputs* match the absolute *path*, relative to any of *roots*."""
+    names = (relative_name(path, root) for root in roots if outputs)
+    return any(not name.startswith("../") and is_declared(name, outputs) for name in names)
+
+
+def output_roots(function: FunctionForVolunteers) -> list[str]:
+    """Return the working directory and the script's directory, to which ``outputs`` refers."""
+    program = function.program
+    return [program.working_directory, os.path.dirname(program.script) or program.job_directory]
+
+
+class JobFiles(NamedTuple):
+    """The *bundle* that a job runs, and its encoded *input*."""
+
+    bundle: Bundle
+    input: bytes
 
 
 @dataclass
@@ -104,15 +147,18 @@ class VolunteerArchive:
         is_current = self.revision == self.function.definitions_revision
         return is_current and shared_values <= self.bundle.parts  # the names of those that it has
 
-    def encode_input(
+    def prepare_job(
         self,
         calls: Sequence[VolunteerCall],
         guard: CredentialGuard,
+        max_output: int,
         overrun_seconds: float | None = None,
-    ) -> bytes:
-        """Return the input of a job: the *calls*, and the values and files that the archive lacks.
+    ) -> JobFiles:
+        """Return the archive and the input of a job that runs *calls*.
 
-        *guard* checks those files for credentials.  The job stops early after *overrun_seconds*.
+        The input has the values and files that this archive lacks, which *guard* checks for
+        credentials.  If those files do not fit, a variant of the archive lists the large ones.
+        The job stops early after *overrun_seconds*, or before its output exceeds *max_output*.
         """
         attachments = {
             name: value.data
@@ -120,27 +166,75 @@ class VolunteerArchive:
             for name, value in call.large_values.items()
             if name not in self.bundle.parts
         }
-        files = self._files_for(calls)
-        guard.check(_credentials_in_files(files))
-        attachments |= {FILE_PREFIX + name: content for name, content in files.items()}
+        directory = self.function.program.job_directory
+        files = _split_files(self._files_for(calls), other_bytes=0, limit=codec.DEFAULT.bytes)
+        guard.check(files.credentials())
+        attachments |= {FILE_PREFIX + name: content for name, content in files.small.items()}
+        for path in files.large.values():
+            name = self.function.program.recorded_name(str(path))
+            attachments[LARGE_FILE_PREFIX + name] = state_of(name, directory).encode()
         attachments |= overrun_attachments(overrun_seconds)
-        return encode_job_input(self.function.name, calls, attachments)
+        attachments |= limit_attachments(max_output) if self.needs.outputs else {}
+        job_input = encode_job_input(self.function.name, calls, attachments)
+        return JobFiles(self._bundle_with(files.large), job_input)
 
-    def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, bytes]:
+    def _bundle_with(self, paths: Mapping[str, Path]) -> Bundle:
+        """Return the variant of the archive that also lists the large files at *paths*."""
+        if not paths:
+            return self.bundle
+        stored = JobPaths(Path(self.function.program.job_directory)).archives
+        data = self.bundle.data or ArchiveStore(stored).read(self.bundle.digest)
+        sources = _describe_large_files(self.function, paths, is_of_call=True)
+        variant = replace(self.bundle, data=data).with_call_files(sources)
+        return replace(variant, large={**self.bundle.large, **sources})
+
+    def named_files(self, calls: Iterable[VolunteerCall]) -> set[str]:
+        """Return the names of the files that go with *calls*, because their arguments name them."""
+        roots = output_roots(self.function)
+        paths = (path for call in calls for path in call.files)
+        sent = (path for path in paths if self.needs.sends_named_file(path, roots))
+        return set(map(self.function.program.recorded_name, sent)) - self.needs.reads.keys()
+
+    def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, Path]:
         """Return the files that *calls* name, plus any that changed since the archive was built."""
-        program = self.function.program
         archived = self.needs.reads
-        directory = program.job_directory
-        names = {name for name, state in archived.items() if state_of(name, directory) != state}
-        if self.needs.sends_named_files:
-            named_files = {program.recorded_name(path) for call in calls for path in call.files}
-            names |= named_files - archived.keys()
-        files = {}
-        for name in names:
+        directory = self.function.program.job_directory
+        changed = {name for name, state in archived.items() if state_of(name, directory) != state}
+        paths = {}
+        for name in changed | self.named_files(calls):
             path = Path(directory, name)
             if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
-                files[relative_name(str(path), directory)] = content_to_send(path)
-        return files
+                paths[relative_name(str(path), directory)] = path
+        return paths
+
+
+class _DataFiles(NamedTuple):
+    """Files to send, by name: the content of the *small* ones, and the paths of the *large*."""
+
+    small: dict[str, bytes]
+    large: dict[str, Path]
+
+    def credentials(self) -> Iterator[FoundCredential]:
+        yield from _credentials_in_files(self.small)
+        yield from credentials_in_large_files(self.large)
+
+
+def _split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> _DataFiles:
+    """Read those of the *paths* that are not sent apart to stay within *limit* bytes."""
+    sizes = {name: size_of(path) for name, path in paths.items()}
+    large = {name: paths[name] for name in choose_large_files(sizes, other_bytes, limit)}
+    small = {name: content_to_send(path) for name, path in paths.items() if name not in large}
+    return _DataFiles(small, large)
+
+
+def _describe_large_files(
+    function: FunctionForVolunteers, paths: Mapping[str, Path], is_of_call: bool = False
+) -> large_files.Sources:
+    program = function.program
+    members = {
+        f"{layout.FILES_DIRECTORY}/{program.archive_path(name)}": paths[name] for name in paths
+    }
+    return large_files.describe(Path(program.job_directory), members, is_of_call)
 
 
 def pack_bundle(
@@ -156,8 +250,8 @@ def pack_bundle(
     program = function.program
     data_files, refused = _read_data_files(function, needs)
     notes = [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
-    files = program.sources | data_files
-    manifest = _manifest(function, needs, data_files)
+    files = program.sources | data_files.small
+    manifest = _manifest(function, needs, data_files.small)
     # List the files near the script, sent or not, so that a host can notice when a call looks for
     # one that was not sent.  The names are hashed to keep them private.
     local_files = list(islice(program.local_files(), _MAX_LOCAL_FILES))
@@ -168,6 +262,7 @@ def pack_bundle(
             "one on another computer may not be noticed, so name those it needs with include"
         )
     sizes = {program.display_name(name): len(files[name]) for name in files}
+    sizes |= {program.display_name(name): size_of(path) for name, path in data_files.large.items()}
     # Show only the types of captured values and initializer arguments, because any of them may be a
     # password.
     local_values = function.bound_values()
@@ -205,15 +300,16 @@ def pack_bundle(
     for name, content in shared_values.items():
         members[_SHARED_PREFIX + name] = content
     members[_entry_script_name(function)] = Path(layout.__file__).with_name("begin.py").read_bytes()
-    return _bundle(
-        function, needs, uncompressed_zip(members), shared_values, Remark(summary), *notes
-    )
+    large = _describe_large_files(function, data_files.large)
+    data = uncompressed_zip(members | large_files.as_members(large))
+    bundle = _bundle(function, needs, data, shared_values, Remark(summary), *notes)
+    return replace(bundle, large=large)
 
 
 def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[FoundCredential]:
     """Yield the credentials that the archive for *function* would contain."""
     data_files, _ = _read_data_files(function, needs)
-    yield from _credentials_in_files(function.program.sources | data_files)
+    yield from data_files._replace(small=function.program.sources | data_files.small).credentials()
     yield from function.credentials_in_variables()
     search = CredentialSearch()
     for name, value in _environment(needs).items():
@@ -300,12 +396,10 @@ def _manifest(
     }
 
 
-def _read_data_files(
-    function: FunctionForVolunteers, needs: Needs
-) -> tuple[dict[str, bytes], list[str]]:
+def _read_data_files(function: FunctionForVolunteers, needs: Needs) -> tuple[_DataFiles, list[str]]:
     """Return the data files to send, and those that are withheld, each with the reason."""
     program = function.program
-    files: dict[str, bytes] = {}
+    paths: dict[str, Path] = {}
     refused = []
     for read in needs.reads:
         path = Path(program.job_directory, read)
@@ -316,8 +410,10 @@ def _read_data_files(
         if reason and read not in needs.included_files:
             refused.append(f"{name} ({reason})")
         else:
-            files[name] = content_to_send(path)
-    return files, refused
+            paths[name] = path
+    pickles = function.pickled_variables, function.pickled_definitions
+    other_bytes = sum(map(len, (*program.sources.values(), *pickles)))
+    return _split_files(paths, other_bytes, MAX_ARCHIVE_BYTES), refused
 
 
 def _time_zone() -> str:

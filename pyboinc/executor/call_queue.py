@@ -31,6 +31,7 @@ from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
 from pyboinc.executor.result_matcher import ResultMatcher
+from pyboinc.jobdir.archive_store import ListedFiles
 
 _MAX_BYTES_FOR_LATER_JOBS = MAX_ARCHIVE_BYTES // 4
 """How many bytes of an archive may be large arguments that only future jobs will need."""
@@ -50,6 +51,7 @@ class CallQueue:
 
     def __init__(self, function: FunctionSnapshot, earlier: EarlierResults) -> None:
         self.name = function.name
+        self.working_directory = function.working_directory
         self._local_archive = function.local_archive
         self._parts_directory = f"{function.state_directory}/parts"
         self.new_calls: list[PoolCall] = []
@@ -102,6 +104,10 @@ class CallQueue:
         """Estimate how many bytes *call* adds to the input of its job."""
         return call.content_bytes()
 
+    def is_named_by_calls(self, path: str) -> bool:
+        """Whether the arguments of a call that goes to another computer name the file *path*."""
+        return False
+
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the encoded input for a job that runs *calls*."""
         # This empty entry in the input is a flag: the job may use one copy of the function, and of
@@ -141,25 +147,33 @@ class VolunteerCallQueue(CallQueue):
         self.call_time = builder.call_time
         self._waiting_calls = cast("Sequence[VolunteerCall]", self.waiting)
         # An archive without a manifest was made for local jobs, and lacks the program's code.
+        # One with the large files of a call suits only that call.
         self._earlier_archives = [
             archive
             for archive in earlier.archives()
-            if archive.version == builder.function.version and archive.manifest
+            if archive.version == builder.function.version
+            and archive.manifest
+            and not any(file.is_of_call for file in ListedFiles.of(archive.path).large)
         ]
         self._archives: list[VolunteerArchive] = []
         self._build_error: ConfigurationError | None = None
 
     def input_size(self, call: PoolCall) -> int:
-        """Also count the files that the call's arguments name, if those are sent with each call."""
-        sends_files = self._archives and self._archives[-1].needs.sends_named_files
-        files = filter(os.path.isfile, cast(VolunteerCall, call).files if sends_files else ())
-        return super().input_size(call) + sum(map(os.path.getsize, files))
+        """Also count the files that the call's arguments name, if those may be sent with it."""
+        files = cast(VolunteerCall, call).files
+        if self._archives:
+            directory = self._builder.function.program.job_directory
+            names = self._archives[-1].named_files([cast(VolunteerCall, call)])
+            files = {os.path.join(directory, name) for name in names}
+        return super().input_size(call) + sum(map(os.path.getsize, filter(os.path.isfile, files)))
+
+    def is_named_by_calls(self, path: str) -> bool:
+        return path in self._builder.function.encoder.use_counts
 
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
         job_calls = cast("Sequence[VolunteerCall]", calls)
-        archive = self._archive_for(job_calls)
-        return archive.bundle, self._builder.encode_input(archive, job_calls)
+        return self._builder.prepare_job(self._archive_for(job_calls), job_calls)
 
     def time_calls(self) -> None:
         """Measure how long a call takes, by running some of the waiting calls on this computer."""

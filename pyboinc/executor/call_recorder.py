@@ -53,7 +53,7 @@ from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import EXISTS, ReadKind, quick_state
 from pyboinc.reuse.recorder import Recorder, file_signature, may_be_data
 from pyboinc.slave.calls import PLAIN_TYPES
-from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.slave.files_left import is_log_file
 from pyboinc.system.descriptors import is_shared_memory
 from pyboinc.system.overlays import visible_path
 
@@ -278,7 +278,7 @@ class CallRecorder(Recorder):
         self._released_locks.discard(path)
         # A log only grows, and nothing depends on it.  But a file that is written afresh may be an
         # output although it is named like a log.
-        if appends and LOG_FILE_NAME.search(path.removeprefix(self._root)):
+        if appends and is_log_file(path.removeprefix(self._root)):
             self.written.add(path)
             return
         if path not in self.written and may_be_data(path):

@@ -7,6 +7,8 @@ The pool's master uses this module for new outputs and for cached ones.  The raw
 * a list of plain values, such as numbers and strings;
 * bytes from a volunteer, which are a list that the codec has encoded;
 * bytes from a local job, which are a *sealed* (signed) pickle with a ``CallRecord`` for each call.
+
+The output of a volunteer has a third item if its calls have returned files.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from pyboinc.codec.output_files import MAX_FILES, check_names
 from pyboinc.errors import RejectedResult
 from pyboinc.executor import effects
 from pyboinc.executor.call_reads import APPENDED_MARK, SERVER_REPLY, split_writes
@@ -25,6 +28,7 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.record import EXISTS
 from pyboinc.slave.calls import results_budget
+from pyboinc.slave.calls.call_files import ReturnedFile
 from pyboinc.validation.shown_values import PICKLE_MARK
 
 
@@ -40,6 +44,8 @@ class JobOutput(NamedTuple):
 
     Such a job ends after a call that writes a file, so all changes belong to its last call.
     """
+    returned_files: Mapping[int, Sequence[ReturnedFile]] = {}
+    """The files that calls have written on another computer (``slave/calls/call_files.py``)."""
 
     def result_or_error(self, position: int) -> Any:
         """Return a call's result, or the ``repr`` of the exception that it raised."""
@@ -55,6 +61,8 @@ class JobOutput(NamedTuple):
         result = self.result_or_error(position)
         files = self.private_writes(position)
         digests = {f"file {file.name}": key_of(file.content_or_digest()) for file in files}
+        for _, name, content in self.returned_files.get(position, ()):
+            digests[f"file {name}"] = key_of(content)
         for name, state in self.real_writes(position).items():
             # If the call appended to the file, use only the hash of the part that it added.
             own_part = state.rpartition(" ")[2] if state.startswith(APPENDED_MARK) else state
@@ -113,9 +121,9 @@ def unpack_output(
 ) -> JobOutput:
     """Validate and decode an untrusted *raw_output*; *decode* turns bytes into objects."""
     pair_types = tuple(map(type, raw_output)) if type(raw_output) is tuple else None
-    if pair_types not in ((list, dict), (bytes, dict)):
+    if pair_types not in ((list, dict), (bytes, dict), (list, dict, dict), (bytes, dict, dict)):
         raise RejectedResult("it is not the output of an Executor's job")
-    results, exceptions = raw_output
+    results, exceptions, *files = raw_output
     for position, item in exceptions.items():
         if type(position) is not int or not is_encoded_exception(item):
             raise RejectedResult("it contains a malformed exception")
@@ -126,7 +134,24 @@ def unpack_output(
     if type(results) is not list or not results:
         raise RejectedResult("it has no result")
     errors = {position: decode_exception(item, decode) for position, item in exceptions.items()}
-    return JobOutput(results, errors)
+    return JobOutput(results, errors, returned_files=_checked_files(*files or [{}]))
+
+
+def _checked_files(files_by_call: dict[Any, Any]) -> dict[int, list[ReturnedFile]]:
+    """Return the untrusted *files_by_call* if they are well-formed, with safe names."""
+    for position, files in files_by_call.items():
+        if type(position) is not int or type(files) is not list or not all(map(_is_file, files)):
+            raise RejectedResult("its list of files is malformed")
+        for root in (0, 1):
+            check_names([name for number, name, _ in files if number == root])
+    if sum(map(len, files_by_call.values())) > MAX_FILES:
+        raise RejectedResult(f"it has more than {MAX_FILES:,} files")
+    return files_by_call
+
+
+def _is_file(item: Any) -> bool:
+    has_types = type(item) is tuple and tuple(map(type, item)) == (int, str, bytes)
+    return has_types and item[0] in (0, 1)
 
 
 def unseal_output(state_directory: str, data: bytes) -> JobOutput:

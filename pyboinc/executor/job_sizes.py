@@ -227,4 +227,5 @@ def choose_job_sizes(
     """Return the policy for the backend in *settings*; *workers* overrides that setting."""
     if settings.backend != "local" or settings.is_served:
         return JobSizes(settings, count_cores)
-    return LocalJobSizes(settings, workers or settings.workers or os.cpu_count() or 1)
+    cores = workers or settings.workers or os.cpu_count() or 1
+    return LocalJobSizes(settings, max(1, cores // settings.cores))

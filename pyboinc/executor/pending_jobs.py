@@ -33,7 +33,7 @@ from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.attempts import NO_REPLY
 from pyboinc.executor import effects
 from pyboinc.executor.call_queue import CallQueue
-from pyboinc.executor.earlier_results import EarlierResults
+from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.finished_calls import CallLogReader, CallLogs
 from pyboinc.executor.inherited_files import write_logs
@@ -45,6 +45,7 @@ from pyboinc.executor.private_files.files_in_place import ChangeApplier
 from pyboinc.executor.private_files.own_files import Change
 from pyboinc.executor.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.program_calls import CallRecord, PoolCall
+from pyboinc.executor.returned_files import ReturnedFiles
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
@@ -95,6 +96,7 @@ class PendingJobs:
         self._files = ChangeApplier(
             writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
         )
+        self._returned_files = ReturnedFiles(directory, batch.warn_once)
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._call_logs = CallLogs(directory.state)
         self._jobs: dict[int, _PendingJob] = {}
@@ -173,7 +175,7 @@ class PendingJobs:
 
     def _try_to_reuse(self, queue: CallQueue, call: PoolCall) -> bool:
         """Attach *call* to an earlier job or a spot check; return False if it needs a new job."""
-        earlier = queue.matcher.claim(call, self._failed_jobs)
+        earlier = self._claim(queue, call)
         if earlier is None:
             return queue.matcher.postpone(call)
         if not call.start():
@@ -190,6 +192,17 @@ class PendingJobs:
         if sequence in self._outputs:
             self._deliver_output(sequence, self._outputs[sequence])
         return True
+
+    def _claim(self, queue: CallQueue, call: PoolCall) -> EarlierCall | None:
+        """Claim an earlier call that has the result of *call*, and all of its declared files."""
+        while earlier := queue.matcher.claim(call, self._failed_jobs):
+            if self._returned_files.has_all_outputs(earlier.sequence, self._batch.settings.outputs):
+                return earlier
+            self._batch.show_note_once(
+                f"the setting outputs has changed: calls of {queue.name}() that have left such "
+                "files on their hosts are recomputed"
+            )
+        return None
 
     def _use_earlier_job(self, sequence: int, is_finished: bool) -> None:
         self._used_jobs.add(sequence)
@@ -255,6 +268,10 @@ class PendingJobs:
 
     # Delivering results.
 
+    def check_output(self, sequence: int, output: JobOutput) -> None:
+        """Raise ``RejectedResult`` if a job's *output* has a file that must not be put in place."""
+        self._returned_files.check(sequence, self._jobs[sequence].queue, output)
+
     def handle_outcome(self, arrival: OutcomeFile, outcome: Any) -> None:
         """Deliver the results of a finished job, or retry the calls of a failed job."""
         sequence = arrival.sequence
@@ -300,6 +317,8 @@ class PendingJobs:
             return
         for position, call in job.calls.items():
             if position < len(output.results):
+                if not call.is_spot_check and (files := output.returned_files.get(position)):
+                    self._returned_files.put_in_place(sequence, job.queue, files)
                 self._deliver_result(job.queue, call, output, position)
             # The job ended before it reached this call, so the call's next job must be smaller.
             else:
@@ -413,9 +432,10 @@ class PendingJobs:
         postponed = queue.matcher.end_check()
         # *call* is the one that the spot check has recomputed.  It gets the new result if the spot
         # check has changed real files, as that must not happen twice, or if the cached result is
-        # not trusted.  Otherwise it is looked up again.  So is a call that writes private files,
+        # not trusted.  Otherwise it is looked up again.  So is a call that returns files,
         # because those of the spot check were discarded.
-        if output and not output.file_changes and (output.real_writes(position) or not is_trusted):
+        has_files = output and (output.file_changes or output.returned_files)
+        if output and not has_files and (output.real_writes(position) or not is_trusted):
             postponed.remove(call)
             if call.start():
                 self._deliver_result(queue, call, output, position)

@@ -36,7 +36,7 @@ from multiprocessing.connection import Connection, wait
 from typing import Any, NamedTuple
 
 from pyboinc import system
-from pyboinc.executor import job_server
+from pyboinc.executor import job_server, thread_counts
 from pyboinc.executor.local_runner import LocalRunner
 from pyboinc.executor.program_state import ProgramState, StateSender
 from pyboinc.executor.workers import WorkerOptions, Workers
@@ -92,7 +92,7 @@ class ProgramCopy:
             if runner.private_files:  # a trial, which must begin in the program's state
                 options = options._replace(max_jobs_per_worker=1)
         self._sender = None
-        if self.workers_import_script or (options.forks and _is_fork_unsafe()):
+        if self.workers_import_script or (options.forks and _is_fork_unsafe(options.cores)):
             self._sender = StateSender(runner, dependencies, keys)
         self._program_pid = os.getpid()
         self._has_workers = not _has_job_servers(runner, options)
@@ -191,8 +191,8 @@ class CopyServer:
         state: ProgramState | None = None,
     ) -> None:
         _detach_from_program()
-        if options.forks:
-            _use_one_thread()
+        if options.forks or options.cores > 1:
+            thread_counts.limit_to(options.cores)
         self._program_pid = program_pid
         self._control = control
         self._runner = runner
@@ -285,7 +285,9 @@ def _has_job_servers(runner: LocalRunner, options: WorkerOptions) -> bool:
     return runner.private_files and options.forks
 
 
-def _is_fork_unsafe() -> bool:
+def _is_fork_unsafe(cores: int) -> bool:
+    if cores > 1 and not thread_counts.stop_openmp_threads():
+        return True
     # These errors mean that numba is not imported, or has started no threads.
     with suppress(KeyError, AttributeError, ValueError):
         # OpenMP terminates a forked process that uses it after its parent has.
@@ -348,19 +350,3 @@ def _reset_thread_pools() -> None:
             pool._work_queue = queue.SimpleQueue()
             pool._idle_semaphore = threading.Semaphore(0)
     threads.clear()
-
-
-def _use_one_thread() -> None:
-    """Limit each loaded numerical library to one thread, because a fork inherits no others."""
-    variables = set(os.environ)
-    # Importing threadpoolctl sets an environment variable.  So import it only here, in the copy,
-    # and remove the variable again before the user's calls can see it.
-    import threadpoolctl
-
-    for name in os.environ.keys() - variables:
-        del os.environ[name]
-    # threadpoolctl may warn about the program's combination of libraries.
-    with warnings.catch_warnings(action="ignore"):
-        threadpoolctl.threadpool_limits(1)
-    if "torch" in sys.modules:
-        sys.modules["torch"].set_num_threads(1)

@@ -21,7 +21,7 @@ from pyboinc.executor.program_state import ProgramState
 from pyboinc.reuse.object_keys import is_users_module
 from pyboinc.reuse.recorder import file_signature, is_hidden, may_be_data
 from pyboinc.slave.calls.script import import_script
-from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave_detection import IN_SLOT
 from pyboinc.worker.processes import flush_streams
 
@@ -113,7 +113,7 @@ class _FileChanges:
                 raise PermissionError(errno.EACCES, "the program has done this already", path)
             if not keeps_content:
                 self._replaced[path] = None
-            elif not LOG_FILE_NAME.search(path):
+            elif not is_log_file(path):
                 self._signatures_before_update.setdefault(path, file_signature(path))
 
     def _is_users_existing_file(self, path: str) -> bool:

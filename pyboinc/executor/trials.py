@@ -34,6 +34,7 @@ from pyboinc.messages.formatting import excerpt, shorten_list
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
 from pyboinc.slave.calls import results_budget
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker, choose_isolation
@@ -182,6 +183,8 @@ class TrialLauncher:
                 path = Path(directory, "bundles", path.name)
                 path.parent.mkdir()
                 path.write_bytes(archive.data)
+                stored = Path(self.function.state_directory, LARGE_FILES_DIRECTORY)
+                Path(directory, LARGE_FILES_DIRECTORY).symlink_to(stored)
             request = RunRequest(
                 name="try",
                 slot=f"{directory}/slot",
@@ -192,6 +195,7 @@ class TrialLauncher:
                 memory=memory,
                 disk=self.settings.disk,
                 max_output=self.max_output,
+                cores=self.settings.cores,
             )
             worker.start(request)
             while not (ended := worker.reports()):

@@ -22,7 +22,7 @@ from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.reuse.folder_files import is_below, list_files, without_standard_streams
 from pyboinc.reuse.native_code import NATIVE_CODE
 from pyboinc.reuse.record import quick_state
-from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.slave.files_left import is_log_file
 
 # A worker stops looking at the folders while it has spent more than this on them.
 _FREE_SECONDS = 1.0
@@ -164,7 +164,7 @@ class UnwatchedFiles:
 
 
 def _state_so_far(path: str) -> str:
-    is_log = LOG_FILE_NAME.search(os.path.basename(path))  # the next run finds it longer
+    is_log = is_log_file(os.path.basename(path))  # the next run finds it longer
     return appended_state(path, 0) if is_log else quick_state(path) or MISSING
 
 

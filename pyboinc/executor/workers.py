@@ -64,6 +64,8 @@ class WorkerOptions(NamedTuple):
     If so, a call waits before overwriting a file until the other calls that overwrote it have
     ended.
     """
+    cores: int = 1
+    """How many cores each call has."""
 
     @property
     def forks(self) -> bool:

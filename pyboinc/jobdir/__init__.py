@@ -47,6 +47,7 @@ from pyboinc.jobdir.archive_store import ArchiveStore, check_archive
 from pyboinc.jobdir.compact import KINDS, CallJobMap, JobSet
 from pyboinc.jobdir.invocation import Invocation, read_invocation, write_invocation
 from pyboinc.jobdir.journal import Journal
+from pyboinc.jobdir.large_file_store import LargeFileStore
 from pyboinc.jobdir.outcomes import ERROR, OUTPUT, OutcomeDirectories, OutcomeFile, read_outcome
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, FORMAT, RunRecord, check_format, parse_record
@@ -91,6 +92,7 @@ class JobDirectory(OutcomeDirectories):
         self.read_only = read_only
         self.checkpoint = self.paths.checkpoint
         self.archives = ArchiveStore(self.paths.archives)
+        self.large_files = LargeFileStore(self.paths.large_files)
         #: the number of jobs that ``pyboinc_checkpoint`` stated when :meth:`load` read it
         self.jobs_made = 0
         #: whether this process created ``.pyboinc``

@@ -15,11 +15,15 @@ from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
+from typing import IO, NamedTuple
 
 from pyboinc.errors import DirectoryDamaged, RejectedArchive, RejectedResult
 from pyboinc.os_support import disk
+from pyboinc.slave.files import OUTPUTS_MEMBER
+from pyboinc.slave.large_files import LARGE_FILES_MEMBER, LargeFile, from_member
 
 _MAX_STORED_BYTES = 128_000_000
+_MAX_LIST_BYTES = 1_000_000
 _DIGEST_PATTERN = re.compile("[0-9a-f]{64}")
 
 
@@ -30,6 +34,36 @@ def check_digest(text: str) -> str:
     return text
 
 
+class ListedFiles(NamedTuple):
+    """The files that an archive lists without containing them."""
+
+    large: tuple[LargeFile, ...] = ()
+    #: the patterns of the files that a slave's jobs return
+    outputs: tuple[str, ...] = ()
+
+    @property
+    def large_bytes(self) -> int:
+        """The disk space that the large files take on a host."""
+        return sum({file.digest: file.size for file in self.large}.values())
+
+    @classmethod
+    def of(cls, archive: Path | IO[bytes]) -> ListedFiles:
+        """Read the lists of a zip *archive*; raise ``RejectedArchive`` if one is invalid."""
+        from zipfile import BadZipFile, ZipFile
+
+        lists = {}
+        try:
+            with ZipFile(archive) as members:
+                for name in {LARGE_FILES_MEMBER, OUTPUTS_MEMBER}.intersection(members.namelist()):
+                    with members.open(name) as member:
+                        lists[name] = member.read(_MAX_LIST_BYTES)
+        except (FileNotFoundError, BadZipFile):
+            return cls()  # whoever uses the archive itself reports that
+        large = from_member(lists[LARGE_FILES_MEMBER]) if LARGE_FILES_MEMBER in lists else ()
+        outputs = lists.get(OUTPUTS_MEMBER, b"").decode(errors="replace").splitlines()
+        return cls(tuple(large), tuple(outputs))
+
+
 class ArchiveStore:
     """The archives in *directory*, each stored under the SHA-256 digest of its content.
 
@@ -38,6 +72,7 @@ class ArchiveStore:
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
+        self._listed: dict[str, ListedFiles] = {}
 
     def path_of(self, digest: str) -> Path:
         return self.directory / f"{check_digest(digest)}.zip"
@@ -75,6 +110,17 @@ class ArchiveStore:
 
     def read(self, digest: str) -> bytes:
         return disk.read_bounded(self.path_of(digest), _MAX_STORED_BYTES)
+
+    def listed_files(self, digest: str) -> ListedFiles:
+        """Return the large files and the output patterns that an archive lists."""
+        if digest in self._listed:
+            return self._listed[digest]
+        path = self.path_of(digest)
+        is_stored = path.exists()
+        listed = ListedFiles.of(path)
+        if is_stored:
+            self._listed[digest] = listed
+        return listed
 
     def imports_of(self, digest: str) -> list[str]:
         """Return the installed packages that an archive imports."""

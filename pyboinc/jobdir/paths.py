@@ -9,6 +9,8 @@ from __future__ import annotations
 from functools import cached_property
 from pathlib import Path
 
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
+
 STATE_DIRECTORY = ".pyboinc"
 """The subdirectory of a job directory in which PyBOINC keeps everything but the outcomes."""
 
@@ -46,6 +48,10 @@ class JobPaths:
         self.journal = state / "journal"
         #: a zip archive for each version of a slave
         self.archives = state / "bundles"
+        #: the content of the data files that are too large for an archive
+        self.large_files = state / LARGE_FILES_DIRECTORY
+        #: a directory for each job whose output files have been unpacked
+        self.output_files = state / "outputs"
         #: files that the master refused, each with its reason
         self.quarantine = state / "quarantine"
         #: batches and outcomes that ``--fresh`` and ``pyboinc rerun`` have set aside

@@ -41,6 +41,9 @@ from pyboinc.os_support import disk
 _IDLE_SECONDS = 600.0
 """How long a finished batch stays open, in case its master submits more jobs."""
 
+_SWEEP_SECONDS = 3600.0
+"""How often the large files of retired batches are checked for expiry."""
+
 _RETRY_SECONDS = 10.0
 """How long to wait before a batch is opened again after an error."""
 
@@ -81,6 +84,7 @@ class BatchManager:
         self._retry_times: dict[LabBatch, float] = {}
         #: the batches whose pause was logged, each with its number of finished jobs at that time
         self._logged_pauses: dict[LabBatch, int] = {}
+        self._next_sweep_at = 0.0
         self._app_directory = path / "apps" / APP
         self.ready = asyncio.Event()
         """Set once startup has tried to resume every unfinished batch on disk."""
@@ -221,6 +225,11 @@ class BatchManager:
                 await self._call_or_pause(batch, batch.open)
         for batch in self.open_batches():
             await self._call_or_pause(batch, partial(self._poll_batch, batch))
+        if time.monotonic() >= self._next_sweep_at:
+            self._next_sweep_at = time.monotonic() + _SWEEP_SECONDS
+            for batch in self.all():
+                with suppress(PyboincError, OSError):  # the next sweep tries again
+                    await batch.in_thread(batch.remove_expired_files)
 
     async def forget_if_deleted(self, batch: LabBatch) -> None:
         """Forget *batch* if somebody has deleted its directory."""

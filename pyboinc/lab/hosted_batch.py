@@ -260,6 +260,9 @@ class HostedBatch(DatabaseBackend):
     def counts(self) -> Counts:
         return counts_of(self._jobs.tally, self.running, len(self._jobs.undecided))
 
+    def cores_of(self, instance: SentInstance) -> int:
+        return self._jobs.peek_job(instance.job_id).details.cores
+
     def count_cancelled(self) -> int:
         if self._cancelled is None:
             self._cancelled = count_cancelled(self._jobs.store, self._jobs.batch)

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import time
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
@@ -29,6 +30,7 @@ from pyboinc.lab.lab_project import LabProject
 from pyboinc.messages.formatting import excerpt_line, pluralize, printable_line
 from pyboinc.messages.log import log
 from pyboinc.os_support import disk
+from pyboinc.project.policy import STICKY_SECONDS
 
 _T = TypeVar("_T")
 
@@ -260,6 +262,14 @@ class LabBatch:
             self.backend.retire()
         self.close()
         self._update_metadata(is_over=True, counts=asdict(self.counts), cancelled=self.cancelled)
+
+    def remove_expired_files(self) -> None:
+        """Remove the large files of a batch that was retired long ago.
+
+        Until then, a new batch can share them.  A master that reruns jobs sends them again.
+        """
+        if self.is_retired and time.time() > (self.last_used or math.inf) + STICKY_SECONDS:
+            self.directory.large_files.keep_only(())
 
     @property
     def last_used(self) -> float | None:

@@ -5,6 +5,7 @@
     POST door/TOKEN/packages        say which packages the code needs, and wait for them
     POST door/TOKEN/wheel           upload a package that the lab can't fetch
     POST door/TOKEN/archive         upload the code that the jobs run
+    POST door/TOKEN/large           upload a part of a large file that the jobs need
     POST door/TOKEN/calls           append job inputs
     POST door/TOKEN/do              run a command, such as "reissue" (run jobs again)
     POST door/TOKEN/look-up         query job status; allowed while another master is active
@@ -102,6 +103,7 @@ class MasterApi:
             "{token}/packages": schema(requests.Packages),
             "{token}/wheel": schema(requests.WheelUpload, max_data=MAX_DATA_BYTES),
             "{token}/archive": schema(requests.ArchiveUpload, max_data=MAX_DATA_BYTES),
+            "{token}/large": schema(requests.LargeFileUpload, max_data=MAX_DATA_BYTES),
             "{token}/calls": schema(requests.CallsUpload, max_data=MAX_DATA_BYTES),
             "{token}/do": schema(requests.Command, max_fields=MAX_COMMAND_BYTES),
             "{token}/look-up": schema(requests.Query),
@@ -200,6 +202,12 @@ class MasterApi:
                 await asyncio.to_thread(self._packages.wheels.add, message.data.chunks)
             case requests.ArchiveUpload():
                 await in_thread(session.add_archive, fields.digest, message.data.chunks())
+            case requests.LargeFileUpload():
+                await in_thread(batch.open)
+                add = session.large_uploads.add
+                return pack(
+                    {"received": await asyncio.to_thread(add, fields, message.data.chunks())}
+                )
             case requests.CallsUpload():
                 await in_thread(session.add_calls, fields, message.data)
                 await batch.make_jobs()
@@ -237,7 +245,7 @@ class MasterApi:
             reply["note"] = OWN_COMPARE_NOTE
         counts = await batch.in_thread(session.count)
         reply |= await asyncio.to_thread(session.read_inventory, reply["bytes"], counts)
-        return pack(reply | self._capabilities() | {"makes_backups": True})
+        return pack(reply | self._capabilities() | {"makes_backups": True, "files_and_cores": True})
 
     async def _send_news(
         self, batch: LabBatch, session: MasterSession, fields: requests.News

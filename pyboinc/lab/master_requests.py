@@ -18,6 +18,7 @@ from msgspec import Meta, field
 from pyboinc.backends.lab import OWN_FUNCTION, PROTOCOL
 from pyboinc.config.limits import Limits
 from pyboinc.server.web.schemas import Fields, matching
+from pyboinc.slave.large_files import MAX_LARGE_FILE_BYTES
 from pyboinc.validation.stand_in_classes import parse_rule
 
 MAX_JOBS = 2**32
@@ -109,6 +110,19 @@ class ArchiveUpload(BatchRequest, frozen=True):
     """The data is an archive, which must have this *digest*."""
 
     digest: Digest
+
+
+class LargeFileUpload(BatchRequest, frozen=True):
+    """The data is the part that begins at *offset*, of a file with this *digest* and *size*.
+
+    The reply says how many bytes the lab has, so a request without data asks where to continue.
+    """
+
+    digest: Digest
+    size: Annotated[int, Meta(ge=0, le=MAX_LARGE_FILE_BYTES)]
+    offset: Count
+    #: what messages call the file
+    name: Annotated[str, matching(r"[^\0-\x1f]*", 255)]
 
 
 class WheelUpload(BatchRequest, frozen=True):

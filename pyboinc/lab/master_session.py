@@ -39,6 +39,7 @@ from pyboinc.jobdir.compact import as_ranges, jobs_in
 from pyboinc.jobdir.spool import Spool, read_calls
 from pyboinc.lab import master_requests as requests
 from pyboinc.lab.lab_batch import LabBatch
+from pyboinc.lab.large_uploads import LargeUploads
 from pyboinc.lab.master_schema import UploadedData
 from pyboinc.lab.output_comparison import Verdicts
 from pyboinc.messages.log import log
@@ -63,6 +64,7 @@ class MasterSession:
         """The session's ID.  When it changes, a master knows that the lab may have lost state."""
         self._batch = batch
         self._directory = batch.directory
+        self.large_uploads = LargeUploads(batch.directory)
         self._verdicts = Verdicts(batch.directory.path)
         self._master: str | None = None
         self._last_request_time = 0.0

@@ -15,12 +15,13 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import cached_property
 
 from pyboinc.errors import PyboincError
+from pyboinc.jobdir.large_file_store import STORED_NAME_PATTERN
 from pyboinc.lab.batch_manager import BatchManager
 from pyboinc.lab.computers import RESTING_REQUEST_SECONDS, NoWork
 from pyboinc.lab.fair_share import FairShare, LabProgram
@@ -141,10 +142,15 @@ class LabScheduler:
         while waiting and room > 0 and load < 1 - _LOAD_TOLERANCE:
             program = min(waiting, key=self._shares.rank)
             part = parts[program]
+            part.note_other_tasks(parts.values())
             if part.send_job():
-                self._shares.record_job(program, part.batch.dispatcher.expected_seconds(), waiting)
+                seconds = part.batch.dispatcher.expected_seconds()
+                cores = part.assignments[-1].limits.cores
+                self._shares.record_job(program, cores * seconds, waiting)
                 load = load + part.load_per_task
                 room = room - 1
+            elif part.is_draining:  # other batches must not take the cores that it waits for
+                load = 1.0
             else:
                 waiting.remove(program)
         if load >= 1 - _LOAD_TOLERANCE:
@@ -152,6 +158,7 @@ class LabScheduler:
         elif room > 0:  # only cores for which there is no unsent job get backups
             held = sum(part.task_count for part in parts.values())
             for program in sorted(parts, key=self._shares.rank):
+                parts[program].note_other_tasks(parts.values())
                 count = parts[program].send_backups(room, held)
                 held = held + count
                 room = room - count
@@ -164,7 +171,14 @@ class LabScheduler:
         names = set(request.sticky_files)
         for batch in batches.values() if names else ():
             names -= batch.project.catalogue.archive_names()
-        return [name for name in sorted(names) if self._project.software.find_file(name) is None]
+        return [name for name in sorted(names) if not self._is_stored(name)]
+
+    def _is_stored(self, name: str) -> bool:
+        if not STORED_NAME_PATTERN.fullmatch(name):
+            return self._project.software.find_file(name) is not None
+        return any(
+            batch.directory.large_files.find(name) for batch in reversed(self._batches.all())
+        )
 
 
 class _BatchExchange:
@@ -220,6 +234,16 @@ class _BatchExchange:
     @property
     def task_count(self) -> int:
         return self._dispatcher.task_count(self._host)
+
+    @property
+    def is_draining(self) -> bool:
+        return self._dispatcher.is_draining(self._host)
+
+    def note_other_tasks(self, parts: Iterable[_BatchExchange]) -> None:
+        """Tell this batch's dispatcher which cores the other *parts* take up on the computer."""
+        others = (part.batch.dispatcher for part in parts if part is not self)
+        cores = [count for other in others for count in other.task_cores(self._host)]
+        self._dispatcher.note_other_tasks(self._host, cores)
 
     @cached_property
     def _holding_limit(self) -> int:

@@ -254,14 +254,14 @@ def busy_cores(project: LabProject, batches: BatchManager) -> defaultdict[str, C
     """
     cores = {host.name: host.cpus for host in project.computers.all()}
     tasks = [
-        (instance.sent_time, computer, program.person)
+        (instance.sent_time, computer, program.person, hosted.cores_of(instance))
         for program, hosted in batches.hosted().items()
         for instance, computer in hosted.running.items()
     ]
     busy: defaultdict[str, Counter[str]] = defaultdict(Counter)
-    for _, computer, person in sorted(tasks):
+    for _, computer, person, task_cores in sorted(tasks):
         if busy[computer].total() < cores.get(computer, 0):
-            busy[computer][person] += 1
+            busy[computer][person] += task_cores
     return busy
 
 

@@ -29,6 +29,7 @@ from traceback import format_exception_only
 from typing import Any, Protocol
 
 from pyboinc import config
+from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
@@ -115,7 +116,9 @@ class MasterBatch:
         self.directory = JobDirectory(path)
         guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs)
         self.calls = CallRegistrar(self.directory, self.settings.include, guard)
+        self.calls.archives.outputs = self.settings.outputs
         self.display = Display(self.settings)
+        self.directory.large_files.show_progress = self._show_transfer
         self.phase = 0
         """The current phase: 1 during the program's first call of pyboinc_master."""
         self.handled = JobSet()
@@ -232,6 +235,7 @@ class MasterBatch:
             self._submitter.defer()
         else:
             self._submitter.submit_all()
+        large_files.remove_unneeded(self.directory, self.calls.archives.stored)
 
     def _is_replay_only(self) -> bool:
         """Return whether earlier runs have handled every job up to the current phase."""
@@ -241,6 +245,10 @@ class MasterBatch:
             return False
         handled = JobSet(chain(journal.earlier_order, journal.handled.jobs))
         return all(job in handled for job in journal.program.jobs_up_to(self.phase))
+
+    def _show_transfer(self, description: str, done: int, total: int) -> None:
+        self.display.show_transfer(description, done, total)
+        self.stop_if_requested()
 
     def _show_jobs_made(self, made: int, total: int) -> None:
         self.display.show_jobs_made(made, total, self.backend.counts().done)

@@ -221,6 +221,7 @@ class BatchOpener:
         self._merge_settings_into(record)
         if not (self.for_executor and settings.include):
             archives.include = tuple(record.include)
+        archives.outputs = tuple(record.outputs)
         self.calls.classes.add(record.modules)
         if not self.for_executor:
             accept = settings.accept_changes
@@ -260,6 +261,8 @@ class BatchOpener:
         is_executors_own = self.for_executor and settings.origin("include") == "argument"
         if settings.include and not is_executors_own:
             record.include = list(settings.include)
+        if settings.origin("outputs") != "default" and not self.for_executor:
+            record.outputs = list(settings.outputs)
 
     def _serving_flags(self) -> dict[str, str]:
         """Return the settings for serving BOINC clients that were typed as flags, as text."""

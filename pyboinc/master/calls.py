@@ -89,9 +89,17 @@ class CallRegistrar:
         self.position = position
         self._replay = CallReplay(self._directory, self.classes, unordered_end=position + repeated)
 
-    def record_call(self, slave: str, value: Any, limits: Mapping[str, Any]) -> int:
-        """Record a call, or check it if it repeats a recorded one; return its index."""
-        archive = self.archives.pack(slave)
+    def record_call(
+        self, slave: str, value: Any, limits: Mapping[str, Any], include: object = None
+    ) -> int:
+        """Record a call, or check it if it repeats a recorded one; return its index.
+
+        *include* names the files that only this call needs.
+        """
+        if include is None:
+            archive = self.archives.pack(slave)
+        else:
+            archive = self.archives.pack_for_call(slave, include)
         limits = read_limits(limits) if limits else limits
         if self._show_count is not None:
             self._show_count(self.position)

@@ -24,7 +24,7 @@ from itertools import chain
 from pathlib import Path
 
 from pyboinc.analysis.program_files import describe_changes_since
-from pyboinc.archive.bundle import pack
+from pyboinc.archive.bundle import Bundle, pack
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
@@ -50,7 +50,7 @@ from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
 from pyboinc.reuse.record import DependencyChange, ReadKind, find_changes
-from pyboinc.reuse.slave_versions import SlaveVersions
+from pyboinc.reuse.slave_versions import SlaveVersions, like_call_of
 
 ArchivesByPhase = dict[int, set[str]]
 """The digests of the archives with which each phase called a slave."""
@@ -169,9 +169,9 @@ def _use_current_slaves(
         old_archives = {old for number in phases for old in archives_by_phase.get(number, ())}
         if not old_archives or not (directory.path / slave).exists():
             continue  # the jobs of a deleted slave keep running its archive
-        current = packer.pack(slave).digest
-        current_archives.add(current)
         for old in sorted(old_archives):
+            current = packer.store(like_call_of(old, packer.pack(slave), directory))
+            current_archives.add(current)
             changes = versions.changes(old, current, renames={})
             if changes and accept:
                 versions.accept(old, current)
@@ -271,12 +271,11 @@ def find_slave_changes(
         if name is None:
             changes.append(DependencyChange(slave, "is gone"))
             continue
-        packed = pack(directory.path, name, record.include)
+        packed = pack(directory.path, name, record.include, record.outputs)
         if record.packages:
             phrases.update(_describe_upgrades(record.packages, installed_versions(packed.external)))
-        versions.add(packed.digest, packed.data)
         compared = by_phase if phase is None else {phase: by_phase[phase]}
-        changes += _compare_with_phases(versions, compared, packed.digest, renames={slave: name})
+        changes += _compare_with_phases(versions, compared, packed, renames={slave: name})
     if changes:
         by_handlers = HandlerLog(directory.path, directory.journal.edition).changed_files
         for change in changes:
@@ -291,12 +290,16 @@ def _describe_upgrades(recorded: dict[str, str], installed: dict[str, str]) -> s
 
 
 def _compare_with_phases(
-    versions: SlaveVersions, by_phase: ArchivesByPhase, current: str, renames: dict[str, str]
+    versions: SlaveVersions, by_phase: ArchivesByPhase, current: Bundle, renames: dict[str, str]
 ) -> list[DependencyChange]:
     """Return how the *current* archive differs from the last phase's; [] if any phase matches."""
     changes: list[DependencyChange] = []
     for _, archives in sorted(by_phase.items()):
-        changes = [change for old in archives for change in versions.changes(old, current, renames)]
+        changes = [
+            change
+            for old in archives
+            for change in versions.changes(old, versions.add_for_call(old, current), renames)
+        ]
         if not changes:
             break
     return changes

@@ -18,7 +18,7 @@ from pyboinc.messages.formatting import shorten_list
 from pyboinc.reuse.databases import RowHashes, committed_rows
 from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
-from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.slave.files_left import is_log_file
 
 _MAX_FILES_SHOWN = 3
 
@@ -108,11 +108,11 @@ class DoubledResultsCheck:
 
 
 def _is_log(path: str) -> bool:
-    return LOG_FILE_NAME.search(path_from_here(Path(path))) is not None
+    return is_log_file(path_from_here(Path(path)))
 
 
 def _has_new_rows(database: str, initial: RowHashes) -> bool:
     """Whether a table that had rows has gained some; tables named like logs may grow."""
-    tables = {table for table in initial if not LOG_FILE_NAME.search(table)}
+    tables = {table for table in initial if not is_log_file(table)}
     current = committed_rows(database) if tables else {}
     return any(current[table] - initial[table] for table in tables & current.keys())

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
-from pathlib import Path
+from pathlib import Path, PurePath
 from typing import Any, Unpack
 
 from pyboinc.backends import Failure
@@ -25,13 +25,20 @@ _masters: dict[Path, Master] = {}
 """The master of each job directory, kept between calls of pyboinc_master."""
 
 
-def pyboinc_call(slave: str, input: Any, **limits: Unpack[LimitKeywords]) -> int:
+def pyboinc_call(
+    slave: str,
+    input: Any,
+    *,
+    include: Iterable[PurePath | str] | PurePath | None = None,
+    **limits: Unpack[LimitKeywords],
+) -> int:
     """Run the program *slave* with *input* on a volunteer's computer; return the job's index.
 
     *slave* is a file name in the job directory.  *input* is an instance of a class that the slave
     can import, such as a dataclass, and may contain numpy arrays.  Keywords set this job's limits:
     ``delay_bound`` (s), ``max_errors``, ``quorum``, ``priority``, ``memory`` (bytes), ``disk``
-    (bytes), ``fpops`` (floating-point operations, estimated).
+    (bytes), ``fpops`` (floating-point operations, estimated), ``cores``.  *include* names files in
+    the job directory that only this job needs; they are sent only to its hosts.
 
     Only make_calls, handle_result and handle_error may call this function.  It raises
     :class:`~pyboinc.errors.EncodeError`, naming the attribute, if the input cannot be serialised,
@@ -52,7 +59,7 @@ def pyboinc_call(slave: str, input: Any, **limits: Unpack[LimitKeywords]) -> int
             "make_calls, not make_calls()"
         )
     with LISTENER.paused():
-        return calls.record_call(slave, input, limits)
+        return calls.record_call(slave, input, limits, include)
 
 
 def pyboinc_master(

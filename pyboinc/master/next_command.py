@@ -201,4 +201,6 @@ def command_for_new_batch(command: str, record: RunRecord) -> str:
         settings.pop(name, None)
     if record.include:
         settings["include"] = record.include
+    if record.outputs:
+        settings["outputs"] = record.outputs
     return with_settings(command, {**settings, "fresh": True})

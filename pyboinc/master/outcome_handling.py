@@ -19,12 +19,16 @@ from pyboinc.backends import Failure, Job
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
+from pyboinc.jobdir.output_files import files_of_job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.doubled_results import DoubledResultsCheck
-from pyboinc.messages.formatting import pluralize
+from pyboinc.messages.formatting import excerpt_line, pluralize
 from pyboinc.reuse.handler_log import HandlerRecorder
+from pyboinc.slave.files_left import warning_in
 
 Handler = Callable[..., object]
+
+_MAX_WARNING_CHARACTERS = 400
 
 
 @dataclass
@@ -45,6 +49,7 @@ class OutcomeHandling:
         self.unhandled_failures: list[Failure] = []
         self._directory = self.batch.directory
         self._wants_job = wants_job(self.handle_result)
+        self._new_outputs = 0
 
     def replay(self) -> None:
         """Handle the outcomes that earlier runs handled in this phase, in the same order."""
@@ -92,7 +97,29 @@ class OutcomeHandling:
             self.doubled_results.before_earlier_result()
         else:
             self.doubled_results.before_new_result()
+            if file.kind == OUTPUT:
+                self._warn_of_unused_files(file)
         self._call_handler(file, outcome)
+
+    def _warn_of_unused_files(self, file: OutcomeFile) -> None:
+        """Tell the user about files that jobs write, but that will not reach the handler."""
+        batch = self.batch
+        archives = batch.calls.archives
+        if archives.outputs and not self._wants_job:
+            batch.warn_once(
+                "the setting outputs is given, but handle_result has no parameter `job`; add one "
+                "to get job.files, or read the files later with pyboinc.load_results()"
+            )
+        # Asking the project for a job's stderr takes time, so only outputs 1, 2, 4, 8, ... count.
+        self._new_outputs += 1
+        if archives.has_warned_of_files_left or self._new_outputs.bit_count() > 1:
+            return
+        for attempt in batch.backend.describe(file.job_name):
+            if warning := warning_in(attempt.stderr):
+                archives.has_warned_of_files_left = True
+                index = self._directory.program.call_of(file.sequence)
+                batch.warn_once(f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}")
+                return
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
         calls = self.batch.calls
@@ -104,7 +131,9 @@ class OutcomeHandling:
                     handle_error = self.handle_error or self.unhandled_failures.append
                     handle_error(replace(outcome, index=index))
                 elif self._wants_job:
-                    job = Job(index, file.job_name, self.batch.backend.describe, calls.input_of)
+                    describe = self.batch.backend.describe
+                    files = files_of_job(self._directory, file.sequence)
+                    job = Job(index, file.job_name, describe, calls.input_of, files=files)
                     self.handle_result(outcome, job)
                 else:
                     self.handle_result(outcome)

@@ -14,8 +14,10 @@ from typing import Any, NamedTuple
 from pyboinc import codec
 from pyboinc.backends import Failure, failure_from_bytes, failure_to_bytes
 from pyboinc.codec.load_context import UnknownClass
+from pyboinc.codec.output_files import split
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, RejectedResult
 from pyboinc.jobdir import ERROR, OutcomeFile
+from pyboinc.jobdir.output_files import require_declared
 from pyboinc.master.submitter import Submitter
 from pyboinc.os_support.disk import crash_point
 from pyboinc.validation.output_rules import UserRules, load_user_rules
@@ -51,6 +53,8 @@ class OutcomeLoader:
         self._lost_jobs: set[int] = set()
         self.unpack: Callable[[Any], Any] = lambda output: output
         """Converts a job's output to the handler's argument; may raise ``RejectedResult``."""
+        self.check: Callable[[int, Any], None] = lambda sequence, content: None
+        """Raises ``RejectedResult`` if that argument does not suit the job with this sequence."""
 
     @property
     def has_reissued(self) -> bool:
@@ -70,10 +74,14 @@ class OutcomeLoader:
                 if (failure.index, failure.name) != (arrival.sequence, arrival.job_name):
                     raise RejectedResult("a failure report of another job")
                 return LoadedOutcome(failure)
-            output = self._classes.decode(data, self._budget)
+            value, files = split(data)
+            require_declared(self._directory, arrival.sequence, files)
+            output = self._classes.decode(value, self._budget)
             if refusal := self._rules.refusal(output):
                 raise RejectedResult(refusal)
-            return LoadedOutcome(self.unpack(output))
+            content = self.unpack(output)
+            self.check(arrival.sequence, content)
+            return LoadedOutcome(content)
         except RejectedResult as refusal:
             if isinstance(refusal.__cause__, UnknownClass):
                 self._raise_if_class_is_gone(arrival, refusal.__cause__)

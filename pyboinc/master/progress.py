@@ -19,6 +19,7 @@ from pyboinc.backends import GIVEN_UP, NOTE, Counts
 from pyboinc.backends.causes import ErrorKinds
 from pyboinc.backends.pace import BatchProgress, RateEstimator, counts_text, percent_text, rate_text
 from pyboinc.config import Settings
+from pyboinc.config.limits import format_size
 from pyboinc.credentials import redact
 from pyboinc.messages.formatting import excerpt_line, printable, span_text
 from pyboinc.messages.log import log, silence_stderr
@@ -129,6 +130,10 @@ class Display:
     def show_jobs_made(self, made: int, total: int, done: int) -> None:
         text = f"{min(made, total):,} of {total:,} jobs made, {done:,} of them done"
         self._show_step(text, made / total)
+
+    def show_transfer(self, description: str, done: int, total: int) -> None:
+        text = f"{description}: {format_size(done)} of {format_size(total)}"
+        self._show_step(text, done / max(1, total))
 
     def show_replay(self, done: int, total: int) -> None:
         text = f"{done:,} of {total:,} earlier results handled again"

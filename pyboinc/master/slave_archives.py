@@ -9,13 +9,23 @@ from __future__ import annotations
 import io
 import os
 import sys
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import replace
+from pathlib import Path, PurePath
 from zipfile import ZipFile
 
+from pyboinc.analysis.include_patterns import IncludedFiles
+from pyboinc.analysis.job_files import read_beginning, require_inside
+from pyboinc.analysis.send_policy import problem_with_name
+from pyboinc.archive import large_files
 from pyboinc.archive.bundle import Bundle, pack
 from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
+from pyboinc.config.readers import file_names
+from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.package_versions import installed_versions
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.slave.files_left import warning_in
 from pyboinc.validation.output_rules import load_user_rules
 from pyboinc.validation.user_classes import UserClasses
 
@@ -42,6 +52,12 @@ class SlaveArchives:
         guard: CredentialGuard,
     ) -> None:
         self.include = include
+        #: the patterns of the files that jobs return
+        self.outputs: tuple[str, ...] = ()
+        #: whether the user knows that a slave writes files which are not returned
+        self.has_warned_of_files_left = False
+        #: the digests of the archives that this run has stored
+        self.stored: set[str] = set()
         self._directory = directory
         self._classes = classes
         self._guard = guard
@@ -55,19 +71,50 @@ class SlaveArchives:
         # *slave* may have the wrong type, even an unhashable one; pack() reports that.
         if isinstance(slave, str | os.PathLike) and slave in self._slaves:
             return self._slaves[slave]
-        archive = pack(self._directory.path, slave, self.include)
+        archive = pack(self._directory.path, slave, self.include, self.outputs)
         self._guard.check(_credentials_in(archive))
         if not self._slaves:  # report faulty validation rules before any job is created
             load_user_rules(self._directory.path)
-        self._directory.archives.add(archive.digest, archive.data, archive.external)
+        self.store(archive)
         self._slaves[slave] = self._slaves[archive.slave] = archive
         self._warnings += archive.notes
+        self.has_warned_of_files_left |= any(map(warning_in, archive.notes))
         self._classes.add(archive.modules)
         return archive
 
+    def pack_for_call(self, slave: str, include: object) -> Bundle:
+        """Like :meth:`pack`, for a call that also needs the files that *include* names."""
+        archive = self.pack(slave)
+        paths = _call_files(self._directory.path.resolve(), include)
+        # Also those that are sent anyway, since the program must notice when they change.
+        for path in paths.values():
+            PROGRAM_READS.on_call_file(str(path))
+        paths = {name: path for name, path in paths.items() if name not in archive.members}
+        self._guard.check(credentials_in_large_files(paths))
+        sources = large_files.describe(self._directory.path, paths, is_of_call=True)
+        variant = replace(archive.with_call_files(sources), large=sources)
+        self.store(variant)
+        return variant
+
+    def store(self, archive: Bundle) -> str:
+        """Store *archive* with its large files, and return its digest."""
+        large_files.store(archive.large, self._directory)
+        self._directory.archives.add(archive.digest, archive.data, archive.external)
+        self.stored.add(archive.digest)
+        return archive.digest
+
+    def store_large_files(self, archive: Bundle) -> None:
+        """Store only the large files of *archive*, for a trial."""
+        large_files.store(archive.large, self._directory)
+
+    def has_large_files(self, digest: str) -> bool:
+        """Return whether all large files of a stored archive are still there."""
+        listed = self._directory.archives.listed_files(digest).large
+        return all(self._directory.large_files.has(file.digest, file.size) for file in listed)
+
     def add_function(self, archive: Bundle) -> None:
         """Store the *archive* that an executor has built for a function."""
-        self._directory.archives.add(archive.digest, archive.data, archive.external)
+        self.store(archive)
         self._functions[archive.slave] = archive
         self._classes.add([*archive.modules, "__main__"])
 
@@ -134,8 +181,40 @@ class SlaveArchives:
         self._directory.save(record)
 
 
+def _call_files(root: Path, include: object) -> dict[str, Path]:
+    """Return the files that the argument *include* of a call names, by their names in *root*."""
+    try:
+        names = file_names([include] if isinstance(include, str | PurePath) else include)
+    except ValueError as error:
+        raise ConfigurationError(f"include: {include!r:.80} {error}") from None
+    paths = {}
+    for name in names:
+        if not (root / name).is_file():
+            raise ConfigurationError(
+                f"include {name!r} is not a file in the job directory {root}; a call names single "
+                "files, and pyboinc_master takes directories and patterns for all calls"
+            )
+        for path in IncludedFiles(root, [name]).files:
+            require_inside(root, path)
+            relative_name = path.relative_to(root).as_posix()
+            if problem := problem_with_name(relative_name):
+                raise ConfigurationError(f"{name!r} cannot be sent to hosts: {problem}")
+            paths[relative_name] = path
+    return paths
+
+
 def _credentials_in(archive: Bundle) -> Iterator[FoundCredential]:
     search = CredentialSearch()
+    large = {file.name: path for file, path in archive.large.items()}
     with ZipFile(io.BytesIO(archive.data)) as files:
         for name in archive.members:
-            yield from search.in_file(name, files.read(name))
+            if name not in large:
+                yield from search.in_file(name, files.read(name))
+    yield from credentials_in_large_files(large)
+
+
+def credentials_in_large_files(paths: Mapping[str, Path]) -> Iterator[FoundCredential]:
+    """Yield the credentials at the beginning of each file, which is as far as any is searched."""
+    search = CredentialSearch()
+    for name, path in paths.items():
+        yield from search.in_file(name, read_beginning(path))

@@ -26,6 +26,9 @@ from typing import NamedTuple
 
 from pyboinc.project.states import Outcome, Result, Results, ValidateState, Workunit
 
+STICKY_SECONDS = 2 * 86400
+"""How long a host keeps a shared file after it was last sent a job that needs the file."""
+
 DEFAULT_MAX_BACKUPS = 8
 """The most backup instances of one job; few jobs need more than one."""
 
@@ -197,6 +200,18 @@ def holding_limit(cores: int, job_seconds: float, backlog: Backlog, kept_cores: 
     if job_seconds <= longest_queued_job and _meets_deadline(job_seconds, backlog):
         queued = max(queued, cores)
     return cores + max(queued, _queued_to_keep(kept_cores, job_seconds, backlog))
+
+
+def has_free_cores(host_cores: int, held: Collection[int], job_cores: int) -> bool:
+    """Whether a host whose instances need the cores in *held* may get one that needs *job_cores*.
+
+    A client queues single-core instances, but it starts any instance as soon as one core is idle.
+    So as soon as an instance has several cores, the host must be able to run all of them at once.
+
+    >>> has_free_cores(4, [1, 1, 1, 1], 1), has_free_cores(4, [1, 1], 2), has_free_cores(4, [3], 2)
+    (True, True, False)
+    """
+    return max([job_cores, *held]) == 1 or sum(held) + job_cores <= host_cores
 
 
 def first_holding_limit(cores: int, backlog: Backlog, kept_cores: int = 0) -> int:

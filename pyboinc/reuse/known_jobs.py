@@ -53,17 +53,23 @@ class KnownJobs:
         self._done = {file.sequence for file in directory.outcomes() if file.kind == OUTPUT}
         call_of = directory.program.call_of
         self._is_free = bytearray(call_of(job) is None for job in range(len(self._spool)))
-        self._versions: dict[_Version, None] = {}  # in order of first use
+        self._archives = directory.archives
+        # In order of first use.  Each call may have files of its own, and so its own archive.
+        self._versions: dict[tuple[str, ...], dict[_Version, None]] = defaultdict(dict)
         # The key is the hash of a tuple, rather than the tuple itself, to save memory.
         self._by_checksum: dict[int, _JobStack] = defaultdict(list)
         self._by_value: dict[_Version, dict[tuple[_Limits, bytes], _JobStack]] = {}
         for job in self._spool.calls(0, len(self._is_free)):
             version = job.slave, job.bundle
-            self._versions[version] = None
+            self._versions[self._call_files_of(job.bundle)][version] = None
             key = hash((version, self._required_limits(job), job.size, job.crc32))
             self._by_checksum[key].append(job.sequence)
         for jobs in self._by_checksum.values():
             jobs.reverse()
+
+    def _call_files_of(self, archive: str) -> tuple[str, ...]:
+        listed = self._archives.listed_files(archive).large
+        return tuple(file.name for file in listed if file.is_of_call)
 
     def _required_limits(self, job: SpooledCall) -> _Limits:
         return None if job.sequence in self._done else frozenset(job.limits.items())
@@ -86,7 +92,7 @@ class KnownJobs:
 
     def _compatible_versions(self, slave: str, archive: str) -> Iterator[_Version]:
         """Yield the earlier versions of *slave* whose results are valid for its *archive*."""
-        for old_slave, old_archive in self._versions:
+        for old_slave, old_archive in self._versions.get(self._call_files_of(archive), ()):
             may_be_same = old_slave == slave or old_slave in self._renamed
             renames = {old_slave: slave}
             if may_be_same and not self._slave_versions.changes(old_archive, archive, renames):

@@ -16,13 +16,15 @@ from functools import cache
 from io import BytesIO
 from zipfile import BadZipFile, ZipFile
 
-from pyboinc.analysis.file_digests import source_digest
+from pyboinc.analysis.file_digests import bytes_digest, source_digest
 from pyboinc.analysis.path_expressions import paths_looked_for
 from pyboinc.analysis.path_patterns import may_refer_to
+from pyboinc.archive.bundle import Bundle
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.record import DependencyChange
-from pyboinc.slave.files import OUTSIDE_DIRECTORY
+from pyboinc.slave.files import OUTPUTS_MEMBER, OUTSIDE_DIRECTORY
+from pyboinc.slave.large_files import LARGE_FILES_MEMBER, from_member
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
 
 _OUTSIDE_PREFIX = f"{OUTSIDE_DIRECTORY}/"
@@ -32,7 +34,12 @@ Such a file is outside the job directory.  Its entry holds only hashes of it, so
 changes when the file does.
 """
 
+_CALL_FILES = f"{LARGE_FILES_MEMBER} of the call"
+"""Stands among the members for the names of the files that only one call needs."""
+
 _MEMBER_DESCRIPTIONS = {
+    _CALL_FILES: "the list of a call's files",
+    OUTPUTS_MEMBER: "the setting outputs",
     PACKAGE_FILE: "the name of its package",
     SEARCH_PATH_FILE: "the list of directories with its modules",
 }
@@ -55,6 +62,13 @@ class SlaveVersions:
     def add(self, version: str, archive: bytes) -> None:
         """Add a version whose *archive* is not stored in the job directory."""
         self._members_by_version[version] = _hash_members(archive)
+
+    def add_for_call(self, old: str, current: Bundle) -> str:
+        """Add the *current* version with the files of the call of *old*; return its digest."""
+        variant = like_call_of(old, current, self._directory)
+        if variant.digest not in self._members_by_version:
+            self.add(variant.digest, variant.data)
+        return variant.digest
 
     def _members_of(self, version: str) -> _Members | None:
         """Return the hashes of a version's files; None if its archive is gone or damaged."""
@@ -101,6 +115,11 @@ class SlaveVersions:
             for name, hashes in sorted(old_members.items())
             if hashes.isdisjoint(new_members.get(renames.get(name, name), ()))
         ]
+        changes += [
+            DependencyChange(_display_name(name), "is new")
+            for name in (_CALL_FILES, OUTPUTS_MEMBER)
+            if name in new_members and name not in old_members
+        ]
         return changes or self._newly_found_files(old, new)
 
     @cache  # noqa: B019  # the cache stays small: there are few versions and few objects
@@ -139,6 +158,15 @@ class SlaveVersions:
             self._record.replacements[old] = new
 
 
+def like_call_of(old: str, current: Bundle, directory: JobDirectory) -> Bundle:
+    """Return the *current* archive of a slave, with the files that the call of *old* named.
+
+    Those files are inputs rather than part of the slave, so they stay as they were.
+    """
+    listed = directory.archives.listed_files(old).large
+    return current.with_call_files(file for file in listed if file.is_of_call)
+
+
 def _hash_members(archive: bytes) -> _Members:
     members = {}
     with ZipFile(BytesIO(archive)) as files:
@@ -147,8 +175,19 @@ def _hash_members(archive: bytes) -> _Members:
                 # One hash per line: of the file itself and, for Python code, of the code without
                 # comments.  Older versions of PyBOINC wrote only the first.
                 members[name] = set(files.read(name).decode().split("\n"))
+            elif name == LARGE_FILES_MEMBER:
+                members |= _hash_large_files(files.read(name))
             elif not name.endswith("/"):
                 members[name] = {source_digest(name, files.read(name))}
+    return members
+
+
+def _hash_large_files(listing: bytes) -> _Members:
+    """Return the hashes that the listed files would have if they were in the archive."""
+    files = from_member(listing)
+    members = {file.name: {bytes_digest(file.digest)} for file in files}
+    if call_files := [file.name for file in files if file.is_of_call]:
+        members[_CALL_FILES] = {"\n".join(call_files)}
     return members
 
 

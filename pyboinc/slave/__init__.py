@@ -33,12 +33,13 @@ from pyboinc.codec.class_checks import imported_attribute
 from pyboinc.codec.rebuilders import Rebuilder, RefusingRebuilder
 from pyboinc.codec.registry import is_trusted, new_rebuilder, result_rebuilder
 from pyboinc.errors import RejectedResult, SlaveError
+from pyboinc.slave.cores import CORES_VARIABLE
 from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
 from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` is too slow an import for a slave
-    from collections.abc import Callable, Iterable, Sequence
+    from collections.abc import Callable, Iterable, Mapping, Sequence
     from typing import Any
 
     from pyboinc.slave.boinc_api import Task
@@ -174,14 +175,28 @@ class Instance:
         classes = self.classes if self.classes.knows(type(output)) else None
         any_size = codec.Budget(bytes=sys.maxsize)  # the size is checked below
         data = codec.encode(output, "output", classes, any_size, in_order=True)
-        if len(data) > self.max_output:
-            write_bytes(f"{self.slot}/{OUTPUT_TOO_BIG}", b"%d" % len(data))
-            raise SlaveError(
-                f"the output has {len(data)} bytes; the limit is {self.max_output}: return less, "
-                "or let the master raise the limit (max_output)"
-            )
+        self._check_output_size(len(data))
         self._write_output(data)
         self.has_returned = True
+
+    def add_files(self, paths: Mapping[str, str]) -> None:
+        """Add the files at *paths*, by their names, to the output that the slave has returned."""
+        from pyboinc.slave.output_files import OutputWithFiles
+
+        path = self._output_path()
+        output = OutputWithFiles(path, paths)
+        os.unlink(path)  # whatever happens next, it must not be used without its files
+        self._check_output_size(output.size)
+        with open(path, "wb") as file:
+            file.writelines(output)
+
+    def _check_output_size(self, size: int) -> None:
+        if size > self.max_output:
+            write_bytes(f"{self.slot}/{OUTPUT_TOO_BIG}", b"%d" % size)
+            raise SlaveError(
+                f"the output has {size} bytes; the limit is {self.max_output}: return less, "
+                "or let the master raise the limit (max_output)"
+            )
 
     def fraction_done(self, fraction: float) -> None:
         if not fraction >= 0.0:  # also NaN
@@ -225,6 +240,9 @@ class Instance:
     def _input_path(self) -> str:
         return f"{self.slot}/{INPUT}"
 
+    def _output_path(self) -> str:
+        return f"{self.slot}/{OUTPUT}"
+
     def _load_input(self) -> Any:
         try:
             data = read_bytes(self._input_path())
@@ -237,7 +255,7 @@ class Instance:
 
     def _write_output(self, data: bytes) -> None:
         # A slower atomic write is unnecessary: the file is used only after a successful exit.
-        path = f"{self.slot}/{OUTPUT}"
+        path = self._output_path()
         try:
             write_bytes(path, data)
         except OSError:
@@ -281,9 +299,12 @@ class ClientInstance(Instance):
     def _input_path(self) -> str:
         return self.task.resolve(INPUT)
 
+    def _output_path(self) -> str:
+        return self.task.resolve(OUTPUT)
+
     def _write_output(self, data: bytes) -> None:
         with self.task.critical:
-            write_bytes(self.task.resolve(OUTPUT), data)
+            write_bytes(self._output_path(), data)
 
     def _report_progress(self, fraction: float, now: float) -> None:
         self.task.report_progress(fraction)
@@ -325,6 +346,9 @@ def connect_to_client(slot: str) -> Task | None:
 
 
 _instance: Instance | None = None
+
+default_cores = 1
+"""The job's cores if its environment does not name them, as in a fork of a pool's program."""
 
 
 def set_current(instance: Instance) -> None:
@@ -386,6 +410,15 @@ def pyboinc_return_output(output: Any) -> None:
     :class:`~pyboinc.errors.SlaveError` if it is too large or an output was already returned.
     """
     current().return_output(output)
+
+
+def pyboinc_cores() -> int:
+    """Return the number of processor cores that are reserved for this job (the setting ``cores``).
+
+    Numerical libraries such as OpenBLAS already use this many threads.  Pass the number to any
+    other library, or to a pool of your own.  Outside a job, it is 1.
+    """
+    return int(os.environ.get(CORES_VARIABLE) or default_cores)
 
 
 def pyboinc_fraction_done(fraction: float) -> None:

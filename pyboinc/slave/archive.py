@@ -11,7 +11,10 @@ A volunteer's computer runs only code that was signed with the project's key.  T
 The first three lines identify the signer.  Everything after them is signed: one line of JSON that
 names the slave to run, and the zip made by :mod:`pyboinc.archive.bundle`.  In a lab, the line may
 also have a field ``wheels``, with the digests of the packages that the host must install
-(:mod:`pyboinc.slave.package_cache`).  The signature is RSA PKCS#1 v1.5 with SHA-256 (RFC 8017).
+(:mod:`pyboinc.slave.package_cache`).  If the zip lists large files or output files, the line's
+format is "pyboinc-slave 2", which an app version that would ignore those lists refuses.
+
+The signature is RSA PKCS#1 v1.5 with SHA-256 (RFC 8017).
 Verification builds the expected padded block and compares it as a whole, because verifiers that
 parse the padding have accepted forged signatures (Bleichenbacher's attack of 2006).
 
@@ -29,8 +32,11 @@ from hashlib import sha256
 from typing import Any
 
 from pyboinc.errors import RejectedArchive
+from pyboinc.slave.files import OUTPUTS_MEMBER
+from pyboinc.slave.large_files import LARGE_FILES_MEMBER
 
 FORMAT = "pyboinc-slave 1"
+_FORMAT_WITH_FILES = "pyboinc-slave 2"
 KEY_FORMAT = "pyboinc-public-key 1"
 
 MAX_SIGNED_BYTES = 100_000_000
@@ -79,9 +85,22 @@ def modulus_of(public_key: str) -> int:
     return modulus
 
 
+def lists_files(zipped: bytes) -> bool:
+    """Return whether the zip archive *zipped* lists large files or output files."""
+    from io import BytesIO
+    from zipfile import BadZipFile, ZipFile
+
+    try:
+        with ZipFile(BytesIO(zipped)) as archive:
+            return not {LARGE_FILES_MEMBER, OUTPUTS_MEMBER}.isdisjoint(archive.namelist())
+    except BadZipFile:
+        return False  # whoever unpacks it reports that
+
+
 def signed_part(zipped: bytes, slave: str, wheels: Sequence[str] = ()) -> bytes:
     """Return the bytes to sign: a JSON line that names *slave* and *wheels*, then *zipped*."""
-    fields: dict[str, object] = {"format": FORMAT, "slave": slave}
+    job_format = _FORMAT_WITH_FILES if lists_files(zipped) else FORMAT
+    fields: dict[str, object] = {"format": job_format, "slave": slave}
     if wheels:
         fields["wheels"] = list(wheels)
     return json.dumps(fields).encode() + b"\n" + zipped
@@ -139,7 +158,7 @@ def _split_signed_part(signed: bytes) -> tuple[dict[str, Any], bytes]:
         fields = json.loads(line.decode())
     except ValueError:
         fields = None
-    if not isinstance(fields, dict) or fields.get("format") != FORMAT:
+    if not isinstance(fields, dict) or fields.get("format") not in (FORMAT, _FORMAT_WITH_FILES):
         raise RejectedArchive(
             f"what was signed is not a slave's archive of this version ({FORMAT}): "
             "build the app version and sign the archive with the same PyBOINC"

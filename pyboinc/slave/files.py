@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 
 from pyboinc.errors import ConfigurationError
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY, LargeFile, listed_in
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -25,10 +26,15 @@ when one of them does, so that stale results are noticed.  They are never unpack
 EXECUTOR_DIRECTORY = ".parts"
 """The archive directory with everything that the jobs of an ``Executor`` need."""
 
+OUTPUTS_MEMBER = ".pyboinc-outputs"
+"""The archive member with the patterns of the setting ``outputs``, one per line."""
+
 READ_BY_SLAVES = "read_by_slaves"
 """The directory in ``.pyboinc`` in which local slaves record the files that they read."""
 
 _MAX_COPY_BYTES = 1 << 20
+
+_UNCHANGED_TIME = 946_684_800  # 1 January 2000
 # Unpacked files stay writable on Windows, which could not delete them otherwise.
 _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
 
@@ -49,8 +55,11 @@ def write_atomically(path: str, data: bytes) -> None:
     os.replace(path + ".tmp", path)
 
 
-def copy_or_link(source: str, target: str) -> None:
-    """Copy a small *source* to *target*, or link a large one, unless *target* exists."""
+def copy_or_link(source: str, target: str, marks_copy: bool = False) -> None:
+    """Copy a small *source* to *target*, or link a large one, unless *target* exists.
+
+    With *marks_copy*, :func:`is_unchanged` can tell later whether the job has written to a copy.
+    """
     if os.path.exists(target):
         return
     status = os.stat(source)
@@ -59,23 +68,49 @@ def copy_or_link(source: str, target: str) -> None:
         os.makedirs(os.path.dirname(target), exist_ok=True)
         _discard(temporary)  # left over if an earlier slave was killed at this point
         if status.st_size > _MAX_COPY_BYTES:
-            try:
-                os.symlink(source, temporary)
-            except OSError:  # on Windows, only some users may create symlinks
-                pass
-        if not os.path.lexists(temporary):
+            _link(source, temporary)
+        else:
             write_bytes(temporary, read_bytes(source))
             os.chmod(temporary, status.st_mode | 0o200)
+        if marks_copy and not os.path.islink(temporary):
+            mark_as_unchanged(temporary)
         os.replace(temporary, target)
     except (FileExistsError, NotADirectoryError):
         pass  # the slave created a file in the place of a parent directory
 
 
-def unpack(archive: str | BinaryIO, directory: str) -> None:
+def _link(source: str, target: str) -> None:
+    """Make *target* lead to the content of *source*, without a copy if the system allows that."""
+    for link in (os.symlink, os.link):  # on Windows, only some users may create symlinks
+        try:
+            link(source, target)
+        except OSError:
+            continue
+        return
+    from shutil import copy
+
+    copy(source, target)
+
+
+def mark_as_unchanged(path: str) -> None:
+    """Give a file a modification time that no write can give it."""
+    os.utime(path, (_UNCHANGED_TIME, _UNCHANGED_TIME))
+
+
+def is_unchanged(path: str) -> bool:
+    """Return whether a file that came with the job has not been written since it was marked."""
+    return os.path.islink(path) or os.stat(path).st_mtime == _UNCHANGED_TIME
+
+
+def unpack(archive: str | BinaryIO, directory: str, large_files: str = "") -> None:
     """Extract the zip *archive* into *directory*, skipping files that are already up to date.
 
     Files are read-only, because jobs share them, and keep their executable bit.  Several processes
     may unpack concurrently.  A killed process may leave ``.unpacked.PID.tmp`` next to *directory*.
+
+    The archive's large files become links into the directory *large_files*.  By default, that is
+    the one beside the directory of *archive*.
+
     Raises :class:`~pyboinc.errors.ConfigurationError` if the archive cannot be extracted.
     """
     import zipfile
@@ -93,6 +128,8 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
                 is_executable = original_mode & 0o100
                 mode = (0o555 if is_executable else 0o444) | _ADDED_PERMISSIONS
                 _unpack_file(directory, member.filename, zip_file.read(member), mode)
+        for file in listed_in(directory):
+            _link_large_file(directory, file, large_files or _large_files_beside(str(archive)))
     except ConfigurationError:
         raise
     except OSError as error:
@@ -104,6 +141,30 @@ def unpack(archive: str | BinaryIO, directory: str) -> None:
             f"the slave's archive {archive} cannot be used: {error}; remove it and run the same "
             "command, which recreates it"
         ) from error
+
+
+def _large_files_beside(archive: str) -> str:
+    parent = os.path.dirname(os.path.dirname(os.path.abspath(archive)))
+    return os.path.join(parent, LARGE_FILES_DIRECTORY)
+
+
+def _link_large_file(directory: str, file: LargeFile, store: str) -> None:
+    """Link *file* into *directory*.  The job itself verifies the content, when it starts."""
+    source = os.path.abspath(os.path.join(store, file.stored_name))
+    if os.path.exists(source):
+        mode = os.stat(source).st_mode & 0o555 | (0o100 if file.is_executable else 0)
+        os.chmod(source, mode | _ADDED_PERMISSIONS)
+    path = member_path(directory, file.name)
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    temporary = _temporary_beside(directory)
+    _link(source, temporary)
+    os.replace(temporary, path)
+
+
+def _temporary_beside(directory: str) -> str:
+    temporary = os.path.join(os.path.dirname(directory), f".unpacked.{os.getpid()}.tmp")
+    _discard(temporary)  # a killed process with the same pid may have left a read-only file
+    return temporary
 
 
 def _folded(name: str) -> str:
@@ -145,8 +206,7 @@ def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:
     except OSError:
         pass  # missing or unreadable: write it
     os.makedirs(os.path.dirname(path), exist_ok=True)
-    temporary = os.path.join(os.path.dirname(directory), f".unpacked.{os.getpid()}.tmp")
-    _discard(temporary)  # a killed process with the same pid may have left a read-only file
+    temporary = _temporary_beside(directory)
     try:
         write_bytes(temporary, data)
         os.chmod(temporary, mode)

@@ -1,44 +1,76 @@
-"""Warns about files that a job writes on a volunteer's computer, since they are not sent back.
+"""Warns about files that a job writes on a host, and that the setting ``outputs`` does not declare.
 
-A function written for a local process pool may save its results to files.  The warning goes to the
-job's stderr.  Before the first job is sent, the submitting program tests the function locally (the
-*trial*), and shows the user the warning if the trial has printed it.
+Such files are not sent back.  The warning goes to the job's stderr, where a master looks for it.  A
+pool finds it in its *trial*, the local test of its function before the first job is sent.
 """
 
 from __future__ import annotations
 
 import os
-import re
 import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Mapping
+    from collections.abc import Container, Iterator, Mapping, Sequence
 
-FILES_LEFT_ADVICE = "which stays on the computer that runs it: return what you need"
+FILES_LEFT_ADVICE = (
+    "which stays on the computer that runs it: return what you need, or name the file in the "
+    "setting outputs"
+)
 """The end of the warning, which follows the names of the files."""
 
-LOG_FILE_NAME = re.compile(r"(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)", re.IGNORECASE)
-"""Matches log names (run.log, log.txt, train_log2.txt, logs/1.txt), but not log_likelihood.csv."""
+_LOG_FILE_PATTERN = r"(?i)(?<![^\W_])logs?(/|[\W\d_]*(\.[a-z]+)?$)"
 
 _MAX_FILES_SHOWN = 3
+_MAX_FILES_COUNTED = 200_000
 
 
-def files_in(directory: str) -> list[str]:
-    """Return the relative paths of files under *directory*, except hidden, cache and log files."""
-    files = []
-    for parent, subdirectories, names in os.walk(directory):
-        visible = (name for name in subdirectories if name[0] != "." and name != "__pycache__")
-        subdirectories[:] = sorted(visible)
-        paths = [os.path.join(parent, name) for name in sorted(names) if name[0] != "."]
-        files += [os.path.relpath(path, directory) for path in paths]
-    return [name for name in files if not LOG_FILE_NAME.search(name.replace(os.sep, "/"))]
+def is_log_file(name: str) -> bool:
+    """Return True for run.log, train_log2.txt or logs/1.txt, but not for log_likelihood.csv."""
+    import re
+
+    return re.search(_LOG_FILE_PATTERN, name) is not None
 
 
-def stamps_of_files(directory: str) -> dict[str, tuple[int, int]]:
+def walk_visible(directory: str, prefix: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the relative name and the path of each entry under *directory* that is no directory.
+
+    Hidden entries and Python's cache are left out, and links are not followed.
+    """
+    try:
+        entries = sorted(os.scandir(directory), key=lambda entry: (entry.is_dir(), entry.name))
+    except FileNotFoundError:  # the job has removed it
+        return
+    for entry in entries:
+        if entry.name.startswith(".") or entry.name == "__pycache__":
+            continue
+        if entry.is_dir(follow_symlinks=False):
+            yield from walk_visible(entry.path, f"{prefix}{entry.name}/")
+        else:
+            yield prefix + entry.name, entry.path
+
+
+def files_in(directory: str, excluded: Container[str] = ()) -> list[str]:
+    """Return the relative names of the files under *directory*, except hidden and log files.
+
+    *excluded* has the paths of further files to leave out.
+    """
+    names = []
+    try:
+        for name, path in walk_visible(directory):
+            if path not in excluded and not is_log_file(name):
+                names.append(name)
+            if len(names) == _MAX_FILES_COUNTED:
+                break
+    except (OSError, RecursionError):
+        pass  # the list only serves a warning, which must not fail the job
+    return names
+
+
+def stamps_of_files(directory: str, excluded: Container[str] = ()) -> dict[str, tuple[int, int]]:
     """Return the size and modification time of each file that :func:`files_in` lists."""
     stamps = {}
-    for name in files_in(directory):
+    for name in files_in(directory, excluded):
         try:
             status = os.lstat(os.path.join(directory, name))
         except OSError:  # a subprocess or a thread has just removed it
@@ -56,7 +88,16 @@ def report_written_files(directory: str, stamps_before: Mapping[str, tuple[int, 
     An output may exist already, because an earlier local run left it and so it was sent along.
     """
     stamps = stamps_of_files(directory)
-    written = [name for name in stamps if stamps[name] != stamps_before.get(name)]
+    report_files_left([name for name in stamps if stamps[name] != stamps_before.get(name)])
+
+
+def warning_in(stderr: str) -> str | None:
+    """Return the line that :func:`report_files_left` has written to *stderr*, if there is one."""
+    return next((line for line in stderr.splitlines() if line.endswith(FILES_LEFT_ADVICE)), None)
+
+
+def report_files_left(written: Sequence[str]) -> None:
+    """Print a warning on stderr about the files with these names, if there are any."""
     if written:
         not_shown = len(written) - _MAX_FILES_SHOWN
         listing = ", ".join(written[:_MAX_FILES_SHOWN])

@@ -15,8 +15,8 @@ from types import CodeType, ModuleType
 
 import pyboinc
 from pyboinc.errors import NoMasterHere
-from pyboinc.slave import ModuleRegistry
-from pyboinc.slave.files import EXECUTOR_DIRECTORY, copy_or_link, read_bytes
+from pyboinc.slave import ModuleRegistry, large_files
+from pyboinc.slave.files import EXECUTOR_DIRECTORY, OUTPUTS_MEMBER, copy_or_link, read_bytes
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -29,7 +29,15 @@ PACKAGE_FILE = ".package"
 SEARCH_PATH_FILE = ".searched"
 """The archive member that lists further directories with modules, one per line: ``lib/``."""
 
+_GENERATED_MEMBERS = {
+    PACKAGE_FILE,
+    SEARCH_PATH_FILE,
+    OUTPUTS_MEMBER,
+    large_files.LARGE_FILES_MEMBER,
+}
+
 _SLAVE_API = (
+    "pyboinc_cores",
     "pyboinc_get_input",
     "pyboinc_return_output",
     "pyboinc_fraction_done",
@@ -108,6 +116,10 @@ class SlaveProgram:
         )
         self._main_spec = self._make_main_spec()
         self.data_files = _data_files(directory, self.path, self.specs)
+        self.large_files = large_files.listed_in(directory)
+        #: the patterns of the files that the slave returns
+        self.outputs = _lines_of(directory, OUTPUTS_MEMBER)
+        self.runs_calls = os.path.isdir(os.path.join(directory, EXECUTOR_DIRECTORY))
 
     def _make_main_spec(self) -> _MainSpec:
         # A child that `multiprocessing` spawns imports the main module again, and learns only this
@@ -224,11 +236,16 @@ def _find_modules_of_package(directory: str) -> Iterator[tuple[str, ModuleSpec]]
 
 def _library_directories(directory: str) -> list[str]:
     """Return the subdirectories of *directory* from which the slave also imports modules."""
+    names = _lines_of(directory, SEARCH_PATH_FILE)
+    return [os.path.join(directory, *name.rstrip("/").split("/")) for name in names]
+
+
+def _lines_of(directory: str, member: str) -> list[str]:
+    """Return the lines of an optional *member* of the archive that is unpacked in *directory*."""
     try:
-        names = read_bytes(os.path.join(directory, SEARCH_PATH_FILE)).decode().split("\n")
+        return read_bytes(os.path.join(directory, member)).decode().split("\n")
     except FileNotFoundError:
         return []
-    return [os.path.join(directory, *name.rstrip("/").split("/")) for name in names]
 
 
 def _is_installed(name: str) -> bool:
@@ -250,7 +267,7 @@ def _data_files(directory: str, slave_path: str, specs: dict[str, ModuleSpec]) -
     paths = []
     for parent, subdirectories, files in os.walk(directory, onerror=_raise):
         subdirectories[:] = set(subdirectories) - {"__pycache__", EXECUTOR_DIRECTORY}
-        names = set(files) - {PACKAGE_FILE, SEARCH_PATH_FILE}
+        names = set(files) - _GENERATED_MEMBERS
         paths += [os.path.join(parent, name) for name in names]
     sources = [read_bytes(path) for path in paths if path in module_paths]
 
@@ -263,13 +280,19 @@ def _data_files(directory: str, slave_path: str, specs: dict[str, ModuleSpec]) -
     return sorted(os.path.relpath(path, directory) for path in paths if is_data(path))
 
 
-def place_data(program: SlaveProgram, directory: str) -> None:
+def place_data(program: SlaveProgram, directory: str) -> set[str]:
     """Put the data files of *program* into *directory*, the working directory of a slave.
 
     For the slave ``a/b/s.py``, the file ``a/b/x`` is also placed as ``b/x`` and ``x``.  Existing
     files are kept.  Small files are copied, and the slave may modify them; larger ones are links to
     read-only files that jobs share.  Raises ``OSError`` if the disk is full.
+
+    Return the paths of the files in *directory*.
     """
+    for file in program.large_files:
+        large_files.check(os.path.join(program.directory, file.name), file)
+
+    placed = set()
     slave_directories = program.slave.split("/")[:-1]
     for depth in range(len(slave_directories) + 1):
         base = os.path.join(os.curdir, *slave_directories[:depth])
@@ -277,7 +300,10 @@ def place_data(program: SlaveProgram, directory: str) -> None:
             relative = os.path.relpath(name, base) if depth else name
             if not relative.startswith(os.pardir + os.sep):
                 source = os.path.join(program.directory, name)
-                copy_or_link(source, os.path.join(directory, relative))
+                target = os.path.join(directory, relative)
+                copy_or_link(source, target, marks_copy=bool(program.outputs))
+                placed.add(target)
+    return placed
 
 
 def compile_file(path: str) -> CodeType:

@@ -20,9 +20,10 @@ from atexit import _run_exitfuncs
 from types import TracebackType
 
 from pyboinc import slave
-from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.errors import ConfigurationError, PyboincError, SlaveError
 from pyboinc.slave import stdout
 from pyboinc.slave.files import unpack
+from pyboinc.slave.files_left import report_files_left, stamps_of_files
 from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
 from pyboinc.slave_detection import IN_SLOT
@@ -45,10 +46,11 @@ def run(program: SlaveProgram) -> int:
     """
     ending = "ended"
     instance = slave.current()
+    given: set[str] = set()
     try:
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
         os.chdir(instance.working_directory)
-        place_data(program, instance.working_directory)
+        given = place_data(program, instance.working_directory)
         try:
             program.execute()
         finally:
@@ -69,6 +71,8 @@ def run(program: SlaveProgram) -> int:
         status = 1
     _run_exitfuncs()
     stdout.flush_with_tail()
+    if status == 0 and not program.runs_calls:  # a pool's job returns files with each call
+        status = _return_files(program, instance, given)
     try:
         sys.stderr.flush()
     except (AttributeError, OSError, ValueError):
@@ -76,6 +80,30 @@ def run(program: SlaveProgram) -> int:
     if instance.task is not None and status == 0:
         instance.task.finish_successfully()
     return status
+
+
+def _return_files(program: SlaveProgram, instance: slave.Instance, given: set[str]) -> int:
+    """Add the declared files to the output, and warn about other ones; return the exit status.
+
+    *given* has the paths of the files that came with the job.
+    """
+    directory = instance.working_directory
+    paths: dict[str, str] = {}
+    if program.outputs:
+        from pyboinc.slave import output_files
+
+        try:
+            paths = output_files.find_written(directory, program.outputs, given)
+            if output_files.find_open(paths) or os.name == "nt":
+                vars(program.main).clear()  # closes its files, as Python does when it exits
+            output_files.require_closed(paths)
+            if paths:
+                instance.add_files(paths)
+        except (SlaveError, OSError) as error:
+            os.write(2, f"{error}\n".encode("utf-8", "replace"))  # sys.stderr may be closed
+            return 1
+    report_files_left(list(stamps_of_files(directory, excluded=given.union(paths.values()))))
+    return 0
 
 
 def _exit_status(exit_: SystemExit) -> int:

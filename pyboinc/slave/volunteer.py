@@ -29,7 +29,7 @@ from typing import NoReturn
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, RejectedArchive, SlaveError
-from pyboinc.slave import package_cache, runner
+from pyboinc.slave import cores, package_cache, runner
 from pyboinc.slave.archive import MAX_SIGNED_BYTES, open_archive
 from pyboinc.slave.files import unpack
 
@@ -37,12 +37,6 @@ RETRY_SECONDS = 600
 """The delay before the client retries a task whose code could not be unpacked (a full disk)."""
 
 _RESTART_SECONDS = 1
-
-THREAD_COUNT_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
-"""Environment variables for the number of threads of numerical libraries.
-
-A client starts one task per available core, so each task should use a single thread.
-"""
 
 ARCHIVE = "slave.zip"
 
@@ -54,12 +48,12 @@ def run(public_key: str) -> int:
     the archive's signature matches *public_key*.
     """
     slot = os.getcwd()
-    for name in THREAD_COUNT_VARIABLES:
-        os.environ.setdefault(name, "1")
     # `task` is the connection to the BOINC client, or None without one.  A client may put links to
     # the job's files into the slot, which `task.resolve` follows.
     task = slave.connect_to_client(slot)
     resolve = os.path.abspath if task is None else task.resolve
+    # The client states the cores that it has reserved, which is the app version's ``avg_ncpus``.
+    _limit_threads(1 if task is None else round(task.init_data.number("ncpus")))
     path = resolve(ARCHIVE)
     fields, zipped = open_archive(_read_archive(path), public_key)
     directory = os.path.join(slot, runner.PROGRAM_DIRECTORY)
@@ -70,7 +64,7 @@ def run(public_key: str) -> int:
         task.exit_temporarily(_RESTART_SECONDS, "Python's files have changed; unpacking them again")
     try:
         _clear(directory)
-        unpack(io.BytesIO(zipped), directory)
+        unpack(io.BytesIO(zipped), directory, large_files=os.path.dirname(os.path.realpath(path)))
         package_cache.install(fields.get("wheels", ()), resolve, cache)
     except (OSError, ConfigurationError) as error:
         cause = error if isinstance(error, OSError) else error.__cause__
@@ -80,6 +74,15 @@ def run(public_key: str) -> int:
     # The cache is read-only, but a job that copies a file out of it may want to edit the copy.
     package_cache.keep_copies_writable(cache)
     return runner.run_unpacked(slot, fields["slave"], task)
+
+
+def _limit_threads(core_count: int) -> None:
+    if core_count > 1:
+        os.environ.update(cores.variables_for(core_count))
+        return
+    os.environ.pop(cores.CORES_VARIABLE, None)
+    for name, value in cores.variables_for(1).items():
+        os.environ.setdefault(name, value)
 
 
 def _read_archive(path: str) -> bytes:

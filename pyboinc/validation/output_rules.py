@@ -115,7 +115,7 @@ class OutputValidator:
         """Return whether two outputs agree.
 
         Identical bytes always agree, regardless of the user's ``compare``.  Other outputs disagree
-        if either can't be decoded, or if ``compare`` raises an exception.
+        if either can't be decoded, if their files differ, or if ``compare`` raises an exception.
         """
         if a == b:
             return True
@@ -124,6 +124,8 @@ class OutputValidator:
         try:
             if self._user_rules.compare is None:
                 return self._classes.same(a, b, self._budget)
+            if not codec.same_files(a, b):
+                return False
             first, second = (self._classes.decode(data, self._budget) for data in (a, b))
         except RejectedResult:
             return False

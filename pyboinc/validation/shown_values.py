@@ -156,7 +156,7 @@ def _text_of_call(slave: str, call: tuple[Any, ...] | bytes) -> str:
 
 def _read_results(output: bytes) -> _DecodedResults:
     """Return the results in the *output* of a job of calls, in any of its three forms."""
-    returned, exceptions = decode_for_display(output)
+    returned, exceptions, *_returned_files = decode_for_display(output)
     if type(returned) is bytes and returned.startswith(PICKLE_MARK):
         records, _files_written = decode_for_display(returned[SEAL_BYTES:])
         return _results_of_local_calls(records)

@@ -23,6 +23,7 @@ from types import ModuleType
 
 from pyboinc import slave
 from pyboinc.archive.job_kind import JobKind
+from pyboinc.slave.cores import variables_for
 from pyboinc.slave.emulated_instance import SEED_RECORDS, EmulatedInstance
 from pyboinc.slave.program import SlaveProgram
 from pyboinc.slave.runner import run as run_program
@@ -52,7 +53,8 @@ def main(pipes: PipeEnds, isolation: str, preload: list[str]) -> None:
     lifetimes.offer_to_oom_killer()
     lifetimes.call_when_parent_dies(os.getppid(), _end_server)
     _open_lifeline()
-    start_slave: Callable[[RunRequest], int] = partial(_spawn_slave, dict(os.environ), preload)
+    spawn_slave = partial(_spawn_slave, dict(os.environ), preload)
+    start_slave: Callable[[RunRequest], int] = spawn_slave
     if isolation == "fork":
         preloaded = _import_all(preload)
         if count_threads() > 1:
@@ -62,7 +64,8 @@ def main(pipes: PipeEnds, isolation: str, preload: list[str]) -> None:
     os.write(pipes.statuses, pack(isolation))
     for request in read_orders(pipes):
         os.chdir(request.slot)
-        pid = start_slave(request)
+        # The libraries that this process has imported are set up for one thread.
+        pid = start_slave(request) if request.cores == 1 else spawn_slave(request)
         send_exit(pipes, wait_for_slave(pipes, request, pid))
     processes.kill_children()
 
@@ -204,8 +207,13 @@ def _spawn_slave(environment: dict[str, str], preload: list[str], request: RunRe
     command = boot_command("slave", str(os.getpid()), ",".join(hooks))
     command += [request.slot, request.program_directory, request.slave, str(request.max_output)]
     command += [request.fault or "", str(request.salt), str(request.restart_point)]
-    variables = environment | _slot_variables(request)
-    return os.posix_spawn(sys.executable, command, variables, setpgroup=0)
+    variables = environment | _slot_variables(request) | variables_for(request.cores)
+    was_inheritable = os.get_inheritable(LIFELINE)
+    os.set_inheritable(LIFELINE, True)
+    try:
+        return os.posix_spawn(sys.executable, command, variables, setpgroup=0)
+    finally:
+        os.set_inheritable(LIFELINE, was_inheritable)
 
 
 def run_spawned_slave(arguments: list[str]) -> int:

@@ -11,6 +11,7 @@ class RunRequest:
     is emptied first unless the same instance is resuming there.  Paths are absolute.
 
     ``time_limit`` is in wall-clock seconds; ``memory``, ``disk`` and ``max_output`` are in bytes.
+    The slave's numerical libraries get a thread for each of its ``cores``.
 
     ``fault`` is the fault to inject, if any (``slave_faults.KINDS``), and the number ``salt``
     selects one of the ways in which that fault can happen.  If ``suspended`` is set, the process is
@@ -48,6 +49,7 @@ class RunRequest:
         restart_point: int = 0,
         hash_seed: int | None = None,
         temporary_directory: str = "",
+        cores: int = 1,
     ) -> None:
         self.name = name
         self.slot = slot
@@ -65,6 +67,7 @@ class RunRequest:
         self.restart_point = restart_point
         self.hash_seed = hash_seed
         self.temporary_directory = temporary_directory
+        self.cores = cores
 
     @property
     def program_directory(self) -> str:

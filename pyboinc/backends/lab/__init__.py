@@ -31,6 +31,7 @@ from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends import Attempt, Backend, Counts
 from pyboinc.backends.attempts import is_any_in_progress
 from pyboinc.backends.lab.api_client import LabApiClient, LabUnreachable, Message, unpack
+from pyboinc.backends.lab.large_file_sender import LargeFileSender
 from pyboinc.backends.lab.lost_state import LostState, load_revision, save_revision
 from pyboinc.backends.lab.membership import load_membership
 from pyboinc.backends.lab.package_sender import PackageSender
@@ -40,7 +41,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError, RejectedRequest
 from pyboinc.jobdir import JobDirectory, copies
 from pyboinc.jobdir.ownership import OUTCOME_NAME
-from pyboinc.jobdir.spool import Spool, checksum
+from pyboinc.jobdir.spool import Spool, SpooledCall, checksum
 from pyboinc.messages.formatting import shell_quote
 from pyboinc.messages.log import say
 from pyboinc.os_support import disk
@@ -81,6 +82,8 @@ class _BeginReply(TypedDict):
     add_package: str
     #: the text to append to that command, after the names of the packages
     after_adding: NotRequired[str]
+    #: whether jobs may have large files, output files and several cores
+    files_and_cores: NotRequired[bool]
 
 
 class LabBackend(Backend):
@@ -102,6 +105,7 @@ class LabBackend(Backend):
         self._allowed_credentials = settings.allow_credentials
         # None unless the lab can provide the packages that a program needs.
         self._packages: PackageSender | None = None
+        self._large_files = LargeFileSender(directory, self._post)
         self._session_id: str | None = None  # None if the lab is too old to give one
         # What the lab lacks of this batch, perhaps nothing.  None before the first session, and if
         # the lab is too old to tell.
@@ -173,6 +177,7 @@ class LabBackend(Backend):
         if self._max_backups and not reply.get("makes_backups"):
             say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
         sender = PackageSender(self._post, reply["platforms"], self._allowed_credentials)
+        self._large_files = LargeFileSender(self._directory, self._post)
         self._packages = sender if reply.get("takes_packages") else None
         if reply.get("note") and self._session_id is None:
             say(f"pyboinc: {reply['note']}")
@@ -193,8 +198,7 @@ class LabBackend(Backend):
         """
         say(f"pyboinc: {lost.describe()}")
         archives = self._directory.run_record.replacement_archives()
-        for digest in archives.values():
-            self._upload_archive(digest)
+        self._upload_replacements(archives)
         settled = lost.settled(0, self._calls_at_lab)
         self._execute("repair", archives, lost.revision, settled, lost.received_count)
         self._send_calls(self._calls_at_lab, lost.job_count)
@@ -209,9 +213,12 @@ class LabBackend(Backend):
         record = self._directory.run_record
         if self._lost is not None:
             first = min(first, self._calls_at_lab)
-        scripts = {call.bundle: call.slave for call in spool.calls(first, last)}
-        for digest, script in scripts.items():
+        calls = list(spool.calls(first, last))
+        if any("cores" in limits for limits in (record.limits, *(call.limits for call in calls))):
+            self._require_files_and_cores()
+        for digest, script in {call.bundle: call.slave for call in calls}.items():
             self._upload_archive(digest, script)
+        self._upload_large_files(calls)
         for start, stop in _split_by_size(spool, first, last):
             fields = {
                 "first": start,
@@ -228,11 +235,26 @@ class LabBackend(Backend):
 
     def use_archives(self, archives: Mapping[str, str]) -> None:
         def send() -> None:
-            for digest in archives.values():
-                self._upload_archive(digest)
+            self._upload_replacements(archives)
             self._execute("use_archives", dict(archives))
 
         self._in_session(send)
+
+    def _upload_replacements(self, archives: Mapping[str, str]) -> None:
+        for digest in archives.values():
+            self._upload_archive(digest)
+            self._large_files.send_for(digest)
+
+    def _upload_large_files(self, calls: Iterable[SpooledCall]) -> None:
+        for call in calls:
+            self._large_files.send_for(self._directory.run_record.archive_to_run(call.bundle))
+
+    def _require_files_and_cores(self) -> None:
+        if not self._ensure_session(self._token).get("files_and_cores"):
+            raise ConfigurationError(
+                "the lab's PyBOINC is too old for large files, output files or several cores; ask "
+                "its administrator to upgrade it"
+            )
 
     def _upload_archive(self, digest: str, slave: str = "") -> None:
         """Upload an archive unless the lab has it; raise if its computers could not run it.
@@ -242,6 +264,8 @@ class LabBackend(Backend):
         description = program_name(slave, self._directory.path) or "the changed code"
         session = self._ensure_session(self._token)
         archives = self._directory.archives
+        if any(archives.listed_files(digest)):
+            self._require_files_and_cores()
         # Do this even if the lab has the archive, because the installed packages may have changed.
         if self._packages is not None:
             imports = set(archives.imports_of(digest))
@@ -271,6 +295,8 @@ class LabBackend(Backend):
         # so drop them.
         self._client.cancel_poll()
         self._inbox.forget(sequences)
+        calls = [self._directory.spool.call(sequence) for sequence in sequences]
+        self._in_session(partial(self._upload_large_files, calls))  # the lab may have removed them
         self._command("reissue", list(sequences), unless_there)
         # The stored counts still show these jobs as finished.  Drop them until the lab sends new
         # ones.

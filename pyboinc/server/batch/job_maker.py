@@ -35,6 +35,7 @@ _SQL_OF_LIMITS = {
     "memory": "w.memory",
     "disk": "w.disk",
     "fpops": "w.fpops",
+    "cores": "w.cores",
 }
 """For each field of :class:`Limits`, the SQL expression for its value in the workunit ``w``."""
 
@@ -156,6 +157,7 @@ def change_limits(jobs: BatchJobs, job_id: int, limits: Limits) -> None:
     details.memory = limits.memory
     details.disk = limits.disk
     details.fpops = limits.fpops
+    details.cores = limits.cores
     workunit, results = rules.limit(
         job.workunit,
         job.results,

@@ -36,6 +36,7 @@ class WorkunitDetails:
     memory: float  # limit in bytes
     disk: float  # limit in bytes
     fpops: float  # estimated floating-point operations
+    cores: int = 1
 
     @classmethod
     def from_call(cls, call: SpooledCall, limits: Limits) -> WorkunitDetails:
@@ -49,6 +50,7 @@ class WorkunitDetails:
             limits.memory,
             limits.disk,
             limits.fpops,
+            limits.cores,
         )
 
     def read_input(self, spool: AppendLog) -> bytes:

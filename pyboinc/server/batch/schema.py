@@ -84,10 +84,11 @@ MIGRATIONS: dict[int, tuple[str, ...]] = {
         "alter table host add column is_removed default 0",
     ),
     7: ("alter table result add column measurements default '{}'",),
+    8: ("alter table workunit add column cores default 1",),
 }
 """The statements that bring a database to each version, from the version before it."""
 
-COMPATIBLE_MIGRATIONS = frozenset({7})
+COMPATIBLE_MIGRATIONS = frozenset({7, 8})
 """The migrations after which earlier releases can still use a database.
 
 Such a migration only adds a column with a default.  Earlier releases refuse a database whose table

@@ -15,11 +15,13 @@ from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
+from pyboinc.backends import NOTE
 from pyboinc.errors import BackendError
 from pyboinc.faults import FaultKind, FaultPlan, parse_faults
 from pyboinc.faults.distributions import Latency
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import log
 from pyboinc.os_support import disk, rmtree
 from pyboinc.os_support.disk import AppendLog
@@ -97,19 +99,38 @@ class InstanceRunner:
         """Fill the workers' queues, unless an injected server outage is in progress."""
         while not self._reporter.is_server_down and (lane := self._workers.lane_with_room()):
             if self._interrupted:
+                if not self._workers.has_cores_for(self._interrupted[-1][0].details.cores):
+                    break
                 self._resume_instance(lane, *self._interrupted.pop())
             elif unsent := self._jobs.unsent.take(for_client=False):
                 quorum = unsent.job.workunit.min_quorum
                 siblings = unsent.job.results
                 # The outputs of a quorum must come from different hosts.  If every emulated host
                 # has this job already, leave the instance to a real client.
-                if self._serves_clients and not self._hosts.may_take(quorum, siblings):
+                cores = unsent.job.details.cores
+                is_too_wide = cores > len(self._workers.lanes)
+                if self._serves_clients and (
+                    is_too_wide or not self._hosts.may_take(quorum, siblings)
+                ):
                     self._jobs.unsent.add(*unsent, for_clients_only=True)
-                else:
+                elif self._workers.has_cores_for(cores):
+                    if is_too_wide:
+                        self._warn_of_too_few_workers(cores)
                     self._send_instance(lane, *unsent)
+                else:  # no later job may overtake it, or it could wait forever
+                    self._jobs.unsent.add(*unsent)
+                    break
             else:
                 break
         self._workers.rebalance()
+
+    def _warn_of_too_few_workers(self, cores: int) -> None:
+        self._jobs.first_errors.note(
+            NOTE,
+            f"a job needs {cores} cores, but this computer has "
+            f"{pluralize(len(self._workers.lanes), 'worker')}; such jobs run one at a time here, "
+            "and more slowly than on a host with that many cores",
+        )
 
     def _send_instance(self, lane: Lane, job: StoredJob, result: Result) -> None:
         plan = self._hosts.plan(job.details.sequence, result.instance, job.results)
@@ -166,6 +187,7 @@ class InstanceRunner:
             sent=job.results[instance].sent_time or 0.0,
             restart_point=execution.restart_point,
             hash_seed=execution.hash_seed if is_reseeded else None,
+            cores=details.cores,
         )
         started = StartedInstance(job.workunit.id, instance, plan, slot_number, request)
         self._started[request.name] = started

@@ -5,6 +5,9 @@ gets a queue of short instances.  Durations are unknown in advance, though.  If 
 the time planned for the whole queue while another worker is idle, the queued instances are moved to
 other workers.  The slow worker is then *held up*: it gets nothing new until that instance ends.
 
+A worker stands for one core.  An instance that needs several starts only when that many workers
+are idle, and *reserves* them until it ends.
+
 A worker that dies is replaced, and its instances run again.
 """
 
@@ -46,6 +49,7 @@ class Lane:
     instance_count: int = 0  # running and queued
     busy_since: float = 0.0  # when the running instance started
     is_held_up: bool = False
+    reserved_by: str | None = None  # the name of an instance that needs several cores
 
     def enqueue(self, request: RunRequest) -> None:
         if not self.instance_count:
@@ -96,7 +100,14 @@ class WorkerPool:
     # Sharing the work.
 
     def has_idle(self) -> bool:
-        return any(not lane.instance_count for lane in self.lanes)
+        return bool(self._idle_lanes())
+
+    def _idle_lanes(self) -> list[Lane]:
+        return [lane for lane in self.lanes if not lane.instance_count and not lane.reserved_by]
+
+    def has_cores_for(self, cores: int) -> bool:
+        """Whether an instance with this many *cores* may be assigned; it gets at most all."""
+        return cores == 1 or len(self._idle_lanes()) >= min(cores, len(self.lanes))
 
     def lane_with_room(self) -> Lane | None:
         """Return the lane that should get the next instance; None if all queues are full."""
@@ -106,11 +117,15 @@ class WorkerPool:
         return lane if lane and lane.instance_count < queue_length else None
 
     def _least_loaded_lane(self) -> Lane | None:
-        available = [lane for lane in self.lanes if not lane.is_held_up]
+        available = [lane for lane in self.lanes if not (lane.is_held_up or lane.reserved_by)]
         return min(available, key=attrgetter("instance_count"), default=None)
 
     def assign(self, lane: Lane, request: RunRequest) -> None:
         self._assignments[request.name] = _AssignedInstance(request, lane)
+        if request.cores > 1:
+            others = [other for other in self._idle_lanes() if other is not lane]
+            for reserved in (lane, *others[: request.cores - 1]):
+                reserved.reserved_by = request.name
         lane.enqueue(request)
 
     def rebalance(self) -> None:
@@ -165,6 +180,7 @@ class WorkerPool:
                 lane.worker.start(assignment.request)
             else:
                 del self._assignments[ended.name]
+                self._release_lanes(assignment.request)
                 lane.instance_count -= 1
                 self._mean_seconds += _LAST_INSTANCE_WEIGHT * (ended.elapsed - self._mean_seconds)
                 finished.append(ended)
@@ -173,10 +189,15 @@ class WorkerPool:
         self._replace_worker_if_dead(lane)
         return finished
 
+    def _release_lanes(self, request: RunRequest) -> None:
+        for lane in self.lanes if request.cores > 1 else ():
+            if lane.reserved_by == request.name:
+                lane.reserved_by = None
+
     def _move_to_least_loaded_lane(self, assignment: _AssignedInstance) -> None:
         assignment.lane.instance_count -= 1
-        lane = self._least_loaded_lane()
-        assert lane is not None, "the worker that was idle is not held up"
+        # The workers that were idle may have been reserved in the meantime.
+        lane = self._least_loaded_lane() or assignment.lane
         assignment.lane = lane
         lane.enqueue(assignment.request)
         if assignment.kill:  # the old worker may have missed the request to kill it

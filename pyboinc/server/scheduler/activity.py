@@ -11,6 +11,7 @@ whether it has started and whether it reports progress (BOINC's ``ACTIVE_TASK::e
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 from pyboinc.project import Outcome
@@ -54,6 +55,7 @@ class TaskActivity:
     estimate: float
     started_at: float
     """When it started or is expected to start, moved later by the time that its host has paused."""
+    cores: int = field(default=1, kw_only=True)
     waiting_at: float | None = None
     """When the client last reported it as not started; None if it has started or is unreported."""
     has_started: bool = False
@@ -117,6 +119,11 @@ class HostActivity:
     """Whether its last request got less work than it had room for, for lack of suitable jobs."""
     is_shared: bool = False  # whether it also works for other projects
     other_tasks: int = 0  # in a lab, how many tasks of other batches it holds
+    other_cores: Sequence[int] = ()  # the cores of each of those tasks
+    is_draining: bool = False
+    """Whether the next job fits only once some of its tasks have ended, and so must wait."""
+    free_disk: float = math.inf
+    downloaded_files: frozenset[str] = frozenset()
     suspended_since: float = math.inf
     uptime: Uptime = field(default_factory=Uptime)
     tasks: dict[str, TaskActivity] = field(default_factory=dict)  # by name, in the order sent

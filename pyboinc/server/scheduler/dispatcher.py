@@ -11,16 +11,20 @@ A host is *silent* from the moment it is suspended or misses a request.  It is *
 not silent, and has or wants jobs.  It is *starved* if its last request got less work than it had
 room for.  The *backup plan* says which jobs to back up on which idle hosts, and which unstarted
 tasks to take back from their hosts.  This computer's emulated hosts count as one host, ``WORKERS``.
+
+The policy assumes that a job takes one core.  If jobs need several, it is therefore told how many
+of the batch's latest job a host can run at once.  :mod:`.host_fit` keeps hosts from being overfull.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 from pyboinc.app_versions import operating_system_of
 from pyboinc.backends import NOTE
+from pyboinc.config.limits import MAX_CORES
 from pyboinc.errors import RejectedArchive
 from pyboinc.project import Outcome, Result, ServerState, may_send, policy, quorum_hosts
 from pyboinc.project.job_times import JobTimes
@@ -40,6 +44,7 @@ from pyboinc.server.scheduler.activity import (
     TaskActivity,
     restore_job_times,
 )
+from pyboinc.server.scheduler.host_fit import HostFit
 from pyboinc.server.scheduler.scheduler_reply import OfferedVersion
 from pyboinc.server.scheduler.scheduler_request import SchedulerRequest
 from pyboinc.server.scheduler.served_project import ServedProject, estimated_seconds
@@ -48,7 +53,7 @@ from pyboinc.server.scheduler.stragglers import BackupPlan, Stragglers
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's own server has a similar limit."""
 
-_MAX_COUNTED_CORES = 512  # per host, since a host can claim any number
+_MAX_COUNTED_CORES = MAX_CORES  # per host, since a host can claim any number
 
 _PLAN_CACHE_SECONDS = 0.05
 """Planning is slow, so a backup plan is reused for this long times (jobs + hosts) // 100."""
@@ -96,6 +101,8 @@ class Dispatcher:
         restore_job_times(self._times, jobs.store, jobs.batch)
         self._hosts: dict[str, HostActivity] = {}  # by name
         self._stragglers = Stragglers(jobs, self._hosts, self._times, options.max_backups)
+        self._fit = HostFit(project, self._hosts)
+        self._job_cores = 1  # of the job that was sent last
         self._plan = BackupPlan({}, set())
         self._plan_expiry = 0.0
         self._known_capacity = (0, 0.0)
@@ -124,6 +131,9 @@ class Dispatcher:
         activity.cores = min(request.usable_cpus, _MAX_COUNTED_CORES)
         activity.wants_work = request.work_seconds > 0
         activity.is_starved = False
+        activity.is_draining = False
+        activity.free_disk = request.free_disk
+        activity.downloaded_files = request.downloaded_files
         if request.flops:
             self._times.note_benchmark(host.name, request.flops)
         activity.is_shared = request.resource_share < 1
@@ -149,8 +159,9 @@ class Dispatcher:
                 del activity.tasks[result.name]
 
     def record_time(self, result: Result, elapsed: float) -> None:
-        """Add a task's reported run time to the total, but at most the time since it was sent."""
-        self.reported_seconds += min(elapsed, self._jobs.now() - (result.sent_time or 0.0))
+        """Add a task's core seconds to the total, for at most the time since it was sent."""
+        seconds = min(elapsed, self._jobs.now() - (result.sent_time or 0.0))
+        self.reported_seconds += seconds * self._jobs.job(result.workunit).details.cores
 
     def record_success(self, host: Host, result: Result, elapsed: float) -> None:
         self._times.record(host.name, elapsed, self._jobs.now() - (result.sent_time or 0.0))
@@ -182,7 +193,9 @@ class Dispatcher:
                 delay_bound = job.workunit.delay_bound
                 self._shortest_delay_bound = min(self._shortest_delay_bound, delay_bound)
                 started_at = sent_at + self._queue_seconds(host, position)
-                known[result.name] = TaskActivity(sent_at, estimate, started_at)
+                known[result.name] = TaskActivity(
+                    sent_at, estimate, started_at, cores=job.details.cores
+                )
             activity.tasks[result.name] = known[result.name]
         return activity
 
@@ -225,11 +238,12 @@ class Dispatcher:
         now = self._jobs.now()
         used = self.reported_seconds
         expected = 0.0
-        for _, _, task in self._tasks():
+        for name, host_name, task in self._tasks():
+            cores = self._hosts[host_name].tasks[name].cores
             seconds_run = max(0.0, task.seconds_run(now))
-            used += seconds_run
+            used += cores * seconds_run
             if task.silent_since > now:
-                expected += self.expected_seconds(seconds_run)
+                expected += cores * self.expected_seconds(seconds_run)
         return Usage(used, expected)
 
     def expected_seconds(self, seconds_run: float = 0.0) -> float:
@@ -259,6 +273,20 @@ class Dispatcher:
         """Return how many needed tasks *host* has."""
         return len(self._hosts[host.name].tasks) if host.name in self._hosts else 0
 
+    def task_cores(self, host: Host) -> list[int]:
+        """Return the cores of each needed task of *host*."""
+        activity = self._hosts.get(host.name)
+        return [task.cores for task in activity.tasks.values()] if activity else []
+
+    def note_other_tasks(self, host: Host, cores: Sequence[int]) -> None:
+        """In a lab: record the *cores* of each task that *host* holds for other batches."""
+        if host.name in self._hosts:
+            self._hosts[host.name].other_cores = cores
+
+    def is_draining(self, host: Host) -> bool:
+        """Whether the next job was not sent only because *host* has too few free cores."""
+        return host.name in self._hosts and self._hosts[host.name].is_draining
+
     def holding_limit(self, host: Host) -> int:
         """Return how many tasks *host* may hold.  Call this only if :meth:`is_working` is true."""
         activity = self._hosts[host.name]
@@ -287,9 +315,11 @@ class Dispatcher:
         sent = []
         activity.is_starved = True
         activity.other_tasks = other_tasks
-        if self._load(host.name).held < activity.cores:
+        load = self._load(host.name)
+        if load.held < load.cores and not activity.is_draining:
             for job in self._planned_backups(host.name)[:limit]:
-                if self.check_sendable(JobResult(job, job.results[-1]), version):
+                fits = self._fit.can_start(host, job)
+                if fits and self.check_sendable(JobResult(job, job.results[-1]), version):
                     sent.append(self._send(host, *self._stragglers.add_backup(job)))
             self._update_tasks(host)
         return sent
@@ -302,12 +332,15 @@ class Dispatcher:
             unsent = self._jobs.unsent.take()
             if unsent is None:
                 break
-            if self.check_sendable(unsent, version) and self._is_suitable(
-                host, version, unsent.job
-            ):
-                sent.append(self._send(host, *unsent))
-            else:
+            job = unsent.job
+            if not (self.check_sendable(unsent, version) and self._is_suitable(host, version, job)):
                 skipped.append(unsent)
+            elif self._fit.has_free_cores(host, job):
+                sent.append(self._send(host, *unsent))
+            else:  # smaller jobs must not overtake it, or it could wait forever
+                self._hosts[host.name].is_draining = True
+                self._jobs.unsent.add(*unsent)
+                break
         for job, result in skipped:
             self._jobs.unsent.add(job, result)
         if skipped and not sent:
@@ -338,6 +371,7 @@ class Dispatcher:
         self._jobs.send(job, result.instance, host.name, execution)
         self._held_results.add(job.results[result.instance])
         self._last_sent_at = self._jobs.now()
+        self._job_cores = job.details.cores
         return JobResult(job, job.results[result.instance])
 
     def _loads(self) -> list[HostLoad]:
@@ -355,15 +389,16 @@ class Dispatcher:
     def _load(self, name: str) -> HostLoad:
         host = self._hosts[name]
         job_seconds = self._times.seconds_on(name)
+        places = max(1, host.cores // self._job_cores)
         if not host.is_starved:
-            return HostLoad(name, host.cores, host.cores, job_seconds)
+            return HostLoad(name, places, places, job_seconds)
         # Short jobs end before the host can fetch more, so they don't count as held.
         short_jobs_per_core = (
             int(BACKUP_OVERHEAD_SECONDS / job_seconds) if self._times.is_measured else 0
         )
         held = len(host.tasks) + host.other_tasks
-        held -= short_jobs_per_core * host.cores
-        return HostLoad(name, host.cores, held, job_seconds, host.is_shared)
+        held -= short_jobs_per_core * places
+        return HostLoad(name, places, held, job_seconds, host.is_shared)
 
     def _capacity(self) -> tuple[int, float]:
         """Return the cores of the working hosts, and the jobs per second that they can do."""
@@ -437,12 +472,13 @@ class Dispatcher:
     def _hosts_unsuitable_for_backup(self, job: StoredJob, idle: list[str]) -> set[str]:
         """Return the names of the hosts that must not get a backup of *job*.
 
-        Only the *idle* hosts are checked for a suitable operating system.
+        Only the *idle* hosts are checked for a suitable operating system, cores and disk.
         """
         names = {name for name in self._hosts_that_tried(job) | quorum_hosts(job.results) if name}
-        if job.workunit.min_quorum > 1:
+        if job.workunit.min_quorum > 1 or self._fit.is_demanding(job):
             for host in filter(None, map(self._registry.host_named, idle)):
-                if not self._can_agree_with_quorum(host.platform, job):
+                can_agree = self._can_agree_with_quorum(host.platform, job)
+                if not (can_agree and self._fit.can_start(host, job)):
                     names.add(host.name)
         return names
 
@@ -469,7 +505,7 @@ class Dispatcher:
 
     def _is_suitable(self, host: Host, version: OfferedVersion, job: StoredJob) -> bool:
         """Whether *host*, which uses the app *version*, may get a result of *job*."""
-        if not self._can_agree_with_quorum(version.platform, job):
+        if not (self._can_agree_with_quorum(version.platform, job) and self._fit.check(host, job)):
             return False
         if may_send(host.name, job.workunit, job.results, one_result_per_host=True):
             return True
@@ -514,5 +550,6 @@ class Dispatcher:
             and host.name not in tried
             and self._project.catalogue.version_for((host.platform,)) is not None
             and self._can_agree_with_quorum(host.platform, job)
+            and self._fit.is_large_enough(host, job)
             for host in self._registry.all_hosts()
         )

@@ -16,7 +16,13 @@ import shlex
 import xml.etree.ElementTree as ElementTree
 from pathlib import Path
 
-from pyboinc.app_versions import Version, slave_half, trusted_key_id, versions_in
+from pyboinc.app_versions import (
+    Version,
+    slave_half,
+    supports_files_and_cores,
+    trusted_key_id,
+    versions_in,
+)
 from pyboinc.app_versions.bytecode import replace_with_pyc
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import ConfigurationError
@@ -70,7 +76,8 @@ def _read_version(app: str, version: Version, directory: Path) -> OfferedVersion
             "of apps/"
         )
     try:
-        root = ElementTree.fromstring((directory / "version.xml").read_bytes())
+        text = (directory / "version.xml").read_bytes()
+        root = ElementTree.fromstring(text)
     except (OSError, ElementTree.ParseError) as error:
         raise ConfigurationError(
             f"{directory}/version.xml cannot be read ({error}); rebuild the version, or move "
@@ -89,6 +96,7 @@ def _read_version(app: str, version: Version, directory: Path) -> OfferedVersion
         files=(program, *files),
         trusted_key=_find_trusted_key(directory, program.name),
         api_version=root.findtext("api_version", "").strip() or _DEFAULT_API_VERSION,
+        supports_files_and_cores=supports_files_and_cores(text),
     )
 
 

@@ -45,6 +45,8 @@ class DownloadFile:
     open_name: str = ""
     #: the size of a compressed copy at *url* + ".gz"; 0 if there is none
     gzipped_size: int = 0
+    #: for how many seconds after its last mention a sticky file is kept; 0 for no limit
+    sticky_lifetime: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,6 +62,8 @@ class OfferedVersion:
     files: tuple[DownloadFile, ...]
     trusted_key: str
     api_version: str = "7.20.5"
+    #: false for a version that an earlier release has built
+    supports_files_and_cores: bool = True
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +199,10 @@ def _work_lines(assignments: list[Assignment], project_url: str) -> Iterator[str
     }
     for file, batch_url in files.values():
         yield _download_file(file, batch_url)
-    yield from map(_app_version, versions)
+    for version, cores in dict.fromkeys(
+        (each.app_version, each.limits.cores) for each in assignments
+    ):
+        yield _app_version(version, cores)
     for assignment, batch_url in zip(assignments, batch_urls, strict=True):
         yield from (_output_file(file, batch_url) for file in assignment.outputs)
         yield _workunit(assignment)
@@ -212,6 +219,7 @@ def _download_file(file: DownloadFile, batch_url: str) -> str:
         "<executable/>" if file.executable else None,
         block("file_signature", file.signature.rstrip()) if file.signature else None,
         "<sticky/>" if file.sticky else None,
+        tag("sticky_lifetime", file.sticky_lifetime) if file.sticky_lifetime else None,
         tag("md5_cksum", file.md5) if file.md5 else None,
         tag("nbytes", file.size),
     )
@@ -229,7 +237,12 @@ def _output_file(file: OutputFile, batch_url: str) -> str:
     )
 
 
-def _app_version(version: OfferedVersion) -> str:
+def _plan_class(cores: int) -> str:
+    """Return the name of the variant of an app version for which a client reserves *cores*."""
+    return "" if cores == 1 else f"mt{cores}"
+
+
+def _app_version(version: OfferedVersion, cores: int) -> str:
     main_program, *other_files = version.files
     return block(
         "app_version",
@@ -237,7 +250,8 @@ def _app_version(version: OfferedVersion) -> str:
         tag("version_num", version.number),
         tag("platform", version.platform),
         tag("api_version", version.api_version),
-        tag("avg_ncpus", 1),
+        tag("plan_class", _plan_class(cores)) if cores > 1 else None,
+        tag("avg_ncpus", cores),
         tag("flops", FLOPS),
         _file_reference(main_program.name, "", "<main_program/>"),
         *(_file_reference(file.name, file.open_name) for file in other_files),
@@ -264,7 +278,7 @@ def _result(assignment: Assignment) -> str:
         tag("wu_name", assignment.result_name),
         tag("platform", version.platform),
         tag("version_num", version.number),
-        tag("plan_class", ""),
+        tag("plan_class", _plan_class(assignment.limits.cores)),
         tag("report_deadline", round(assignment.deadline)),
         # A successful task writes one of these files, and a failed task none.
         *(_file_reference(file.name, file.open_name, "<optional/>") for file in assignment.outputs),

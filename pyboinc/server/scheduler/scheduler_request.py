@@ -13,6 +13,7 @@ Source: BOINC ``sched/sched_types.cpp``, ``client/cs_scheduler.cpp``.
 
 from __future__ import annotations
 
+import math
 import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
@@ -50,6 +51,10 @@ _FLOPS_WITHOUT_BENCHMARK = 1e9  # what a client reports until it has run its ben
 _MAX_MESSAGE_LENGTH = 4096
 _MAX_MEASURED = 1e15  # the limit on any measurement, so that a batch's totals stay finite
 
+_BYTES = Number(0.0, 1e18)
+_GIGABYTE = 2**30  # the unit of BOINC's preferences
+_FILE_PRESENT = 1  # the status of a file that has been downloaded
+
 _STDERR_START = "<![CDATA["
 _STDERR_END_PATTERN = re.compile(r"\]\]>\s{0,4}</stderr_out>")
 
@@ -76,12 +81,19 @@ _HOST_ELEMENTS: Declarations = {
     "p_ncpus": Integer(1, _MAX_CPUS, default=1),
     "p_fpops": Number(1e8, 1e11, default=_FLOPS_WITHOUT_BENCHMARK),
     "os_name": NAME,
+    "d_total": _BYTES,
+    "d_free": _BYTES,
 }
 _PREFERENCE_ELEMENTS: Declarations = {
     "max_ncpus_pct": Number(0.0, 100.0),
     "niu_max_ncpus_pct": Number(0.0, 100.0),  # while the computer is "not in use"
     "run_if_user_active": FLAG,
+    "disk_max_used_gb": _BYTES,
+    "disk_max_used_pct": Number(0.0, 100.0),
+    "disk_min_free_gb": _BYTES,
 }
+_DISK_USAGE_ELEMENTS = {"d_boinc_used_total": _BYTES}
+_STICKY_FILE_ELEMENTS: Declarations = {"name": NAME, "status": INT32}
 _UPTIME_ELEMENTS = {"total_duration": SECONDS, "total_active_duration": SECONDS}
 _TASK_ELEMENTS: Declarations = {
     "name": NAME,
@@ -108,13 +120,13 @@ _SCANNED_IN_REQUEST = (
     "in_progress_results",
     "working_global_preferences",
     "time_stats",
+    "disk_usage",
     # These are not used.  Listing an element makes the scanner step over its content, so that a tag
     # inside it can't be mistaken for one of the above.
     "global_preferences",
     "project_preferences",
     "stderr_out",
     "net_stats",
-    "disk_usage",
     "coprocs",
     "app_versions",
     "cpu_req_secs",
@@ -186,6 +198,8 @@ class SchedulerRequest:
     unfinished_tasks: tuple[str, ...] | None = None  # their names; None if the client omits them
     trickles: tuple[ReportedTrickle, ...] = ()
     sticky_files: tuple[str, ...] = ()  # the files that the client keeps between tasks, by name
+    downloaded_files: frozenset[str] = frozenset()  # those of them that are complete
+    free_disk: float = math.inf  # the bytes that BOINC may still use; infinite if unknown
     seconds_remaining: Mapping[tuple[str, int], float] = field(default_factory=dict)
     """The client's estimate of each task's remaining time, by name and deadline.
 
@@ -226,6 +240,8 @@ def _make_request(
     unfinished = fields.get("other_results", fields.get("in_progress_results"))
     alternatives = map(_name_in, lists["alt_platform"][:_MAX_ALTERNATIVE_PLATFORMS])
     cpus = host["p_ncpus"]
+    files = [scan(text, _STICKY_FILE_ELEMENTS) for text in lists["file_info"]]
+    disk_usage = scan(fields.get("disk_usage", ""), _DISK_USAGE_ELEMENTS)
     return SchedulerRequest(
         authenticator=values["authenticator"],
         hostid=values["hostid"],
@@ -246,7 +262,11 @@ def _make_request(
         finished_tasks=tuple(_parse_task(text, stderr_texts) for text in lists["result"]),
         unfinished_tasks=None if unfinished is None else tuple(_task_names(unfinished)),
         trickles=tuple(_parse_trickle(text) for text in lists["msg_from_host"]),
-        sticky_files=tuple(map(_name_in, lists["file_info"])),
+        sticky_files=tuple(file["name"] for file in files),
+        downloaded_files=frozenset(
+            file["name"] for file in files if file["status"] == _FILE_PRESENT
+        ),
+        free_disk=_free_disk(host, preferences, disk_usage["d_boinc_used_total"]),
         seconds_remaining=dict(_seconds_remaining(fields.get("in_progress_results", ""))),
     )
 
@@ -260,6 +280,21 @@ def _usable_percent(preferences: Mapping[str, Any]) -> float:
     in_use: float = preferences["max_ncpus_pct"] or 100.0
     idle: float = preferences["niu_max_ncpus_pct"] or in_use
     return max(in_use, idle) if preferences["run_if_user_active"] else idle
+
+
+def _free_disk(host: Mapping[str, Any], preferences: Mapping[str, Any], used: float) -> float:
+    """Return the bytes that the volunteer's preferences leave to BOINC, which has *used* some.
+
+    Source: ``max_allowable_disk`` in BOINC's ``sched/sched_send.cpp``.
+    """
+    if not host["d_total"]:
+        return math.inf
+    limits = [host["d_free"] - preferences["disk_min_free_gb"] * _GIGABYTE]
+    if preferences["disk_max_used_gb"]:
+        limits.append(preferences["disk_max_used_gb"] * _GIGABYTE - used)
+    if preferences["disk_max_used_pct"]:
+        limits.append(host["d_total"] * preferences["disk_max_used_pct"] / 100 - used)
+    return max(0.0, float(min(limits)))
 
 
 def account_key_in(beginning: bytes) -> str:

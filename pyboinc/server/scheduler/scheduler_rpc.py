@@ -87,6 +87,7 @@ class Scheduler:
             lost = self.synchronize(host, request, reply)
             if self._sends_work:
                 self._offer_work(host, request, lost, reply)
+                reply.unneeded_files = project.large_files.unneeded(request.sticky_files)
             elif lost and not request.unfinished_tasks:
                 # The lost results can't be sent again, and the host is working on no others.
                 self._held_results.detach(host)

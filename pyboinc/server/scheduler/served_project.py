@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
-from pyboinc.config.limits import Limits
+from pyboinc.config.limits import MAX_DISK, Limits
+from pyboinc.errors import RejectedArchive
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.os_support import disk
 from pyboinc.os_support.disk import AppendLog
@@ -26,6 +27,7 @@ from pyboinc.server.batch.records import StoredJob, is_emulated, workunit_id
 from pyboinc.server.scheduler import keys
 from pyboinc.server.scheduler.accounts_and_hosts import Host, HostRegistry
 from pyboinc.server.scheduler.catalogue import Catalogue
+from pyboinc.server.scheduler.large_downloads import LargeDownloads
 from pyboinc.server.scheduler.scheduler_reply import (
     FLOPS,
     Assignment,
@@ -148,6 +150,7 @@ class ServedProject:
             disk.remove_temporaries(folder)  # left behind by killed servers
         self.registry = HostRegistry(jobs.store, jobs.now, lab_hosts)
         self.held_results = HeldResults(jobs)
+        self.large_files = LargeDownloads(jobs, directory)
         self.transfer_secret = keys.TransferSecret(paths.keys / "upload")
 
         # A random name keeps clients from confusing this project with an earlier one on its port.
@@ -243,7 +246,11 @@ class ServedProject:
             limits=Limits(
                 delay_bound=job.workunit.delay_bound,
                 memory=job.details.memory,
-                disk=job.details.disk,
+                # Where a task can't have symbolic links, the client counts its large files twice.
+                disk=min(
+                    job.details.disk + 2 * self.large_files.listed_for(job).large_bytes, MAX_DISK
+                ),
+                cores=job.details.cores,
                 fpops=max(1.0, seconds * FLOPS),
             ),
             app_version=version,
@@ -254,9 +261,19 @@ class ServedProject:
         return OutputFile(name, open_name, max_size, certificate)
 
     def job_files(self, job: StoredJob, version: OfferedVersion) -> tuple[DownloadFile, ...]:
-        """Return the files with a job's code; may raise ``RejectedArchive``."""
-        digest = self.jobs.archive_digest(job)
-        return self.catalogue.job_files(digest, job.details.slave, version)
+        """Return a job's code and large files; raise ``RejectedArchive`` if it can't be sent."""
+        listed = self.large_files.listed_for(job)
+        if (any(listed) or job.details.cores > 1) and not version.supports_files_and_cores:
+            raise RejectedArchive(
+                f"the app version for {version.platform} is too old for large files, output files "
+                "or several cores; build it again with the next --version"
+            )
+        code = self.catalogue.job_files(self.jobs.archive_digest(job), job.details.slave, version)
+        return (*code, *self.large_files.downloads_for(job))
+
+    def find_download(self, name: str) -> Path | None:
+        """Return the path of the program, archive or large file *name*; None if there is none."""
+        return self.catalogue.find_file(name) or self.large_files.store.find(name)
 
     def _input_file(self, job: StoredJob) -> DownloadFile:
         name = f"{job.workunit.name}.in"

@@ -2,7 +2,7 @@
 
     POST cgi                       the scheduler: reports and requests for work
     POST file_upload_handler       uploads an output
-    GET download/...               a program, an archive of the user's code, or an input
+    GET download/...               a program, the user's code, a large file or an input
 
     GET get_project_config.php     used before a client attaches (``html/user`` in BOINC)
     GET lookup_account.php
@@ -126,7 +126,7 @@ class ClientRoutes:
         return web.Response(body=await self._uploads.answer(request), content_type="text/plain")
 
     async def _download(self, request: web.Request, file: DownloadFields) -> web.StreamResponse:
-        path = self._project.catalogue.find_file(file.name)
+        path = self._project.find_download(file.name)
         if path is None:
             # An input's URL has a secret part, so that it can't be guessed.  But earlier releases
             # of PyBOINC gave clients URLs without one.

@@ -4,6 +4,8 @@ The output is a pair (results, exceptions by call index); a call that raised has
 
     ([4, None], {1: ("builtins", "ValueError", ("too large",), {}, "Traceback ...")})
 
+If calls have returned files, a third item has them by call index (see ``call_files.py``).
+
 An exception is (module, class name, arguments, attributes, traceback).  A validator must be able to
 read the output without the user's classes.  If the results contain instances of such classes, the
 whole list is therefore replaced with the bytes that the codec encodes it to.  If an exception's

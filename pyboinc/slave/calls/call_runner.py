@@ -23,7 +23,7 @@ from pyboinc import slave
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import SlaveError
 from pyboinc.slave import ModuleRegistry
-from pyboinc.slave.files import read_bytes, write_atomically
+from pyboinc.slave.files import mark_as_unchanged, read_bytes, write_atomically
 from pyboinc.slave.files_left import report_written_files, stamps_of_files
 from pyboinc.slave_detection import IN_SLOT
 
@@ -36,6 +36,7 @@ from . import (
     portable_paths,
 )
 from .by_value import VariableReader
+from .call_files import CallFiles
 from .call_results import CallResults
 from .overrun_watch import OverrunWatch
 from .random_generators import generators_in
@@ -47,6 +48,7 @@ Call = Union[Tuple[Any, ...], bytes]
 
 KEY_BYTES = 16
 FILE_PREFIX = "file "  # begins the name of an attachment that is a file
+LARGE_FILE_PREFIX = "large file "  # the same for the state of a large file, which the host ignores
 
 _HOST_ERRORS = (ImportError, MemoryError)
 """Errors that are the host's fault: they fail the job, so that another host retries it."""
@@ -77,6 +79,9 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     decoder = _CallDecoder(program, installed, definitions, attachments)
     results = CallResults(program, installed, job.max_output)
 
+    files = CallFiles(program.output_roots, program.outputs, program.given_files, attachments)
+    if len(calls) > 1:  # it has no checkpoints, so a restarted job begins again with no files
+        files.discard()
     working_directory = os.getcwd()
     stamps_before = stamps_of_files(working_directory)
     sys.audit("pyboinc.imported")  # a trial now lists what exists; see replaced_functions.py
@@ -91,22 +96,28 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
         slave.set_current(CallInstance(job, index, len(calls), decoder))
         streams.begin(key)
+        is_clean = True
         try:
             own_function, args, kwargs = decoder.decode_call(call, key)
             # The function comes with the call, or with the archive, or as the first argument.
             with unsent.checking():
                 result = (own_function or function or _call_first_argument)(*args, **kwargs)
+            if not files.collect(index):
+                files.discard()
+                break  # the submitting program puts this call into a new job
             results.add_result(result)
         except _HOST_ERRORS:
             raise
         except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
             results.add_exception(error)
+            is_clean = files.discard()
         if len(calls) > 1:
             job.fraction_done((index + 1) / len(calls))
-            if watch.end_call() or results.may_outgrow(job.max_output):
+            may_outgrow = files.may_outgrow or results.may_outgrow(job.max_output)
+            if watch.end_call() or may_outgrow or not is_clean:
                 break  # the submitting program puts the remaining calls into new jobs
     report_written_files(working_directory, stamps_before)
-    return results.output()
+    return (*results.output(), files.by_call) if files.by_call else results.output()
 
 
 def split_keys(keys: bytes) -> list[bytes]:
@@ -128,6 +139,9 @@ def _write_files(attachments: Mapping[str, bytes], program: ImportedProgram) -> 
                 raise SlaveError("a file of a call is outside the job's directory: " + name)
             os.makedirs(os.path.dirname(path), exist_ok=True)
             write_atomically(path, content)
+            program.given_files.add(path)
+            if program.outputs:
+                mark_as_unchanged(path)
 
 
 def _call_first_argument(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:

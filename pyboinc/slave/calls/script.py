@@ -48,6 +48,16 @@ class ImportedProgram:
         self.manifest: dict[str, Any] = codec.decode(data, codec.Registry({}))
         self.directory = absolute_path(self.manifest["job_directory"], root)
         self.module_names = {*self.manifest["modules"], "__main__"}
+        #: the patterns of the files that calls return
+        self.outputs: list[str] = self.manifest["needs"].get("outputs", [])
+        #: the paths of the files that came with the job
+        self.given_files: set[str] = set()
+
+    @property
+    def output_roots(self) -> list[str]:
+        """The working directory and the script's directory, to which ``outputs`` refers."""
+        script_directory = os.path.dirname(self.manifest["script"]) or "."
+        return [self.path_of(self.manifest["working_directory"]), self.path_of(script_directory)]
 
     def path_of(self, name: str) -> str:
         """Return the absolute path of *name*, which is relative to the program's directory."""
@@ -64,7 +74,7 @@ class ImportedProgram:
         """Make this process resemble the user's, and import the script and the user's modules."""
         manifest = self.manifest
         script = self.path_of(manifest["script"]) if manifest["script"] else ""  # "" in a notebook
-        _copy_files(os.path.join(self.archive, FILES_DIRECTORY), self.root, manifest["executable"])
+        self._copy_files()
         for name in (manifest["working_directory"], *manifest["output_folders"]):
             os.makedirs(self.path_of(name), exist_ok=True)
         self._set_up_process(script)
@@ -75,6 +85,17 @@ class ImportedProgram:
             for module in modules:
                 __import__(module)
             add_late_imports(manifest["imports"])
+
+    def _copy_files(self) -> None:
+        source = os.path.join(self.archive, FILES_DIRECTORY)
+        for directory, _, names in os.walk(source):
+            for name in names:
+                path = os.path.join(directory, name)
+                copy = os.path.join(self.root, os.path.relpath(path, source))
+                copy_or_link(path, copy, marks_copy=bool(self.outputs))
+                self.given_files.add(copy)
+                if relative_name(path, source) in self.manifest["executable"]:
+                    os.chmod(copy, 0o755)
 
     def _set_up_process(self, script: str) -> None:
         os.chdir(self.path_of(self.manifest["working_directory"]))
@@ -97,16 +118,6 @@ def add_late_imports(imports: Mapping[str, Sequence[str]]) -> None:
                 variables[name] = reduce(getattr, attributes, import_module(module))
             except Exception as error:  # noqa: BLE001  # a package may raise anything
                 skipped_statements.append(f"import {module}: {type(error).__name__}: {error}")
-
-
-def _copy_files(source: str, target: str, executable: Sequence[str]) -> None:
-    for directory, _, names in os.walk(source):
-        for name in names:
-            path = os.path.join(directory, name)
-            copy = os.path.join(target, os.path.relpath(path, source))
-            copy_or_link(path, copy)
-            if relative_name(path, source) in executable:
-                os.chmod(copy, 0o755)
 
 
 class _UserModuleFinder:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from mimetypes import guess_type
 
-from pyboinc.slave.files_left import LOG_FILE_NAME
+from pyboinc.slave.files_left import is_log_file
 
 _PICTURE_TYPES = ("image/", "application/pdf", "application/postscript")
 
@@ -16,7 +16,7 @@ def is_compared(path: str) -> bool:
 
 def why_it_may_differ(path: str) -> str | None:
     """Return why a difference in the file at *path* is ignored, or None if it is not."""
-    if LOG_FILE_NAME.search(path):
+    if is_log_file(path):
         return "a log records what happened, which differs from run to run"
     if (guess_type(path)[0] or "").startswith(_PICTURE_TYPES):
         return "the picture's bytes differ; check whether it looks the same"

@@ -1,0 +1,151 @@
+"""Finds the files that a job has written and that the setting ``outputs`` declares.
+
+The patterns are matched here, on the host, and again by the master, which does not trust the host.
+``codec/output_files.py`` has the format in which a slave's files are returned.
+"""
+
+from __future__ import annotations
+
+import os
+import stat
+from fnmatch import fnmatchcase
+
+from pyboinc.codec.output_files import MAX_FILES, check_names, header
+from pyboinc.errors import RejectedResult, SlaveError
+from pyboinc.slave.files import is_unchanged, read_bytes
+from pyboinc.slave.files_left import walk_visible
+from pyboinc.slave.large_files import CHUNK_BYTES
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
+    from collections.abc import Collection, Container, Iterable, Iterator, Mapping, Sequence
+
+
+def is_declared(name: str, patterns: Iterable[str]) -> bool:
+    """Return whether a pattern matches the relative path *name*, or a directory that contains it.
+
+    >>> is_declared("plots/day 1/a.png", ["*.h5", "plots/"])
+    True
+    >>> is_declared("runs/a.h5", ["*.h5"]), is_declared("runs/a.h5", ["**/*.h5"])
+    (False, True)
+    """
+    parts = name.split("/")
+    return any(_matches(parts, parts_of(pattern)) for pattern in patterns)
+
+
+def parts_of(pattern: str) -> list[str]:
+    return [part for part in pattern.split("/") if part not in ("", ".")]
+
+
+def _matches(parts: Sequence[str], pattern: Sequence[str]) -> bool:
+    if not pattern:
+        return True
+    if pattern[0] == "**":
+        return any(_matches(parts[depth:], pattern[1:]) for depth in range(len(parts)))
+    if not parts or not (parts[0] == pattern[0] or fnmatchcase(parts[0], pattern[0])):
+        return False
+    return _matches(parts[1:], pattern[1:])
+
+
+def find_written(
+    directory: str, patterns: Collection[str], given: Container[str]
+) -> dict[str, str]:
+    """Return the path of each declared file in *directory*, by its relative name.
+
+    *given* has the paths of the files that came with the job, which count only if it has changed
+    them.  Raises :class:`SlaveError` if a declared file cannot be returned.
+    """
+    paths = {}
+    for name, path in walk_visible(directory):
+        if not is_declared(name, patterns) or (path in given and is_unchanged(path)):
+            continue
+        if not stat.S_ISREG(os.lstat(path).st_mode):
+            raise SlaveError(
+                f"{name} matches the setting outputs, but is a link or a special file; write a "
+                "regular file, or use a pattern that leaves it out"
+            )
+        paths[name] = path
+        if len(paths) > MAX_FILES:
+            raise SlaveError(
+                f"more than {MAX_FILES:,} files match the setting outputs; put them together into "
+                "one, such as a zip file"
+            )
+    try:
+        check_names(paths)
+    except RejectedResult as error:
+        raise SlaveError(f"the job cannot return its files: {error}; rename that file") from None
+    return paths
+
+
+def find_open(paths: Mapping[str, str]) -> list[str]:
+    """Return the names of the files that this process has open for writing; none on Windows.
+
+    Such a file may be incomplete, because its last bytes are still in a buffer.
+    """
+    if os.name == "nt" or not paths:
+        return []
+    import fcntl
+
+    from pyboinc.system.descriptors import open_descriptors
+
+    written = set()
+    for descriptor in open_descriptors():
+        try:
+            if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
+                written.add(_identity(os.fstat(descriptor)))
+        except OSError:
+            continue  # the descriptor of the listing itself
+    return [name for name, path in paths.items() if _identity(os.stat(path)) in written]
+
+
+def _identity(status: os.stat_result) -> tuple[int, int]:
+    return status.st_dev, status.st_ino
+
+
+def require_closed(paths: Mapping[str, str]) -> None:
+    """Raise :class:`SlaveError` if one of the files is still open, even after a collection."""
+    if find_open(paths):
+        import gc
+
+        gc.collect()
+        for name in find_open(paths):
+            raise SlaveError(
+                f"{name} is still open for writing, so it may be incomplete; close it, as a "
+                "`with` statement does"
+            )
+
+
+class OutputWithFiles:
+    """The output in the file *output_path*, together with the files at *paths*.
+
+    Iterating yields its bytes in chunks, so the files never count towards the job's memory.
+    """
+
+    def __init__(self, output_path: str, paths: Mapping[str, str]) -> None:
+        self._value = read_bytes(output_path)
+        self._paths = paths
+        entries = [(name, *_size_and_checksum(path)) for name, path in paths.items()]
+        self._header = header(len(self._value), entries)
+        self.size = len(self._header) + len(self._value) + sum(size for _, size, _ in entries)
+
+    def __iter__(self) -> Iterator[bytes]:
+        yield self._header
+        yield self._value
+        for path in self._paths.values():
+            yield from _chunks_of(path)
+
+
+def _size_and_checksum(path: str) -> tuple[int, int]:
+    from zlib import crc32
+
+    size = 0
+    checksum = 0
+    for chunk in _chunks_of(path):
+        size += len(chunk)
+        checksum = crc32(chunk, checksum)
+    return size, checksum
+
+
+def _chunks_of(path: str) -> Iterator[bytes]:
+    with open(path, "rb") as file:
+        yield from iter(lambda: file.read(CHUNK_BYTES), b"")
