@@ -17,7 +17,7 @@ import ast
 import os
 import re
 import stat
-from collections.abc import Iterable, Iterator, Sequence, Set
+from collections.abc import Collection, Iterable, Iterator, Sequence, Set
 from contextlib import suppress
 from functools import cache
 from itertools import islice, takewhile
@@ -32,6 +32,7 @@ from pyboinc.analysis.path_patterns import (
     UNKNOWN,
     has_wildcard,
     is_specific,
+    may_refer_to,
 )
 from pyboinc.analysis.send_policy import is_pyboinc_file
 from pyboinc.introspection.user_code import is_users_file
@@ -55,6 +56,8 @@ class DataFiles:
         #: the files in the job directory that the source names exactly ("a.csv"), rather than only
         #: matching them with a wildcard ("*.csv")
         self.read_by_exact_name: set[str] = set()
+        #: the files that each path with a wildcard matches in the job directory
+        self.read_by_wildcard: dict[str, set[str]] = {}
         #: the files outside the job directory that are both read and modified
         self.updated_outside: set[str] = set()
 
@@ -91,6 +94,12 @@ class DataFiles:
         """Return the files outside the job directory that are read but never written."""
         return self._never_written(self._read_outside)
 
+    def alternatives_to(self, names: Collection[str]) -> set[str]:
+        """Return the files that the source reads only through a wildcard which matches *names*."""
+        patterns = wildcards_matching(self.read_by_wildcard, names)
+        alternatives = set[str]().union(*(self.read_by_wildcard[pattern] for pattern in patterns))
+        return alternatives - self.read_by_exact_name
+
     def has_wildcard_matches(self) -> bool:
         """Return whether any file counts as read only because it matches a wildcard."""
         return not self.read_by_exact_name.issuperset(self._read_inside)
@@ -112,6 +121,9 @@ class DataFiles:
         self._read_outside |= self._matches_outside(expression, module)
         if not any(map(has_wildcard, expression.patterns)):
             self.read_by_exact_name.update(inside)
+        elif inside:
+            for pattern in filter(has_wildcard, expression.patterns):
+                self.read_by_wildcard.setdefault(pattern, set()).update(inside)
         return bool(inside)
 
     def _matches_inside(self, expression: PathExpression, module: Path) -> dict[str, Path]:
@@ -134,6 +146,13 @@ class DataFiles:
             # One match over the limit is enough for callers to see that there are too many.
             files.update(islice(matches, MAX_FILES_COMPARED + 1))
         return files
+
+
+def wildcards_matching(patterns: Iterable[str], names: Collection[str]) -> frozenset[str]:
+    """Return those *patterns* of :attr:`DataFiles.read_by_wildcard` that match any of *names*."""
+    return frozenset(
+        pattern for pattern in patterns if any(may_refer_to(pattern, name) for name in names)
+    )
 
 
 def _is_stdout_or_stderr(path: Path) -> bool:

@@ -8,7 +8,7 @@ data, scripts and other programs whose paths appear in the slave's source.
 from __future__ import annotations
 
 import re
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
 from hashlib import sha256
 from pathlib import Path
 
@@ -36,14 +36,19 @@ _MAX_UNSENT_SHOWN = 5
 
 
 def find_program_files(
-    job_directory: Path, program: str, include: Sequence[str] = (), outputs: Sequence[str] = ()
+    job_directory: Path,
+    program: str,
+    include: Sequence[str] = (),
+    outputs: Sequence[str] = (),
+    call_files: Collection[str] = (),
 ) -> ProgramFiles:
     """Find all files that *program* needs, plus the files matched by *include*.
 
-    *outputs* are the patterns of the files that its jobs return.
+    *outputs* are the patterns of the files that its jobs return.  *call_files* are the names of
+    the files that a call brings itself; other files that the same wildcard matches are left out.
     """
     modules = ProgramModules(Path(job_directory), program)
-    program_files = ProgramFiles(modules, outputs)
+    program_files = ProgramFiles(modules, outputs, call_files)
     # A slave needs the class of its input, even if it never imports the file that defines it.
     if (modules.root / TYPES_FILE).is_file():
         program_files.include(modules.root / TYPES_FILE)
@@ -84,7 +89,10 @@ class ProgramFiles:
     Use :func:`find_program_files` to get a complete one.
     """
 
-    def __init__(self, modules: ProgramModules, outputs: Sequence[str] = ()) -> None:
+    def __init__(
+        self, modules: ProgramModules, outputs: Sequence[str] = (), call_files: Collection[str] = ()
+    ) -> None:
+        self._call_files = call_files
         self._outputs = outputs
         self.modules = modules
         self.files = modules.files
@@ -144,7 +152,12 @@ class ProgramFiles:
 
     def _scan_for_new_files(self, seen: Container[str]) -> dict[str, Path]:
         self.scan_modules()
-        return {name: path for name, path in self.data.files_read().items() if name not in seen}
+        of_other_calls = self.data.alternatives_to(self._call_files)
+        return {
+            name: path
+            for name, path in self.data.files_read().items()
+            if name not in seen and name not in of_other_calls
+        }
 
     def _try_add_referenced(self, name: str, path: Path, requested_by: RequestedBy) -> str | None:
         """Add the file *path*, which the source calls *name*.

@@ -12,15 +12,18 @@ and the patterns of the files that jobs return.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import sha256
 from pathlib import Path
 
+from pyboinc.analysis.data_files import wildcards_matching
 from pyboinc.analysis.outside_files import find_outside_files
 from pyboinc.analysis.program_files import find_program_files
 from pyboinc.archive import large_files
 from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.slave.files import OUTPUTS_MEMBER
 from pyboinc.slave.large_files import LargeFile
 from pyboinc.slave.program import PACKAGE_FILE, SEARCH_PATH_FILE
@@ -53,6 +56,8 @@ class Bundle:
     parts: frozenset[str] = frozenset()
     #: the large files that must be stored with the archive, each with the user's file
     large: large_files.Sources = field(default_factory=dict)
+    #: the paths with wildcards through which the slave reads files
+    wildcards: frozenset[str] = frozenset()
 
     def with_call_files(self, files: Iterable[LargeFile]) -> Bundle:
         """Return the variant of this archive for a call that also needs these large *files*."""
@@ -63,7 +68,11 @@ class Bundle:
 
 
 def pack(
-    job_directory: Path, slave: str, include: Sequence[str] = (), outputs: Sequence[str] = ()
+    job_directory: Path,
+    slave: str,
+    include: Sequence[str] = (),
+    outputs: Sequence[str] = (),
+    call_files: Collection[str] = (),
 ) -> Bundle:
     """Pack *slave*, the modules and data that it uses, and the files matched by *include*.
 
@@ -71,8 +80,11 @@ def pack(
     (``**`` is allowed), and *outputs* likewise lists the files that jobs return.  Raises
     ``ConfigurationError`` if a file is missing, is outside the job directory or is not valid
     Python, or if the total size is too large.
+
+    If a call names its own *call_files*, the archive lacks the other files that the slave opens in
+    the same way, as in ``open(f"data/{name}.h5")``.
     """
-    program = find_program_files(job_directory, slave, include, outputs)
+    program = find_program_files(job_directory, slave, include, outputs, call_files)
     files = program.files
     modules = program.modules
     generated_files, outside_notes = find_outside_files(program)
@@ -105,4 +117,37 @@ def pack(
         data_files=tuple(sorted(files.contents.keys() - source_files)),
         notes=(*program.notes, *outside_notes),
         large=large,
+        wildcards=frozenset(program.data.read_by_wildcard),
     )
+
+
+class SlavePacker:
+    """Packs one slave for any number of calls, and analyses its source as seldom as possible.
+
+    The arguments are those of :func:`pack`.
+    """
+
+    def __init__(
+        self, job_directory: Path, slave: str, include: Sequence[str], outputs: Sequence[str]
+    ) -> None:
+        self._pack = partial(pack, job_directory, slave, include, outputs)
+        self._wildcards: frozenset[str] = frozenset()
+        self._bundles: dict[frozenset[str], Bundle] = {}  # by the wildcards that a call replaces
+
+    def pack(self, call_files: Collection[str] = ()) -> Bundle:
+        """Return the archive to which a call adds the files with the names *call_files*."""
+        key = wildcards_matching(self._wildcards, call_files)
+        if key not in self._bundles:
+            bundle = self._pack(call_files)
+            self._wildcards |= bundle.wildcards
+            key = wildcards_matching(self._wildcards, call_files)
+            self._bundles[key] = bundle
+        return self._bundles[key]
+
+    def pack_like(self, old: ListedFiles) -> Bundle:
+        """Return the current archive for a call that was made with an archive that listed *old*.
+
+        The files of a call are inputs rather than part of the slave, so they stay as they were.
+        """
+        call_files = [file for file in old.large if file.is_of_call]
+        return self.pack([file.name for file in call_files]).with_call_files(call_files)

@@ -24,7 +24,8 @@ from zipfile import ZipFile
 import click
 
 from pyboinc import codec, slave
-from pyboinc.archive import bundle, large_files
+from pyboinc.archive import large_files
+from pyboinc.archive.bundle import SlavePacker
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends.local import LocalBackend
 from pyboinc.cli.options import directory_argument, echo
@@ -36,7 +37,6 @@ from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.master.failures_text import signal_name
 from pyboinc.messages.formatting import excerpt, pluralize
 from pyboinc.os_support import disk
-from pyboinc.reuse.slave_versions import like_call_of
 from pyboinc.server.batch.records import InstanceExecution
 from pyboinc.slave.calls import CALLS_BUDGET, FUNCTION_VERSION_FILE
 from pyboinc.slave.calls.call_runner import calls_and_attachments, split_keys
@@ -108,8 +108,8 @@ def _choose_archive(
     ``--accept-changes``, or if *current* is set.  Otherwise the job's original archive is used.
     """
     try:
-        packed = bundle.pack(batch.path, job.slave, batch.record.include, batch.record.outputs)
-        packed = like_call_of(job.bundle, packed, batch.directory)
+        packer = SlavePacker(batch.path, job.slave, batch.record.include, batch.record.outputs)
+        packed = packer.pack_like(batch.directory.archives.listed_files(job.bundle))
     except ConfigurationError:  # the current files are missing or broken
         if current:
             raise

@@ -24,7 +24,7 @@ from itertools import chain
 from pathlib import Path
 
 from pyboinc.analysis.program_files import describe_changes_since
-from pyboinc.archive.bundle import Bundle, pack
+from pyboinc.archive.bundle import SlavePacker
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.errors import CheckpointMismatch
 from pyboinc.jobdir import ERROR, JobDirectory, OutcomeFile
@@ -50,7 +50,7 @@ from pyboinc.reuse.handler_log import HandlerLog
 from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.read_by_slaves import find_changed_reads, record_changed_reads
 from pyboinc.reuse.record import DependencyChange, ReadKind, find_changes
-from pyboinc.reuse.slave_versions import SlaveVersions, like_call_of
+from pyboinc.reuse.slave_versions import SlaveVersions
 
 ArchivesByPhase = dict[int, set[str]]
 """The digests of the archives with which each phase called a slave."""
@@ -170,7 +170,7 @@ def _use_current_slaves(
         if not old_archives or not (directory.path / slave).exists():
             continue  # the jobs of a deleted slave keep running its archive
         for old in sorted(old_archives):
-            current = packer.store(like_call_of(old, packer.pack(slave), directory))
+            current = packer.pack_like(slave, old).digest
             current_archives.add(current)
             changes = versions.changes(old, current, renames={})
             if changes and accept:
@@ -271,11 +271,17 @@ def find_slave_changes(
         if name is None:
             changes.append(DependencyChange(slave, "is gone"))
             continue
-        packed = pack(directory.path, name, record.include, record.outputs)
+        packer = SlavePacker(directory.path, name, record.include, record.outputs)
+        compared = by_phase if phase is None else {phase: by_phase[phase]}
+        current = {}
+        for old in chain(*compared.values()):
+            packed = packer.pack_like(directory.archives.listed_files(old))
+            versions.add(packed.digest, packed.data)
+            current[old] = packed.digest
         if record.packages:
             phrases.update(_describe_upgrades(record.packages, installed_versions(packed.external)))
-        compared = by_phase if phase is None else {phase: by_phase[phase]}
-        changes += _compare_with_phases(versions, compared, packed, renames={slave: name})
+        changes += _compare_with_phases(versions, compared, current, renames={slave: name})
+
     if changes:
         by_handlers = HandlerLog(directory.path, directory.journal.edition).changed_files
         for change in changes:
@@ -290,15 +296,19 @@ def _describe_upgrades(recorded: dict[str, str], installed: dict[str, str]) -> s
 
 
 def _compare_with_phases(
-    versions: SlaveVersions, by_phase: ArchivesByPhase, current: Bundle, renames: dict[str, str]
+    versions: SlaveVersions,
+    by_phase: ArchivesByPhase,
+    current: dict[str, str],
+    renames: dict[str, str],
 ) -> list[DependencyChange]:
-    """Return how the *current* archive differs from the last phase's; [] if any phase matches."""
+    """Return how the last phase's archives differ from the current ones; [] if any phase matches.
+
+    *current* has the digest of the archive that would now take the place of each earlier one.
+    """
     changes: list[DependencyChange] = []
     for _, archives in sorted(by_phase.items()):
         changes = [
-            change
-            for old in archives
-            for change in versions.changes(old, versions.add_for_call(old, current), renames)
+            change for old in archives for change in versions.changes(old, current[old], renames)
         ]
         if not changes:
             break

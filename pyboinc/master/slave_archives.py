@@ -9,7 +9,7 @@ from __future__ import annotations
 import io
 import os
 import sys
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import replace
 from pathlib import Path, PurePath
 from zipfile import ZipFile
@@ -18,7 +18,7 @@ from pyboinc.analysis.include_patterns import IncludedFiles
 from pyboinc.analysis.job_files import read_beginning, require_inside
 from pyboinc.analysis.send_policy import problem_with_name
 from pyboinc.archive import large_files
-from pyboinc.archive.bundle import Bundle, pack
+from pyboinc.archive.bundle import Bundle, SlavePacker
 from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, FoundCredential
 from pyboinc.config.readers import file_names
 from pyboinc.errors import ConfigurationError
@@ -61,47 +61,66 @@ class SlaveArchives:
         self._directory = directory
         self._classes = classes
         self._guard = guard
-        self._slaves: dict[str, Bundle] = {}  # by each spelling of the name: "a.py", "./a.py"
+        self._slaves: dict[str, Bundle] = {}  # the latest, by each spelling: "a.py", "./a.py"
+        self._packers: dict[str, SlavePacker] = {}  # likewise
+        self._checked: set[str] = set()  # the archives that the packers have returned
         self._functions: dict[str, Bundle] = {}
         self._warnings: list[str] = []
         self._input_modules: dict[str, None] = {}  # an ordered set
 
-    def pack(self, slave: str) -> Bundle:
-        """Return the archive of *slave*, packing and storing it on first use."""
-        # *slave* may have the wrong type, even an unhashable one; pack() reports that.
-        if isinstance(slave, str | os.PathLike) and slave in self._slaves:
-            return self._slaves[slave]
-        archive = pack(self._directory.path, slave, self.include, self.outputs)
+    def pack(self, slave: str, call_files: Collection[str] = ()) -> Bundle:
+        """Return the archive of *slave*, packing and storing it on first use.
+
+        *call_files* are the names of the files that a call is about to add to the archive.
+        """
+        archive = self._packer_of(slave).pack(call_files)
+        if archive.digest in self._checked and slave in self._slaves:
+            return archive
         self._guard.check(_credentials_in(archive))
         if not self._slaves:  # report faulty validation rules before any job is created
             load_user_rules(self._directory.path)
         self.store(archive)
+        self._checked.add(archive.digest)
         self._slaves[slave] = self._slaves[archive.slave] = archive
         self._warnings += archive.notes
         self.has_warned_of_files_left |= any(map(warning_in, archive.notes))
         self._classes.add(archive.modules)
         return archive
 
+    def _packer_of(self, slave: str) -> SlavePacker:
+        # *slave* may have the wrong type, even an unhashable one; packing it reports that.
+        key = slave if isinstance(slave, str | os.PathLike) else ""
+        if key not in self._packers or not key:
+            self._packers[key] = SlavePacker(
+                self._directory.path, slave, self.include, self.outputs
+            )
+        return self._packers[key]
+
+    def pack_like(self, slave: str, old: str) -> Bundle:
+        """Like :meth:`pack`, for the jobs that were created with the archive *old*."""
+        listed = self._directory.archives.listed_files(old)
+        self.pack(slave, [file.name for file in listed.large if file.is_of_call])
+        variant = self._packer_of(slave).pack_like(listed)
+        self.store(variant)
+        return variant
+
     def pack_for_call(self, slave: str, include: object) -> Bundle:
         """Like :meth:`pack`, for a call that also needs the files that *include* names."""
-        archive = self.pack(slave)
         paths = _call_files(self._directory.path.resolve(), include)
-        # Also those that are sent anyway, since the program must notice when they change.
+        archive = self.pack(slave, paths)
         for path in paths.values():
             PROGRAM_READS.on_call_file(str(path))
-        paths = {name: path for name, path in paths.items() if name not in archive.members}
         self._guard.check(credentials_in_large_files(paths))
         sources = large_files.describe(self._directory.path, paths, is_of_call=True)
         variant = replace(archive.with_call_files(sources), large=sources)
         self.store(variant)
         return variant
 
-    def store(self, archive: Bundle) -> str:
-        """Store *archive* with its large files, and return its digest."""
+    def store(self, archive: Bundle) -> None:
+        """Store *archive* with its large files."""
         large_files.store(archive.large, self._directory)
         self._directory.archives.add(archive.digest, archive.data, archive.external)
         self.stored.add(archive.digest)
-        return archive.digest
 
     def store_large_files(self, archive: Bundle) -> None:
         """Store only the large files of *archive*, for a trial."""
@@ -121,6 +140,8 @@ class SlaveArchives:
     def forget_slaves(self) -> None:
         """Pack each slave again at its next call, because its files may have changed."""
         self._slaves.clear()
+        self._packers.clear()
+        self._checked.clear()
 
     def take_warnings(self) -> list[str]:
         """Return the warnings from packing since the last call, without duplicates."""

@@ -19,7 +19,6 @@ from zipfile import BadZipFile, ZipFile
 from pyboinc.analysis.file_digests import bytes_digest, source_digest
 from pyboinc.analysis.path_expressions import paths_looked_for
 from pyboinc.analysis.path_patterns import may_refer_to
-from pyboinc.archive.bundle import Bundle
 from pyboinc.errors import RejectedResult
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.record import DependencyChange
@@ -61,14 +60,8 @@ class SlaveVersions:
 
     def add(self, version: str, archive: bytes) -> None:
         """Add a version whose *archive* is not stored in the job directory."""
-        self._members_by_version[version] = _hash_members(archive)
-
-    def add_for_call(self, old: str, current: Bundle) -> str:
-        """Add the *current* version with the files of the call of *old*; return its digest."""
-        variant = like_call_of(old, current, self._directory)
-        if variant.digest not in self._members_by_version:
-            self.add(variant.digest, variant.data)
-        return variant.digest
+        if self._members_by_version.get(version) is None:
+            self._members_by_version[version] = _hash_members(archive)
 
     def _members_of(self, version: str) -> _Members | None:
         """Return the hashes of a version's files; None if its archive is gone or damaged."""
@@ -156,15 +149,6 @@ class SlaveVersions:
         self._record.replacements.pop(new, None)  # the user may have reverted to this version
         if old != new:
             self._record.replacements[old] = new
-
-
-def like_call_of(old: str, current: Bundle, directory: JobDirectory) -> Bundle:
-    """Return the *current* archive of a slave, with the files that the call of *old* named.
-
-    Those files are inputs rather than part of the slave, so they stay as they were.
-    """
-    listed = directory.archives.listed_files(old).large
-    return current.with_call_files(file for file in listed if file.is_of_call)
 
 
 def _hash_members(archive: bytes) -> _Members:
