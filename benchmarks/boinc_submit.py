@@ -29,7 +29,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests/support"))
 from boinc_project.place import FANOUT, StandIn
 from boinc_project.tools import hierarchy
 
-from pyboinc.backends.boinc.create_work import input_template
+from pyboinc.backends.boinc.create_work import JobShape, input_template
 from pyboinc.config.limits import Limits
 
 PROGRAM = "program to rows"
@@ -103,7 +103,7 @@ class Bench:
         """Jobs a second of copying files that are there, and create_work."""
         self._number += 1
         download = str(self.project.root / "download")
-        (self.project.root / "templates/bench_in").write_text(input_template(Limits()))
+        (self.project.root / "templates/bench_in").write_text(input_template(JobShape(Limits())))
         names = [f"copy_{self._number}_{number}" for number in range(self.jobs)]
         began = time.perf_counter()
         for source, name in [(0, "slave_of_bench"), *enumerate(names)]:

@@ -18,6 +18,7 @@ from pathlib import Path
 from pyboinc.app_versions import versions_in
 from pyboinc.archive import signing
 from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc.app_cores import read_app_cores
 from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
 from pyboinc.backends.boinc.batch_table import find_account_id
@@ -125,11 +126,31 @@ def check_version_age(project: InspectedProject) -> Iterator[DoctorFinding]:
             f"app versions of another PyBOINC release: {shorten_list(outdated, _MAX_NAMES_SHOWN)}",
             f"they keep working; to update them: {project.advise_new_version()}",
         )
+    if old := [str(version.id) for version in newest if not version.supports_files_and_cores]:
+        yield DoctorFinding.note(
+            "jobs with large files, output files or several cores are refused, because of "
+            f"{shorten_list(old, _MAX_NAMES_SHOWN)}",
+            f"to replace these app versions: {project.advise_new_version()}",
+        )
     installed = map(VersionId.of, versions_in(project.root / "apps" / project.app))
     if active.intersection(installed) - {version.id for version in newest}:
         yield DoctorFinding.note(
             "app versions that newer ones have replaced still take up disk space",
             f"{project.setup_command} --prune",
+        )
+
+
+def check_cores(project: InspectedProject) -> Iterator[DoctorFinding]:
+    """Report that jobs occupy several cores, which keeps smaller hosts idle."""
+    try:
+        cores = read_app_cores(project)
+    except PyboincError as error:
+        yield DoctorFinding.fault("the plan classes cannot be read", str(error))
+        return
+    if cores > 1:
+        yield DoctorFinding.note(
+            f"every job occupies {cores} cores, and hosts with fewer get none",
+            f"to change that: {project.setup_command} --cores N",
         )
 
 
@@ -354,6 +375,7 @@ CHECKS = (
     check_keys,
     check_database,
     check_version_age,
+    check_cores,
     check_account,
     check_orphaned_batches,
 )

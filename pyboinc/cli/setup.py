@@ -29,6 +29,7 @@ from pyboinc.backends.boinc.setup.setup_planner import (
 from pyboinc.backends.boinc.setup.steps import RunProgram
 from pyboinc.cli.build import build_default_versions
 from pyboinc.cli.options import DIRECTORY, FILE, PROJECT_DIRECTORY, ParsedBy, confirm, echo
+from pyboinc.config.limits import LIMIT_READERS
 from pyboinc.config.readers import whole_number
 from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import shell_quote
@@ -77,7 +78,14 @@ To restart daemons that exit, for example after a database outage, add this line
     "--output-limit",
     metavar="BYTES",
     type=ParsedBy(whole_number(1000, 2**31 - 1, BYTES)),  # the largest file that a client uploads
-    help=f"The largest output of a job (if not given: {DEFAULT_MAX_OUTPUT_BYTES:,}).",
+    help=f"The most that a job may return (if not given: {DEFAULT_MAX_OUTPUT_BYTES:,}).",
+)
+@click.option(
+    "--cores",
+    metavar="N",
+    type=ParsedBy(LIMIT_READERS["cores"]),
+    help="The cores that hosts reserve for every job, and the most that a job may ask for (at"
+    " first: 1).",
 )
 @click.option("--no-compiler", is_flag=True, expose_value=False, help="Obsolete; has no effect.")
 @click.option("--dry-run", is_flag=True, help="Show what would be done, and do nothing.")
@@ -94,6 +102,7 @@ def command(
     open_accounts: bool | None,
     validator: str | None,
     output_limit: int | None,
+    cores: int | None,
     dry_run: bool,
     prune: bool,
     remove: bool,
@@ -109,6 +118,8 @@ def command(
         raise ConfigurationError("--make-key and --public-key contradict each other")
     if prune and (remove or apps or public_key or make_key or validator or output_limit):
         raise ConfigurationError("--prune makes no other change; run it as a separate command")
+    if cores and (prune or remove):
+        raise ConfigurationError("set --cores with a separate command")
     if open_accounts is not None and (prune or remove):
         raise ConfigurationError("open or close accounts with a separate command")
     owned_project = OwnedProject(project, app)
@@ -126,6 +137,7 @@ def command(
             make_key,
             build_default_versions,
             open_accounts,
+            cores,
         )
         plan = SetupPlanner(owned_project, request).make_plan()
     root = owned_project.root

@@ -108,6 +108,18 @@ class LargeFileStore:
                 disk.remove(self.directory / name)
 
 
+def explain_no_space(name: str, size: int, directory: Path, stored: int = 0) -> str | None:
+    """Return a message if *directory* has no room for a file, of which it has *stored* bytes."""
+    status = os.statvfs(directory)
+    free = status.f_bavail * status.f_frsize
+    if not status.f_blocks or size - stored + _SPARE_BYTES <= free:
+        return None
+    return (
+        f"{name} needs {format_size(size)} in {directory}, but only {format_size(free)} is free; "
+        "free some space, and run the same command"
+    )
+
+
 class IncomingFile:
     """Adds the content with this *digest* and *size* to *store*, a chunk at a time.
 
@@ -130,14 +142,10 @@ class IncomingFile:
                 part.seek(0)
                 while chunk := part.read(CHUNK_BYTES):
                     self._count(chunk)
-            status = os.statvfs(store.directory)
-        free = status.f_bavail * status.f_frsize
-        if status.f_blocks and size - self.received + _SPARE_BYTES > free:
+            problem = explain_no_space(name, size, store.directory, self.received)
+        if problem:
             disk.remove(self._part)
-            raise JobDirectoryError(
-                f"{name} needs {format_size(size)} in {store.directory}, but only "
-                f"{format_size(free)} is free; free some space, and run the same command"
-            )
+            raise JobDirectoryError(problem)
 
     def _count(self, chunk: bytes) -> None:
         self._sha256.update(chunk)

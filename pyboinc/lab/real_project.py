@@ -21,6 +21,7 @@ from pyboinc import config
 from pyboinc.app_versions import versions_in
 from pyboinc.archive import signing
 from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc.app_cores import platform_for
 from pyboinc.backends.boinc.archives import load_server_key
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.batch_registration import LAB_COMPARISON
@@ -131,11 +132,10 @@ class RealProject:
             rows = app_versions.query_versions(database, project.app)
             may_mix = may_mix_platforms(database, find_app_id(database, project.app))
         advice = app_versions.advise_new_version(project, rows)
+        platforms = sorted({platform_for(version.id.platform, cores=1) for version in versions})
         return {
             # "__" marks a variant of a platform (a BOINC plan class), such as one for a GPU.
-            "platforms": [
-                version.id.platform for version in versions if "__" not in version.id.platform
-            ],
+            "platforms": [platform for platform in platforms if "__" not in platform],
             "may_mix_platforms": may_mix,
             "modules": modules if is_known else None,
             "add_package": f"{advice.build} --with",

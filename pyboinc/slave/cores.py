@@ -5,6 +5,12 @@ from __future__ import annotations
 CORES_VARIABLE = "PYBOINC_SLOT_CORES"
 """The environment variable with a job's number of cores.  It is not set for a single core."""
 
+CORES_FILE_PREFIX = "cores_"
+"""A file ``cores_N`` in a client's slot says that the job uses only N of the reserved cores.
+
+BOINC's own server reserves the same number for all jobs of an app.  The content does not matter.
+"""
+
 THREAD_COUNT_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
 """The environment variables that set the threads of numerical libraries in every job."""
 

@@ -52,8 +52,7 @@ def run(public_key: str) -> int:
     # the job's files into the slot, which `task.resolve` follows.
     task = slave.connect_to_client(slot)
     resolve = os.path.abspath if task is None else task.resolve
-    # The client states the cores that it has reserved, which is the app version's ``avg_ncpus``.
-    _limit_threads(1 if task is None else round(task.init_data.number("ncpus")))
+    _limit_threads(1 if task is None else _count_cores(slot, round(task.init_data.number("ncpus"))))
     path = resolve(ARCHIVE)
     fields, zipped = open_archive(_read_archive(path), public_key)
     directory = os.path.join(slot, runner.PROGRAM_DIRECTORY)
@@ -74,6 +73,14 @@ def run(public_key: str) -> int:
     # The cache is read-only, but a job that copies a file out of it may want to edit the copy.
     package_cache.keep_copies_writable(cache)
     return runner.run_unpacked(slot, fields["slave"], task)
+
+
+def _count_cores(slot: str, reserved: int) -> int:
+    """Return the job's cores; the client has *reserved* the app version's ``avg_ncpus``."""
+    for count in range(1, reserved):
+        if os.path.lexists(os.path.join(slot, f"{cores.CORES_FILE_PREFIX}{count}")):
+            return count
+    return reserved
 
 
 def _limit_threads(core_count: int) -> None:

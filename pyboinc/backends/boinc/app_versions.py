@@ -6,7 +6,7 @@ missing package or a wrong key, and to suggest the commands that build a better 
 
 A *retired* (in BOINC's terms, deprecated) version stays in the database but is not sent to hosts.
 All other versions are *active*.  A *plan class* is BOINC's label for a version that needs special
-hardware.
+hardware, or several cores (see ``app_cores.py``).
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from pyboinc.app_versions import (
     bundled_modules,
     bundled_requirements,
     has_current_slave_half,
+    supports_files_and_cores,
     trusted_key_id,
     uses_system_python,
     versions_in,
@@ -69,6 +70,8 @@ class VersionContents(NamedTuple):
     #: the packages requested with ``pyboinc build --with``; empty if there are none, or if the
     #: version does not record them
     requirements: tuple[str, ...] = ()
+    #: whether it is known to run jobs with large files, output files and several cores
+    supports_files_and_cores: bool = False
 
 
 def version_text(number: int) -> str:
@@ -93,7 +96,13 @@ def read_contents(version: Version, directory: Path) -> VersionContents:
     uses_host_python = uses_system_python(xml)
     requirements = tuple(bundled_requirements(xml))
     return VersionContents(
-        VersionId.of(version), key_id, modules, is_outdated, uses_host_python, requirements
+        VersionId.of(version),
+        key_id,
+        modules,
+        is_outdated,
+        uses_host_python,
+        requirements,
+        supports_files_and_cores(xml),
     )
 
 

@@ -5,29 +5,27 @@ a file beside the archive in the job directory.  So if the key is on another com
 run `pyboinc sign` there and bring that file back.  To *stage* an archive is to put the signed copy
 into the project's download directory.
 
-All jobs with the same code share one archive, even across batches, so BOINC's file deleter must not
-remove it.  Instead, the *usage file* ``<project>/pyboinc/archives/<batch>`` lists the archives that
-a batch uses, and the last batch to end removes the archive.
+All jobs with the same code share one archive, even across batches, and the last batch to end
+removes it (see ``file_usage.py``).
 """
 
 from __future__ import annotations
 
-import fcntl
 import os
 import re
-from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from pyboinc.archive import signing
+from pyboinc.backends.boinc.file_usage import UsageFile
 from pyboinc.backends.boinc.project import Project
-from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file, write_shared_file
+from pyboinc.backends.boinc.staging import is_staged, stage_file
 from pyboinc.errors import BackendError, ConfigurationError, RejectedArchive, RejectedResult
 from pyboinc.jobdir import JobDirectory, check_archive
-from pyboinc.jobdir.archive_store import read_signed
+from pyboinc.jobdir.archive_store import ListedFiles, read_signed
 from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.messages.formatting import shell_quote
 from pyboinc.os_support import disk
@@ -37,7 +35,6 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.rsa import RSAPrivateKey
 
 ARCHIVE_NAME_PATTERN = re.compile(r"pyb_slave_[0-9a-f]{32}\.zip")
-_MAX_USAGE_FILE_BYTES = 1 << 20
 
 
 class NotSigned(BackendError):
@@ -58,12 +55,16 @@ class Archives:
     replacements: Mapping[str, str]
 
     def __post_init__(self) -> None:
-        self._usage_file = self.project.pyboinc_folder / "archives" / str(self.batch_id)
+        self._usage = UsageFile(self.project, self.batch_id, ARCHIVE_NAME_PATTERN)
         self._staged_names: dict[tuple[str, str], str] = {}  # (script, digest) -> file name
 
     def digest_of(self, call: SpooledCall) -> str:
         """Return the digest of the archive that the job for *call* must use now."""
         return self.replacements.get(call.bundle, call.bundle)
+
+    def listed_files(self, call: SpooledCall) -> ListedFiles:
+        """Return the large files and the output patterns of the job for *call*."""
+        return self.directory.archives.listed_files(self.digest_of(call))
 
     def require_signature(self, call: SpooledCall) -> None:
         """Raise if :meth:`stage` would refuse the archive; this leaves the project unchanged."""
@@ -78,8 +79,8 @@ class Archives:
             # Anybody who knows the name can download the file.  The hash covers the signature, so
             # knowing the code is not enough to guess the name.
             name = f"pyb_slave_{sha256(signed).hexdigest()[:32]}.zip"
-            with self._lock():
-                self._record_use(name)
+            with self._usage.lock():
+                self._usage.record([name])
                 if not is_staged(self.project, name, len(signed)):
                     stage_file(self.project, name, signed)
             self._staged_names[script, digest] = name
@@ -87,17 +88,7 @@ class Archives:
 
     def release(self) -> None:
         """Remove the archives of this batch, which has ended, unless another batch needs them."""
-        usage_directory = self._usage_file.parent
-        with self._lock():
-            # If a usage file is damaged, any archive may still be in use, so keep them all.
-            with suppress(RejectedResult):
-                unused = _read_usage(self._usage_file)
-                for batch in disk.listing(usage_directory):
-                    if batch.isdecimal() and batch != self._usage_file.name:
-                        unused -= _read_usage(usage_directory / batch)
-                for name in sorted(unused):
-                    unstage_file(self.project, name)
-            disk.remove(self._usage_file)
+        self._usage.release()
 
     def _read_or_sign(self, script: str, digest: str) -> bytes:
         """Return the archive with this *digest*, signed to run *script*; sign it if necessary."""
@@ -159,30 +150,6 @@ class Archives:
             f"{archive}; put the .signed file beside that), or pass the key with --signing-key"
         )
 
-    def _record_use(self, name: str) -> None:
-        try:
-            names = _read_usage(self._usage_file)
-        except RejectedResult:
-            names = set()  # the file is rebuilt as the archives of unfinished jobs are staged again
-        if name not in names:
-            text = "".join(f"{archive}\n" for archive in sorted({*names, name}))
-            disk.crash_point("note archive", name)
-            with disk.wrap_os_errors("write", self._usage_file):
-                write_shared_file(self._usage_file, text.encode())
-
-    @contextmanager
-    def _lock(self) -> Iterator[None]:
-        """Prevent other programs from staging or removing archives at this project."""
-        path = self._usage_file.with_name("lock")
-        lock = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o664)
-        try:
-            if os.fstat(lock).st_uid == os.geteuid():
-                os.fchmod(lock, 0o664)
-            fcntl.flock(lock, fcntl.LOCK_EX)
-            yield
-        finally:
-            disk.close(lock)
-
 
 def load_server_key(project: Project, public_key: str) -> RSAPrivateKey | None:
     """Return the private key that `pyboinc setup` generated on the project's server.
@@ -193,15 +160,3 @@ def load_server_key(project: Project, public_key: str) -> RSAPrivateKey | None:
         return None
     key = signing.load(project.server_key_file)
     return key if signing.public_key(key) == public_key else None
-
-
-def _read_usage(path: Path) -> set[str]:
-    """Return the names in a usage file; raise :class:`RejectedResult` if it is damaged."""
-    try:
-        data = disk.read_bounded(path, _MAX_USAGE_FILE_BYTES)
-    except FileNotFoundError:
-        return set()
-    names = set(data.decode("ascii", "replace").split())
-    if not all(map(ARCHIVE_NAME_PATTERN.fullmatch, names)):
-        raise RejectedResult(f"{path} is damaged")
-    return names

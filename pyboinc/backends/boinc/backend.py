@@ -36,6 +36,8 @@ from pyboinc.backends.boinc.held_jobs import HeldJobs
 from pyboinc.backends.boinc.hosts import read_host_sample
 from pyboinc.backends.boinc.job_counts import OutcomeCounts
 from pyboinc.backends.boinc.job_maker import WorkunitMaker
+from pyboinc.backends.boinc.job_needs import JobNeeds
+from pyboinc.backends.boinc.large_files import LargeFiles
 from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.quorum_check import check_batch_quorum, check_quorum
 from pyboinc.backends.boinc.watch import BatchWatcher
@@ -45,6 +47,7 @@ from pyboinc.config import Settings
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch, JobDirectoryError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.jobdir.journal import Journal
 from pyboinc.messages.log import say
 from pyboinc.os_support import disk
@@ -63,6 +66,7 @@ class _OpenBatch(NamedTuple):
 
     batch: BatchRows
     archives: Archives
+    large_files: LargeFiles
     job_maker: WorkunitMaker
     delivery: Delivery
     watcher: BatchWatcher
@@ -112,6 +116,10 @@ class BoincBackend(Backend):
     def _app_id(self) -> int:
         return batch_table.find_app_id(self._database, self._project.app)
 
+    @cached_property
+    def _needs(self) -> JobNeeds:
+        return JobNeeds(self._project, self._database, self._settings.max_output)
+
     @property
     def _session(self) -> _OpenBatch:
         """The batch's rows and helpers, which are created on first use."""
@@ -122,12 +130,15 @@ class BoincBackend(Backend):
             batch = BatchRows(self._database, self._app_id, self._batch_id)
             archives = Archives(directory, project, batch.id, key, self._archive_replacements)
             held = HeldJobs(directory, project, batch, archives)
-            job_maker = WorkunitMaker(directory, project, batch, archives, held)
+            large_files = LargeFiles(directory.large_files, project, batch.id)
+            job_maker = WorkunitMaker(
+                directory, project, batch, archives, large_files, held, self._needs
+            )
             delivery = Delivery(directory, project, batch, self._errors)
             watcher = BatchWatcher(batch, delivery)
             diagnoses = BackgroundDiagnoses(project, batch)
             self._cached_session = _OpenBatch(
-                batch, archives, job_maker, delivery, watcher, held, diagnoses
+                batch, archives, large_files, job_maker, delivery, watcher, held, diagnoses
             )
         return self._cached_session
 
@@ -139,6 +150,7 @@ class BoincBackend(Backend):
         if self._database.try_execute("select 1"):  # during an outage, skip these lookups
             batch_table.find_app_id(self._database, self._project.app)
             batch_table.find_owner_id(self._database, self._settings.batch_user)
+            self._needs.require(ListedFiles(), self._settings.limits.cores)
 
     def begin_batch(self, token: str) -> str:
         if not self._is_master:
@@ -188,12 +200,14 @@ class BoincBackend(Backend):
         directory = self._directory
         project = self._project
         calls = list(directory.spool.calls(0, min(len(directory.spool), PAGE_SIZE)))
-        batch_quorum = Limits(**directory.job_limits).quorum
-        quorum = max((call.limits.get("quorum", batch_quorum) for call in calls), default=1)
+        limits = Limits(**directory.job_limits)
+        quorum = max((call.limits.get("quorum", limits.quorum) for call in calls), default=1)
         if quorum > 1:
             check_batch_quorum(project, quorum, directory.path, batch=None)
         key = self._settings.signing_key
         archives = Archives(directory, project, 0, key, self._archive_replacements)
+        for call in calls:
+            self._needs.require(archives.listed_files(call), call.limits.get("cores", limits.cores))
         for call in {(call.slave, call.bundle): call for call in calls}.values():
             archives.require_signature(call)
 
@@ -460,4 +474,5 @@ class BoincBackend(Backend):
         self._session.held.cancel_trials()
         batch.update(state=state, nerror_jobs=counts.failed, **columns)
         BatchFiles(self._project.pyboinc_folder, batch.id).remove()
-        self._session.archives.release()
+        self._session.large_files.release()
+        self._session.archives.release()  # last, since `all_is_handled` looks for its usage file

@@ -34,13 +34,13 @@ OPEN_WORKUNITS_SQL = f"""workunit force index (wu_assim)
     where appid=%s and assimilate_state={AssimilateState.INIT:d}"""
 """The SQL after ``from`` that selects an app's open workunits; its parameter is the app's ID."""
 
-# A workunit's XML lists two files: first the archive with the user's code, then the input.
+# A workunit's XML lists first the archive with the user's code, then the input, then other files.
 # A negative `target_nresults` marks a held workunit; see `WorkunitRow.is_held`.
 _SELECT_WORKUNITS = """
     select id, name, canonical_resultid, error_mask, target_nresults<0,
         substring_index(substring_index(xml_doc, '</name>', 1), '<name>', -1),
         substring_index(substring_index(xml_doc, '</name>', 2), '<name>', -1),
-        substring_index(substring_index(xml_doc, '<md5_cksum>', -1), '</md5_cksum>', 1)
+        substring_index(substring_index(xml_doc, '</md5_cksum>', 2), '<md5_cksum>', -1)
     from workunit"""
 
 _MAX_TRANSITIONS_PER_SECOND = 100

@@ -27,6 +27,8 @@ from pyboinc.backends.boinc.staging import write_shared_file
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError
 from pyboinc.os_support import disk
+from pyboinc.project.policy import STICKY_SECONDS
+from pyboinc.slave.cores import CORES_FILE_PREFIX
 
 HELD_TARGET = -1
 """The number of instances (``target_nresults``) to request for a job that must get none yet.
@@ -39,41 +41,69 @@ _LOCK_FILE_NAME = "create_work"
 _MAX_STDERR_BYTES = 1 << 16
 _MAX_ERROR_CHARACTERS = 300
 
-_ARCHIVE_LIFETIME_SECONDS = 2 * 86400
-"""How long a host caches the archive of the user's code after the last job that needed it."""
+# The flags of a file.  BOINC's file deleter removes a job's own file from the server.  A host keeps
+# a sticky file for some time after the last job that needed it.
+_OWN = ""
+_SHARED = """
+        <no_delete/>"""
+_STICKY = f"""{_SHARED}
+        <sticky/>
+        <sticky_lifetime>{STICKY_SECONDS}</sticky_lifetime>"""
 
-# File 0 is the archive of the user's code, which hosts keep; file 1 is the job's input.
+_FILE_INFO = """\
+    <file_info>
+        <number>{number}</number>{flags}
+    </file_info>
+"""
+_FILE_REFERENCE = """\
+        <file_ref>
+            <file_number>{number}</file_number>
+            <open_name>{open_name}</open_name>
+        </file_ref>
+"""
 _TEMPLATE = """\
 <input_template>
-    <file_info>
-        <number>0</number>
-        <no_delete/>
-        <sticky/>
-        <sticky_lifetime>{lifetime}</sticky_lifetime>
-    </file_info>
-    <file_info>
-        <number>1</number>
-    </file_info>
-    <workunit>
-        <file_ref>
-            <file_number>0</file_number>
-            <open_name>slave.zip</open_name>
-        </file_ref>
-        <file_ref>
-            <file_number>1</file_number>
-            <open_name>in</open_name>
-        </file_ref>
-{columns}
+{infos}    <workunit>
+{references}{columns}
     </workunit>
 </input_template>
 """
 
 
 class JobFiles(NamedTuple):
-    """The names of a job's staged files, in the order of the template."""
+    """The names of a job's staged files."""
 
     archive: str
     input: str
+    #: its large files, the sticky ones first
+    large: tuple[str, ...] = ()
+
+
+class JobShape(NamedTuple):
+    """Everything that an input template says, and that jobs must therefore share to use it."""
+
+    limits: Limits
+    is_held: bool = False
+    #: for each large file, whether it is sticky
+    sticky_flags: tuple[bool, ...] = ()
+    #: whether the job is told its cores, because hosts may reserve more for the app
+    states_cores: bool = False
+
+    def describe_files(self) -> list[tuple[str, str]]:
+        """Return the name in a host's slot, and the flags, of each file in :meth:`order_files`."""
+        files = [("slave.zip", _STICKY), ("in", _OWN)]
+        # A host finds large files by their content, so these names do not matter.
+        for index, is_sticky in enumerate(self.sticky_flags):
+            files.append((f"large_{index}", _STICKY if is_sticky else _SHARED))
+        if self.states_cores:
+            files.append((f"{CORES_FILE_PREFIX}{self.limits.cores}", _STICKY))
+        return files
+
+    def order_files(self, files: JobFiles) -> list[str]:
+        """Return the names of a job's *files*, in the order of the template."""
+        names = [files.archive, files.input, *files.large]
+        # Only the name of the file with the cores counts, so any that the host has will do.
+        return [*names, files.archive] if self.states_cores else names
 
 
 def workunit_columns(limits: Limits) -> dict[str, float]:
@@ -87,15 +117,19 @@ def workunit_columns(limits: Limits) -> dict[str, float]:
     }
 
 
-def input_template(limits: Limits, is_held: bool = False) -> str:
-    columns = workunit_columns(limits)
-    if is_held:
+def input_template(shape: JobShape) -> str:
+    columns = workunit_columns(shape.limits)
+    if shape.is_held:
         columns["target_nresults"] = HELD_TARGET
     del columns["priority"]  # create_work takes it as an option, not from the template
     lines = [
         f"        <{name}>{_format_number(number)}</{name}>" for name, number in columns.items()
     ]
-    return _TEMPLATE.format(lifetime=_ARCHIVE_LIFETIME_SECONDS, columns="\n".join(lines))
+    infos = references = ""
+    for number, (open_name, flags) in enumerate(shape.describe_files()):
+        infos += _FILE_INFO.format(number=number, flags=flags)
+        references += _FILE_REFERENCE.format(number=number, open_name=open_name)
+    return _TEMPLATE.format(infos=infos, references=references, columns="\n".join(lines))
 
 
 def _format_number(number: float) -> str:
@@ -107,9 +141,9 @@ def template_path(app: str, text: str) -> str:
     return f"templates/{app}_{sha256(text.encode()).hexdigest()[:16]}_in"
 
 
-def ensure_template(project: Project, limits: Limits, is_held: bool = False) -> str:
-    """Write the template for jobs with these *limits*, if there is none yet; return its path."""
-    text = input_template(limits, is_held)
+def ensure_template(project: Project, shape: JobShape) -> str:
+    """Write the template for jobs of this *shape*, if there is none yet; return its path."""
+    text = input_template(shape)
     name = template_path(project.app, text)
     path = project.root / name
     if not path.exists():
@@ -126,17 +160,16 @@ def run_create_work(
     project: Project,
     batch: int,
     jobs: Mapping[str, JobFiles],
-    limits: Limits,
+    shape: JobShape,
     lock_directory: Path,
-    is_held: bool = False,
 ) -> str | None:
     """Try to create a workunit for each job; return an error message, or None if there was none.
 
     *jobs* maps workunit names to their files, which must be staged.  All jobs share the same
-    *limits*, because old versions of create_work accept only one template at a time.  Check the
+    *shape*, because old versions of create_work accept only one template at a time.  Check the
     database afterwards: create_work exits with 0 after some errors, such as a missing template.
     """
-    template = ensure_template(project, limits, is_held)
+    template = ensure_template(project, shape)
     command = [
         project.program_path("create_work"),
         "--appname",
@@ -148,10 +181,12 @@ def run_create_work(
         "--result_template",
         project.output_template,
         "--priority",
-        str(limits.priority),
+        str(shape.limits.priority),
         "--stdin",
     ]
-    lines = "".join(f"--wu_name {name} {' '.join(files)}\n" for name, files in jobs.items())
+    lines = "".join(
+        f"--wu_name {name} {' '.join(shape.order_files(files))}\n" for name, files in jobs.items()
+    )
     disk.crash_point("create work", template)
     try:
         status, stderr = _run(command, lines, project.root, lock_directory / _LOCK_FILE_NAME)

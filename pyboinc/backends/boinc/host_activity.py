@@ -62,6 +62,7 @@ class HostRow:
 
     id: int
     user_id: int
+    #: how many of the app's tasks it runs at once, which is fewer if each has several cores
     cores: int
     flops: float
     #: when it missed a request or was suspended; infinity if it is computing
@@ -109,13 +110,15 @@ class HostTracker:
         """Note that the project was down, however briefly."""
         self._was_interrupted = True
 
-    def read(self, request_interval: float, fills_cores: bool, now: float) -> dict[int, HostRow]:
+    def read(
+        self, request_interval: float, fills_cores: bool, app_cores: int, now: float
+    ) -> dict[int, HostRow]:
         """Return the hosts that hold tasks or have recently contacted the scheduler, by ID.
 
         *request_interval* is the time between a host's regular requests.  Pass True for
         *fills_cores* if the per-core limit has been 1 since the last call, and more jobs are
         waiting.  Any host that has made a request since then holds exactly one task for each core
-        that it may use.
+        that it may use.  Each task occupies *app_cores*, so idle hosts with fewer are left out.
         """
         max_silence = request_interval + _LATE_REQUEST_SECONDS
         tasks = self._read_tasks()
@@ -126,7 +129,8 @@ class HostTracker:
         recent_ids = [
             host_id for host_id, host in rows.items() if host.request_time > now - max_silence
         ]
-        idle_ids = [host_id for host_id in recent_ids if host_id not in tasks][:_MAX_IDLE_HOSTS]
+        large_enough = [host_id for host_id in recent_ids if rows[host_id].cores >= app_cores]
+        idle_ids = [host_id for host_id in large_enough if host_id not in tasks][:_MAX_IDLE_HOSTS]
         outage = self._outage
         hosts = {}
         samples = {}
@@ -139,7 +143,7 @@ class HostTracker:
             was_cut_off = is_off and outage.start - max_silence <= host.request_time <= outage.end
             is_excused = was_cut_off and now < outage.grace_end
             held = tasks.get(host.id, [])
-            cores = self._count_usable_cores(host, held, fills_cores)
+            cores = max(1, self._count_usable_cores(host, held, fills_cores) // app_cores)
             hosts[host.id] = HostRow(
                 host.id, host.user_id, cores, host.flops, silent_since, held, is_excused
             )

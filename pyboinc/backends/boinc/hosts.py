@@ -24,7 +24,7 @@ FLOPS_SQL = "least(greatest(h.p_fpops, 1e8), 1e11)"
 
 _SELECT_HOSTS = f"""
     select id, userid, coalesce(nullif(domain_name, ''), concat('host ', id)),
-        least(greatest(p_ncpus, 1), {_MAX_CORES}), {FLOPS_SQL}, rpc_time, active_frac
+        least(greatest(p_ncpus, 1), {_MAX_CORES}), {FLOPS_SQL}, rpc_time, active_frac, d_free
     from host h"""
 
 _ANONYMOUS_VERSIONS_PER_APP = 1_000_000
@@ -46,6 +46,8 @@ class BoincHost(NamedTuple):
     request_time: int
     #: the fraction of time in which its client may compute
     active_fraction: float
+    #: the free bytes on its disk, of which its owner may allow BOINC only a part
+    free_disk: float
 
 
 class HostSample(NamedTuple):

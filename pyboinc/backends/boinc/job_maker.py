@@ -19,12 +19,14 @@ creates workunits.
 from __future__ import annotations
 
 import hmac
+import math
 import re
 import time
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from hashlib import md5
 
+from pyboinc.backends.boinc.app_cores import read_app_cores
 from pyboinc.backends.boinc.archives import Archives, NotSigned
 from pyboinc.backends.boinc.backup_rows import RAISED_LIMITS
 from pyboinc.backends.boinc.batch_files import BatchFiles
@@ -40,15 +42,19 @@ from pyboinc.backends.boinc.batch_rows import (
 from pyboinc.backends.boinc.create_work import (
     HELD_TARGET,
     JobFiles,
+    JobShape,
     run_create_work,
     workunit_columns,
 )
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.delivery import has_outcome
 from pyboinc.backends.boinc.held_jobs import HeldJobs
+from pyboinc.backends.boinc.job_needs import JobNeeds
+from pyboinc.backends.boinc.large_files import LargeFiles
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.quorum_check import check_batch_quorum
 from pyboinc.backends.boinc.staging import is_staged, stage_file, unstage_file
+from pyboinc.backends.large_file_rules import disk_with_large_files
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, CheckpointMismatch
 from pyboinc.jobdir import OUTPUT, JobDirectory
@@ -56,6 +62,8 @@ from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.messages.log import say
 from pyboinc.os_support import disk
 from pyboinc.project.states import Outcome, ServerState, ValidateState
+from pyboinc.slave.cores import CORES_FILE_PREFIX
+from pyboinc.slave.large_files import STORED_NAME_PREFIX
 
 _MAX_ROUNDS = 5
 """How many times create_work is tried for jobs that it fails to create."""
@@ -74,6 +82,11 @@ _COMPARED_COLUMNS = (
 )
 """The columns that reveal a changed limit.  The other limit columns are derived from these."""
 
+_CORES_TAG = f"<open_name>{CORES_FILE_PREFIX}"
+_CORES_SQL = f"""if(instr(xml_doc, '{_CORES_TAG}'),
+    substring_index(substring_index(xml_doc, '{_CORES_TAG}', -1), '<', 1), '1')"""
+"""SQL for the cores that a workunit states.  They have no column; see :class:`JobShape`."""
+
 _UPDATE_RESULTS = f"""
     update result force index (res_wuid) set priority=%(priority)s,
         report_deadline=if(server_state={ServerState.IN_PROGRESS:d},
@@ -87,8 +100,8 @@ _VALIDATE_IF_QUORUM_IS_REACHED = f"""
         where workunitid=workunit.id and outcome={Outcome.SUCCESS:d}
         and validate_state in ({ValidateState.INIT:d}, {ValidateState.INCONCLUSIVE:d}))"""
 
-_JobGroups = dict[tuple[Limits, bool], dict[str, JobFiles]]
-"""The files of each workunit by its name, grouped by its limits and by whether it is held."""
+_JobGroups = dict[JobShape, dict[str, JobFiles]]
+"""The files of each workunit by its name, grouped by the template that it needs."""
 
 
 class WorkunitMaker:
@@ -100,13 +113,17 @@ class WorkunitMaker:
         project: Project,
         batch: BatchRows,
         archives: Archives,
+        large_files: LargeFiles,
         held: HeldJobs,
+        needs: JobNeeds,
     ) -> None:
         self._directory = directory
         self._project = project
         self._batch = batch
         self._archives = archives
+        self._large_files = large_files
         self._held = held
+        self._needs = needs
         self._files = BatchFiles(project.pyboinc_folder, batch.id)
         self._has_checked_quorum = False
 
@@ -115,6 +132,16 @@ class WorkunitMaker:
         if quorum > 1 and not self._has_checked_quorum:
             check_batch_quorum(self._project, quorum, self._directory.path, self._batch)
             self._has_checked_quorum = True
+
+    def _limits_of(self, call: SpooledCall, batch_limits: Limits) -> Limits:
+        """Return the limits for the workunit of *call*."""
+        limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
+        if large_bytes := self._archives.listed_files(call).large_bytes:
+            return limits.replace(disk=disk_with_large_files(limits.disk, _round_up(large_bytes)))
+        return limits
+
+    def _stage_large_files(self, call: SpooledCall) -> None:
+        self._large_files.stage(self._archives.listed_files(call).large, call.sequence)
 
     # Workunits that exist already.
 
@@ -144,6 +171,7 @@ class WorkunitMaker:
                 except NotSigned:
                     is_outdated = True
                 if not is_outdated:
+                    self._stage_large_files(call)  # in case they were lost
                     self._held.note_workunit(call, workunit.is_held)
             if is_outdated and self._batch.is_latest(workunit.name):
                 outdated.append(workunit)
@@ -201,17 +229,20 @@ class WorkunitMaker:
         Instances that were already sent keep their limits, but their deadlines may be extended.
 
         A job has the batch's limits, except for those passed in its own call, which never change.
-        So a row that has the batch's current limits is up to date, and the query skips it.
+        So a row that has the batch's current limits is up to date, and the query skips it, unless
+        its large files need more disk space.
         """
         directory = self._directory
         batch = self._batch
         batch_limits = Limits(**directory.job_limits)
         # Each of a job's backups, which `opaque` counts, has raised some of its limits by one.
         columns = [name + "-opaque" * (name in RAISED_LIMITS) for name in _COMPARED_COLUMNS]
+        columns.append(_CORES_SQL)
         equals_batch_limits = " and ".join(f"{column}=%s" for column in columns)
         query = f"""
             select id, name, {", ".join(columns)} from {OPEN_WORKUNITS_SQL}
-            and batch=%s and id>%s and {UNFINISHED_SQL} and not ({equals_batch_limits})
+            and batch=%s and id>%s and {UNFINISHED_SQL}
+            and (not ({equals_batch_limits}) or instr(xml_doc, '{STORED_NAME_PREFIX}'))
             order by id limit {PAGE_SIZE}"""
         last_id = 0
         batch_values = _column_values(batch_limits)
@@ -222,8 +253,10 @@ class WorkunitMaker:
                 job = parse_workunit_name(str(name))
                 if job is None or job.sequence >= len(directory.spool):
                     continue
-                job_limits = batch_limits.replace(**directory.spool.call(job.sequence).limits)
+                call = directory.spool.call(job.sequence)
+                job_limits = self._limits_of(call, batch_limits)
                 if tuple(map(float, values)) != _column_values(job_limits):
+                    self._needs.require(self._archives.listed_files(call), job_limits.cores)
                     outdated[job_limits].append(int(workunit_id))
             for job_limits in outdated:
                 self._require_quorum(job_limits.quorum)
@@ -294,8 +327,9 @@ class WorkunitMaker:
         It has a quorum of 1.  Unlike a pool's trial, it runs on a volunteer's host.
         """
         groups = self._stage_jobs({name: call})
-        [((limits, _is_held), jobs)] = groups.items()
-        for error in self._run_create_work({(limits.replace(quorum=1), False): jobs}):
+        [(shape, jobs)] = groups.items()
+        trial_shape = shape._replace(limits=shape.limits.replace(quorum=1), is_held=False)
+        for error in self._run_create_work({trial_shape: jobs}):
             say(
                 f"pyboinc: could not create a trial job ({error}), so the jobs of {call.slave} "
                 "stay held back even if computers have the packages; to try again, rerun the master"
@@ -306,8 +340,8 @@ class WorkunitMaker:
         state = self._directory.state
         # After a power cut, no workunit may exist without its files.
         disk.sync_file_system(project.download_folder)
-        for (limits, is_held), jobs in groups.items():
-            if error := run_create_work(project, self._batch.id, jobs, limits, state, is_held):
+        for shape, jobs in groups.items():
+            if error := run_create_work(project, self._batch.id, jobs, shape, state):
                 yield error
 
     def _stage_jobs(self, calls: Mapping[str, SpooledCall]) -> _JobGroups:
@@ -315,12 +349,21 @@ class WorkunitMaker:
         spool = self._directory.spool
         secret = self._files.read_or_create_secret()
         batch_limits = Limits(**self._directory.job_limits)
+        limits = {name: self._limits_of(call, batch_limits) for name, call in calls.items()}
+        # All uses of a large file must be known before it is decided whether that is sticky.
+        for name, call in calls.items():
+            self._require_quorum(limits[name].quorum)
+            self._needs.require(self._archives.listed_files(call), limits[name].cores)
+            self._stage_large_files(call)
+        states_cores = read_app_cores(self._project) > 1
         jobs: _JobGroups = defaultdict(dict)
         for name, call in calls.items():
-            limits = batch_limits.replace(**call.limits) if call.limits else batch_limits
-            self._require_quorum(limits.quorum)
-            files = JobFiles(self._archives.stage(call), _input_name(secret, name))
-            jobs[limits, self._held.must_hold(call)][name] = files
+            sticky, others = self._large_files.split(self._archives.listed_files(call).large)
+            sticky_flags = (True,) * len(sticky) + (False,) * len(others)
+            archive = self._archives.stage(call)
+            files = JobFiles(archive, _input_name(secret, name), (*sticky, *others))
+            shape = JobShape(limits[name], self._held.must_hold(call), sticky_flags, states_cores)
+            jobs[shape][name] = files
             stage_file(self._project, files.input, spool.data_chunks(call))
             # A master of release 0b6a8a18 or earlier staged the input under this name, and left the
             # file behind if it was killed before it ran create_work.
@@ -334,9 +377,15 @@ def _input_name(secret: bytes, workunit_name: str) -> str:
     return f"{workunit_name}_{hmac.digest(secret, workunit_name.encode(), 'sha256')[:16].hex()}.in"
 
 
+def _round_up(size: int) -> int:
+    """Round to two significant digits, so that files of similar sizes share an input template."""
+    unit: int = 10 ** max(0, len(str(size)) - 2)
+    return math.ceil(size / unit) * unit
+
+
 def _column_values(limits: Limits) -> tuple[float, ...]:
     columns = workunit_columns(limits)
-    return tuple(float(columns[name]) for name in _COMPARED_COLUMNS)
+    return (*(float(columns[name]) for name in _COMPARED_COLUMNS), float(limits.cores))
 
 
 def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limits) -> None:
@@ -354,7 +403,9 @@ def _write_limits(database: Database, workunit_ids: Sequence[int], limits: Limit
         update workunit force index (primary)
         set target_nresults=if(min_quorum=%(min_quorum)s or target_nresults={HELD_TARGET},
                 target_nresults, %(min_quorum)s),
-            {", ".join(assignments)}, transition_time=%(now)s
+            {", ".join(assignments)}, transition_time=%(now)s,
+            xml_doc=replace(xml_doc, concat('{_CORES_TAG}', {_CORES_SQL}, '<'),
+                '{_CORES_TAG}{limits.cores}<')
         where id in %(ids)s and {UNFINISHED_SQL}"""
     for statement in (update_workunits, _UPDATE_RESULTS, _VALIDATE_IF_QUORUM_IS_REACHED):
         database.execute(statement, **columns, ids=workunit_ids, now=int(time.time()))

@@ -10,6 +10,9 @@ BOINC's scheduler does the rest.  It gives a backup to any host that asks for wo
 instance of the job has succeeded, it aborts the others if they have not started (the option
 ``send_result_abort``).  An instance that has started runs to its end, and earns credit.
 
+The policy assumes that a job takes one core.  If the app's jobs occupy several, each group of that
+many cores therefore counts as one.
+
 A review reads the app's unfinished jobs, their hosts, and a fixed number of other rows.  As in
 BOINC's tables, a *result* here is any instance, and a *task* is an instance that a host holds.
 
@@ -34,6 +37,7 @@ from pathlib import Path
 from typing import cast
 
 from pyboinc.backends.boinc import backup_rows, batch_table
+from pyboinc.backends.boinc.app_cores import read_app_cores
 from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL, fail_results_without_output
 from pyboinc.backends.boinc.database import READER_TIMEOUT_SECONDS, Database
 from pyboinc.backends.boinc.host_activity import HostRow, HostTracker
@@ -125,6 +129,7 @@ class PolicyDaemon:
         """Read the project's state once, and apply the policy to it."""
         config = self._project.read_config()
         interval = _request_interval(config)
+        app_cores = read_app_cores(self._project)
         jobs = self._read_sent_jobs()
         unsent = self._count_unsent_results()
         retry_count = sum(
@@ -133,7 +138,7 @@ class PolicyDaemon:
         has_new_jobs = sum(unsent.values()) > retry_count
         # With a limit of 1 and jobs waiting, each host holds one task per core that it may use,
         # which reveals how many cores that is.
-        hosts = self._activity.read(interval, has_new_jobs and self._limit == 1, now)
+        hosts = self._activity.read(interval, has_new_jobs and self._limit == 1, app_cores, now)
         computing = [host for host in hosts.values() if host.silent_since == inf]
         tasks = {task.id: task.batch for host in hosts.values() for task in host.tasks}
         batches = {*unsent, *tasks.values(), *(job.workunit.batch for job in jobs.values())}
@@ -147,7 +152,8 @@ class PolicyDaemon:
                     self._database, job.workunit, job.results, job.backups, now
                 )
         delay_bound = min((job.workunit.delay_bound for job in jobs.values()), default=0.0)
-        self._write_limit(self._jobs_per_core(unsent, computing, delay_bound))
+        # BOINC multiplies the limit by all of a host's cores, however many a job occupies.
+        self._write_limit(max(1, self._jobs_per_core(unsent, computing, delay_bound) // app_cores))
 
     def _maintain_jobs(self, jobs: Mapping[int, _UnfinishedWorkunit], now: float) -> None:
         """Do the upkeep of these *jobs* that BOINC's own daemons would do too late, or never."""

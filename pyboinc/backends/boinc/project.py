@@ -25,6 +25,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.messages.formatting import shell_quote
+from pyboinc.os_support import disk
 
 CONFIG_XML = "config.xml"
 
@@ -130,6 +131,13 @@ class Project:
         """Return the name of the app's validator, such as "bitwise"; None if it is unknown."""
         validators = find_daemons(self.read_daemons(), self.app, DaemonKind.VALIDATOR)
         return next(filter(None, map(identify_validator, validators)), None)
+
+    def read_output_limit(self) -> int | None:
+        """Return how many bytes a host may upload for a job; None if the template does not say."""
+        path = self.root / self.output_template
+        with disk.wrap_os_errors("read", path):
+            match = re.search(rb"<max_nbytes>([0-9]+)</max_nbytes>", path.read_bytes())
+        return int(match[1]) if match else None
 
     def read_code_sign_key(self) -> str:
         """Return BOINC's public key for verifying app version files, or "" if there is none."""

@@ -129,6 +129,13 @@ def explain_how_to_grant_read(user: User, file: Path) -> str | None:
     return chmod
 
 
+def run_validator_python(project: Project, *arguments: str) -> subprocess.CompletedProcess[str]:
+    """Run the validator's interpreter; may raise ``OSError`` or ``TimeoutExpired``."""
+    script = Path(project.program_path(scripts.VALIDATE)).read_text("utf-8", "replace")
+    command = [scripts.find_interpreter(script), "-P", *arguments]
+    return subprocess.run(command, capture_output=True, text=True, timeout=_LOAD_TIMEOUT_SECONDS)
+
+
 def try_loading_rules(project: Project, job_directory: Path) -> Problem | None:
     """Have the validator's interpreter load the rules; return what went wrong, if anything.
 
@@ -137,20 +144,14 @@ def try_loading_rules(project: Project, job_directory: Path) -> Problem | None:
     without a message, the rules are assumed to load.
     """
     try:
-        script = Path(project.program_path(scripts.VALIDATE)).read_text("utf-8", "replace")
-        python = scripts.find_interpreter(script)
-        command = [python, "-P", "-m", "pyboinc.backends.boinc.setup.validate"]
-        process = subprocess.run(
-            [*command, "--check", str(job_directory)],
-            capture_output=True,
-            text=True,
-            timeout=_LOAD_TIMEOUT_SECONDS,
-        )
+        module = "pyboinc.backends.boinc.setup.validate"
+        process = run_validator_python(project, "-m", module, "--check", str(job_directory))
     except (OSError, subprocess.TimeoutExpired):
         return None
     message = (process.stdout or process.stderr).strip()
     if process.returncode == 0 or not message:
         return None
+    python = process.args[0]
     remedy = f"the project's owner must install this version and run: {project.setup_command}"
     if "No module named 'pyboinc'" in process.stderr:
         return Problem(f"{python} has no PyBOINC any more; {remedy}", is_fatal=True)

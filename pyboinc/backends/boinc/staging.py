@@ -14,6 +14,7 @@ from __future__ import annotations
 import os
 import stat
 from collections.abc import Iterator
+from contextlib import suppress
 from hashlib import md5
 from pathlib import Path
 
@@ -50,6 +51,8 @@ def stage_file(project: Project, name: str, data: disk.Content) -> None:
         reason = explain_access_denied(path.parent, project.root)
         raise BackendError(f"{path.parent} can not be written to: {reason}") from error
     except OSError as error:
+        with suppress(OSError):
+            os.unlink(_temporary_name(path))  # a disk that it has filled would stop the project
         raise BackendError(
             f"{path} can not be staged: {error.strerror}; fix that and run the same command"
         ) from error
@@ -66,10 +69,20 @@ def is_staged(project: Project, name: str, size: int) -> bool:
 
 def unstage_file(project: Project, name: str) -> None:
     """Remove the file *name*, or whatever an interrupted :func:`stage_file` has left of it."""
+    for path in staged_paths(project, name):
+        disk.remove(path)
+
+
+def staged_paths(project: Project, name: str) -> list[Path]:
+    """Return the files that :func:`stage_file` has written for *name*, and that still exist."""
     path = project.download_path(name)
-    for file in (path, f"{path}.md5", _temporary_name(path)):
-        if os.path.lexists(file):
-            disk.remove(Path(file))
+    files = (path, f"{path}.md5", _temporary_name(path))
+    return [Path(file) for file in files if os.path.lexists(file)]
+
+
+def discard_partial_file(project: Project, name: str) -> None:
+    """Remove what an interrupted :func:`stage_file` has written, but not a complete file."""
+    disk.remove(Path(_temporary_name(project.download_path(name))))
 
 
 def _make_shared_directory(path: Path) -> None:

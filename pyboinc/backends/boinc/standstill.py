@@ -13,10 +13,12 @@ import time
 from collections.abc import Sequence
 from typing import NamedTuple
 
+from pyboinc.backends.boinc.app_cores import read_app_cores
 from pyboinc.backends.boinc.batch_rows import UNFINISHED_SQL
 from pyboinc.backends.boinc.database import Database, Row
 from pyboinc.backends.boinc.hosts import BoincHost, read_host_sample
 from pyboinc.backends.boinc.project import Project, requires_distinct_hosts
+from pyboinc.config.limits import format_size
 from pyboinc.messages.formatting import pluralize, shell_quote
 from pyboinc.project.policy import NEW_HOST_WAIT_SECONDS
 from pyboinc.project.states import AssimilateState, ServerState
@@ -63,6 +65,8 @@ class UnsentJobs(NamedTuple):
     #: whether every one of the jobs has been on a host before, and so may have to wait for a
     #: different one
     were_all_sent_before: bool
+    #: the free disk space that the job of that oldest result needs on a host
+    disk_bound: float
 
 
 class StandstillFinder:
@@ -139,14 +143,14 @@ class StandstillFinder:
             (True, [ServerState.UNSENT, ServerState.INACTIVE]),
         ):
             query = f"""
-                select r.create_time from result r force index (res_app_state)
+                select r.create_time, w.rsc_disk_bound from result r force index (res_app_state)
                 straight_join workunit w on w.id=r.workunitid
                 where r.appid=%(app)s and r.server_state in %(states)s and r.batch=%(batch)s
                 and {UNFINISHED_SQL} and %(was_sent)s=(
                     select max(hostid)>0 from result force index (res_wuid) where workunitid=w.id)
                 order by r.id limit 1"""
             if rows := self._ask(query, states=list(map(int, states)), was_sent=was_sent):
-                return UnsentJobs(int(rows[0][0]), was_sent)
+                return UnsentJobs(int(rows[0][0]), was_sent, float(rows[0][1]))
         return None
 
     def diagnose_unsent_jobs(self, unsent: UnsentJobs) -> Diagnosis | None:
@@ -155,9 +159,11 @@ class StandstillFinder:
         if not hosts:
             return Diagnosis("no computer is attached to the project", self._explain_attaching())
         offer_time = unsent.create_time + _OFFERED_AFTER_SECONDS
-        asking_count = sum(host.request_time > offer_time for host in hosts)
-        if not asking_count:
+        asking = [host for host in hosts if host.request_time > offer_time]
+        if not asking:
             return self._diagnose_silence(hosts, is_complete)
+        if diagnosis := self._diagnose_small_hosts(asking, is_complete, unsent.disk_bound):
+            return diagnosis
         if unsent.were_all_sent_before and requires_distinct_hosts(self._project.read_config()):
             return Diagnosis(
                 "each has been on a computer already, and needs another one",
@@ -173,8 +179,34 @@ class StandstillFinder:
             return Diagnosis(
                 f"the project's computers are busy with {jobs}", remedy, is_fault=False
             )
-        cause = f"{at_least}{pluralize(asking_count, 'computer')} asked for work, but got none"
+        cause = f"{at_least}{pluralize(len(asking), 'computer')} asked for work, but got none"
         return self._refer_to_doctor(cause)
+
+    def _diagnose_small_hosts(
+        self, hosts: Sequence[BoincHost], are_all_hosts: bool, disk_bound: float
+    ) -> Diagnosis | None:
+        """Explain that none of the *hosts* has the cores or the disk for a job, if that is so."""
+        project = self._project
+        computers = "computer" if are_all_hosts else "computer of the newest and busiest"
+        cores = read_app_cores(project)
+        most_cores = max(host.cores for host in hosts)
+        if most_cores < cores:
+            return Diagnosis(
+                f"each occupies {cores} cores, but no {computers} that asks for work has more than "
+                f"{most_cores}",
+                "attach a larger one, or lower the setting cores and have the project's owner "
+                f"run: {project.setup_command} --cores {most_cores}",
+                is_fault=are_all_hosts,
+            )
+        most_disk = max(host.free_disk for host in hosts if host.cores >= cores)
+        if most_disk < disk_bound:
+            return Diagnosis(
+                f"a job needs {format_size(disk_bound)} of disk space, but no {computers} that "
+                f"could run it has more than {format_size(most_disk)} free",
+                "free some space on one, or lower the setting disk",
+                is_fault=are_all_hosts,
+            )
+        return None
 
     def _explain_attaching(self) -> str:
         if os.path.exists(self._project.server_key_file):

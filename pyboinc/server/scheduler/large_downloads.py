@@ -1,15 +1,11 @@
-"""Describes the large files of a batch's jobs (:mod:`pyboinc.slave.large_files`) to BOINC clients.
-
-A client keeps a *sticky* file after its task has ended.  A file of the program is sticky.  A file
-that a call has named is sticky only once a second job needs it, so that the files of single jobs do
-not pile up on hosts.
-"""
+"""Describes the large files of a batch's jobs (:mod:`pyboinc.slave.large_files`) to clients."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from pathlib import Path
 
+from pyboinc.backends.large_file_rules import StickyFiles
 from pyboinc.jobdir.archive_store import ArchiveStore, ListedFiles
 from pyboinc.jobdir.large_file_store import STORED_NAME_PATTERN, LargeFileStore
 from pyboinc.jobdir.paths import JobPaths
@@ -28,7 +24,7 @@ class LargeDownloads:
         self.store = LargeFileStore(paths.large_files)
         self._archives = ArchiveStore(paths.archives)
         self._jobs = jobs
-        self._first_job: dict[str, int | None] = {}  # by digest; None once several jobs need it
+        self._sticky = StickyFiles()
 
     def listed_for(self, job: StoredJob) -> ListedFiles:
         return self._archives.listed_files(self._jobs.archive_digest(job))
@@ -39,9 +35,8 @@ class LargeDownloads:
         return [self._download(file, job.workunit.id) for file in by_content.values()]
 
     def _download(self, file: LargeFile, job_id: int) -> DownloadFile:
-        if self._first_job.setdefault(file.digest, job_id) != job_id:
-            self._first_job[file.digest] = None
-        is_sticky = not file.is_of_call or self._first_job[file.digest] is None
+        self._sticky.note_use(file, job_id)
+        is_sticky = self._sticky.is_sticky(file)
         return DownloadFile(
             file.stored_name,
             f"download/{file.stored_name}",

@@ -15,7 +15,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
-from pyboinc.config.limits import MAX_DISK, Limits
+from pyboinc.backends.large_file_rules import disk_with_large_files
+from pyboinc.config.limits import Limits
 from pyboinc.errors import RejectedArchive
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.os_support import disk
@@ -246,9 +247,8 @@ class ServedProject:
             limits=Limits(
                 delay_bound=job.workunit.delay_bound,
                 memory=job.details.memory,
-                # Where a task can't have symbolic links, the client counts its large files twice.
-                disk=min(
-                    job.details.disk + 2 * self.large_files.listed_for(job).large_bytes, MAX_DISK
+                disk=disk_with_large_files(
+                    job.details.disk, self.large_files.listed_for(job).large_bytes
                 ),
                 cores=job.details.cores,
                 fpops=max(1.0, seconds * FLOPS),

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 
-from pyboinc.backends.boinc.create_work import ensure_template
+from pyboinc.backends.boinc.create_work import JobShape, ensure_template
 from pyboinc.config.limits import Limits
 
 
@@ -29,10 +29,10 @@ def test_concurrent_masters_can_write_same_template(
         with monkeypatch.context() as other:
             # Another process ID gives the other master's temporary file another name.
             other.setattr(os, "getpid", lambda: 1)
-            ensure_template(project, Limits())
+            ensure_template(project, JobShape(Limits()))
         rename(source, target)
 
     monkeypatch.setattr(os, "rename", publish)
-    name = ensure_template(project, Limits())
+    name = ensure_template(project, JobShape(Limits()))
     assert os.listdir(tmp_path / "templates") == [Path(name).name]
     assert (tmp_path / name).read_text().endswith("</input_template>\n")

@@ -26,6 +26,7 @@ from project_directory import boinc_host_name, copy_contents, make_project, snap
 from sweep.shared import memory
 
 from boinc_project import mariadb, schema, tools
+from pyboinc.app_versions import AppVersion, version_xml, write_version
 from pyboinc.archive import signing
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
@@ -111,6 +112,21 @@ class StandIn:
             "insert into app_version (appid, version_num, platformid, plan_class) "
             "select a.id, 100, p.id, '' from app a, platform p where p.name='x86_64-pc-linux-gnu'"
         )
+
+    def install_app_version(self, number: str = "1.0", is_released: bool = False) -> None:
+        """Add an empty app version for Linux with `pyboinc setup`.
+
+        With *is_released*, it is from a release that had no large files, outputs or cores.
+        """
+        key = (self.pyboinc_folder / "public_key").read_text()
+        version = AppVersion("pyboinc", number, "x86_64-pc-linux-gnu", key)
+        main = f"{version.name}_python3"
+        xml = version_xml(version, main)
+        if is_released:
+            xml = re.sub(b".*It supports large files.*\n", b"", xml)
+        with tempfile.TemporaryDirectory() as built:
+            write_version(version, Path(built), {main: b"", "version.xml": xml})
+            self.set_up(apps=Path(built))
 
     @property
     def validator(self) -> str | None:

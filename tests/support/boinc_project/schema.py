@@ -115,6 +115,7 @@ TABLES = {
         "p_fpops": "double default 1e9",
         "active_frac": "double default 1",
         "expavg_credit": "double default 0",
+        "d_free": "double default 1e11",
     },
     "host_app_version": {"host_id": "integer", "app_version_id": "integer"},
     "msg_from_host": {

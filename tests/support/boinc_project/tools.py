@@ -8,6 +8,7 @@
 * If the output template is missing, it prints an error and creates nothing, but exits with 0.
 * With ``--stdin``, it creates rows in INSERTs of about a megabyte.  If one name already exists, the
   whole INSERT fails, and the exit status is 1.
+* A line may have at most 4,095 characters and 100 words.
 * Nothing is escaped, so a quote in a line breaks the INSERT.  The error message then contains the
   whole SQL statement.
 """
@@ -122,6 +123,8 @@ class CreateWork:
         size = 0
         for line in lines:
             words = line.split() if '"' not in line else _split_words(line)
+            if len(line) >= 4096 or len(words) > 100:
+                raise Refused("create_work: a line is too long")  # the original cuts it off
             options, files = _parse_options(words)
             part.append(self._row_sql({**self.options, **options}, files))
             size += len(part[-1])
@@ -271,12 +274,14 @@ def update_versions(root: Path) -> str:
     with connect(read_config(root)) as database, database.cursor() as cursor:
         for folder in sorted(root.glob("apps/*/*/*")):
             app, version, platform = folder.relative_to(root / "apps").parts
+            platform, _, plan_class = platform.partition("__")
             major, minor = map(int, version.split("."))
             number = 100 * major + minor
             cursor.execute(
                 "select 1 from app_version v join app a on a.id=v.appid join platform p on "
-                "p.id=v.platformid where v.version_num=%s and a.name=%s and p.name=%s",
-                (number, app, platform),
+                "p.id=v.platformid where v.version_num=%s and a.name=%s and p.name=%s "
+                "and v.plan_class=%s",
+                (number, app, platform, plan_class),
             )
             if cursor.fetchone():
                 continue
@@ -286,9 +291,9 @@ def update_versions(root: Path) -> str:
                 return f"{message}{refusal}\n"
             cursor.execute(
                 "insert into app_version (appid, version_num, platformid, plan_class, xml_doc) "
-                "select a.id, %s, p.id, '', %s from app a, platform p where a.name=%s "
+                "select a.id, %s, p.id, %s, %s from app a, platform p where a.name=%s "
                 "and p.name=%s",
-                (number, files, app, platform),
+                (number, plan_class, files, app, platform),
             )
             message += f"    App version added successfully; ID={cursor.lastrowid}\n"
     return message

@@ -11,6 +11,7 @@ an instance is what its host does with it; see :data:`Fate`.
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 import tempfile
@@ -24,6 +25,7 @@ from dataclasses import dataclass, field
 from hashlib import md5
 from pathlib import Path
 from typing import Any
+from xml.etree import ElementTree
 
 import pymysql
 import starter
@@ -165,7 +167,7 @@ class World:
         self._sent_counts: Counter[int] = Counter()
         self._feeder = Feeder(self)
         for name in HOST_NAMES[:hosts]:
-            query = "insert into host values (0, 3, %s, %s, 'Linux Debian', 1, 1e9, 1, 0)"
+            query = "insert into host values (0, 3, %s, %s, 'Linux Debian', 1, 1e9, 1, 0, 1e11)"
             self._execute(query, int(time.time()), f"{name}.example.org")
         self.hosts = [number for (number,) in self._select("select id from host order by id")]
 
@@ -437,7 +439,7 @@ class World:
 
     def _compute(self, rows: Rows, instance: int) -> tuple[Report, str]:
         assert self.compute is not None
-        name = input_files(rows.xml)[-1][0]
+        name = input_files(rows.xml)[1][0]
         try:
             output = self.compute(self.download(name).read_bytes())
         except FileNotFoundError:
@@ -468,16 +470,26 @@ class World:
         files.mkdir(parents=True)
         output = Path(self._upload_path(rows, instance)).name
         links = {"out": output}
-        for open_name, (name, _) in zip(("slave.zip", "in"), input_files(rows.xml), strict=True):
+        open_names = re.findall("<open_name>(.*?)</open_name>", rows.xml)
+        for open_name, (name, _) in zip(open_names, input_files(rows.xml), strict=True):
             (files / name).write_bytes(self.download(name).read_bytes())
             links[open_name] = name
         for open_name, name in links.items():
             (slot / open_name).write_text(f"<soft_link>../../{PROJECT}/{name}</soft_link>\n")
         (slot / "init_data.xml").write_text(
             f"<app_init_data>\n<result_name>{rows.workunit.name}_{instance}</result_name>\n"
+            f"<ncpus>{self._reserved_cores()}</ncpus>\n"
             "<wu_cpu_time>0.0</wu_cpu_time>\n</app_init_data>\n"
         )
         return slot
+
+    def _reserved_cores(self) -> int:
+        """Return the cores that the plan class of the newest app version makes a client reserve."""
+        rows = self._select("select plan_class from app_version where not deprecated order by id")
+        if not rows or not rows[-1][0]:
+            return 1
+        classes = ElementTree.parse(self.project.root / "plan_class_spec.xml")
+        return int(classes.findtext(f"plan_class[name='{rows[-1][0]}']/max_threads", ""))
 
     def expire(self, name: str) -> None:
         """Let the deadline of every running instance of a workunit pass."""

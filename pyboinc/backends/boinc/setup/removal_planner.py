@@ -14,6 +14,7 @@ from collections.abc import Callable, Mapping
 from pathlib import Path
 
 from pyboinc.app_versions import versions_in
+from pyboinc.backends.boinc.app_cores import platform_for
 from pyboinc.backends.boinc.app_versions import VersionId
 from pyboinc.backends.boinc.archives import ARCHIVE_NAME_PATTERN
 from pyboinc.backends.boinc.batch_registration import BatchRegistration
@@ -23,6 +24,7 @@ from pyboinc.backends.boinc.project import CONFIG_XML, PYBOINC_FOLDER
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.change_list import SetupPlan
 from pyboinc.backends.boinc.setup.config_editor import with_host_name
+from pyboinc.backends.boinc.setup.cores_planner import plan_class_file
 from pyboinc.backends.boinc.setup.daemon_processes import plan_restart
 from pyboinc.backends.boinc.setup.owned_project import PROJECT_XML, PYBOINC_RECORD, OwnedProject
 from pyboinc.backends.boinc.setup.privacy_planner import (
@@ -32,8 +34,10 @@ from pyboinc.backends.boinc.setup.privacy_planner import (
 )
 from pyboinc.backends.boinc.setup.registration import RetireVersions
 from pyboinc.backends.boinc.setup.steps import Delete, SetMode, WriteFile
+from pyboinc.backends.boinc.staging import staged_paths
 from pyboinc.backends.boinc.xml_elements import Element, parse, remove_element, undo_edits
 from pyboinc.errors import BackendError, ConfigurationError
+from pyboinc.jobdir.large_file_store import STORED_NAME_PATTERN
 from pyboinc.messages.formatting import shell_quote, shorten_list
 from pyboinc.os_support import disk
 
@@ -92,6 +96,7 @@ class RemovalPlanner:
         self._plan_project_inc()
         self._plan_backups(restored)
         self._plan_app_versions()
+        plan_class_file(project, self._plan, cores=1)
         self._plan_installed_files()
         self._plan_files_of_batches()
         self._plan_directories()
@@ -104,11 +109,14 @@ class RemovalPlanner:
         """Plan to retire and delete the app versions that hosts no longer get."""
         project = self._project
         registered = registration.read_registration(project.login, project.app)
-        newest = {version.platform: version.number for version in sorted(registered.active)}
+        # A version is replaced by a newer one for its platform, whatever cores each reserves.
+        newest = {platform_for(name, 1): number for number, name in sorted(registered.active)}
         directory = f"apps/{project.app}"
         installed = versions_in(project.path(directory))
         replaced = [
-            version for version in installed if version.number < newest.get(version.platform, 0)
+            version
+            for version in installed
+            if version.number < newest.get(platform_for(version.platform, 1), 0)
         ]
         if replaced and not self._force:
             _refuse_while_jobs_are_unfinished(project)  # a host may be downloading these files
@@ -215,13 +223,13 @@ class RemovalPlanner:
         for name in _list_contents(project.root / "templates"):
             if re.fullmatch(rf"{project.app}_[0-9a-f]{{16}}_in", name):
                 self._plan_delete(f"templates/{name}")
-        archives: set[str] = set()
+        staged: set[str] = set()
         for batch in _list_contents(pyboinc_folder / "archives"):
-            archives.update((pyboinc_folder / "archives" / batch).read_text().split())
-        for archive in sorted(filter(ARCHIVE_NAME_PATTERN.fullmatch, archives)):
-            name = project.relative_name(project.download_path(archive))
-            self._plan_delete(name)
-            self._plan_delete(f"{name}.md5")
+            staged.update((pyboinc_folder / "archives" / batch).read_text().split())
+        for name in sorted(staged):
+            if ARCHIVE_NAME_PATTERN.fullmatch(name) or STORED_NAME_PATTERN.fullmatch(name):
+                for path in staged_paths(project, name):
+                    self._plan_delete(project.relative_name(path))
         for directory in ("batches", "failed", "archives"):
             for name in _list_contents(pyboinc_folder / directory):
                 self._plan_delete(f"{PYBOINC_FOLDER}/{directory}/{name}")

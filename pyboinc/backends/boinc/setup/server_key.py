@@ -65,6 +65,8 @@ class AddBuiltVersions:
 
     project: OwnedProject
     build: BuildVersions
+    #: the cores that hosts reserve for every job
+    cores: int = 1
 
     def describe(self) -> str:
         return "build  app versions, and add them to apps/, project.xml and the database"
@@ -79,7 +81,8 @@ class AddBuiltVersions:
         version = next_version_text(used) if used else _FIRST_VERSION
         with tempfile.TemporaryDirectory(prefix="pyboinc-setup-") as output:
             self.build(project.app, version, public_key, Path(output))
-            VersionPlanner(project, plan, force=False).plan_versions(Path(output), public_key)
+            planner = VersionPlanner(project, plan, force=False)
+            planner.plan_versions(Path(output), public_key, self.cores)
         _carry_out(plan, project)
 
 

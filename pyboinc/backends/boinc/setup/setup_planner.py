@@ -12,7 +12,6 @@ only the public key.
 from __future__ import annotations
 
 import os
-import re
 import stat
 from contextlib import suppress
 from dataclasses import dataclass
@@ -33,6 +32,7 @@ from pyboinc.backends.boinc.setup import daemon_processes, registration
 from pyboinc.backends.boinc.setup.account import CreateAccount, account_address, attach_command
 from pyboinc.backends.boinc.setup.change_list import RememberDecisions, SetupPlan
 from pyboinc.backends.boinc.setup.config_editor import ConfigEditor, with_host_name
+from pyboinc.backends.boinc.setup.cores_planner import plan_cores
 from pyboinc.backends.boinc.setup.feeder_planner import FeederPlanner
 from pyboinc.backends.boinc.setup.neighbours import read_neighbours
 from pyboinc.backends.boinc.setup.owned_project import OwnedProject
@@ -46,7 +46,6 @@ from pyboinc.errors import ConfigurationError, RejectedArchive
 DEFAULT_MAX_OUTPUT_BYTES = 64_000_000
 
 _SHARED_DIRECTORY_BITS = stat.S_ISGID | stat.S_IRWXU | stat.S_IRWXG
-_SIZE_LIMIT_PATTERN = re.compile(rb"<max_nbytes>([0-9]+)</max_nbytes>")
 
 # Without <report_immediately/>, hosts would report only when they next ask for work.
 _OUTPUT_TEMPLATE = """\
@@ -79,6 +78,7 @@ failed/      For each batch, a line for each failed job, written by bin/pyboinc_
              BATCH.replaced lists workunits with outdated code, whose outputs are discarded.
 kept/        Outputs that could not be delivered; the batch's program collects them from here.
 archives/    For each batch, the archives of job code that it needs in the download directory.
+             BATCH.large lists its large input files there.
              BATCH.secret is the key from which the names of its inputs there are derived.
 public_key   The key with which volunteers' computers verify those archives.
 setup.json   The changes that `pyboinc setup` made to this project.
@@ -111,6 +111,8 @@ class SetupRequest:
     #: whether anybody may create an account.  With None, the first setup of a *private* project
     #: forbids it; that is a project with a server key, whose hosts work for no other app.
     open_accounts: bool | None = None
+    #: the cores that hosts reserve for every job
+    cores: int | None = None
 
 
 class SetupPlanner:
@@ -151,7 +153,8 @@ class SetupPlanner:
             self._plan.ensure_file(_REMOTE_APPS_FILE, _REMOTE_APPS.encode())
         # Keep BOINC's web pages from sending the app's outputs to anybody but their owner.
         plan_output_guard(self._project, self._plan)
-        self._plan_key_and_versions()
+        cores = plan_cores(self._project, self._plan, self._request.cores, self._request.force)
+        self._plan_key_and_versions(cores)
         new_config = self._plan_config_xml()
         # The template may make the output optional.  So it is written after config.xml has replaced
         # the old validator, which might accept a job without an output.
@@ -181,7 +184,7 @@ class SetupPlanner:
             if key.is_file() and key.stat().st_mode & (stat.S_IRWXG | stat.S_IRWXO):
                 self._plan.steps.append(SetMode(self._project.relative_name(key), 0o600))
 
-    def _plan_key_and_versions(self) -> None:
+    def _plan_key_and_versions(self, cores: int) -> None:
         project = self._project
         request = self._request
         steps = self._plan.steps
@@ -209,10 +212,10 @@ class SetupPlanner:
             if has_database and not attach_command(project):
                 steps.append(CreateAccount(project))
             if request.build and not request.apps and not project.record.has_versions:
-                steps.append(AddBuiltVersions(project, request.build))
+                steps.append(AddBuiltVersions(project, request.build, cores))
                 return
         planner = VersionPlanner(project, self._plan, request.force, request.public_key)
-        planner.plan_versions(request.apps, public_key)
+        planner.plan_versions(request.apps, public_key, cores)
 
     def _uses_server_key(self) -> bool:
         """Return whether the project's key is, or is to be, the private key on this server."""
@@ -332,8 +335,8 @@ class SetupPlanner:
         limit = DEFAULT_MAX_OUTPUT_BYTES
         if self._request.output_limit:
             limit = self._request.output_limit
-        elif was_written_by_setup and (match := _SIZE_LIMIT_PATTERN.search(before or b"")):
-            limit = int(match[1])
+        elif was_written_by_setup:
+            limit = self._project.read_output_limit() or limit
         # With <optional/>, a host reports a failed slave as a success that has no output.  That is
         # safe only if the validator rejects such a result, and if the project keeps its stderr,
         # which holds the error message.

@@ -7,15 +7,21 @@ then register both in the database.
 A version *trusts* the public key that was built into it: it runs only archives that were signed
 with the matching private key.  To *retire* a version is to mark it as deprecated, so that hosts do
 not get it any more.
+
+If the app has several cores, the name of the directory also has their plan class (see
+``app_cores.py``).  When that number changes, the current versions are *moved*: they are copied to
+the new name and registered again, and the old ones are retired.  Hosts download nothing again.
 """
 
 from __future__ import annotations
 
 import stat
+from collections.abc import Collection, Iterable
 from pathlib import Path
 
 from pyboinc.app_versions import Version, versions_in
 from pyboinc.backends.boinc import app_versions
+from pyboinc.backends.boinc.app_cores import platform_for
 from pyboinc.backends.boinc.app_versions import VersionAdvice, VersionContents, VersionId
 from pyboinc.backends.boinc.setup import registration
 from pyboinc.backends.boinc.setup.change_list import SetupPlan
@@ -28,7 +34,7 @@ from pyboinc.backends.boinc.setup.registration import (
 )
 from pyboinc.backends.boinc.xml_elements import insert_element, parse
 from pyboinc.errors import ConfigurationError
-from pyboinc.messages.formatting import shell_quote
+from pyboinc.messages.formatting import pluralize, shell_quote
 from pyboinc.slave.archive import key_id
 
 _PLATFORM_TITLES = {
@@ -64,10 +70,18 @@ class VersionPlanner:
         self._registered = registration.read_registration_if_possible(project.login, project.app)
         """The app's rows in the database; None if it is down, in which case they are inferred."""
 
-    def plan_versions(self, build_directory: Path | None, public_key: str | None) -> None:
-        """Plan to add the versions in *build_directory*, if any, and to register all versions."""
-        built = _find_built_versions(build_directory, self._project.app) if build_directory else {}
-        current = self._read_current_versions()
+    def plan_versions(
+        self, build_directory: Path | None, public_key: str | None, cores: int
+    ) -> None:
+        """Plan to add the versions in *build_directory*, if any, and to register all versions.
+
+        All of them are to reserve this many *cores*.
+        """
+        found = _find_built_versions(build_directory, self._project.app) if build_directory else {}
+        built = {_with_cores(version, cores): source for version, source in found.items()}
+        moved = self._find_versions_to_move(cores, built)
+        built |= moved
+        current = self._read_current_versions(cores)
         newest = dict(current)
         added = []
         for version, source in built.items():
@@ -87,11 +101,39 @@ class VersionPlanner:
                 newest[version.platform] = contents
         if public_key and not newest:
             self._plan.notes.append(f"no app version yet; to add some, run: {self._advice()}")
-        self._plan_registration(sorted(self._installed.union(built)))
+        self._plan_registration(sorted(self._installed.union(built)), moved)
         if self._registered is not None:
+            self._plan_core_retirements(self._registered, cores)
             self._plan_retirements(list(newest.values()))
             if public_key:
                 self._plan_key_retirements(self._registered, added, key_id(public_key))
+
+    def _find_live_versions(self) -> list[Version]:
+        """Return the installed versions that are not retired; none if the database is down."""
+        if self._registered is None:
+            return []
+        return [version for version in sorted(self._installed) if not self._is_retired(version)]
+
+    def _find_versions_to_move(self, cores: int, built: Iterable[Version]) -> dict[Version, Path]:
+        """Return the directories of the newest versions that lack *cores*, by their new names."""
+        live = self._find_live_versions()
+        # Among equal numbers the last one wins, which is the one that needs no move.
+        candidates = sorted(
+            [*live, *built], key=lambda each: (each.number, each == _with_cores(each, cores))
+        )
+        newest = {platform_for(version.platform, cores): version for version in candidates}
+        return {
+            _with_cores(version, cores): self._project.path(f"{self._app_directory}/{version}")
+            for platform, version in newest.items()
+            if version.platform != platform
+        }
+
+    def _plan_core_retirements(self, registered: AppRegistration, cores: int) -> None:
+        """Plan to retire the versions that reserve another number of *cores*."""
+        ids = registered.active.union(map(VersionId.of, self._find_live_versions()))
+        if stale := [each for each in ids if each.platform != platform_for(each.platform, cores)]:
+            reason = f"jobs of this app have {pluralize(cores, 'core')} now"
+            self._plan.steps.append(RetireVersions(self._project, stale, reason))
 
     def _plan_key_retirements(
         self, registered: AppRegistration, added: list[VersionContents], key: str
@@ -110,11 +152,12 @@ class VersionPlanner:
             reason = "it trusts another key, and would refuse every job"
             self._plan.steps.append(RetireVersions(self._project, sorted(stale), reason))
 
-    def _read_current_versions(self) -> dict[str, VersionContents]:
-        """Return the version that hosts currently get, by platform."""
+    def _read_current_versions(self, cores: int) -> dict[str, VersionContents]:
+        """Return the version that hosts currently get, by its platform's name for *cores*."""
         ids = self._registered.active if self._registered else map(VersionId.of, self._installed)
         versions = app_versions.read_newest_versions(ids, self._project)
-        return {version.id.platform: version for version in versions}
+        versions.sort(key=lambda version: version.id)
+        return {platform_for(version.id.platform, cores): version for version in versions}
 
     def _advice(self, rejected: VersionContents | None = None) -> VersionAdvice:
         rows = self._registered.versions if self._registered else {}
@@ -143,9 +186,15 @@ class VersionPlanner:
     def _check_files(self, new: VersionContents, source: Path) -> None:
         """Refuse a version that was registered with other files; hosts cache files by name."""
         rows = self._registered.versions if self._registered else {}
-        if new.id not in rows:
-            return
-        if not registration.files_match(rows[new.id], source, self._project.read_code_sign_key()):
+        # The files of a version have the same names, however many cores it reserves.
+        earlier = [
+            row
+            for (number, platform), row in rows.items()
+            if (number, platform_for(platform, 1))
+            == (new.id.number, platform_for(new.id.platform, 1))
+        ]
+        key = self._project.read_code_sign_key()
+        if not all(registration.files_match(row, source, key) for row in earlier):
             raise ConfigurationError(
                 f"the project had {new.id} before, with other files, and volunteers who have those "
                 "would never download these; to build the next version, run: "
@@ -179,8 +228,11 @@ class VersionPlanner:
             )
         self._plan.ensure_file(target, data, is_program=bool(source.stat().st_mode & stat.S_IXUSR))
 
-    def _plan_registration(self, versions: list[Version]) -> None:
-        """Plan to add the app, the platforms and the *versions* that the database lacks."""
+    def _plan_registration(self, versions: list[Version], moved: Collection[Version]) -> None:
+        """Plan to add the app, the platforms and the *versions* that the database lacks.
+
+        The *moved* ones among them are added again if the app has had the same cores before.
+        """
         project = self._project
         # Drop the suffix "__PLAN_CLASS", which marks a version that needs special hardware.
         platforms = {version.platform.partition("__")[0] for version in versions}
@@ -195,7 +247,12 @@ class VersionPlanner:
             self._plan.steps.append(
                 Register(["bin/xadd"], "adds the app", project, labels, versions)
             )
-        revived = [version for version in versions if self._was_removed(version)]
+        # `--remove` has deleted the files of a retired version that is not installed.
+        revived = [
+            version
+            for version in filter(self._is_retired, versions)
+            if version in moved or version not in self._installed
+        ]
         if revived:
             self._plan.steps.append(
                 ForgetRetiredVersions(project, list(map(VersionId.of, revived)))
@@ -210,10 +267,9 @@ class VersionPlanner:
             purpose = f"adds {', '.join(missing)}"
             self._plan.steps.append(Register(command, purpose, project, set(missing), versions))
 
-    def _was_removed(self, version: Version) -> bool:
-        """Return whether `--remove` has deleted the files of *version* and retired its row."""
+    def _is_retired(self, version: Version) -> bool:
         row = self._registered.versions.get(VersionId.of(version)) if self._registered else None
-        return row is not None and row.is_deprecated and version not in self._installed
+        return row is not None and row.is_deprecated
 
     def _plan_project_xml(self, platforms: set[str]) -> None:
         """Plan to add the app and the *platforms* to project.xml, which ``bin/xadd`` reads."""
@@ -245,6 +301,10 @@ class VersionPlanner:
                 modules = ", ".join(sorted(missing))
                 reason = f"newer versions have {modules}: jobs that import it would fail there"
                 self._plan.steps.append(RetireVersions(self._project, [version.id], reason))
+
+
+def _with_cores(version: Version, cores: int) -> Version:
+    return version._replace(platform=platform_for(version.platform, cores))
 
 
 def _find_built_versions(directory: Path, app: str) -> dict[Version, Path]:

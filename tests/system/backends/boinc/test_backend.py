@@ -51,7 +51,7 @@ from pyboinc.backends.boinc.archives import NotSigned
 from pyboinc.backends.boinc.backend import BoincBackend
 from pyboinc.backends.boinc.batch_rows import BatchState
 from pyboinc.backends.boinc.batch_table import create_batch
-from pyboinc.backends.boinc.create_work import input_template, template_path
+from pyboinc.backends.boinc.create_work import JobShape, input_template, template_path
 from pyboinc.backends.boinc.database import Database
 from pyboinc.backends.boinc.permissions import explain_access_denied, user_name
 from pyboinc.backends.boinc.project import Project
@@ -576,7 +576,9 @@ def test_files_are_staged_where_clients_expect_them(create_harness: CreateHarnes
 
 
 def test_template_states_every_limit_explicitly(create_harness: CreateHarness) -> None:
-    text = input_template(Limits(delay_bound=0.5, memory=1e8, fpops=1e10, quorum=2, max_errors=3))
+    text = input_template(
+        JobShape(Limits(delay_bound=0.5, memory=1e8, fpops=1e10, quorum=2, max_errors=3))
+    )
     limits = dict(re.findall(r"<(\w+)>([^<]+)</\1>", text.split("<workunit>")[1]))
     assert limits["delay_bound"] == "1"
     assert (limits["min_quorum"], limits["target_nresults"]) == ("2", "2")
@@ -584,7 +586,9 @@ def test_template_states_every_limit_explicitly(create_harness: CreateHarness) -
     assert (limits["rsc_fpops_est"], limits["rsc_fpops_bound"]) == ("1e+10", "1e+15")
     assert "<file_info/>" not in text
     assert "<sticky_lifetime>172800</sticky_lifetime>" in text
-    assert template_path("pyboinc", text) != template_path("pyboinc", input_template(Limits()))
+    assert template_path("pyboinc", text) != template_path(
+        "pyboinc", input_template(JobShape(Limits()))
+    )
     harness = create_harness()
     harness.call(1)
     harness.call(2, priority=5)

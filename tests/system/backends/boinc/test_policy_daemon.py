@@ -167,6 +167,31 @@ def test_core_may_queue_a_job_of_minutes_unless_its_deadline_is_near(
     assert scenario.limit() == limit
 
 
+def test_limit_per_core_shrinks_if_each_job_occupies_several(
+    create_scenario: CreateScenario,
+) -> None:
+    scenario = create_scenario()
+    scenario.harness.project.set_up(cores=2)
+    scenario.execute("update host set p_ncpus=2")
+    scenario.submit(30)
+    scenario.review()
+    assert scenario.limit() == 3  # a host runs one job at a time, and may hold six
+
+
+@pytest.mark.parametrize(("idle_cores", "backups"), [(1, []), (2, ["0_1"])])
+def test_backup_is_made_only_for_a_host_with_the_cores_of_a_job(
+    create_scenario: CreateScenario, idle_cores: int, backups: list[str]
+) -> None:
+    scenario = create_scenario()
+    scenario.harness.project.set_up(cores=2)
+    scenario.execute("update host set p_ncpus=if(id=1, 2, %s)", idle_cores)
+    scenario.submit(1)
+    scenario.send(0, 0, host=1)
+    scenario.switch_off(1)
+    scenario.review()
+    assert scenario.unsent() == backups
+
+
 def test_job_that_waits_behind_a_long_one_gets_a_backup(create_scenario: CreateScenario) -> None:
     scenario = create_scenario()
     scenario.submit(2)

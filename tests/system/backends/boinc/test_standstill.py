@@ -68,6 +68,30 @@ def wait_for_message(harness: BoincHarness, capsys: pytest.CaptureFixture[str], 
     return line
 
 
+def test_master_reports_that_no_host_has_the_disk_space_for_a_job(
+    submit_batch: SubmitBatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    harness = submit_batch(2, disk=50e9)
+    harness.project.execute("update result set create_time=create_time-100")
+    harness.project.execute("update host set d_free=id*1e9")
+    line = wait_for_message(harness, capsys, "of disk space")
+    assert "no computer that could run it has more than 12 GB free; free some space" in line
+
+
+def test_master_reports_that_no_host_has_the_cores_for_a_job(
+    submit_batch: SubmitBatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    harness = submit_batch(2)
+    harness.project.set_up(cores=8, force=True)
+    harness.project.execute("update result set create_time=create_time-100")
+    harness.project.execute("update host set p_ncpus=4 where id=2")
+    # This host would do, but it is gone.
+    harness.project.execute("update host set p_ncpus=8, rpc_time=rpc_time-1000 where id=1")
+    line = wait_for_message(harness, capsys, "each occupies 8 cores")
+    assert "no computer that asks for work has more than 4;" in line
+    assert line.endswith("--cores 4")
+
+
 def test_master_reports_why_no_job_is_sent(
     submit_batch: SubmitBatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
