@@ -67,8 +67,8 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-_STANDARD_NAMES = ("Executor", "Pool", "ProcessPoolExecutor")
-"""Public names that the standard library has too.
+_COMMON_NAMES = ("Executor", "Pool", "ProcessPoolExecutor", "load_results")
+"""Public names that the standard library has too, or that a program may well use itself.
 
 ``from pyboinc import *`` skips any of them that the importing module has already defined.
 """
@@ -85,10 +85,10 @@ It must not replace a program's own class with a common name such as ``Configura
 
 def __getattr__(name: str) -> Any:
     if name == "__all__":
-        already_defined = sys._getframe(1).f_globals.keys() & _STANDARD_NAMES
-        # A program may well have its own function load_results.
-        left_out = {*already_defined, *_SPECIFIC_ERRORS, "load_results"}
-        return [public for public in MODULE_BY_NAME if public not in left_out]
+        already_defined = sys._getframe(1).f_globals.keys() & _COMMON_NAMES
+        return [
+            public for public in MODULE_BY_NAME if public not in already_defined | _SPECIFIC_ERRORS
+        ]
     if name not in MODULE_BY_NAME:
         raise AttributeError("module 'pyboinc' has no attribute %r" % name)
     try:

@@ -29,7 +29,13 @@ from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.jobdir.large_file_store import IncomingFile, LargeFileStore
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.os_support import disk
-from pyboinc.slave.large_files import LARGE_FILES_MEMBER, MAX_LARGE_FILES, LargeFile, to_member
+from pyboinc.slave.large_files import (
+    LARGE_FILES_MEMBER,
+    MAX_LARGE_FILE_BYTES,
+    MAX_LARGE_FILES,
+    LargeFile,
+    to_member,
+)
 
 Sources = Mapping[LargeFile, Path]
 """Large files, each with the user's file that has its content."""
@@ -48,6 +54,11 @@ def describe(job_directory: Path, paths: Mapping[str, Path], is_of_call: bool = 
                     "connections, or send a copy"
                 )
             status = os.stat(path)
+            if status.st_size > MAX_LARGE_FILE_BYTES:
+                raise ArchiveTooLarge(
+                    f"{path} has {status.st_size:,} bytes, and {MAX_LARGE_FILE_BYTES:,} is the "
+                    "most that can be sent; split it, and let each call name its own parts"
+                )
             digest = file_digest(str(path))
         except OSError as error:
             raise unreadable_file_error(path, error) from None

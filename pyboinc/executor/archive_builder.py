@@ -31,7 +31,7 @@ from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
 from pyboinc.executor import simulation_hooks
-from pyboinc.executor.archive_for_volunteers import JobFiles, Needs, VolunteerArchive
+from pyboinc.executor.archive_for_volunteers import Needs, PreparedJob, VolunteerArchive
 from pyboinc.executor.call_reads import (
     ARGUMENTS,
     MISSING,
@@ -204,7 +204,7 @@ class ArchiveBuilder:
             bundle = replace(bundle, notes=tuple(map(_explain_replaced, replaced)))
         return VolunteerArchive(self.function, revision, needs, bundle)
 
-    def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> JobFiles:
+    def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> PreparedJob:
         """Return the stored archive and the input of a job.  Unlike a trial, it may stop early."""
         limit = overrun_seconds(self.settings, calls, self.call_time.seconds)
         job = archive.prepare_job(calls, self.store.guard, self.launcher.max_output, limit)
@@ -212,7 +212,9 @@ class ArchiveBuilder:
             self.store.archives.store(job.bundle)
         return job
 
-    def _prepare_trial(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> JobFiles:
+    def _prepare_trial(
+        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
+    ) -> PreparedJob:
         job = archive.prepare_job(calls, self.store.guard, self.launcher.max_output)
         self.store.archives.store_large_files(job.bundle)
         return job
@@ -404,7 +406,7 @@ def _explain_replaced(name: str) -> str:
     )
 
 
-def _passed_trial_marker(needs: Needs, job: JobFiles) -> Path | None:
+def _passed_trial_marker(needs: Needs, job: PreparedJob) -> Path | None:
     """Return the path that is created when this trial passes; None outside a simulation.
 
     A simulation starts the same program many times, and the trial takes most of each start.  The

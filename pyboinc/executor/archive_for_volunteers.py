@@ -122,7 +122,7 @@ def output_roots(function: FunctionForVolunteers) -> list[str]:
     return [program.working_directory, os.path.dirname(program.script) or program.job_directory]
 
 
-class JobFiles(NamedTuple):
+class PreparedJob(NamedTuple):
     """The *bundle* that a job runs, and its encoded *input*."""
 
     bundle: Bundle
@@ -153,7 +153,7 @@ class VolunteerArchive:
         guard: CredentialGuard,
         max_output: int,
         overrun_seconds: float | None = None,
-    ) -> JobFiles:
+    ) -> PreparedJob:
         """Return the archive and the input of a job that runs *calls*.
 
         The input has the values and files that this archive lacks, which *guard* checks for
@@ -176,7 +176,7 @@ class VolunteerArchive:
         attachments |= overrun_attachments(overrun_seconds)
         attachments |= limit_attachments(max_output) if self.needs.outputs else {}
         job_input = encode_job_input(self.function.name, calls, attachments)
-        return JobFiles(self._bundle_with(files.large), job_input)
+        return PreparedJob(self._bundle_with(files.large), job_input)
 
     def _bundle_with(self, paths: Mapping[str, Path]) -> Bundle:
         """Return the variant of the archive that also lists the large files at *paths*."""
@@ -208,7 +208,7 @@ class VolunteerArchive:
         return paths
 
 
-class _DataFiles(NamedTuple):
+class _FilesToSend(NamedTuple):
     """Files to send, by name: the content of the *small* ones, and the paths of the *large*."""
 
     small: dict[str, bytes]
@@ -219,12 +219,12 @@ class _DataFiles(NamedTuple):
         yield from credentials_in_large_files(self.large)
 
 
-def _split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> _DataFiles:
+def _split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> _FilesToSend:
     """Read those of the *paths* that are not sent apart to stay within *limit* bytes."""
     sizes = {name: size_of(path) for name, path in paths.items()}
     large = {name: paths[name] for name in choose_large_files(sizes, other_bytes, limit)}
     small = {name: content_to_send(path) for name, path in paths.items() if name not in large}
-    return _DataFiles(small, large)
+    return _FilesToSend(small, large)
 
 
 def _describe_large_files(
@@ -396,7 +396,9 @@ def _manifest(
     }
 
 
-def _read_data_files(function: FunctionForVolunteers, needs: Needs) -> tuple[_DataFiles, list[str]]:
+def _read_data_files(
+    function: FunctionForVolunteers, needs: Needs
+) -> tuple[_FilesToSend, list[str]]:
     """Return the data files to send, and those that are withheld, each with the reason."""
     program = function.program
     paths: dict[str, Path] = {}

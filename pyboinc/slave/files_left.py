@@ -11,7 +11,7 @@ import sys
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
-    from collections.abc import Container, Iterator, Mapping, Sequence
+    from collections.abc import Callable, Container, Iterator, Mapping, Sequence
 
 FILES_LEFT_ADVICE = (
     "which stays on the computer that runs it: return what you need, or name the file in the "
@@ -32,20 +32,24 @@ def is_log_file(name: str) -> bool:
     return re.search(_LOG_FILE_PATTERN, name) is not None
 
 
-def walk_visible(directory: str, prefix: str = "") -> Iterator[tuple[str, str]]:
+def walk_files(
+    directory: str, shows_hidden: Callable[[str], bool] = lambda name: False, prefix: str = ""
+) -> Iterator[tuple[str, str]]:
     """Yield the relative name and the path of each entry under *directory* that is no directory.
 
-    Hidden entries and Python's cache are left out, and links are not followed.
+    Python's cache is left out, and links are not followed.  Hidden entries are left out, except in
+    the subdirectories for whose names *shows_hidden* returns True.
     """
     try:
         entries = sorted(os.scandir(directory), key=lambda entry: (entry.is_dir(), entry.name))
     except FileNotFoundError:  # the job has removed it
         return
     for entry in entries:
-        if entry.name.startswith(".") or entry.name == "__pycache__":
+        is_hidden = entry.name.startswith(".") and not (prefix and shows_hidden(prefix[:-1]))
+        if is_hidden or entry.name == "__pycache__":
             continue
         if entry.is_dir(follow_symlinks=False):
-            yield from walk_visible(entry.path, f"{prefix}{entry.name}/")
+            yield from walk_files(entry.path, shows_hidden, f"{prefix}{entry.name}/")
         else:
             yield prefix + entry.name, entry.path
 
@@ -57,7 +61,7 @@ def files_in(directory: str, excluded: Container[str] = ()) -> list[str]:
     """
     names = []
     try:
-        for name, path in walk_visible(directory):
+        for name, path in walk_files(directory):
             if path not in excluded and not is_log_file(name):
                 names.append(name)
             if len(names) == _MAX_FILES_COUNTED:

@@ -13,7 +13,7 @@ from fnmatch import fnmatchcase
 from pyboinc.codec.output_files import MAX_FILES, check_names, header
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.files import is_unchanged, read_bytes
-from pyboinc.slave.files_left import walk_visible
+from pyboinc.slave.files_left import walk_files
 from pyboinc.slave.large_files import CHUNK_BYTES
 
 TYPE_CHECKING = False
@@ -56,7 +56,9 @@ def find_written(
     them.  Raises :class:`SlaveError` if a declared file cannot be returned.
     """
     paths = {}
-    for name, path in walk_visible(directory):
+    # Hidden files cannot be returned.  But a directory such as a Zarr store is incomplete without
+    # its own, so those are an error.
+    for name, path in walk_files(directory, lambda parent: is_declared(parent, patterns)):
         if not is_declared(name, patterns) or (path in given and is_unchanged(path)):
             continue
         if not stat.S_ISREG(os.lstat(path).st_mode):
@@ -73,7 +75,9 @@ def find_written(
     try:
         check_names(paths)
     except RejectedResult as error:
-        raise SlaveError(f"the job cannot return its files: {error}; rename that file") from None
+        raise SlaveError(
+            f"the job cannot return its files: {error}; rename that file, or put it into a zip file"
+        ) from None
     return paths
 
 

@@ -211,9 +211,10 @@ def test_slave_that_only_writes_results_to_files_gets_warning(
     notes = pack_slave(job_directory, text).notes
 
     expected = (
-        f"app_slave.py writes {reported}, which stays on the computer that runs it: return what"
+        f"app_slave.py writes {reported}, which stays on the computer that runs it: return what "
+        "you need, or name the file in the setting outputs"
     )
-    assert [note.removesuffix(" you need") for note in notes] == ([expected] if reported else [])
+    assert list(notes) == ([expected] if reported else [])
 
 
 def test_data_is_found_relative_to_slave_or_job_directory(job_directory: Path) -> None:
@@ -305,7 +306,7 @@ def test_oversized_data_is_not_read(
     monkeypatch.setattr(send_policy, "MAX_AUTOMATIC_BYTES", 1 << 50)
     os.truncate(job_directory / "tables/a.npy", 1 << 42)
     text = "" if include else "np.load(f'tables/{name}.npy')"
-    with pytest.raises(ConfigurationError, match=r"largest is tables/a\.npy with 4,398,.* input$"):
+    with pytest.raises(ConfigurationError, match=r"tables/a\.npy has 4,398,.* parts$"):
         pack_slave(job_directory, text, include=include)
 
 

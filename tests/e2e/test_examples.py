@@ -16,7 +16,7 @@ pytestmark = pytest.mark.unmeasured
 
 EXAMPLES = ROOT / "examples"
 
-NAMES = ["sum_of_squares", "hyper_parameters", "evolution"]
+NAMES = ["sum_of_squares", "hyper_parameters", "evolution", "asteroid_search"]
 
 PROGRAMS = sorted([*EXAMPLES.glob("*/app_master.py"), *EXAMPLES.glob("pools/*.py")])
 QUICK = EXAMPLES / "evolution" / "app_master.py"
@@ -56,7 +56,10 @@ runpy.run_path(sys.argv[0], run_name="__main__")
 @pytest.fixture
 def example(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """A copy of the example that the test asks for by name."""
-    return Path(shutil.copytree(EXAMPLES / request.param, tmp_path / request.param))
+    copy = Path(shutil.copytree(EXAMPLES / request.param, tmp_path / request.param))
+    if (copy / "make_exposures.py").exists():
+        run_python(copy, "make_exposures.py", "140")  # just too many for an archive
+    return copy
 
 
 def expected_output(example: Path) -> str:
@@ -101,6 +104,15 @@ def test_unreported_instances_rerun_in_own_slots_after_kill(example: Path) -> No
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     run = run_python(example, "app_master.py", *slow)
     assert (run.stdout, run.returncode) == (expected_output(example), 0), run.stderr
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("example", ["asteroid_search"], indirect=True)
+def test_asteroid_search_finds_both_asteroids_and_keeps_their_pictures(example: Path) -> None:
+    run = run_python(example, "app_master.py")
+    assert (run.stdout, run.returncode) == (expected_output(example), 0), run.stderr
+    pictures = {path.name: path.read_bytes()[:14] for path in (example / "finds").iterdir()}
+    assert pictures == dict.fromkeys(["120_310.pgm", "350_90.pgm"], b"P5 440 440 255")
 
 
 @pytest.mark.slow

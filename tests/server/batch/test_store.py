@@ -60,6 +60,7 @@ DIGESTS = {
     5: "c56354dd4b4faf0f",
     6: "6ae160f13f958cd9",
     7: "7ae4f4bae9096f68",
+    8: "f7b521d53be15d80",
 }
 """The digests of migrations that users may have run.  Never change one; newer ones may be added."""
 

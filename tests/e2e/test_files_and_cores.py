@@ -1,0 +1,255 @@
+"""Tests masters whose jobs have large inputs, output files and several cores."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections import Counter
+
+import pytest
+from fake_client import FakeClient
+from hostile_outputs import MALFORMED, PATTERNS, UNDECLARED, output_with
+from masters import Workdir, crash, finish
+from served_masters import address_of, install_keys, wait_briefly
+
+import pyboinc
+from pyboinc import codec
+from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES
+
+MASTER = """
+from pyboinc import pyboinc_call, pyboinc_master
+
+lines = []
+
+def make_calls():
+    for number in range({calls}):
+        pyboinc_call("app_slave.py", number, {of_call})
+
+def handle_result(output, job):
+    lines.append((job.input, output, {{name: path.read_text() for name, path in job.files.items()}}))
+
+pyboinc_master(make_calls, handle_result, {settings})
+print(sorted(lines))
+"""
+
+SLAVE = """
+import os, time
+from pathlib import Path
+from pyboinc import pyboinc_cores, pyboinc_get_input, pyboinc_return_output
+
+number = pyboinc_get_input()
+result = None
+{body}
+pyboinc_return_output(result)
+"""
+
+WRITES_A_FILE = "Path('out.txt').write_text(f'file {number}')"
+WITH_FILES = "[(0, None, {'out.txt': 'file 0'}), (1, None, {'out.txt': 'file 1'})]\n"
+
+
+def program(path, body, settings="", of_call="", calls=2):
+    master = MASTER.format(calls=calls, of_call=of_call, settings=settings)
+    return Workdir(path, {"app_master.py": master, "app_slave.py": SLAVE.format(body=body)})
+
+
+def output_of(workdir, *flags):
+    run = workdir.run(*flags)
+    assert run.code == 0, run.stderr
+    return run.stdout
+
+
+def stored_files(workdir):
+    return {path.name: path.stat().st_ino for path in (workdir / ".pyboinc/large").glob("*")}
+
+
+# Large inputs.
+
+
+@pytest.mark.slow
+def test_large_input_is_stored_once_apart_from_the_code(tmp_path):
+    body = "result = open('data.bin').read(3), os.path.getsize('data.bin')"
+    workdir = program(tmp_path, body, "include=['data.bin']", calls=1)
+    (workdir / "data.bin").write_text("one")
+    os.truncate(workdir / "data.bin", MAX_ARCHIVE_BYTES + 1)
+
+    assert workdir.run(environ=crash("append large file", number=10)).killed
+    assert output_of(workdir) == "[(0, ('one', 64000001), {})]\n"
+    assert sum(path.stat().st_size for path in (workdir / ".pyboinc/bundles").iterdir()) < 10_000
+    stored = stored_files(workdir)
+
+    (workdir / "app_slave.py").write_text(SLAVE.format(body="result = open('data.bin').read(2)"))
+    assert output_of(workdir, "--fresh") == "[(0, 'on', {})]\n"
+    assert stored_files(workdir) == stored
+
+    with open(workdir / "data.bin", "r+") as file:
+        file.write("two")
+    assert output_of(workdir, "--fresh") == "[(0, 'tw', {})]\n"
+    assert len(stored_files(workdir)) == len(stored), "the earlier content is removed"
+    assert stored_files(workdir).keys().isdisjoint(stored)
+
+
+def test_job_gets_only_the_files_of_its_call_and_reruns_when_one_changes(tmp_path):
+    body = "result = open(f'data/{number}.csv').read(), os.listdir('data')"
+    workdir = program(tmp_path, body, of_call="include=[f'data/{number}.csv']")
+    (workdir / "data").mkdir()
+    (workdir / "data/0.csv").write_text("zero")
+    (workdir / "data/1.csv").write_text("one")
+    expected = "[(0, ('zero', ['0.csv']), {}), (1, ('one', ['1.csv']), {})]\n"
+    assert output_of(workdir) == expected
+
+    (workdir / "data/1.csv").write_text("changed")
+    assert output_of(workdir) == expected.replace("one", "changed")
+    assert workdir.calls() == 3
+
+
+@pytest.mark.parametrize(
+    ("include", "message"),
+    [
+        ("['missing.csv']", "include 'missing.csv' is not a file"),
+        ("5", "include: 5"),
+        ("['link.csv']", "leads out of the job directory"),
+    ],
+)
+def test_call_with_a_file_that_cannot_be_sent_is_refused(tmp_path, include, message):
+    workdir = program(tmp_path / "job", "", of_call=f"include={include}")
+    (tmp_path / "outside.csv").write_text("")
+    (workdir / "link.csv").symlink_to(tmp_path / "outside.csv")
+    run = workdir.run()
+    assert run.code != 0
+    assert message in run.stderr
+
+
+# Output files.
+
+
+def test_files_reach_the_handler_also_in_a_replay_and_in_load_results(tmp_path):
+    workdir = program(tmp_path, WRITES_A_FILE, "outputs=['*.txt']")
+    assert workdir.run(environ=crash("unpack output", number=2)).killed
+    assert output_of(workdir) == WITH_FILES
+
+    for path in (workdir / ".pyboinc/outputs").glob("*/out.txt"):
+        assert not os.access(path, os.X_OK)
+        path.write_text("changed by the user")
+    assert output_of(workdir) == WITH_FILES
+    assert workdir.calls() == 2
+
+    results = list(pyboinc.load_results(tmp_path))
+    assert [(each.input, each.output) for each in results] == [(0, None), (1, None)]
+    files = results[1].files
+    assert files["out.txt"].read_text() == "file 1"
+    assert list(files) == files[:] == [files[0]]
+    assert "out.txt" in files
+    with pytest.raises(KeyError, match=r"has not returned in\.txt, but out\.txt"):
+        files["in.txt"]
+
+    workdir.run("--yes", command=[sys.executable, "-m", "pyboinc", "clean"])
+    assert list(tmp_path.rglob("out.txt")) == []
+    with pytest.raises(pyboinc.ConfigurationError, match="has no results"):
+        pyboinc.load_results(tmp_path)
+
+
+def test_load_results_says_how_many_jobs_it_leaves_out(tmp_path, capfd):
+    workdir = program(tmp_path, "assert number", "max_errors=1", calls=4)
+    workdir.run()
+    next((workdir / "old").glob("*_1.out")).write_bytes(output_with({"a.txt": b""}))
+    next((workdir / "old").glob("*_2.out")).unlink()
+
+    assert [result.input for result in pyboinc.load_results(tmp_path)] == [3]
+    assert capfd.readouterr().err == (
+        "pyboinc: load_results left out 3 jobs: 1 failed, 1 refused (its file 'a.txt' does not "
+        "match the setting outputs), 1 unfinished\n"
+    )
+
+
+def test_file_that_is_not_declared_names_the_setting(tmp_path):
+    workdir = program(tmp_path, "open(str(number), 'w').close()", calls=1)
+    (warning,) = (line for line in workdir.run().stderr.splitlines() if "outputs" in line)
+    assert warning.startswith("pyboinc: job 0 ")
+    assert warning.endswith("or name the file in the setting outputs")
+
+
+def test_unclosed_file_of_a_script_is_returned_whole(tmp_path):
+    body = "file = open('out.txt', 'w'); file.write(f'file {number}')"
+    assert output_of(program(tmp_path, body, "outputs=['out.txt']")) == WITH_FILES
+
+
+def test_output_of_ten_times_the_limit_fails_only_its_job(tmp_path):
+    body = "Path('out.txt').write_text('x' * 100_000 * number)"
+    run = program(tmp_path, body, "outputs=['out.txt'], max_output=10_000, max_errors=1").run()
+    assert "1 done, 1 failed" in run.stderr
+    assert "max_output" in run.stderr.replace("-", "_")
+
+
+def test_quorum_compares_files(tmp_path):
+    body = "Path('out.txt').write_text(str(number and time.time_ns()))"
+    run = program(tmp_path, body, "outputs=['out.txt'], quorum=2, max_errors=1").run()
+    assert "1 done, 1 failed" in run.stderr
+
+
+@pytest.mark.slow
+def test_no_hostile_output_of_a_host_reaches_the_handler_or_the_disk(tmp_path):
+    """The first instance of each job returns a hostile output, and the next an honest one."""
+    hostile = [*(data for data, _ in MALFORMED.values()), *UNDECLARED.values()]
+    workdir = program(tmp_path / "job", "", f"outputs={PATTERNS}", calls=len(hostile))
+    install_keys(workdir / ".pyboinc/local")
+    master = workdir.start("--serve=127.0.0.1:0", command=[sys.executable, "app_master.py"])
+    address = address_of(workdir, master)
+    attempts = Counter()
+    host_count = 0
+    while wait_briefly(master):
+        host_count += 1  # a new host each time, since one that keeps failing gets no more work
+        client = FakeClient(address.keys[0], address.post, f"{host_count:032x}", cpus=64)
+        try:
+            client.ask()
+            for name, task in client.tasks.items():
+                honest = output_with({"a.txt": b"honest"}, codec.encode(1))
+                client.finish(name, honest if attempts[task.sequence] else hostile[task.sequence])
+                attempts[task.sequence] += 1
+            client.ask(seconds=0)
+        except OSError:
+            continue  # the server is starting, or has just ended
+
+    run = finish(master)
+    expected = [(number, 1, {"a.txt": "honest"}) for number in range(len(hostile))]
+    assert run.stdout == f"{expected}\n", run.stderr
+    assert min(attempts.values()) == 2
+    assert {path.name for path in (workdir / ".pyboinc/outputs").glob("*/*")} == {"a.txt"}
+    assert list(tmp_path.rglob("escaped.txt")) == []
+
+
+# Several cores.
+
+
+def test_job_knows_its_cores_and_has_as_many_threads(tmp_path):
+    body = "result = pyboinc_cores(), os.environ['OMP_NUM_THREADS']"
+    run = program(tmp_path, body, of_call="cores=1 + 2 * number").run()
+
+    assert run.stdout == "[(0, (1, '1'), {}), (1, (3, '3'), {})]\n"
+    assert "a job needs 3 cores, but this computer has 1 worker" in run.stderr
+
+
+def test_emulator_runs_no_more_cores_than_it_has_workers(tmp_path):
+    body = "start = time.time(); time.sleep(0.1); result = start, time.time(), pyboinc_cores()"
+    workdir = program(tmp_path, body, of_call="cores=1 + number % 3", calls=6)
+    output_of(workdir, "--workers=3")
+
+    jobs = [result.output for result in pyboinc.load_results(tmp_path)]
+    assert [cores for _, _, cores in jobs] == [1, 2, 3, 1, 2, 3]
+    for moment, _, _ in jobs:
+        assert sum(cores for start, end, cores in jobs if start <= moment < end) <= 3
+
+
+@pytest.mark.parametrize(
+    ("setting", "message"),
+    [
+        ("cores=0", "cores"),
+        ("cores=1000", "512"),
+        ("outputs=['../a']", "leads out of a job's working directory"),
+        ("outputs=['.cache']", "names a hidden file"),
+        (r"outputs=['a\\b']", "has a backslash"),
+    ],
+)
+def test_invalid_setting_gets_one_line(tmp_path, setting, message):
+    run = program(tmp_path, "", setting).run()
+    (line,) = run.stderr.splitlines()
+    assert message in line

@@ -1,0 +1,188 @@
+"""Tests pools whose calls read large files, return files and use several cores on hosts."""
+
+from __future__ import annotations
+
+import os
+import sys
+from types import SimpleNamespace
+
+import pytest
+from hostile_outputs import NAMES
+from masters import Workdir
+from served_pools import run
+
+import pyboinc
+from pyboinc import codec
+from pyboinc.errors import RejectedResult
+from pyboinc.executor.archive_for_volunteers import Needs
+from pyboinc.executor.job_output import unpack_output
+from pyboinc.executor.returned_files import ReturnedFiles
+from pyboinc.jobdir import JobDirectory
+
+SCRIPT = """
+import os
+from pathlib import Path
+from pyboinc import Executor, pyboinc_cores
+
+def call(argument):
+    {body}
+
+if __name__ == "__main__":
+    with Executor({settings}) as pool:
+        print(list(pool.map(call, {arguments})))
+"""
+
+
+def script(path, body, settings="", arguments="range(3)"):
+    return Workdir(
+        path, {"fit.py": SCRIPT.format(body=body, settings=settings, arguments=arguments)}
+    )
+
+
+class Landing:
+    """The files of a job whose call has read ``input.txt``, for a script in *path*."""
+
+    def __init__(self, path, outputs=("*", "linked/")):
+        (path / ".pyboinc").mkdir(exist_ok=True)
+        self.warnings = []
+        self.files = ReturnedFiles(JobDirectory(path), self.warnings.append)
+        needs = Needs(reads={"input.txt": ""}, outputs=list(outputs))
+        self.files._manifest_of = lambda sequence: {"needs": vars(needs), "script": "fit.py"}
+        self.queue = SimpleNamespace(
+            name="call", working_directory=str(path), is_named_by_calls=lambda path: False
+        )
+
+    def receive(self, name, content=b"from a host"):
+        output = unpack_output(([None], {}, {0: [(0, name, content)]}), decode=None)
+        self.files.check(0, self.queue, output)
+        self.files.put_in_place(0, self.queue, output.returned_files[0])
+
+
+IN_THE_WAY = {
+    "input": ("input.txt", "would replace an input"),
+    "shell script": ("run.sh", "would replace a program"),
+    "link": ("link.txt", "would replace a link"),
+    "directory": ("data", "would replace a link, a directory"),
+    "path through a link": ("elsewhere/a.txt", "is behind the link elsewhere"),
+    "path through a file": ("input.txt/a", "needs a directory"),
+    "checkpoint": ("pyboinc_checkpoint", "PyBOINC's own files"),
+    "settings": ("pyboinc.toml", "PyBOINC's own files"),
+}
+
+
+@pytest.mark.parametrize("case", [*NAMES, *IN_THE_WAY])
+def test_hostile_file_is_refused_before_anything_is_written(tmp_path, case):
+    job = tmp_path / "job"
+    (job / "data").mkdir(parents=True)
+    (job / "input.txt").write_text("input")
+    (job / "run.sh").write_text("#!/bin/sh\n")
+    (job / "run.sh").chmod(0o755)
+    (job / "link.txt").symlink_to("input.txt")
+    (job / "elsewhere").symlink_to(tmp_path)
+    name, reason = {**NAMES, **IN_THE_WAY}[case]
+
+    with pytest.raises(RejectedResult, match=reason):
+        Landing(job).receive(name)
+    written = (path for path in tmp_path.rglob("*") if path.is_file())
+    assert b"from a host" not in {path.read_bytes() for path in written}
+
+
+@pytest.mark.parametrize(
+    "files", [{"0": []}, {0: ()}, {0: [("a", b"")]}, {0: [(2, "a", b"")]}, {0: [(0, "a", "")]}]
+)
+def test_malformed_list_of_files_is_refused(files):
+    with pytest.raises(RejectedResult, match="malformed"):
+        unpack_output(([None], {}, files), decode=None)
+
+
+def test_file_that_is_not_declared_is_refused(tmp_path):
+    with pytest.raises(RejectedResult, match="does not match the setting outputs"):
+        Landing(tmp_path, ["*.png"]).receive("a.txt")
+
+
+def test_file_may_go_through_a_link_that_the_setting_names(tmp_path):
+    (tmp_path / "scratch").mkdir()
+    (tmp_path / "linked").symlink_to("scratch")
+    Landing(tmp_path).receive("linked/a.txt")
+    assert (tmp_path / "scratch/a.txt").read_bytes() == b"from a host"
+
+
+def kept_files(path):
+    return sorted(file.read_bytes() for file in (path / ".pyboinc/replaced").glob("*"))
+
+
+def test_two_calls_with_one_file_name_are_reported_and_both_files_kept(tmp_path):
+    landing = Landing(tmp_path)
+    for content in (b"first", b"second", b"third"):
+        landing.receive("a.txt", content)
+
+    (warning,) = landing.warnings
+    assert warning.startswith("two calls have returned a.txt")
+    assert (tmp_path / "a.txt").read_bytes() == b"third"
+    assert kept_files(tmp_path) == [b"first", b"second"]
+
+
+def test_users_file_is_kept_but_that_of_an_earlier_run_is_just_replaced(tmp_path):
+    (tmp_path / "a.txt").write_bytes(b"mine")
+    Landing(tmp_path).receive("a.txt", b"first run")
+    later = Landing(tmp_path)
+    later.receive("a.txt", b"second run")
+
+    assert later.warnings == []
+    assert kept_files(tmp_path) == [b"mine"]
+
+
+@pytest.mark.slow
+def test_files_land_where_a_local_call_writes_them_and_come_back_from_the_cache(tmp_path):
+    body = "Path(f'plots/{argument}.txt').write_text(str(argument)); return pyboinc_cores()"
+    workdir = script(tmp_path, body, "outputs=['plots/'], cores=2")
+    (workdir / "plots").mkdir()
+    expected = {f"{number}.txt": str(number) for number in range(3)}
+
+    def plots():
+        return {path.name: path.read_text() for path in (workdir / "plots").iterdir()}
+
+    assert run(workdir, "fit.py", PYBOINC_WORKERS="2").stdout == "[2, 2, 2]\n"
+    assert plots() == expected
+
+    (workdir / "plots/1.txt").unlink()
+    assert run(workdir, "fit.py", PYBOINC_WORKERS="2").stdout == "[2, 2, 2]\n"
+    assert plots() == expected
+    with pytest.raises(pyboinc.ConfigurationError, match="has the results of a pool"):
+        pyboinc.load_results(tmp_path)
+
+
+@pytest.mark.slow
+def test_calls_are_recomputed_once_their_files_are_declared(tmp_path):
+    workdir = script(tmp_path, "Path(f'{argument}.out').write_text('x')", arguments="[0]")
+    assert "name the file in the setting outputs" in run(workdir, "fit.py").stderr
+    (workdir / "0.out").unlink(missing_ok=True)
+
+    run(workdir, "fit.py", PYBOINC_OUTPUTS="*.out")
+    assert (workdir / "0.out").read_text() == "x"
+
+
+@pytest.mark.slow
+def test_large_file_among_the_arguments_goes_apart_and_is_tracked(tmp_path):
+    workdir = script(tmp_path, "return open(argument).read(3)", arguments="['a.bin', 'b.bin']")
+    (workdir / "a.bin").write_text("one")
+    (workdir / "b.bin").write_text("two")
+    os.truncate(workdir / "b.bin", codec.DEFAULT.bytes + 1)
+    assert run(workdir, "fit.py").stdout == "['one', 'two']\n"
+    assert (workdir / ".pyboinc/spool").stat().st_size < 100_000
+
+    with open(workdir / "b.bin", "r+") as file:
+        file.write("new")
+    assert run(workdir, "fit.py").stdout == "['one', 'new']\n"
+
+
+def test_local_calls_get_a_thread_for_each_core(tmp_path):
+    body = "return pyboinc_cores(), [each['num_threads'] for each in threadpool_info()]"
+    workdir = script(tmp_path, body, "cores=2", arguments="[0]")
+    source = workdir / "fit.py"
+    source.write_text(
+        f"import numpy\nfrom threadpoolctl import threadpool_info{source.read_text()}"
+    )
+
+    ran = workdir.run(command=[sys.executable, "fit.py"], environ={"OPENBLAS_NUM_THREADS": "1"})
+    assert ran.stdout in ("[(2, [2])]\n", "[(2, [])]\n"), ran  # Apple's BLAS is not listed

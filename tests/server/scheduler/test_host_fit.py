@@ -1,0 +1,146 @@
+"""Tests which hosts of a served project get jobs with large files or several cores."""
+
+from __future__ import annotations
+
+import re
+from dataclasses import replace
+from hashlib import md5, sha256
+
+import pytest
+from served_bench import ServedBench, output
+
+from pyboinc.archive import large_files
+from pyboinc.archive.zip_writer import uncompressed_zip
+from pyboinc.errors import RejectedArchive
+from pyboinc.jobdir import JobDirectory
+from pyboinc.slave.archive import signed_part
+from pyboinc.slave.large_files import stored_name
+
+CONTENT = b"reference data" * 1000
+NAME = stored_name(sha256(CONTENT).hexdigest())
+HAS_FILE = f"<file_info>\n<name>{NAME}</name>\n<status>1</status>\n</file_info>\n"
+
+
+@pytest.fixture
+def bench(tmp_path):
+    bench = ServedBench(tmp_path, clients=2)
+    bench.notes = []
+    bench.jobs.first_errors.note = lambda kind, text: bench.notes.append(text)
+    return bench
+
+
+def use_large_file(bench, is_of_call=False):
+    """Make the jobs that are created from now on need ``CONTENT``; return their archive."""
+    (bench.path / "data.bin").write_bytes(CONTENT)
+    directory = JobDirectory(bench.path)
+    sources = large_files.describe(bench.path, {"data.bin": bench.path / "data.bin"}, is_of_call)
+    large_files.store(sources, directory)
+    archive = uncompressed_zip({"app_slave.py": b"pass\n", **large_files.as_members(sources)})
+    bench.bundle = sha256(archive).hexdigest()
+    directory.archives.add(bench.bundle, archive)
+    return archive
+
+
+def file_info(reply):
+    return re.search(f"<file_info>\\s*<name>{NAME}<.*?</file_info>", reply, re.DOTALL)[0]
+
+
+def limit_disk(client, free):
+    disk = f"<d_total>1e12</d_total>\n<d_free>{free}</d_free>\n</host_info>".encode()
+    post = client.post
+    client.post = lambda address, body: post(address, body.replace(b"</host_info>", disk))
+
+
+def sequences(client):
+    return sorted(task.sequence for task in client.tasks.values())
+
+
+def test_file_of_the_program_is_sticky_and_has_its_md5(bench):
+    use_large_file(bench)
+    bench.create()
+    info = file_info(bench.client().ask())
+
+    assert "<sticky/>" in info
+    assert md5(CONTENT).hexdigest() in info
+    assert bench.project.find_download(NAME).read_bytes() == CONTENT
+
+
+def test_file_of_a_call_is_sticky_only_once_a_second_job_needs_it(bench):
+    use_large_file(bench, is_of_call=True)
+    bench.create(2)
+    assert "<sticky/>" not in file_info(bench.client(0).ask())
+    assert "<sticky/>" in file_info(bench.client(1).ask())
+
+
+def test_host_is_told_to_delete_only_files_that_the_batch_no_longer_has(bench):
+    use_large_file(bench)
+    gone = stored_name("0" * 64)
+    reply = bench.client(more=HAS_FILE + HAS_FILE.replace(NAME, gone)).ask()
+    assert re.findall("<delete_file_info>(.*)</delete_file_info>", reply) == [gone]
+
+
+def test_host_without_the_disk_gets_no_such_job_and_the_user_is_told(bench):
+    use_large_file(bench)
+    bench.create()
+    client = bench.client()
+    limit_disk(client, len(CONTENT) - 1)
+
+    client.ask()
+    assert client.tasks == {}
+    assert re.search("gets no job that needs 14 kB of large files", bench.notes[0])
+
+    client.more = HAS_FILE
+    client.ask()
+    assert sequences(client) == [0], "it needs no space for a file that it has"
+
+
+def test_released_app_version_is_sent_nothing_that_it_cannot_run(bench):
+    bench.create()
+    bench.create(cores=2)
+    archive = use_large_file(bench)
+    bench.create()
+    version = bench.project.catalogue.version_for(("x86_64-pc-linux-gnu",))
+    released = replace(version, supports_files_and_cores=False)
+    plain, *others = (bench.jobs.store.find_job(f"1_{number}") for number in range(3))
+
+    assert bench.project.job_files(plain, released)
+    for job in others:
+        with pytest.raises(RejectedArchive, match="too old for large files, output files"):
+            bench.project.job_files(job, released)
+    assert b'"pyboinc-slave 2"' in signed_part(archive, "app_slave.py")
+
+
+def test_client_is_told_to_reserve_the_cores(bench):
+    bench.create(cores=3)
+    reply = bench.client(cpus=4).ask()
+    assert "<avg_ncpus>3</avg_ncpus>" in reply
+    assert reply.count("<plan_class>mt3</plan_class>") == 2  # in the app version and in the task
+
+
+def test_host_never_holds_more_cores_than_it_has_and_no_job_is_overtaken(bench):
+    widths = [1, 2, 4, 1, 1, 3, 2, 2, 1]
+    for cores in widths:
+        bench.create(cores=cores)
+    client = bench.client(cpus=4)
+    finished = []
+    for _ in widths:
+        client.ask(seconds=1000)
+        assert sum(widths[sequence] for sequence in sequences(client)) <= 4
+        name = next(iter(client.tasks))
+        finished.append(client.tasks[name].sequence)
+        client.finish(name, output(0))
+
+    assert finished == list(range(len(widths)))
+
+
+def test_job_that_no_present_host_can_run_says_so_and_blocks_no_other(bench):
+    bench.create(cores=8)
+    bench.create()
+    small = bench.client(0, cpus=4)
+    small.ask()
+    assert sequences(small) == [1]
+    assert "needs 8 cores, but no host that is present offers more than 4" in bench.notes[0]
+
+    large = bench.client(1, cpus=8)
+    large.ask()
+    assert sequences(large) == [0]

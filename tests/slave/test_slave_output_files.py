@@ -1,0 +1,106 @@
+"""Tests which files a host returns for the setting ``outputs``."""
+
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from pyboinc.errors import EncodeError, SlaveError
+from pyboinc.slave import output_files
+from pyboinc.slave.calls.call_files import CallFiles, limit_attachments
+from pyboinc.slave.files import mark_as_unchanged
+from pyboinc.slave.output_files import find_written, is_declared, require_closed
+
+
+def write(directory, *names, content=b"x"):
+    for name in names:
+        (directory / name).parent.mkdir(parents=True, exist_ok=True)
+        (directory / name).write_bytes(content)
+
+
+@pytest.mark.parametrize(
+    ("pattern", "name", "matches"),
+    [
+        ("*.h5", "a.h5", True),
+        ("*.h5", "runs/a.h5", False),
+        ("**/*.h5", "a.h5", True),
+        ("**/*.h5", "runs/1/a.h5", True),
+        ("plots", "plots/1/a.png", True),
+        ("./plots/", "plots/a.png", True),
+        ("plots/", "plots2/a.png", False),
+        ("plots/*.png", "plots/a.txt", False),
+        ("run_*/", "run_1/a", True),
+        ("a[1].txt", "a[1].txt", True),
+    ],
+)
+def test_pattern_matches_files_and_whole_directories(pattern, name, matches):
+    assert is_declared(name, [pattern]) == matches
+
+
+def test_file_that_came_with_the_job_is_returned_only_if_it_was_written(tmp_path):
+    write(tmp_path, "kept.txt", "rewritten.txt", "new.txt", "other.csv", ".hidden.txt")
+    given = {str(tmp_path / "kept.txt"), str(tmp_path / "rewritten.txt")}
+    for path in given:
+        mark_as_unchanged(path)
+    write(tmp_path, "rewritten.txt")
+
+    assert list(find_written(str(tmp_path), ["*.txt"], given)) == ["new.txt", "rewritten.txt"]
+
+
+@pytest.mark.parametrize(
+    ("name", "problem"), [("store/.zarray", "is hidden"), ("store/a.py", "Python code")]
+)
+def test_directory_that_cannot_be_returned_whole_fails_the_job(tmp_path, name, problem):
+    write(tmp_path, "store/0.0", name)
+    with pytest.raises(SlaveError, match=f"{problem}; .* zip file"):
+        find_written(str(tmp_path), ["store/"], ())
+
+
+@pytest.mark.parametrize("make", [os.mkfifo, lambda path: os.symlink("elsewhere", path)])
+def test_link_or_special_file_fails_the_job(tmp_path, make):
+    make(tmp_path / "a.txt")
+    with pytest.raises(SlaveError, match=r"a\.txt .* is a link or a special file"):
+        find_written(str(tmp_path), ["*.txt"], ())
+
+
+def test_too_many_files_fail_the_job(tmp_path, monkeypatch):
+    monkeypatch.setattr(output_files, "MAX_FILES", 2)
+    write(tmp_path, "a", "b", "c")
+    with pytest.raises(SlaveError, match="more than 2 files match the setting outputs"):
+        find_written(str(tmp_path), ["*"], ())
+
+
+def test_file_that_is_still_being_written_fails_the_job(tmp_path):
+    paths = {"a.txt": str(tmp_path / "a.txt")}
+    with open(paths["a.txt"], "w"), pytest.raises(SlaveError, match=r"a\.txt is still open"):
+        require_closed(paths)
+    with open(paths["a.txt"]):
+        require_closed(paths)
+
+
+def test_each_file_belongs_to_the_call_that_wrote_it(tmp_path):
+    files = CallFiles([str(tmp_path)], ["*.txt"], (), limit_attachments(1000))
+    for index in range(2):
+        write(tmp_path, "a.txt", content=b"%d" % index)
+        assert files.collect(index)
+
+    assert files.by_call == {0: [(0, "a.txt", b"0")], 1: [(0, "a.txt", b"1")]}
+
+
+def test_call_whose_files_do_not_fit_is_left_for_another_job(tmp_path):
+    files = CallFiles([str(tmp_path)], ["*.txt"], (), limit_attachments(1000))
+    write(tmp_path, "a.txt", content=bytes(600))
+    assert files.collect(0)
+    assert files.may_outgrow
+
+    write(tmp_path, "b.txt", content=bytes(600))
+    assert not files.collect(1)
+    assert files.discard()
+    assert (list(files.by_call), os.listdir(tmp_path)) == ([0], [])
+
+
+def test_call_with_ten_times_the_limit_names_the_setting(tmp_path):
+    write(tmp_path, "a.txt", content=bytes(10_000))
+    with pytest.raises(EncodeError, match=r"10,000 bytes.* --max-output 1MB"):
+        CallFiles([str(tmp_path)], ["*.txt"], (), limit_attachments(1000)).collect(0)
