@@ -27,7 +27,8 @@ def add_pycache(files: Mapping[str, bytes]) -> dict[str, bytes]:
     """
     result = dict(files)
     for path, data in files.items():
-        code = _compile_to_pyc(path, data) if path.endswith(".py") else None
+        is_module = path.endswith(".py") and not path.startswith("../")
+        code = _compile_to_pyc(path, data) if is_module else None
         if code is not None:
             directory, _, name = path.rpartition("/")
             cached = f"__pycache__/{name.removesuffix('.py')}.{sys.implementation.cache_tag}.pyc"

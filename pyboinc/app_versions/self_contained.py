@@ -14,6 +14,9 @@ from pyboinc.app_versions.bytecode import add_pycache
 from pyboinc.app_versions.runtimes import PYTHON_VERSION, Runtimes
 from pyboinc.app_versions.wheels import Wheels
 
+_MAX_WINDOWS_PATH = 190
+"""What Windows' limit on paths leaves for one in the site-packages of a slot."""
+
 
 class Builder:
     """Builds app versions that contain CPython and the user's *packages*.
@@ -50,7 +53,10 @@ class Builder:
         """
         archive = self._runtimes.find_archive(version.platform)
         python = self._runtimes.read_files(archive)
-        modules = add_pycache(self._wheels.files(version.platform))
+        modules = add_pycache(self._wheels.files(version.platform, version.python))
+        too_long = [path for path in modules if _is_too_long(path, version.platform)]
+        for path in too_long:
+            del modules[path]
         requirements = self._wheels.requirements
         if version.platform == WINDOWS:
             name = f"{version.name}.exe"
@@ -63,4 +69,13 @@ class Builder:
         contents += map(" ".join, self._wheels.versions(version.platform).items())
         oldest_system = self._wheels.oldest_system(version.platform)
         needs = f"; needs {oldest_system} or newer" if oldest_system else ""
+        if too_long:
+            needs += (
+                f"; without the C headers whose paths are too long for Windows ({len(too_long)})"
+            )
         return files, f"with {', '.join(contents)}{needs}"
+
+
+def _is_too_long(path: str, platform: str) -> bool:
+    """Whether *path* is a header that would keep the app version from being unpacked at all."""
+    return platform == WINDOWS and len(path) > _MAX_WINDOWS_PATH and path.endswith((".h", ".hpp"))

@@ -24,6 +24,7 @@ from __future__ import annotations
 
 import io
 import json
+import posixpath
 import re
 import tarfile
 from collections.abc import Collection, Mapping
@@ -39,6 +40,9 @@ from pyboinc.slave.package_cache import CACHE, CHECKSUMS_FILE, SIZES_FILE, SOURC
 
 _TIMESTAMP = 315532800
 """1980-01-01, the timestamp of all files; real timestamps would make builds differ."""
+
+_PROGRAM_SIGNATURES = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
+"""How scripts and the binaries of Linux and macOS begin."""
 
 _LAUNCHER_SCRIPT = """\
 #!/bin/sh
@@ -132,8 +136,12 @@ def _runtime_files(
     stdlib = f"lib/python{version.python}"
     can_compile = version.python == PYTHON_VERSION
     interpreter = cpython[f"bin/python{version.python}"]
-    files = {"bin/python3": interpreter}
-    files |= {f"{stdlib}/site-packages/{path}": data for path, data in packages.items()}
+    files = {
+        posixpath.normpath(f"{stdlib}/site-packages/{path}"): packages[path] for path in packages
+    }
+    files["bin/python3"] = interpreter
+    # Some packages compile C code while they run.
+    files |= {path: data for path, data in cpython.items() if path.startswith("include/python")}
 
     # Most interpreters are linked statically, so ship libpython only if a binary refers to it.
     binaries = [interpreter, *(data for path, data in packages.items() if path.endswith(".so"))]
@@ -159,6 +167,11 @@ def _runtime_files(
     return files
 
 
+def _is_program(path: str, data: bytes) -> bool:
+    is_in_package = "/site-packages/" in path or not path.startswith("lib/")
+    return path.startswith("bin/") or (is_in_package and data.startswith(_PROGRAM_SIGNATURES))
+
+
 def _tar(tree: Mapping[str, bytes], python: str) -> bytes:
     packed = io.BytesIO()
     with tarfile.open(fileobj=packed, mode="w", format=tarfile.GNU_FORMAT) as archive:
@@ -180,6 +193,6 @@ def _tar(tree: Mapping[str, bytes], python: str) -> bytes:
             member = tarfile.TarInfo(path)
             member.size = len(data)
             member.mtime = _TIMESTAMP
-            member.mode = 0o555 if path.startswith("bin/") else 0o444
+            member.mode = 0o555 if _is_program(path, data) else 0o444
             archive.addfile(member, io.BytesIO(data))
     return packed.getvalue()

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import csv
 import json
+import posixpath
 import re
 import shutil
 import subprocess
@@ -25,9 +26,10 @@ from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
 from typing import NamedTuple
 
-from pyboinc.app_versions.runtimes import RuntimeArchive
+from pyboinc.app_versions.runtimes import PYTHON_VERSION, RuntimeArchive
 from pyboinc.errors import ConfigurationError
-from pyboinc.slave.package_cache import installed_path
+from pyboinc.slave.files import member_path
+from pyboinc.slave.wheel_layout import Layout
 
 
 class _Target(NamedTuple):
@@ -81,6 +83,9 @@ UNKNOWN_PACKAGE = "<package>"
 ``pyboinc build --with`` rejects it, so the user has to fill in the real name.
 """
 
+_NOT_IN_FINGERPRINT = re.compile(
+    r"(\.\.|bin|[^/]+\.dist-info)/|[^/]*\.data(/|$)|.*(/|\.(pyc|a|c|h|hpp|lib|pxd|pyx))$"
+)
 _REQUIREMENT_PATTERN = re.compile(r"([A-Za-z0-9][A-Za-z0-9._-]*)\s*(.*)", re.ASCII)
 
 
@@ -170,10 +175,17 @@ class Wheels:
         """Return the version of each distribution that was fetched for *platform*."""
         return {wheel.name: wheel.version for wheel in self._downloaded(platform)}
 
-    def files(self, platform: str) -> dict[str, bytes]:
-        """Return the files of the wheels fetched for *platform*, keyed by path in site-packages."""
-        wheels = self._downloaded(platform)
-        return {path: data for wheel in wheels for path, data in _unpacked(wheel.path)}
+    def files(self, platform: str, python: str = PYTHON_VERSION) -> dict[str, bytes]:
+        """Return the installed files of the wheels that were fetched for *platform*.
+
+        As in a RECORD file, each path is relative to site-packages, and may begin with "../".
+        """
+        layout = Layout(python, is_windows=_TARGETS[platform].os_name == "nt")
+        return {
+            posixpath.relpath(f"/{path}", f"/{layout.library}"): data
+            for wheel in self._downloaded(platform)
+            for path, data in _installed_files(wheel.path, layout)
+        }
 
     def oldest_system(self, platform: str) -> str | None:
         """Return the oldest system on which all wheels for *platform* run, such as "glibc 2.17".
@@ -185,12 +197,8 @@ class Wheels:
         for wheel in self._downloaded(platform):
             tags = [tag for tag in wheel.platforms if tag in tags_by_age]
             required_index = max(required_index, min(map(tags_by_age.index, tags), default=0))
-        required_tag = tags_by_age[required_index].replace("manylinux2014", "manylinux_2_17")
-        if required_tag.startswith("win"):
-            return None
-        system, major, minor, *_ = required_tag.split("_")
-        name = "glibc" if system == "manylinux" else "macOS"
-        return f"{name} {major}.{minor}".removesuffix(".0")
+        version = system_of_tag(tags_by_age[required_index])
+        return describe_system(platform, version) if version else None
 
     def _downloaded(self, platform: str) -> list[_WheelFile]:
         return [
@@ -310,16 +318,32 @@ def runs_on(tags: Iterable[str], platform: str) -> bool:
     return any(re.fullmatch(f"any|{patterns[target.system]}", tag) for tag in tags)
 
 
+def system_of_tag(tag: str) -> list[int]:
+    """Return the version of glibc or macOS that a platform *tag* needs; empty if it names none."""
+    if match := re.match(r"(?:manylinux|macosx)_([0-9]+)_([0-9]+)_", tag):
+        return [int(match[1]), int(match[2])]
+    older_names = {"manylinux1": [2, 5], "manylinux2010": [2, 12], "manylinux2014": [2, 17]}
+    return older_names.get(tag.partition("_")[0], [])
+
+
+def describe_system(platform: str, version: Sequence[int]) -> str:
+    """Return the name of a *version* of BOINC's *platform*, such as "glibc 2.17" or "macOS 11"."""
+    name = "glibc" if _TARGETS[platform].system == "Linux" else "macOS"
+    return f"{name} {version[0]}.{version[1]}".removesuffix(".0")
+
+
 def fingerprint(record: str) -> str:
     """Return a digest of a package's library files, given the text of its RECORD file.
 
     RECORD lists a package's files with their hashes.  The digest is the same for a wheel and for
     its installation, because it leaves out the scripts, bytecode and metadata that installers add.
+
+    Masters and labs of different releases compare these digests, so the rule must not change.
     """
     files = set()
     for member, digest, *_ in filter(None, csv.reader(record.splitlines())):
-        path = installed_path(member)
-        if path and not re.match(r"(\.\.|bin|[^/]+\.dist-info)/|.*\.pyc$", path):
+        path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
+        if path and not _NOT_IN_FINGERPRINT.match(path):
             files.add((path, digest))
     return sha256(repr(sorted(files)).encode()).hexdigest()
 
@@ -342,9 +366,18 @@ def marker_environment(platform: str, python: str) -> dict[str, str]:
     }
 
 
-def _unpacked(wheel: Path) -> Iterator[tuple[str, bytes]]:
-    """Yield the site-packages path and content of each file in *wheel* that a job may need."""
+def _installed_files(wheel: Path, layout: Layout) -> Iterator[tuple[str, bytes]]:
+    """Yield the path below the prefix, and the content, of each file that *wheel* installs."""
     with zipfile.ZipFile(wheel) as files:
         for member in files.namelist():
-            if path := installed_path(member):
-                yield path, files.read(member)
+            if member.endswith("/"):
+                continue
+            try:
+                member_path("", member)
+            except ValueError as error:
+                raise ConfigurationError(
+                    f"{wheel.name} cannot be installed, because it has {error}; name another "
+                    "version with --with"
+                ) from None
+            yield layout.path_of(member), files.read(member)
+            yield from layout.scripts_from(member, files.read).items()

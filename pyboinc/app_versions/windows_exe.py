@@ -18,6 +18,7 @@ the server compress it in transit, to a third of its size.
 
 from __future__ import annotations
 
+import posixpath
 import re
 from collections.abc import Mapping
 from pathlib import Path, PurePosixPath
@@ -61,8 +62,8 @@ def build_exe(
     )
     stdlib = {path.removeprefix("Lib/"): data for path, data in modules.items()}
     stdlib |= _time_zones()
-    payload = {path: data for path, data in runtime.items() if _is_shipped_as_file(path)}
-    payload |= {f"Lib/site-packages/{path}": data for path, data in packages.items()}
+    payload = {posixpath.normpath(f"Lib/site-packages/{path}"): packages[path] for path in packages}
+    payload |= {path: data for path, data in runtime.items() if _is_shipped_as_file(path)}
     payload |= {
         f"{stem}.zip": uncompressed_zip(stdlib),
         f"{stem}._pth": f"{stem}.zip\npyboinc.zip\nDLLs\nLib/site-packages\nimport site\n".encode(),

@@ -1,4 +1,4 @@
-"""Unpacks the wheels of a job once, into a cache that later jobs on the same computer reuse.
+"""Installs the wheels of a job once, into a cache that later jobs on the same computer reuse.
 
 A signed archive names its wheels (Python packages) by their SHA-256, which is checked before a
 wheel is unpacked.  From then on the cache is trusted, so it must be in a place where a compromised
@@ -12,20 +12,30 @@ purpose.  To guard against accidents, the files are read-only, and a wheel is un
 of its files has changed.  Files that a job adds are left alone, because Python and some packages
 keep caches of their own beside their code.
 
+Packages rely on being installed together: one may add a subpackage to another, or load its library
+by a relative path.  So each set of wheels gets an *environment*, which is laid out like a virtual
+environment.  Its files are hard links, so that a wheel is unpacked and stored only once.
+
     pyboinc..cache/
-        DIGEST/             an *entry*: one unpacked wheel; gets this name only when complete
-            .source         the path of the wheel's file, relative to the cache
+        ENTRY/              a wheel, an environment or a Python; gets this name only when complete
             .checksums      the CRC-32 of each file
             .sizes          the size of each file; any file newer than this one may have changed
-        DIGEST.PID/         an entry that is being unpacked, or whose process was killed
-        DIGEST.busy         touched regularly during unpacking, so that other jobs wait for it
+            .checked        the ctime at which each such file was last found to be intact
+        wheel-DIGEST/       an entry with the members of one wheel
+            .source         the path of the wheel's file, relative to the cache
+        env-DIGEST/         an entry with an environment
+            .wheels         the names of its wheels' entries; touched and locked by its jobs
+        ENTRY.PID/          an entry that is being filled, or whose process was killed
+        ENTRY.busy          touched regularly meanwhile, so that other jobs wait for it
+
+App versions of earlier releases may share the cache.  Their entry for a wheel is named by the bare
+digest, and lacks some files, so it is not used here.
 """
 
 from __future__ import annotations
 
 import json
 import os
-import re
 import shutil
 import site
 import stat
@@ -33,7 +43,7 @@ import sys
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from functools import wraps
+from functools import partial, wraps
 from hashlib import sha256
 from shutil import rmtree
 from zipfile import BadZipFile, ZipFile
@@ -41,6 +51,7 @@ from zlib import crc32
 
 from pyboinc.errors import RejectedArchive
 from pyboinc.slave.files import member_path, read_bytes, write_bytes
+from pyboinc.slave.wheel_layout import Layout, is_script
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -50,6 +61,13 @@ CACHE = "pyboinc..cache"
 SOURCE_FILE = ".source"
 CHECKSUMS_FILE = ".checksums"
 SIZES_FILE = ".sizes"
+_CHECKED_FILE = ".checked"
+_WHEELS_FILE = ".wheels"
+_ENVIRONMENT_PREFIX = "env-"
+
+_PYTHON = f"{sys.version_info[0]}.{sys.version_info[1]}"
+_IS_WINDOWS = os.name == "nt"
+_LAYOUT = Layout(_PYTHON, _IS_WINDOWS)
 
 _FILE_TIME = 946_684_800
 """The modification time given to unpacked files: 1 January 2000.
@@ -66,22 +84,19 @@ _BUSY_SECONDS = 5.0
 _ABANDONED_SECONDS = 7 * 86400
 """The age at which the leftovers of an unfinished unpacking are removed."""
 
-_BUILD_SUFFIXES = (".a", ".c", ".h", ".hpp", ".lib", ".pxd", ".pyx")
-"""Suffixes of build-time files, which are dropped.  Any other file may be read at run time: astropy
-imports its tests, and scikit-image reads its ``.pyi`` files."""
+_KEPT_ENVIRONMENTS = 4
+"""How many environments are kept although no job uses them.
+
+A client counts each hard link as a file of its own when it measures its disk usage.
+"""
+
+_locks: list[int] = []
+"""The open files by which this process keeps its environment from being removed."""
 
 
 def wheel_name(digest: str) -> str:
     """Return the name under which clients download the wheel with this SHA-256."""
     return f"pyb_wheel_{digest[:32]}.zip"
-
-
-def installed_path(member: str) -> str | None:
-    """Return where a wheel's *member* goes in site-packages; None if no job needs it."""
-    # NAME.data holds files for other locations, such as scripts; keep only its libraries.
-    path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
-    is_library = not path.partition("/")[0].endswith(".data")
-    return path if is_library and not path.endswith(("/", *_BUILD_SUFFIXES)) else None
 
 
 def cache_for(archive: str, slot: str) -> str:
@@ -90,7 +105,7 @@ def cache_for(archive: str, slot: str) -> str:
     The cache is normally in the directory of the archive, where the client stores its downloads.
     """
     downloads = os.path.dirname(os.path.realpath(archive))
-    if os.name == "nt" and not os.path.samefile(downloads, slot):
+    if _IS_WINDOWS and not os.path.samefile(downloads, slot):
         # On Windows, the cache also has a DOS-style short name without "..", PYBOIN~1.CAC.  Among
         # the downloads, a server could write into it by that name.  So the cache is next to the
         # slots, which a server cannot reach.  The drawback is that the client deletes it there
@@ -105,13 +120,26 @@ def install(digests: Sequence[str], resolve: Callable[[str], str], cache: str) -
     ``resolve(name)`` returns the path of the downloaded file *name*.  Raises ``OSError`` if the
     disk is full.
     """
+    search_path = os.environ.get("PATH", os.defpath).split(os.pathsep)
+    bundled_scripts = os.path.join(sys.prefix, _LAYOUT.scripts)
+    if bundled_scripts not in search_path and os.path.isdir(bundled_scripts):
+        os.environ["PATH"] = os.pathsep.join([*search_path, bundled_scripts])
     remove_unused(cache)
-    entries = [_ensure_unpacked(resolve(wheel_name(digest)), digest, cache) for digest in digests]
-    sys.path[1:1] = entries
-    for entry in entries:
-        site.addsitedir(entry)  # runs its .pth files
-    if entries:  # for subprocesses
-        os.environ["PYTHONPATH"] = os.pathsep.join(entries)
+    if digests:
+        _activate(_ensure_environment(digests, resolve, cache))
+
+
+def _activate(environment: str) -> None:
+    """Make this process and its subprocesses run as if in the virtual *environment*."""
+    library = member_path(environment, _LAYOUT.library)
+    scripts = member_path(environment, _LAYOUT.scripts)
+    sys.prefix = sys.exec_prefix = environment
+    if os.path.exists(python := os.path.join(scripts, "python3")):
+        sys.executable = python
+    os.environ["PATH"] = scripts + os.pathsep + os.environ.get("PATH", os.defpath)
+    os.environ["PYTHONPATH"] = library
+    sys.path.insert(1, library)
+    site.addsitedir(library)  # runs its .pth files
 
 
 def keep_copies_writable(cache: str) -> None:
@@ -149,32 +177,78 @@ def discard_python_if_changed(cache: str) -> bool:
     return True
 
 
+def _ensure_environment(digests: Sequence[str], resolve: Callable[[str], str], cache: str) -> str:
+    """Return the environment with the wheels *digests*, and lock it until this process ends."""
+    # An environment links to the interpreter, except on Windows, where each slot has its own.
+    python = "" if _IS_WINDOWS else os.path.realpath(sys.executable)
+    key = sha256(json.dumps([_PYTHON, python, *digests]).encode()).hexdigest()
+    environment = os.path.join(cache, _ENVIRONMENT_PREFIX + key[:24])
+    with suppress(FileNotFoundError):
+        _locks.append(_lock(environment))  # before the check, so that its result stays true
+        if _is_intact(environment):
+            os.utime(os.path.join(environment, _WHEELS_FILE))
+            return environment
+        os.close(_locks.pop())
+    wheels = [_ensure_unpacked(resolve(wheel_name(digest)), digest, cache) for digest in digests]
+    _ensure_entry(environment, partial(_merge, wheels, python))
+    _locks.append(_lock(environment))
+    return environment
+
+
+def _lock(environment: str, is_exclusive: bool = False) -> int:
+    """Return a descriptor that locks *environment*; raise ``OSError`` if a job's lock prevents it.
+
+    On Windows, any open file keeps its directory from being renamed.
+    """
+    descriptor = os.open(os.path.join(environment, _WHEELS_FILE), os.O_RDWR)
+    if not _IS_WINDOWS:
+        import fcntl
+
+        try:
+            fcntl.flock(
+                descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB if is_exclusive else fcntl.LOCK_SH
+            )
+        except OSError:
+            if is_exclusive:  # a job can do without, if the file system has no locks
+                os.close(descriptor)
+                raise
+    return descriptor
+
+
 def _ensure_unpacked(wheel: str, digest: str, cache: str) -> str:
     """Return the directory with the files of *wheel*, and unpack them if necessary."""
-    entry = os.path.join(cache, digest[:32])
-    while _seconds_since_change(f"{entry}.busy") < _BUSY_SECONDS and not os.path.exists(entry):
+    entry = os.path.join(cache, f"wheel-{digest[:32]}")
+    try:
+        _ensure_entry(entry, partial(_unpack, wheel, digest))
+    except (BadZipFile, ValueError) as error:
+        raise RejectedArchive(f"{os.path.basename(wheel)} cannot be unpacked: {error}") from None
+    return entry
+
+
+def _ensure_entry(entry: str, fill: Callable[[str, str], None]) -> None:
+    """Create *entry* with ``fill(directory, busy_file)``, unless it is there and intact."""
+    busy_file = f"{entry}.busy"
+    while _seconds_since_change(busy_file) < _BUSY_SECONDS and not os.path.exists(entry):
         time.sleep(0.1)
     if os.path.exists(entry):
         if _is_intact(entry):
-            return entry
+            return
         _remove(entry)
-    partial = f"{entry}.{os.getpid()}"
+    unfinished = f"{entry}.{os.getpid()}"
     try:
-        rmtree(partial, ignore_errors=True)
-        os.makedirs(partial)
-        _unpack(wheel, digest, partial, f"{entry}.busy")
-        os.rename(partial, entry)
+        _remove_tree(unfinished)
+        os.makedirs(unfinished)
+        write_bytes(busy_file, b"")
+        fill(unfinished, busy_file)
+        os.rename(unfinished, entry)
     except OSError:
-        # If the entry exists, another job has unpacked the same wheel first, which is fine.
+        # If the entry exists, another job has made it first, which is fine.
         if not os.path.exists(entry):
             raise
-    except (BadZipFile, ValueError) as error:
-        raise RejectedArchive(f"{os.path.basename(wheel)} cannot be unpacked: {error}") from None
     finally:
-        rmtree(partial, ignore_errors=True)
+        _remove_tree(unfinished)
         with suppress(OSError):
-            os.unlink(f"{entry}.busy")
-    return entry
+            os.unlink(busy_file)
 
 
 def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
@@ -186,12 +260,10 @@ def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
                 with suppress(OSError):
                     os.utime(busy_file)
 
-    write_bytes(busy_file, b"")
     # Hash and unpack a copy inside the cache.  The server could replace the download itself after
     # its hash has been checked.
     private_copy = os.path.join(directory, ".wheel")
     actual_hash = sha256()
-    sizes = {}
     checksums = {}
     with open(wheel, "rb") as download:
         copy(download, private_copy, actual_hash.update)
@@ -202,24 +274,97 @@ def _unpack(wheel: str, digest: str, directory: str, busy_file: str) -> None:
         )
     with ZipFile(private_copy) as members:
         for member in members.infolist():
-            if name := installed_path(member.filename):
-                path = member_path(directory, name)
-                os.makedirs(os.path.dirname(path), exist_ok=True)
+            if not member.is_dir():
+                name = member.filename
+                path = _new_file(directory, name)
                 copy(members.open(member), path)
-                _protect(path, is_executable=bool(member.external_attr >> 16 & 0o100))
-                sizes[name] = member.file_size
+                _protect(path, bool(member.external_attr >> 16 & 0o100) or is_script(name))
                 checksums[name] = member.CRC
     os.unlink(private_copy)
     source = os.path.relpath(os.path.realpath(wheel), os.path.dirname(directory))
     write_bytes(os.path.join(directory, SOURCE_FILE), os.fsencode(source))
-    write_bytes(os.path.join(directory, CHECKSUMS_FILE), json.dumps(checksums).encode())
-    write_bytes(os.path.join(directory, SIZES_FILE), json.dumps(sizes).encode())
-    _protect(os.path.join(directory, SIZES_FILE), is_executable=False)
+    _write_lists(directory, checksums)
+
+
+def _merge(wheels: Sequence[str], python: str, directory: str, busy_file: str) -> None:
+    """Make *directory* an environment with the unpacked *wheels*, and the interpreter *python*."""
+    checksums: dict[str, int] = {}
+
+    def write(name: str, content: bytes) -> None:
+        path = _new_file(directory, name)
+        with open(path, "xb") as file:
+            file.write(content)
+        _protect(path, is_executable=content.startswith(b"#!"))
+        checksums[name] = crc32(content)
+
+    if python:
+        settings = f"home = {os.path.dirname(python)}\ninclude-system-site-packages = true\n"
+        write("pyvenv.cfg", os.fsencode(settings))
+        with suppress(OSError):  # the file system may have no links; PYTHONPATH is set too
+            for name in "python", "python3":
+                os.symlink(python, _new_file(directory, f"{_LAYOUT.scripts}/{name}"))
+    for wheel in wheels:
+        members = json.loads(read_bytes(os.path.join(wheel, CHECKSUMS_FILE)))
+        for member, checksum in members.items():
+            with suppress(OSError):
+                os.utime(busy_file)
+            for name, script in _LAYOUT.scripts_from(member, partial(_read, wheel)).items():
+                with suppress(FileExistsError):
+                    write(name, script)
+            # If several wheels have a file, such as a shared __init__.py, the first one's is used.
+            with suppress(FileExistsError, NotADirectoryError):
+                name = _LAYOUT.path_of(member)
+                _link(_file(wheel, member), _new_file(directory, name))
+                checksums[name] = checksum
+    names = json.dumps([os.path.basename(wheel) for wheel in wheels])
+    write_bytes(os.path.join(directory, _WHEELS_FILE), names.encode())
+    _write_lists(directory, checksums)
+
+
+def _link(source: str, target: str) -> None:
+    try:
+        os.link(source, target)
+    except OSError:  # the file system may have no hard links
+        with open(source, "rb") as original, open(target, "xb") as copy:
+            shutil.copyfileobj(original, copy, _CHUNK_BYTES)
+        _protect(target, is_executable=bool(os.stat(source).st_mode & stat.S_IXUSR))
+
+
+def _without_length_limit(path: str) -> str:
+    """Return *path* in the form in which Windows allows more than 260 characters.
+
+    The C headers of packages such as TensorFlow need that.
+    """
+    if not _IS_WINDOWS or path.startswith("\\\\"):
+        return path
+    return "\\\\?\\" + os.path.abspath(path)
+
+
+def _file(entry: str, name: str) -> str:
+    return _without_length_limit(f"{entry}/{name}")
+
+
+def _read(entry: str, name: str) -> bytes:
+    return read_bytes(_file(entry, name))
+
+
+def _new_file(entry: str, name: str) -> str:
+    """Return the path for a file *name* that comes from a wheel, and create its directory."""
+    path = _without_length_limit(member_path(entry, name))
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    return path
+
+
+def _write_lists(entry: str, checksums: dict[str, int]) -> None:
+    sizes = {name: os.stat(_file(entry, name)).st_size for name in checksums}
+    write_bytes(os.path.join(entry, CHECKSUMS_FILE), json.dumps(checksums).encode())
+    write_bytes(os.path.join(entry, SIZES_FILE), json.dumps(sizes).encode())
+    _protect(os.path.join(entry, SIZES_FILE), is_executable=False)
 
 
 def _protect(path: str, is_executable: bool) -> None:
     os.utime(path, (_FILE_TIME, _FILE_TIME))
-    if os.name != "nt":  # on Windows, BOINC can't delete a read-only file
+    if not _IS_WINDOWS:  # there, BOINC can't delete a read-only file
         os.chmod(path, 0o555 if is_executable else 0o444)
 
 
@@ -227,26 +372,33 @@ def _is_intact(entry: str) -> bool:
     """Return whether the files of *entry* are as they were unpacked.
 
     To save time, only files with newer timestamps are read and checksummed.  Such a file may still
-    be intact: some packages set the mode of their programs whenever they are imported.
+    be intact: some packages set the mode of their programs whenever they are imported, and a file's
+    ctime changes whenever another environment links to it.
     """
-    sizes_file = os.path.join(entry, SIZES_FILE)
     try:
-        sizes_status = os.stat(sizes_file)
-        touched = []
-        for name, size in json.loads(read_bytes(sizes_file)).items():
-            status = os.stat(f"{entry}/{name}")
+        sizes_status = os.stat(_file(entry, SIZES_FILE))
+        checked = {}
+        with suppress(OSError, ValueError):  # there is none, or another job is writing it
+            checked = json.loads(_read(entry, _CHECKED_FILE))
+        touched = {}
+        for name, size in json.loads(_read(entry, SIZES_FILE)).items():
+            status = os.stat(_file(entry, name))
             if status.st_size != size:
                 return False
             # A program can restore a file's mtime, but not its ctime.
-            if (
-                status.st_mtime > sizes_status.st_mtime
-                or status.st_ctime_ns > sizes_status.st_ctime_ns
+            if status.st_mtime > sizes_status.st_mtime or (
+                sizes_status.st_ctime_ns < status.st_ctime_ns != checked.get(name)
             ):
-                touched.append(name)
-        checksums = json.loads(read_bytes(os.path.join(entry, CHECKSUMS_FILE))) if touched else {}
-        return all(_checksum(f"{entry}/{name}") == checksums.get(name) for name in touched)
+                touched[name] = status.st_ctime_ns
+        checksums = json.loads(_read(entry, CHECKSUMS_FILE)) if touched else {}
+        if any(_checksum(_file(entry, name)) != checksums.get(name) for name in touched):
+            return False
     except (OSError, ValueError):
         return False
+    if touched:
+        with suppress(OSError):  # then the next job reads these files again
+            write_bytes(_file(entry, _CHECKED_FILE), json.dumps({**checked, **touched}).encode())
+    return True
 
 
 def _checksum(path: str) -> int:
@@ -265,12 +417,18 @@ def _seconds_since_change(path: str) -> float:
 
 
 def remove_unused(cache: str) -> None:
-    """Remove the entries whose wheels the client has deleted, and the leftovers of killed jobs."""
+    """Remove the entries whose wheels the client has deleted, and the leftovers of killed jobs.
+
+    Environments that no job has used for a while are removed too.
+    """
+    environments = []
     for name in os.listdir(cache) if os.path.isdir(cache) else ():
         path = os.path.join(cache, name)
         (entry, _, suffix) = name.partition(".")
         with suppress(OSError):  # another job may be doing the same
-            if not suffix:
+            if not suffix and name.startswith(_ENVIRONMENT_PREFIX):
+                environments.append(path)
+            elif not suffix:
                 source = os.fsdecode(read_bytes(os.path.join(path, SOURCE_FILE)))
                 if not os.path.exists(os.path.join(cache, source)):
                     _remove(path)
@@ -279,12 +437,41 @@ def remove_unused(cache: str) -> None:
                 or os.path.exists(os.path.join(cache, entry))
                 or _seconds_since_change(path) > _ABANDONED_SECONDS
             ):
-                (rmtree if os.path.isdir(path) else os.unlink)(path)
+                (_remove_tree if os.path.isdir(path) else os.unlink)(path)
+    environments.sort(key=lambda path: _seconds_since_change(os.path.join(path, _WHEELS_FILE)))
+    for rank, path in enumerate(environments):
+        if rank >= _KEPT_ENVIRONMENTS or not _has_its_wheels(path):
+            with suppress(OSError):  # a job uses it
+                _remove_environment(path)
+
+
+def _has_its_wheels(environment: str) -> bool:
+    try:
+        names = json.loads(_read(environment, _WHEELS_FILE))
+    except (OSError, ValueError):
+        return False
+    return all(os.path.exists(os.path.join(os.path.dirname(environment), name)) for name in names)
+
+
+def _remove_environment(environment: str) -> None:
+    """Remove *environment*; raise ``OSError`` if a job uses it."""
+    if _IS_WINDOWS or not os.path.exists(os.path.join(environment, _WHEELS_FILE)):
+        _remove(environment)
+        return
+    descriptor = _lock(environment, is_exclusive=True)
+    try:
+        _remove(environment)
+    finally:
+        os.close(descriptor)
 
 
 def _remove(entry: str) -> None:
     """Remove *entry*, renaming it first so that no job ever finds it half deleted."""
-    rmtree(f"{entry}.removed", ignore_errors=True)
+    _remove_tree(f"{entry}.removed")
     with suppress(FileNotFoundError):
         os.rename(entry, f"{entry}.removed")
-    rmtree(f"{entry}.removed", ignore_errors=True)
+    _remove_tree(f"{entry}.removed")
+
+
+def _remove_tree(path: str) -> None:
+    rmtree(_without_length_limit(path), ignore_errors=True)

@@ -17,17 +17,23 @@ import threading
 import zipfile
 from collections.abc import Iterator
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
+from io import BytesIO
 from pathlib import Path
 
 import pytest
 import pythons
 from click.testing import CliRunner, Result
+from served_masters import install_keys
 
 from pyboinc import app_versions as versions
 from pyboinc import cli
 from pyboinc.app_versions import runtimes
 from pyboinc.app_versions.runtimes import PYTHON_VERSION, TARGETS
+from pyboinc.app_versions.self_contained import Builder
+from pyboinc.app_versions.wheels import Wheels
 from pyboinc.cli import keygen
+from pyboinc.errors import ConfigurationError
+from pyboinc.server.scheduler.archive_signing import ArchiveSigner
 
 UNREACHABLE_URL = os.environ["UV_PYTHON_INSTALL_MIRROR"]
 """A URL that refuses connections; conftest.py sets this variable."""
@@ -138,6 +144,7 @@ def test_macos_files_are_bundled_unmodified(workdir: Path, local_mirror: Path) -
         ".checksums",
         ".sizes",
         "bin/python3",
+        f"include/python{PYTHON_VERSION}/Python.h",
         f"lib/python{short}.zip",
         f"lib/python{PYTHON_VERSION}/LICENSE.txt",
         f"lib/python{PYTHON_VERSION}/lib-dynload/_dbm.so",
@@ -288,6 +295,8 @@ def write_wheel(directory: Path, name: str, tag: str, *requires: str) -> None:
         archive.writestr(f"{package}/api.h", "")
         archive.writestr(f"{name}.data/purelib/{package}_too.py", "")
         archive.writestr(f"{name}.data/scripts/{package}", "")
+        archive.writestr(f"{name}.data/data/share/{package}", "")
+        archive.writestr(f"{name}.data/data/libexec/{package}", "#!/bin/sh")
         archive.writestr(f"{name}.dist-info/METADATA", "\n".join(lines))
         archive.writestr(f"{name}.dist-info/WHEEL", "Wheel-Version: 1.0\nRoot-Is-Purelib: false\n")
         archive.writestr(f"{name}.dist-info/RECORD", "")
@@ -346,10 +355,43 @@ def test_build_with_installs_wheels_per_platform(
     with tarfile.open(path) as archive:
         packages = f"lib/python{PYTHON_VERSION}/site-packages/"
         names = {entry.name.removeprefix(packages) for entry in archive if packages in entry.name}
+        modes = {entry.name: entry.mode for entry in archive}
+    assert (modes["bin/waves"], modes["share/waves"], modes["libexec/waves"]) == (
+        0o555,
+        0o444,
+        0o555,
+    )
     expected = {f"waves-1.0.dist-info/{name}" for name in ("METADATA", "WHEEL", "RECORD")}
-    expected |= {"waves/__init__.py", "waves/tests/__init__.py", "waves_too.py"}
+    expected |= {"waves/__init__.py", "waves/tests/__init__.py", "waves_too.py", "waves/api.h"}
     assert {name for name in names if not name.endswith(".pyc")} == expected
     assert len([name for name in names if name.endswith(".pyc")]) == 3
+
+
+def builder_with(tmp_path: Path, mirror: Path, platform: str, member: str) -> Builder:
+    """Return a builder that has downloaded a wheel with this *member*."""
+    (tmp_path / platform).mkdir()
+    with zipfile.ZipFile(tmp_path / platform / "a-1-py3-none-any.whl", "w") as archive:
+        for name in ("a/", "a-1.data/scripts/a.exe", member):
+            archive.writestr(name, "")
+    return Builder(tmp_path, mirror=str(mirror))
+
+
+def test_header_that_windows_cannot_unpack_is_left_out_and_counted(
+    tmp_path: Path, local_mirror: Path
+) -> None:
+    builder = builder_with(tmp_path, local_mirror, versions.WINDOWS, f"a/{'b' * 200}.h")
+    install_keys(tmp_path)
+    key = ArchiveSigner(tmp_path, tmp_path / "keys", None).public_key
+    files, summary = builder.build(versions.AppVersion("a", "1.0", versions.WINDOWS, key))
+    assert "without the C headers whose paths are too long for Windows (1)" in summary
+    names = zipfile.ZipFile(BytesIO(files[f"a_1.0_{versions.WINDOWS}.exe"])).namelist()
+    assert [name for name in names if name.endswith(("a.exe", ".h"))] == ["Scripts/a.exe"]
+
+
+def test_wheel_with_a_member_outside_itself_is_refused(tmp_path: Path, local_mirror: Path) -> None:
+    builder_with(tmp_path, local_mirror, versions.WINDOWS, "../a.py")
+    with pytest.raises(ConfigurationError, match=r"a-1-py3-none-any\.whl cannot be installed"):
+        Wheels([], tmp_path).files(versions.WINDOWS)
 
 
 @pytest.mark.slow

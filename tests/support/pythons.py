@@ -44,7 +44,7 @@ MACOS = {
     f"{_LIBRARY}/lib-dynload/_tkinter.so": b"",
     f"{_LIBRARY}/site-packages/pip/__init__.py": b"",
     f"{_LIBRARY}/test/support.py": b"",
-    "include/Python.h": b"",
+    f"include/python{PYTHON_VERSION}/Python.h": b"",
 }
 
 

@@ -116,7 +116,7 @@ def test_wheels_are_unpacked_once_beside_the_slots(system: Wine, client: Windows
         assert client.ended(client.begin()) == (0, "")
         assert load_output(out) == 7
         out.unlink()
-    assert (client.slot.parent / CACHE / digest[:32] / "waves").is_dir()
+    assert (client.slot.parent / CACHE / f"wheel-{digest[:32]}" / "waves").is_dir()
 
 
 def test_an_example_gives_the_same_bytes_as_on_linux(

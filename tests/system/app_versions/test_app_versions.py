@@ -346,7 +346,7 @@ def test_python_and_wheels_are_unpacked_once(self_contained: BuiltVersion, tmp_p
         (volunteer.slot / "boinc_finish_called").unlink()
     # Clients refuse file names that contain "..", so a server can't put files into the cache.
     assert ".." in CACHE, "that is why a server can't name it"
-    assert len(os.listdir(volunteer.project / CACHE)) == 2  # Python and the wheel
+    assert len(os.listdir(volunteer.project / CACHE)) == 3  # Python, wheel and environment
     for path in downloads:
         path.unlink()
     remove_unused(str(volunteer.project / CACHE))
