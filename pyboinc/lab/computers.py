@@ -16,6 +16,7 @@ from enum import StrEnum, auto
 
 from pyboinc.errors import PyboincError
 from pyboinc.lab.account_manager import ComputerRequest
+from pyboinc.lab.system_versions import HostSystem, version_of_host
 from pyboinc.messages.log import log, say
 from pyboinc.server.batch.store import Store
 from pyboinc.server.scheduler.accounts_and_hosts import Host, HostRegistry
@@ -54,6 +55,8 @@ class Presence:
     no_work: NoWork | None = None
     platforms: tuple[str, ...] = ()
     """All the platforms whose programs it can run."""
+    system_version: list[int] = field(default_factory=list)
+    """The version of its glibc or macOS, if it is known."""
     last_needed: float = math.inf
     """The time of its first request, or of the last one at which the lab had unfinished jobs."""
 
@@ -97,6 +100,7 @@ class Computers:
             presence.scheduler_contact = host.last_rpc
             presence.last_needed = min(presence.last_needed, host.last_rpc)
             presence.platforms = request.platforms
+            presence.system_version = version_of_host(request.system, request.system_version)
             presence.activity.cores = request.usable_cpus
             presence.activity.observe_uptime(request.uptime, host.last_rpc)
         return host
@@ -144,10 +148,20 @@ class Computers:
         """Return the listed computers.  A host without a label is not on the list."""
         return [host for host in self.registry.all_hosts() if host.label]
 
-    def platforms(self) -> set[str]:
-        """Return the platforms whose programs the listed computers can run."""
-        hosts = [host for host in self.all() if not host.is_removed]
-        return {name for host in hosts for name in (host.platform, *self.presence(host).platforms)}
+    def systems(self) -> list[HostSystem]:
+        """Return the system of each listed computer that has not been removed."""
+        return [
+            HostSystem(
+                host.name,
+                {host.platform, *self.presence(host).platforms},
+                self.system_version(host),
+            )
+            for host in self.all()
+            if not host.is_removed
+        ]
+
+    def system_version(self, host: Host) -> list[int]:
+        return self.presence(host).system_version
 
     def forget(self, host: Host) -> bool:
         """Take *host* off the list, unless it holds a task.  It is listed again if it returns."""

@@ -108,7 +108,7 @@ class HostedBatch(DatabaseBackend):
             path,
             self._engine.spool,
             lab.address,
-            catalogue=BatchCatalogue(path, lab.software),
+            catalogue=BatchCatalogue(path, lab.software, lab.computers.system_version),
             lab_hosts=lab.computers.registry,
         )
         self.name = project.path.strip("/")

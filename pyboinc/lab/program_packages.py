@@ -23,6 +23,9 @@ Otherwise computers get the author's copy, if it works on their platform.  A pac
 ``fingerprint`` is the digest of its installed files.  It is empty for a *private* package, which
 did not come from an index.  Its ``tags`` name the platforms on which those files work.
 
+If a release has several wheels for a platform, its computers get the one that runs on the oldest
+systems.  A computer that is too old even for that gets no jobs (:mod:`.system_versions`).
+
 *Bundled* packages are those that the administrator has built into the app versions, with ``pyboinc
 lab --with``.
 """
@@ -36,6 +39,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 from typing import Any, cast
+from weakref import WeakKeyDictionary
 
 from msgspec import structs
 from packaging.requirements import InvalidRequirement, Requirement
@@ -57,12 +61,14 @@ from pyboinc.lab.software import (
     PackagePlan,
     WheelsByPlatform,
 )
+from pyboinc.lab.system_versions import HostSystem, OldestSystem, oldest_version
 from pyboinc.lab.version_builder import VersionBuilder
 from pyboinc.lab.wheel_store import Wheel, WheelStore
-from pyboinc.messages.formatting import printable_line
+from pyboinc.messages.formatting import printable_line, shorten_list
 from pyboinc.messages.log import log
 
 _MAX_POLL_SECONDS = 30.0
+_MAX_NAMES_SHOWN = 6
 _RETRY_SECONDS = 60.0  # after the wheels of a deferred platform could not be stored
 
 
@@ -77,6 +83,14 @@ class _Platform:
     obstacles: list[str] = field(default_factory=list)
     #: the author's packages for which these computers use the bundled version instead
     substitutes: list[str] = field(default_factory=list)
+    oldest_system: OldestSystem | None = None
+
+    def add(self, wheel: Wheel, package: str, name: str) -> None:
+        """Add the *wheel* of *package*; *name* is that of this platform."""
+        self.wheels[wheel.digest] = wheel
+        version = oldest_version(wheel.tags, name)
+        if version > (self.oldest_system["version"] if self.oldest_system else []):
+            self.oldest_system = OldestSystem(version=version, package=package)
 
 
 class ProgramPackages:
@@ -94,6 +108,8 @@ class ProgramPackages:
         self._deferred_fetch: asyncio.Task[None] | None = None
         # After a failed fetch, by the batch's name and the archive's digest.
         self._retry_times: dict[tuple[str, str], float] = {}
+        # The computers of which each batch's master has been told that they are too old.
+        self._reported: WeakKeyDictionary[LabBatch, set[str]] = WeakKeyDictionary()
 
     def is_offered_to(self, batch: LabBatch) -> bool:
         """Whether the lab can provide packages for *batch*.
@@ -117,7 +133,8 @@ class ProgramPackages:
             return {"notes": []}
         packages = [NeededPackage(**structs.asdict(package)) for package in request.packages]
         fetching = [f"Python {python}"]
-        present = await self._project.run(self._project.computers.platforms)
+        hosts = await self._project.run(self._project.computers.systems)
+        present = {name for host in hosts for name in host.platforms}
         try:
             if plan.python not in ("", python):
                 raise ConfigurationError(
@@ -137,6 +154,7 @@ class ProgramPackages:
             if wanted:
                 return {"wanted": wanted}
             self._check_usable(request.description, platforms, present)
+            self._check_systems(request.description, platforms, hosts)
         except TimeoutError:
             return {"fetching": fetching}
         except ConfigurationError as error:
@@ -150,22 +168,69 @@ class ProgramPackages:
         )
         plan = PackagePlan(app, python)
         await batch.in_thread(_save, batch, plan, request.digest, platforms, deferred)
-        return {"notes": _log_notes(batch, request.description, platforms)}
+        self._reported.pop(batch, None)  # this may be another master
+        notes = _log_notes(batch, request.description, platforms)
+        return {"notes": notes + self._report_old_systems(batch, hosts)}
+
+    # Computers whose system is too old.
+
+    def _check_systems(
+        self, description: str, platforms: Mapping[str, _Platform], hosts: list[HostSystem]
+    ) -> None:
+        """Raise ``ConfigurationError`` if all *hosts* of the usable *platforms* are too old."""
+        usable = _wheels_of(platforms).keys()
+        oldest = _systems_of(platforms)
+        reasons = {host.obstacle(usable, oldest) for host in hosts if host.platforms & usable}
+        if reasons and all(reasons):
+            raise ConfigurationError(
+                printable_line(
+                    f"no computer of the lab can run {description}: {'; '.join(sorted(reasons))}; "
+                    "install a version that has wheels for older systems, or upgrade the computers"
+                )
+            )
+
+    def _report_old_systems(self, batch: LabBatch, hosts: list[HostSystem]) -> list[str]:
+        """Log and return warnings about the *hosts* that are too old for *batch*, once for each."""
+        reported = self._reported.setdefault(batch, set())
+        names: dict[str, list[str]] = {}
+        for host in hosts:
+            reason = (hosted := batch.hosted) and _catalogue_of(hosted).obstacle_for(host)
+            if reason and host.name not in reported:
+                reported.add(host.name)
+                names.setdefault(reason, []).append(host.name)
+        notes = [
+            printable_line(
+                f"these computers get no jobs, because {reason}: "
+                f"{shorten_list(names[reason], _MAX_NAMES_SHOWN)}"
+            )
+            for reason in names
+        ]
+        for note in notes:
+            log.warning("%s: %s", batch, note)
+        return notes
 
     # Deferred platforms.
 
     async def serve_new_platforms(self, batches: Iterable[LabBatch]) -> None:
-        """Begin to fetch the deferred wheels that a computer now needs.  Call this every second."""
+        """Begin to fetch the deferred wheels that a computer now needs.  Call this every second.
+
+        This also tells the masters about computers that have turned out to be too old.
+        """
+        batches = [batch for batch in batches if batch.hosted and batch.hosted.is_unfinished]
+        hosts = await self._project.run(self._project.computers.systems) if batches else []
+        for batch in batches:
+            if notes := self._report_old_systems(batch, hosts):
+                await _tell_master(batch, notes)
         if self._deferred_fetch is not None and not self._deferred_fetch.done():
             return
         waiting = [
             (batch, digest, deferred)
             for batch in batches
-            if (hosted := batch.hosted) and hosted.is_unfinished
+            if (hosted := batch.hosted)
             for digest, deferred in _catalogue_of(hosted).plan.deferred.items()
             if time.monotonic() >= self._retry_times.get((batch.name, digest), 0.0)
         ]
-        present = await self._project.run(self._project.computers.platforms) if waiting else set()
+        present = {name for host in hosts for name in host.platforms}
         for batch, digest, deferred in waiting:
             if names := present.intersection(deferred["platforms"]):
                 fetch = self._fetch_deferred(batch, digest, deferred, names)
@@ -199,8 +264,7 @@ class ProgramPackages:
         else:
             self._retry_times.pop((batch.name, digest), None)
             notes = _log_notes(batch, deferred["description"], platforms)
-        for_master = [f"{NOTE}: {note}" for note in notes]
-        await batch.in_thread(lambda: batch.first_errors.extend(for_master))
+        await _tell_master(batch, notes)
 
     # Python.
 
@@ -285,7 +349,7 @@ class ProgramPackages:
                 if authors_copy is None:
                     wanted.append(index)
                     continue
-                offer |= dict.fromkeys(compatible, authors_copy)
+                offer |= dict.fromkeys(compatible, replace(authors_copy, tags=package.tags))
             for name, wheel in offer.items():
                 platform = platforms[name]
                 # What the package requires on this platform, but the author has not installed.
@@ -296,7 +360,7 @@ class ProgramPackages:
                     else:
                         platform.obstacles.append(wheel)
                     continue
-                platform.wheels[wheel.digest] = wheel
+                platform.add(wheel, str(package), name)
                 if is_public:
                     await self._add_requirements(absent, names, python, name, platform)
                 elif absent:  # a private package's requirements may be private too
@@ -325,22 +389,18 @@ class ProgramPackages:
         def matches_authors_files(wheel: Wheel | str) -> bool:
             return isinstance(wheel, Wheel) and wheel.fingerprint == package.fingerprint
 
-        authors_platform_wheel = await fetch(package.tags)
-        offer = dict.fromkeys(platforms, authors_platform_wheel)
-        if package.tags != ["any"]:
-            is_usable = isinstance(authors_platform_wheel, Wheel) and matches_authors_files(
-                authors_platform_wheel
+        if package.tags == ["any"]:
+            authors_wheel = await fetch(package.tags)
+            offer = dict.fromkeys(platforms, authors_wheel)
+        else:
+            # pip takes the first of the tags for which there is a wheel: that of the oldest system.
+            wheels = await asyncio.gather(*(fetch(tags_for(name)) for name in platforms))
+            offer = dict(zip(platforms, wheels, strict=True))
+            authors_wheel = next(filter(matches_authors_files, wheels), "") or await fetch(
+                package.tags
             )
-            tags = (
-                authors_platform_wheel.tags
-                if isinstance(authors_platform_wheel, Wheel) and is_usable
-                else []
-            )
-            others = [name for name in platforms if not runs_on(tags, name)]
-            wheels = await asyncio.gather(*(fetch(tags_for(name)) for name in others))
-            offer |= zip(others, wheels, strict=True)
-        if any(map(matches_authors_files, [authors_platform_wheel, *offer.values()])):
-            return offer
+        if isinstance(authors_wheel, Wheel) and matches_authors_files(authors_wheel):
+            return {name: _more_compatible(authors_wheel, offer[name], name) for name in offer}
         reason = f"the lab's index does not have the {package} that you have installed"
         return {name: wheel if isinstance(wheel, str) else reason for name, wheel in offer.items()}
 
@@ -371,7 +431,7 @@ class ProgramPackages:
             if isinstance(wheel, str):
                 platform.obstacles.append(f"{wheel} {key}")
             else:
-                platform.wheels[wheel.digest] = wheel
+                platform.add(wheel, key, name)
                 pending += wheel.requires
 
     def _check_usable(
@@ -390,6 +450,21 @@ class ProgramPackages:
                     f"has wheels, or ask the administrator to run {self.add_command} PACKAGE"
                 )
             )
+
+
+def _more_compatible(authors: Wheel, other: Wheel | str, platform: str) -> Wheel | str:
+    """Return the wheel that the author has, unless the *other* runs on more of *platform*."""
+    if not runs_on(authors.tags, platform):
+        return other
+    if isinstance(other, str):
+        return authors
+    # A wheel that names no version is pure Python, and may be much slower than the author's.
+    version = oldest_version(other.tags, platform)
+    return other if version and version < oldest_version(authors.tags, platform) else authors
+
+
+async def _tell_master(batch: LabBatch, notes: list[str]) -> None:
+    await batch.in_thread(lambda: batch.first_errors.extend(f"{NOTE}: {note}" for note in notes))
 
 
 def _obstacles(platforms: Mapping[str, _Platform]) -> str:
@@ -442,6 +517,14 @@ def _wheels_of(platforms: Mapping[str, _Platform]) -> WheelsByPlatform:
     }
 
 
+def _systems_of(platforms: Mapping[str, _Platform]) -> dict[str, OldestSystem]:
+    return {
+        name: platform.oldest_system
+        for name, platform in platforms.items()
+        if platform.oldest_system and not platform.obstacles
+    }
+
+
 # Call these two through LabBatch.in_thread().
 
 
@@ -454,7 +537,7 @@ def _save(
 ) -> None:
     """Store *plan* for *batch*, with its earlier archives and the archive *digest* added."""
     catalogue = _open_catalogue(batch)
-    _store(catalogue, plan, digest, _wheels_of(platforms), deferred)
+    _store(catalogue, plan, digest, _wheels_of(platforms), _systems_of(platforms), deferred)
 
 
 def _save_deferred(
@@ -470,7 +553,9 @@ def _save_deferred(
     if plan.deferred.get(digest) == deferred:  # or else the author has changed the packages
         rest = deferred.copy()
         rest["platforms"] = [name for name in deferred["platforms"] if name not in names]
-        _store(catalogue, plan, digest, plan.archives[digest] | _wheels_of(platforms), rest)
+        wheels = plan.archives[digest] | _wheels_of(platforms)
+        systems = plan.systems.get(digest, {}) | _systems_of(platforms)
+        _store(catalogue, plan, digest, wheels, systems, rest)
 
 
 def _store(
@@ -478,9 +563,11 @@ def _store(
     plan: PackagePlan,
     digest: str,
     wheels: WheelsByPlatform,
+    systems: dict[str, OldestSystem],
     deferred: DeferredPackages,
 ) -> None:
     archives = catalogue.plan.archives | {digest: wheels}
     all_deferred = catalogue.plan.deferred | {digest: deferred}
     remaining = {name: entry for name, entry in all_deferred.items() if entry["platforms"]}
-    catalogue.save_plan(replace(plan, archives=archives, deferred=remaining))
+    all_systems = catalogue.plan.systems | {digest: systems}
+    catalogue.save_plan(replace(plan, archives=archives, deferred=remaining, systems=all_systems))

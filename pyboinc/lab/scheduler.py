@@ -256,7 +256,7 @@ class _BatchExchange:
 
     @cached_property
     def _version(self) -> OfferedVersion | None:
-        return self.batch.project.catalogue.version_for(self._request.platforms)
+        return self.batch.project.catalogue.version_for(self._request.platforms, self._host)
 
     def _send(self, choose: Callable[[OfferedVersion], list[JobResult]]) -> int:
         """Assign the instances that *choose* returns for the app version; return their number."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 import json
 import re
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -18,9 +19,11 @@ from typing import Any, TypedDict
 from pyboinc.app_versions import Version, versions_in
 from pyboinc.errors import DirectoryDamaged, RejectedArchive
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.lab.system_versions import HostSystem, OldestSystem, is_too_old
 from pyboinc.lab.wheel_store import WHEELS
 from pyboinc.os_support import disk
 from pyboinc.server.batch.store import Store
+from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.catalogue import Catalogue, compressed_file, link_built_files
 from pyboinc.server.scheduler.scheduler_reply import DownloadFile, OfferedVersion
 from pyboinc.slave.package_cache import wheel_name
@@ -55,15 +58,17 @@ class PackagePlan:
 
     A lab has a separate BOINC app for each Python version that it offers.  *python* is the batch's
     version, and *app* is the name of the app for it.  *archives* has the wheels for each code
-    archive, by its digest, and *deferred* what has not been fetched for it.  A batch from an
-    earlier release has no plan; its jobs get the lab's own Python, and the packages that the
-    administrator added with ``--with``.
+    archive, by its digest, *deferred* what has not been fetched for it, and *systems* the oldest
+    version of each platform that can run those wheels.  A batch from an earlier release has no
+    plan; its jobs get the lab's own Python, and the packages that the administrator added with
+    ``--with``.
     """
 
     app: str = APP
     python: str = ""
     archives: dict[str, WheelsByPlatform] = field(default_factory=dict)
     deferred: dict[str, DeferredPackages] = field(default_factory=dict)
+    systems: dict[str, dict[str, OldestSystem]] = field(default_factory=dict)
 
     @classmethod
     def of_batch(cls, directory: Path) -> PackagePlan:
@@ -118,11 +123,17 @@ class Software:
 
 
 class BatchCatalogue(Catalogue):
-    """The downloads of the batch in *directory*: its own code, and the lab's *software*."""
+    """The downloads of the batch in *directory*: its own code, and the lab's *software*.
 
-    def __init__(self, directory: Path, software: Software) -> None:
+    *system_version* returns the version of a host's operating system (:mod:`.system_versions`).
+    """
+
+    def __init__(
+        self, directory: Path, software: Software, system_version: Callable[[Host], list[int]]
+    ) -> None:
         super().__init__(directory, None, software.keys)
         self._software = software
+        self._system_version = system_version
         self._use_plan(PackagePlan.of_batch(directory))
 
     def save_plan(self, plan: PackagePlan) -> None:
@@ -134,11 +145,26 @@ class BatchCatalogue(Catalogue):
         self._platforms = {platform for wheels in plan.archives.values() for platform in wheels}
         for deferred in plan.deferred.values():  # they must wait for the wheels of every archive
             self._platforms -= set(deferred["platforms"])
+        # A host may get a job of any archive, so it must be able to run them all.
+        needs = [item for systems in plan.systems.values() for item in systems.items()]
+        self._oldest_systems = dict(sorted(needs, key=lambda item: item[1]["version"]))
         self._job_files: dict[tuple[str, str, str], tuple[DownloadFile, ...]] = {}
 
-    def version_for(self, platforms: tuple[str, ...]) -> OfferedVersion | None:
+    def obstacle_for(self, host: HostSystem) -> str:
+        """Return why the system of *host* is too old for the batch's packages, if it is."""
+        return host.obstacle(self._platforms, self._oldest_systems)
+
+    def version_for(
+        self, platforms: tuple[str, ...], host: Host | None = None
+    ) -> OfferedVersion | None:
         if self.plan.archives:
-            platforms = tuple(filter(self._platforms.__contains__, platforms))
+            version = [] if host is None else self._system_version(host)
+            platforms = tuple(
+                name
+                for name in platforms
+                if name in self._platforms
+                and not is_too_old(version, self._oldest_systems.get(name))
+            )
         return self._software.version_for(platforms, self.plan.app)
 
     def job_files(

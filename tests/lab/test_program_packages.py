@@ -12,6 +12,7 @@ import json
 import os
 import re
 import shutil
+import sys
 import zipfile
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
@@ -24,13 +25,16 @@ from unittest.mock import MagicMock, Mock
 
 import pytest
 import pythons
+from fake_client import FakeClient
 from lab_bench import ARCHIVE, LabBench
 from master_requests import PACKAGES
 from mutated_requests import Mutator
+from served_masters import square
 
 from pyboinc.app_versions import WINDOWS
+from pyboinc.app_versions.installed_packages import InstalledPackages
 from pyboinc.app_versions.runtimes import MIRROR_VARIABLE, PYTHON_VERSION
-from pyboinc.app_versions.wheels import Wheels
+from pyboinc.app_versions.wheels import Wheels, fingerprint
 from pyboinc.backends.lab import LabBackend, package_sender
 from pyboinc.backends.lab.package_sender import PackageSender
 from pyboinc.cli.lab_versions import update_versions_or_warn
@@ -39,6 +43,7 @@ from pyboinc.lab import software, wheel_store
 from pyboinc.lab.lab_batch import LabBatch
 from pyboinc.lab.master_requests import Packages
 from pyboinc.lab.program_packages import ProgramPackages
+from pyboinc.lab.system_versions import version_of_host
 from pyboinc.lab.version_builder import VersionBuilder
 from pyboinc.server.web.schemas import validate
 
@@ -96,6 +101,7 @@ class Site:
             for tag in ["any", *(argument.partition("=")[2] for argument in arguments[2:])]:
                 for wheel in path.glob(f"index/{arguments[0].replace('==', '-')}-*-{tag}.whl"):
                     shutil.copy(wheel, directory)
+                    return ""
             return ""
 
         monkeypatch.setattr(wheel_store, "_run_pip", record)
@@ -400,6 +406,134 @@ def test_strangers_package_of_the_same_name_is_not_used(site: Site) -> None:
     assert site.lookups == ["ours==1.0"]
 
 
+NEW_TAG = "manylinux_2_28_x86_64"
+
+
+def linux_client(site: Site, glibc: str) -> FakeClient:
+    """Return a computer with this version of *glibc*, which has contacted the lab."""
+    client = site.bench.client(os_version=f"Debian GNU/Linux [6.1.0|libc {glibc}]")
+    client.ask(seconds=0)
+    return client
+
+
+def test_hosts_get_the_wheel_for_the_oldest_systems(site: Site) -> None:
+    for tag in LINUX_TAG, NEW_TAG:
+        site.publish("waves-1.0", tag=tag)
+    site.install(files_of("waves-1.0", tag=NEW_TAG))
+    old = linux_client(site, "2.17")
+    assert site.modules_sent_to(site.submit("waves"), LINUX) == {"waves": f"waves-1.0 {LINUX_TAG}"}
+    old.ask()
+    assert old.tasks
+
+
+@pytest.mark.parametrize("is_public", [True, False])
+def test_host_that_is_too_old_is_named_and_gets_no_jobs(
+    site: Site, is_public: bool, capsys: pytest.CaptureFixture[str]
+) -> None:
+    site.runs_pip = False
+    if is_public:
+        site.publish("waves-1.0", tag=NEW_TAG)
+    site.install(files_of("waves-1.0", tag=NEW_TAG))
+    old = linux_client(site, "2.27")
+    with pytest.raises(ConfigurationError, match=r"no computer .* needs glibc 2\.28 or newer"):
+        site.submit("waves")
+
+    new = linux_client(site, "2.28")
+    batch = site.submit("waves")
+    note = "these computers get no jobs, because waves 1.0 needs glibc 2.28 or newer"
+    assert f"{note}: pc1#1\n" in capsys.readouterr().err
+    late = linux_client(site, "2.5")
+    for _ in range(2):
+        site.serve_new_platforms()
+    assert batch.first_errors == [f"note: {note}: pc3#3"]
+
+    site.bench.restart()
+    unknown = site.bench.client()
+    for client in old, late, new, unknown:
+        client.ask()
+    assert [bool(client.tasks) for client in (old, late, new, unknown)] == [
+        False,
+        False,
+        True,
+        True,
+    ]
+
+
+def test_failed_job_does_not_wait_for_a_host_that_is_too_old(site: Site) -> None:
+    site.runs_pip = False
+    site.install(files_of("waves-1.0", tag=NEW_TAG))
+    old, new = linux_client(site, "2.17"), linux_client(site, "2.36")
+    site.submit("waves")
+    old.ask()
+    new.ask()
+    failed = new.tasks[next(iter(new.tasks))]
+    new.fail(failed.name)
+    retries = []
+    for _ in range(30):  # a host has to rest after an error
+        for name in list(new.tasks):
+            if name != failed.name:
+                new.finish(name, square(new.tasks[name].sequence))
+        site.bench.wait(7)
+        old.ask()
+        new.ask()
+        retries += [task for task in new.tasks.values() if task.sequence == failed.sequence]
+    assert retries
+
+
+def test_package_compiled_here_needs_the_glibc_that_its_binaries_name(site: Site) -> None:
+    binary = "\0GLIBC_2.2.5\0GLIBC_2.14\0text\0GLIBC_2.99\0"
+    site.install({"fast/__init__.py": "", "fast/a.so": binary, "fast/empty.so": ""}, "src")
+    linux_client(site, "2.12")
+    with pytest.raises(ConfigurationError, match=r"fast needs glibc 2\.14 or newer"):
+        site.submit("fast")
+
+
+@pytest.mark.parametrize(
+    ("name", "text", "expected"),
+    [
+        ("Linux Ubuntu", "Ubuntu 18.04 [4.15.0|libc 2.27 (Ubuntu GLIBC 2.27-3ubuntu1)]", [2, 27]),
+        ("Linux", "4.4.0-21-generic", []),
+        ("Darwin", "19.6.0", [10, 15]),
+        ("Darwin", "22.6.0", [13, 0]),
+        ("Darwin", "25.0.0", [26, 0]),
+        ("Microsoft Windows 11", "Core x64 Edition, (10.00.22631.00)", []),
+    ],
+)
+def test_version_of_a_hosts_system(name: str, text: str, expected: list[int]) -> None:
+    assert version_of_host(name, text) == expected
+
+
+def test_authors_copy_has_its_scripts_and_data(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
+    outside = {
+        "bin/plain": f"#!{sys.executable}\nrun()",
+        "bin/spaced": "#!/bin/sh\n'''exec' \"/a b/python\" \"$0\" \"$@\"\n' '''\nrun()",
+        "bin/command": "made by the installer",
+        "share/table": "1",
+        "etc/login": f"token = 'ghp_{'aB3dE6gH9' * 4}'",
+    }
+    write(site.path / "venv", outside)
+    files = files_of("ours-1.0")
+    files["ours-1.0.dist-info/RECORD"] += "".join(f"../../../{name},,\n" for name in outside)
+    files["ours-1.0.dist-info/entry_points.txt"] = "[console_scripts]\ncommand = ours:main"
+    files["ours-1.0.dist-info/direct_url.json"] = '{"url": "file:///a.whl"}'
+    site.install(files, "venv/lib/python3/site-packages")
+    assert site.modules_sent_to(site.submit("ours"), LINUX) == {
+        "ours": "ours-1.0 any",
+        "ours-1.0.data/scripts/plain": "#!python\nrun()",
+        "ours-1.0.data/scripts/spaced": "#!python\nrun()",
+        "ours-1.0.data/data/share/table": "1",
+    }
+    assert "seems to hold a credential: ours-1.0.data/data/etc/login;" in capsys.readouterr().err
+
+
+def test_fingerprint_is_that_of_earlier_releases() -> None:
+    names = "a/b.py", "a/b.h", "a/", "a-1.data/data/c", "a-1.data/purelib/d.py", "../../bin/e"
+    expected = sha256(repr([("a/b.py", "x"), ("d.py", "x")]).encode()).hexdigest()
+    assert fingerprint("".join(f"{name},x,1\n" for name in names)) == expected
+
+
 def prepare_generated(site: Site, batch: LabBatch, **package: Any) -> None:
     """Request one package, with these fields in place of those of a valid example.
 
@@ -540,6 +674,7 @@ def test_packages_added_by_the_with_flag_replace_those_that_cannot_be_sent(
 ) -> None:
     record = {"waves-1.0.dist-info/RECORD": "waves/fast.so,,\n", "waves/fast.so": ""}
     site.install(files_of("waves-1.0") | record | {"waves-1.0.dist-info/INSTALLER": "conda\n"})
+    assert not InstalledPackages().can_send("waves")
     with pytest.raises(ConfigurationError, match=r"no computer .*waves 1\.0 is compiled for conda"):
         site.submit("waves")
     with pytest.raises(ConfigurationError, match="imports reefs, which neither your Python nor"):

@@ -19,11 +19,17 @@ from platform import python_version
 from typing import Any
 from zipfile import ZIP_DEFLATED, ZipFile, ZipInfo
 
+from pyboinc.app_versions.installed_packages import (
+    InstalledPackage,
+    InstalledPackages,
+    portable_script,
+)
 from pyboinc.app_versions.wheels import NeededPackage
 from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch
-from pyboinc.backends.lab.installed_packages import InstalledPackage, InstalledPackages
+from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import printable_line, shorten_list
 from pyboinc.messages.log import say
+from pyboinc.slave.wheel_layout import is_script
 
 _FIRST_POLL_SECONDS = 2.0
 _POLL_SECONDS = 20.0
@@ -125,9 +131,22 @@ class PackageSender:
         packed = BytesIO()
         search = CredentialSearch()
         with ZipFile(packed, "w") as wheel:
-            for name, file in sorted(package.files.items()):
+            for name, file in sorted({**package.files, **package.outside_files}.items()):
                 data = file if isinstance(file, bytes) else file.read_bytes()
-                self._guard.check(search.in_file(name, data))
+                data = portable_script(data) if is_script(name) else data
+                try:
+                    self._guard.check(search.in_file(name, data))
+                except ConfigurationError:
+                    if name not in package.outside_files:
+                        raise
+                    # Few jobs use such a file, so the others should still run.
+                    self._say_once(
+                        printable_line(
+                            f"not sent with {package.name}, because it seems to hold a credential: "
+                            f"{name}; if jobs need it, name it with --allow-credentials"
+                        )
+                    )
+                    continue
                 member = ZipInfo(name)  # without a date, so that the digest stays the same
                 is_program = not isinstance(file, bytes) and os.access(file, os.X_OK)
                 member.external_attr = (0o755 if is_program else 0o644) << 16

@@ -20,6 +20,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.os_support import disk
 from pyboinc.server.batch.store import Store
+from pyboinc.server.scheduler.accounts_and_hosts import Host
 from pyboinc.server.scheduler.archive_signing import ArchiveSigner
 from pyboinc.server.scheduler.keys import load_or_make_key
 from pyboinc.server.scheduler.offered_versions import FILE_NAME_PATTERN, built_versions, make_script
@@ -152,11 +153,14 @@ class Catalogue:
 
     # Lookups for clients.
 
-    def version_for(self, platforms: tuple[str, ...]) -> OfferedVersion | None:
+    def version_for(
+        self, platforms: tuple[str, ...], host: Host | None = None
+    ) -> OfferedVersion | None:
         """Return the app version for the first of *platforms* that has one; None if none has.
 
         This matches BOINC's ``prefer_primary_platform`` (``sched/sched_version.cpp``).  BOINC's
         default picks the fastest version, but all our versions have the same estimated speed.
+        Only a lab looks at the *host* itself.
         """
         for platform in platforms:
             version = self._built_versions.get(platform)

@@ -512,7 +512,7 @@ class Dispatcher:
             host.name in self._hosts
             and self._hosts[host.name].is_working(now)
             and host.name not in tried
-            and self._project.catalogue.version_for((host.platform,)) is not None
+            and self._project.catalogue.version_for((host.platform,), host) is not None
             and self._can_agree_with_quorum(host.platform, job)
             for host in self._registry.all_hosts()
         )

@@ -76,6 +76,7 @@ _HOST_ELEMENTS: Declarations = {
     "p_ncpus": Integer(1, _MAX_CPUS, default=1),
     "p_fpops": Number(1e8, 1e11, default=_FLOPS_WITHOUT_BENCHMARK),
     "os_name": NAME,
+    "os_version": NAME,
 }
 _PREFERENCE_ELEMENTS: Declarations = {
     "max_ncpus_pct": Number(0.0, 100.0),
@@ -182,6 +183,7 @@ class SchedulerRequest:
     uptime: Uptime = field(default_factory=Uptime)
     resource_share: float = 1.0  # the fraction of the host's time given to this project
     system: str = ""
+    system_version: str = ""
     finished_tasks: tuple[FinishedTask, ...] = ()
     unfinished_tasks: tuple[str, ...] | None = None  # their names; None if the client omits them
     trickles: tuple[ReportedTrickle, ...] = ()
@@ -243,6 +245,7 @@ def _make_request(
         uptime=Uptime(times["total_duration"], times["total_active_duration"]),
         resource_share=values["resource_share_fraction"],
         system=host["os_name"],
+        system_version=host["os_version"],
         finished_tasks=tuple(_parse_task(text, stderr_texts) for text in lists["result"]),
         unfinished_tasks=None if unfinished is None else tuple(_task_names(unfinished)),
         trickles=tuple(_parse_trickle(text) for text in lists["msg_from_host"]),

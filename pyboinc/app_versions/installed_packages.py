@@ -1,7 +1,7 @@
 """Finds the installed packages that a program's jobs need, on each of a lab's platforms.
 
-:mod:`.package_sender` tells the lab about these packages, so that its computers get the same
-versions as the user has.  Nothing is imported to find them.
+:mod:`pyboinc.backends.lab.package_sender` tells the lab about these packages, so that its computers
+get the same versions as the user has.  Nothing is imported to find them.
 
 A *package* here is an installed distribution, or a module that belongs to none, as after ``pip
 install -e``.  RECORD is the file in which an installer lists the files of a distribution.
@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import csv
 import json
-import os
+import mmap
 import re
 import sys
 import sysconfig
@@ -22,24 +22,27 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from hashlib import sha256
 from importlib.metadata import Distribution, distributions
-from importlib.util import find_spec
 from pathlib import Path
-from platform import python_version
+from platform import libc_ver, python_version
+from typing import TYPE_CHECKING
 from urllib.parse import urlsplit
 from urllib.request import url2pathname
 
-from packaging.requirements import InvalidRequirement, Requirement
-from packaging.utils import canonicalize_name
-
 from pyboinc.analysis.imports import top_level_imports
-from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
-from pyboinc.app_versions.wheels import fingerprint, marker_environment
+from pyboinc.analysis.source_trees import SourceTree, is_compiled, locations_of
+from pyboinc.app_versions.wheels import fingerprint, marker_environment, package_name
 from pyboinc.introspection.user_code import is_users_file
+from pyboinc.slave.wheel_layout import PYTHON_SHEBANG, commands_in
+
+if TYPE_CHECKING:
+    from packaging.requirements import Requirement
 
 _ALWAYS_AVAILABLE = frozenset(
     {"__main__", "pyboinc", "pyboinc_simulator", *sys.stdlib_module_names}
 )
-_COMPILED_PATTERN = re.compile(r"\.(so(\.[0-9]+)*|dylib|pyd)$")
+_GLIBC_SYMBOL_PATTERN = re.compile(rb"\0GLIBC_2\.([0-9]{1,2})[.\0]")
+# What installers put in the place of "#!python": Python's path, or a shell script that runs it.
+_SHEBANG_PATTERN = re.compile(rb"#!(/bin/sh\n'''exec' .*\n' '''|/\S*/python[^/\n]*)(?=\n)")
 _THIS_PLATFORM_TAG = re.sub("[-.]", "_", sysconfig.get_platform())
 
 
@@ -64,6 +67,8 @@ class InstalledPackage:
     imports: set[str] = field(default_factory=set)
     #: the files of a source tree that are not sent, because they are hidden or may be secret
     withheld: list[str] = field(default_factory=list)
+    #: the files that it has installed outside site-packages, such as scripts; like *files*
+    outside_files: dict[str, Path] = field(default_factory=dict)
 
     @property
     def modules(self) -> list[str]:
@@ -80,6 +85,10 @@ class InstalledPackages:
 
     def is_missing(self, module: str) -> bool:
         return module not in sys.modules and not _locations_of(module)
+
+    def can_send(self, module: str) -> bool:
+        """Whether *module* and its dependencies are not tied to this computer, as conda's are."""
+        return all(package.tags for package in self.needed_on("x86_64-pc-linux-gnu", [module]))
 
     def needed_on(self, platform: str, modules: Iterable[str]) -> dict[InstalledPackage, list[str]]:
         """Return the packages that jobs need on *platform* in order to import *modules*.
@@ -102,7 +111,7 @@ class InstalledPackages:
             for imported in package.imports:
                 pending += [(provider, "") for provider in self._providers_of(imported)]
             for requirement in package.requires:
-                name = canonicalize_name(requirement.name)
+                name = package_name(requirement.name)
                 marker = requirement.marker
                 if marker and not marker.evaluate({**environment, "extra": extra}):
                     continue
@@ -122,7 +131,7 @@ class InstalledPackages:
             metadata = distribution.metadata
             # An interrupted pip may leave a distribution without these fields.
             if metadata and "Name" in metadata and "Version" in metadata:
-                by_name.setdefault(canonicalize_name(metadata["Name"]), distribution)
+                by_name.setdefault(package_name(metadata["Name"]), distribution)
         return {name: distribution for name, distribution in by_name.items() if name != "pyboinc"}
 
     @cached_property
@@ -154,6 +163,8 @@ class InstalledPackages:
 
         If there is none, the module at *path* counts as a package of its own.
         """
+        from packaging.requirements import Requirement
+
         # How a line of RECORD begins if it lists this file, or a file in this directory.
         line = f"\n{path.name}{'/' if path.is_dir() else ','}"
         owners = [
@@ -174,11 +185,7 @@ class InstalledPackages:
 
 def _locations_of(module: str) -> list[Path]:
     """Return the file or the directories of a top-level *module*, unless every job has it."""
-    with suppress(ImportError, ValueError):
-        if module not in _ALWAYS_AVAILABLE and (spec := find_spec(module)):
-            paths = spec.submodule_search_locations or [spec.origin or ""]
-            return [Path(path).absolute() for path in paths if os.path.exists(path)]
-    return []
+    return [] if module in _ALWAYS_AVAILABLE else locations_of(module)
 
 
 def _read_text(distribution: Distribution, name: str) -> str:
@@ -205,6 +212,8 @@ def _seems_to_own_module(name: str, distribution: Distribution, path: Path) -> b
 
 
 def _read_distribution(name: str, distribution: Distribution) -> InstalledPackage:
+    from packaging.requirements import InvalidRequirement, Requirement
+
     package = InstalledPackage(name, distribution.version, {}, ["any"])
     for text in distribution.requires or ():
         with suppress(InvalidRequirement):
@@ -222,21 +231,63 @@ def _read_distribution(name: str, distribution: Distribution) -> InstalledPackag
         return package
 
     is_edited = False
+    data_directory = f"{name.replace('-', '_')}-{package.version}.data"
+    # Hosts make the scripts for entry points themselves.
+    commands = {
+        command for command, *_ in commands_in(_read_text(distribution, "entry_points.txt"))
+    }
     for member, digest, size in filter(None, csv.reader(record.splitlines())):
         path = Path(str(distribution.locate_file(member)))
-        # Files outside site-packages, such as scripts, and direct_url.json belong only to this
-        # installation.
-        is_local = member.startswith(("../", "/")) or member.endswith("/direct_url.json")
-        if not is_local and "__pycache__" not in path.parts and path.is_file():
+        # direct_url.json belongs only to this installation.
+        if member.endswith("/direct_url.json") or "__pycache__" in path.parts or not path.is_file():
+            continue
+        if not member.startswith(("../", "/")):
             package.files[member] = path
             is_edited |= member.endswith(".py") and not _matches_record(path, digest, size)
+            continue
+        below_prefix = re.sub(r"^(\.\./)+", "", member.removeprefix(sys.prefix)).lstrip("/")
+        script = below_prefix.removeprefix("bin/")
+        if script == below_prefix:
+            package.outside_files[f"{data_directory}/data/{below_prefix}"] = path
+        elif script not in commands:
+            package.outside_files[f"{data_directory}/scripts/{script}"] = path
     tags = re.findall(r"^Tag: .*-(\S+)", _read_text(distribution, "WHEEL"), re.MULTILINE)
     is_from_wheel = _read_text(distribution, "INSTALLER").strip() not in ("conda", "debian", "rpm")
     package.tags = sorted({*".".join(tags).split(".")} - {"", "any"}) if is_from_wheel else []
     package.tags = package.tags or _tags_of(package.files, is_from_wheel)
+    package.tags += _glibc_tags(package)
     if is_from_wheel and not is_edited and not _read_text(distribution, "direct_url.json"):
         package.fingerprint = fingerprint(record)
     return package
+
+
+def portable_script(content: bytes) -> bytes:
+    """Return an installed script as it was in its wheel, without the path of this Python."""
+    match = _SHEBANG_PATTERN.match(content)
+    return PYTHON_SHEBANG + content[match.end() :] if match else content
+
+
+def _glibc_tags(package: InstalledPackage) -> list[str]:
+    """Return a tag with the glibc that *package* needs, if it was compiled on this computer.
+
+    Such a package has a tag like linux_x86_64, which does not say.  Its binaries do: they name the
+    version of each symbol that they use.
+    """
+    if len(package.tags) != 1 or not package.tags[0].startswith("linux_"):
+        return []
+    minors: set[int] = set()
+    for name, path in package.files.items():
+        if isinstance(path, Path) and is_compiled(name):
+            with (
+                suppress(OSError, ValueError),  # an empty file can't be mapped
+                path.open("rb") as file,
+                mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
+            ):
+                minors.update(map(int, _GLIBC_SYMBOL_PATTERN.findall(content)))
+    # The package runs here, so a later version is only text.
+    own = re.fullmatch(r"2\.([0-9]+).*", libc_ver()[1])
+    minors = {minor for minor in minors if own and minor <= int(own[1])}
+    return [f"manylinux_2_{max(minors)}{package.tags[0].removeprefix('linux')}"] if minors else []
 
 
 def _matches_record(path: Path, digest: str, size: str) -> bool:
@@ -253,21 +304,12 @@ def _matches_record(path: Path, digest: str, size: str) -> bool:
 
 def _read_module(path: Path) -> InstalledPackage:
     """Return the package of a module's file or directory, which no installer has recorded."""
-    files = {}
-    withheld = []
-    for file in sorted(path.rglob("*")) if path.is_dir() else [path]:
-        name = file.relative_to(path.parent).as_posix()
-        if not file.is_file() or "__pycache__" in file.parts:
-            continue
-        # Withhold the same private files as a pattern in the setting `include` would.
-        if reason_not_to_send(name, file, RequestedBy.PATTERN):
-            withheld.append(name)
-        else:
-            files[name] = file
+    files, withheld = SourceTree.read(path)
     is_user_code = is_users_file(str(path))
     package = InstalledPackage(
         path.name.partition(".")[0], "", {**files}, _tags_of(files, is_user_code)
     )
+    package.tags += _glibc_tags(package)
     package.withheld = withheld
     if is_user_code:  # a source tree, which may not declare what it imports
         package.imports = {name for file in files.values() for name in top_level_imports(file)}
@@ -280,6 +322,6 @@ def _tags_of(paths: Iterable[str], is_self_contained: bool) -> list[str]:
     Compiled files work on this platform at most, and on none unless they are self-contained:
     binaries from conda or from the system need libraries that other computers lack.
     """
-    if not any(map(_COMPILED_PATTERN.search, paths)):
+    if not any(map(is_compiled, paths)):
         return ["any"]
     return [_THIS_PLATFORM_TAG] if is_self_contained else []
