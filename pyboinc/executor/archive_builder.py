@@ -26,6 +26,7 @@ from zipfile import ZipFile
 
 from pyboinc import system
 from pyboinc.analysis.include_patterns import IncludedFiles
+from pyboinc.analysis.job_files import ArchiveTooLarge
 from pyboinc.archive.bundle import Bundle
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
@@ -112,9 +113,15 @@ class ArchiveBuilder:
                 raise self._refusal(explanation) from error
             # The user's compiled modules rule out hosts of other platforms, so they are sent only
             # if the calls fail without them.  Only a lab chooses hosts accordingly.
-            if not (self._is_for_lab and self.function.program.add_compiled_modules()):
+            if not (self._is_for_lab and self._change_contents(error)):
                 raise
-        return self._build(shared_values, first_call, other_calls)
+        return self.build(shared_values, first_call, other_calls)
+
+    def _change_contents(self, error: ConfigurationError) -> bool:
+        """Change what a lab gets, after *error*; return whether another attempt may succeed."""
+        if isinstance(error, ArchiveTooLarge):
+            return self.function.leave_out_late_files()
+        return self.function.add_compiled_files()
 
     def _build(
         self,
@@ -177,7 +184,7 @@ class ArchiveBuilder:
         """Return the archive of an earlier run, unless it is out of date."""
         needs = Needs(**stored.manifest["needs"])
         has_changed = first_change(needs.reads, self.function.program.job_directory, {})
-        if has_changed or self._included_files() != needs.included_files:
+        if has_changed or self._included_files(needs) != needs.included_files:
             return None
         # Old releases packed the whole environment for a call that started a subprocess.  Such an
         # archive must not be sent again.
@@ -264,10 +271,11 @@ class ArchiveBuilder:
         existing = {os.path.dirname(path) for path in kinds} - created
         return sorted(relative_name(path, job_directory) for path in existing)
 
-    def _included_files(self) -> list[str]:
+    def _included_files(self, needs: Needs) -> list[str]:
         program = self.function.program
         root = Path(program.script).parent if program.script else Path(program.working_directory)
-        paths = IncludedFiles(root, self.settings.include).files
+        paths = [*IncludedFiles(root, self.settings.include).files]
+        paths += self.function.late_files(needs.reads) if self._is_for_lab else []
         return [program.recorded_name(str(path)) for path in paths]
 
     def _named_variables(self) -> list[str]:
@@ -282,7 +290,7 @@ class ArchiveBuilder:
         # thread may add more during the packing.  Read it first, so that the archive has at least
         # these.
         revision = self.function.definitions_revision
-        included = self._included_files()
+        included = self._included_files(needs)
         variables = self._named_variables()
         names = [*needs.reads, *included, *map(DependencyKind.VARIABLE.name_of, variables)]
         current = {name: state_of(name, self.function.program.job_directory) for name in names}
@@ -358,6 +366,7 @@ class ArchiveBuilder:
     def _notes(self, trials: TrialPair) -> Iterator[str]:
         """Yield the warnings and remarks for the user that follow from the *trials*."""
         name, local, sandboxed = trials
+        yield from self.function.late_file_notes
         for pattern in self.settings.send_env:
             if not packing.variables_matching([pattern]):
                 yield f"send_env names {pattern}, but no such environment variable is set"

@@ -36,6 +36,7 @@ from pyboinc.errors import EncodeError
 from pyboinc.executor.call_encoder import CallEncoder, LargeValue, arguments_by_place
 from pyboinc.executor.dependency_hashes import find_dependencies
 from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
+from pyboinc.executor.late_imports import LateImports
 from pyboinc.executor.program_calls import Arguments, PoolCall, split_callable
 from pyboinc.executor.replaced_functions import describe_functions, describe_numbers
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
@@ -84,6 +85,9 @@ class ImportedFiles:
         self.modules: dict[str, str] = {}
         #: the same for compiled modules, which are left out until `add_compiled_modules` is called
         self.compiled_modules: dict[str, str] = {}
+        self.sends_compiled = False
+        #: the directories that hosts search for modules, besides those on ``sys.path``
+        self.extra_import_path: list[str] = []
         for name, module in list(sys.modules.items()):
             path = users_file(module)
             if name not in ("__main__", "__mp_main__") and path.endswith(".py"):
@@ -98,6 +102,7 @@ class ImportedFiles:
 
     def add_compiled_modules(self) -> bool:
         """Also send the compiled modules; return whether any of them is new."""
+        self.sends_compiled = True
         are_new = bool(self.compiled_modules.keys() - self.modules.keys())
         for name, path in self.compiled_modules.items():
             self.modules[name] = path
@@ -129,6 +134,7 @@ class ImportedFiles:
         """Return the entries of the archive's manifest that describe how to import the program."""
         directory = self.job_directory
         import_path = [os.path.abspath(entry) for entry in sys.path if os.path.isdir(entry or ".")]
+        import_path += [entry for entry in self.extra_import_path if entry not in import_path]
         return {
             "job_directory": self.archive_path("."),
             "working_directory": relative_name(self.working_directory, directory),
@@ -210,6 +216,12 @@ class FunctionForVolunteers(FunctionSnapshot):
         self._parameters = _positional_parameters(self._plain_function)
         self._variables_of_definitions: dict[VariableName, Any] = {}
         self._unsent_of_definitions: dict[VariableName, Any] = {}
+        self._functions_of_definitions: list[FunctionType] = []
+        self._late_imports: LateImports | None = None  # only for a lab
+        self._late_packages: set[str] = set()
+        self._sends_late_files = True
+        self.late_file_notes: list[str] = []
+        """The warnings about the files that the last call of `late_files` has left out."""
         self._examined_classes: set[type] = set()
         self.imported_values = describe_functions(live.dependencies.named_functions)
         """The functions and numbers that hosts get by an import; see ``replaced_functions.py``."""
@@ -278,8 +290,65 @@ class FunctionForVolunteers(FunctionSnapshot):
             if spec and spec.origin and not is_users_file(os.path.abspath(spec.origin)):
                 names.add(name)
         # From this list, a lab learns that only computers like this one can run the jobs.
-        names |= self.program.compiled_packages()
+        names |= self.program.compiled_packages() | self._late_packages
         return sorted(names - {"pyboinc", *sys.stdlib_module_names})
+
+    def late_files(self, files_read: Iterable[str]) -> list[Path]:
+        """Return the user's files that calls may import or read later; see ``late_imports.py``.
+
+        *files_read* are those of the first call.  From now on, `packages` includes what the late
+        files need.
+        """
+        if not self._sends_late_files:
+            return []
+        # Only a lab gets here, so other pools need not wait for this import.
+        from pyboinc.app_versions.installed_packages import InstalledPackages
+
+        program = self.program
+        functions = [*self.live.dependencies.functions, *self._functions_of_definitions]
+        functions = [function for function in functions if is_users_module(function.__module__)]
+        modules = {str(item.__module__) for item in [*functions, *self.classes()]}
+        modules |= {module for module, _ in self.sent_variables()}
+        modules |= {origin[0] for origin in self.imports.values()} | program.compiled_packages()
+        directories = (
+            program.job_directory,
+            program.working_directory,
+            os.path.dirname(program.script),
+        )
+        late = LateImports(functions, modules, map(Path, filter(None, directories)))
+        late.add_files_read(
+            Path(os.path.abspath(Path(program.job_directory, name))) for name in files_read
+        )
+        program.extra_import_path = sorted(map(str, late.import_path))
+        self._late_imports = late
+        # A module that hosts can't get must not stop the calls that never import it.
+        self._late_packages = set(filter(InstalledPackages().can_send, late.installed))
+        self._late_packages |= late.compiled_packages(program.sends_compiled)
+        sent = {program.script, *program.modules.values()}
+        files, self.late_file_notes = late.select(sent, program.sends_compiled)
+        return files
+
+    def add_compiled_files(self) -> bool:
+        """Also send the user's compiled modules and libraries; return whether any is new."""
+        if self.program.sends_compiled:
+            return False
+        late = self._late_imports
+        are_new = late is not None and not late.compiled_packages(True) <= self._late_packages
+        return self.program.add_compiled_modules() or are_new
+
+    def leave_out_late_files(self) -> bool:
+        """Make room in the archive; return whether it may have had any late files."""
+        if self._late_imports is None:
+            return False
+        self._sends_late_files = False
+        self._late_imports = None
+        self._late_packages = set()
+        note = (
+            f"the files of {self.name}() are so large that only the modules which the program or "
+            "the first call imports are sent; import the others at the top of the script"
+        )
+        self.late_file_notes = [note]
+        return True
 
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
@@ -433,6 +502,7 @@ class FunctionForVolunteers(FunctionSnapshot):
             definitions = dict(self.encoder.definitions)
             self._examine_new_classes()
             dependencies = find_dependencies(definitions, "", self.live.dependencies.names_read)
+            self._functions_of_definitions = dependencies.functions
             named_functions = describe_functions(dependencies.named_functions)
             self.imported_values = named_functions | self.imported_values
             self.imports = origins_of_imports(dependencies.names_read)
