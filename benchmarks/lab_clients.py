@@ -25,7 +25,7 @@ from pathlib import Path
 from measuring import environment
 
 CLIENT_OPTIONS = """<cc_config><options>
-<allow_multiple_clients>1</allow_multiple_clients><ncpus>2</ncpus><no_gpus>1</no_gpus>
+<allow_multiple_clients>1</allow_multiple_clients><ncpus>{cores}</ncpus><no_gpus>1</no_gpus>
 <dont_contact_ref_site>1</dont_contact_ref_site><no_info_fetch>1</no_info_fetch>
 <skip_cpu_benchmarks>1</skip_cpu_benchmarks><no_priority_change>1</no_priority_change>
 </options></cc_config>
@@ -72,7 +72,16 @@ PACKAGES = ("numpy", "scipy", "pandas")
 class Office:
     """A lab in *path* with its clients; *stack* ends their processes."""
 
-    def __init__(self, path: Path, python: str, mirror: str, stack: ExitStack) -> None:
+    def __init__(
+        self,
+        path: Path,
+        python: str,
+        mirror: str,
+        stack: ExitStack,
+        *,
+        clients: int = 3,
+        cores: int = 2,
+    ) -> None:
         self.path = path
         self._python = python
         self._stack = stack
@@ -89,7 +98,7 @@ class Office:
             environ = {**self._environ, "XDG_CONFIG_HOME": str(path / person)}
             command = [*self._pyboinc, *join]
             subprocess.run(command, env=environ, cwd=path, capture_output=True, check=True)
-        self.ports = [self._start_client(number) for number in range(3)]
+        self.ports = [self._start_client(number, cores) for number in range(clients)]
         for port in self.ports:
             self.tell_client(port, "--acct_mgr", "attach", url, "office", password)
 
@@ -99,10 +108,10 @@ class Office:
         self._stack.callback(process.terminate)
         return process
 
-    def _start_client(self, number: int) -> int:
+    def _start_client(self, number: int, cores: int) -> int:
         folder = self.path / f"client-{number}"
         folder.mkdir()
-        (folder / "cc_config.xml").write_text(CLIENT_OPTIONS)
+        (folder / "cc_config.xml").write_text(CLIENT_OPTIONS.format(cores=cores))
         (folder / "gui_rpc_auth.cfg").write_text("password\n")
         with socket.create_server(("127.0.0.1", 0)) as probe:
             port = probe.getsockname()[1]
@@ -128,13 +137,17 @@ class Office:
         folder.mkdir()
         (folder / "app_master.py").write_text(master)
         (folder / "app_slave.py").write_text(f"{self._programs}{SLAVE.format(imports=imports)}")
-        command = [self._python, "app_master.py", *map(str, arguments), "--lab", "--quiet"]
+        return self.run(folder, *map(str, arguments), "--lab", person=person)
+
+    def run(self, folder: Path, *arguments: str, person: str = "ann") -> subprocess.Popen[str]:
+        """Start the master in *folder*."""
+        command = [self._python, "app_master.py", *arguments, "--quiet"]
         environ = {**self._environ, "XDG_CONFIG_HOME": str(self.path / person)}
         return self._start(command, cwd=folder, env=environ, stdout=subprocess.PIPE)
 
-    def downloaded_bytes(self) -> float:
-        """Return what the clients have received, including the replies to their requests."""
-        texts = [self.tell_client(port, "--get_daily_xfer_history") for port in self.ports]
+    def downloaded_bytes(self, *ports: int) -> float:
+        """Return what the clients at *ports* have received, including the scheduler's replies."""
+        texts = [self.tell_client(port, "--get_daily_xfer_history") for port in ports]
         return sum(map(float, re.findall(r"([0-9]+) bytes downloaded", "".join(texts))))
 
 
@@ -159,10 +172,10 @@ def first_job(office: Office) -> str:
     sizes = []
     for _ in range(3):
         start = time.time()
-        before = office.downloaded_bytes()
+        before = office.downloaded_bytes(*office.ports)
         ((job_start, *_),) = rows_of(office.submit(1, 0))
         waits.append((job_start - start, time.time() - start))
-        sizes.append(office.downloaded_bytes() - before)
+        sizes.append(office.downloaded_bytes(*office.ports) - before)
     starts, ends = (
         ", ".join(f"{seconds:.0f}" for seconds in each) for each in zip(*waits, strict=True)
     )

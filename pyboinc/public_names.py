@@ -67,8 +67,8 @@ MODULE_BY_NAME = {
 }
 """Maps each public name to its module, relative to the package."""
 
-_COMMON_NAMES = ("Executor", "Pool", "ProcessPoolExecutor", "load_results")
-"""Public names that the standard library has too, or that a program may well use itself.
+_COMMON_NAMES = ("Executor", "Pool", "ProcessPoolExecutor", "load_results", "pyboinc_cores")
+"""Public names that the standard library has too, or that an older program may use itself.
 
 ``from pyboinc import *`` skips any of them that the importing module has already defined.
 """

@@ -82,6 +82,7 @@ class SlaveArchives:
         self.store(archive)
         self._checked.add(archive.digest)
         self._slaves[slave] = self._slaves[archive.slave] = archive
+        self._packers.setdefault(archive.slave, self._packers[slave])
         self._warnings += archive.notes
         self.has_warned_of_files_left |= any(map(warning_in, archive.notes))
         self._classes.add(archive.modules)

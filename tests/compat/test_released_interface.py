@@ -411,10 +411,10 @@ def test_star_import_does_not_shadow_program_names(interface: Any) -> None:
     names: dict[str, Any] = {}
     exec("from pyboinc import *", names)
     assert names.keys() >= set(interface["names"])
-    # The pools are the only names that a star import has gained.
-    pools = {"Executor", "Pool", "ProcessPoolExecutor"}
+    # These are the only names without the prefix that a star import has gained.
+    unprefixed = {"Executor", "Pool", "ProcessPoolExecutor", "load_results"}
     others = names.keys() - {"__builtins__", *interface["names"]}
-    assert {name for name in others if not name.startswith("pyboinc_")} <= pools
+    assert {name for name in others if not name.startswith("pyboinc_")} <= unprefixed
 
     # It replaces none of the names that it has gained since the first release.
     gained = names.keys() - {"__builtins__", *recorded(FIRST, "interface.json")["names"]}

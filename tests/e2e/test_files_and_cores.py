@@ -26,7 +26,8 @@ def make_calls():
         pyboinc_call("app_slave.py", number, {of_call})
 
 def handle_result(output, job):
-    lines.append((job.input, output, {{name: path.read_text() for name, path in job.files.items()}}))
+    texts = {{name: path.read_text() for name, path in job.files.items()}}
+    lines.append((job.input, output, texts))
 
 pyboinc_master(make_calls, handle_result, {settings})
 print(sorted(lines))
@@ -251,5 +252,6 @@ def test_emulator_runs_no_more_cores_than_it_has_workers(tmp_path):
 )
 def test_invalid_setting_gets_one_line(tmp_path, setting, message):
     run = program(tmp_path, "", setting).run()
-    (line,) = run.stderr.splitlines()
+    line, location = run.stderr.splitlines()
     assert message in line
+    assert "app_master.py, line" in location

@@ -40,6 +40,7 @@ TUTORIAL = "docs/tutorial.md"
 PAGES = {
     "docs/checkpoints.md": ("walk", 1),
     "docs/debugging.md": ("squares", 2),
+    "docs/files_and_cores.md": ("tables", 3),
     "docs/simulate.md": ("squares", 2),
     "docs/validation.md": ("pi", 1),
 }

@@ -53,7 +53,7 @@ class Landing:
         )
 
     def receive(self, name, content=b"from a host"):
-        output = unpack_output(([None], {}, {0: [(0, name, content)]}), decode=None)
+        output = unpack_output(None, None, ([None], {}, {0: [(0, name, content)]}))
         self.files.check(0, self.queue, output)
         self.files.put_in_place(0, self.queue, output.returned_files[0])
 
@@ -62,7 +62,7 @@ IN_THE_WAY = {
     "input": ("input.txt", "would replace an input"),
     "shell script": ("run.sh", "would replace a program"),
     "link": ("link.txt", "would replace a link"),
-    "directory": ("data", "would replace a link, a directory"),
+    "existing directory": ("data", "would replace a link, a directory"),
     "path through a link": ("elsewhere/a.txt", "is behind the link elsewhere"),
     "path through a file": ("input.txt/a", "needs a directory"),
     "checkpoint": ("pyboinc_checkpoint", "PyBOINC's own files"),
@@ -92,7 +92,7 @@ def test_hostile_file_is_refused_before_anything_is_written(tmp_path, case):
 )
 def test_malformed_list_of_files_is_refused(files):
     with pytest.raises(RejectedResult, match="malformed"):
-        unpack_output(([None], {}, files), decode=None)
+        unpack_output(None, None, ([None], {}, files))
 
 
 def test_file_that_is_not_declared_is_refused(tmp_path):

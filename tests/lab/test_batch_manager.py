@@ -22,7 +22,7 @@ from pyboinc.os_support import disk
 def clock(monkeypatch: pytest.MonkeyPatch) -> Mock:
     """The clock by which batches measure how long they have been idle."""
     clock = Mock(return_value=0.0)
-    monkeypatch.setattr(lab_batch, "time", Mock(monotonic=clock))
+    monkeypatch.setattr(lab_batch, "time", Mock(monotonic=clock, time=clock))
     return clock
 
 

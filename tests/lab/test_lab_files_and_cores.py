@@ -42,9 +42,7 @@ def job_directory(path):
 
 
 def upload(directory, data, offset=0):
-    fields = LargeFileUpload(
-        master="0" * 32, digest=DIGEST, size=len(CONTENT), offset=offset, name="data.bin"
-    )
+    fields = LargeFileUpload(digest=DIGEST, size=len(CONTENT), offset=offset, name="data.bin")
     return LargeUploads(directory).add(fields, [data])
 
 

@@ -77,7 +77,7 @@ def test_a_slave_is_packed_once(
 ) -> None:
     packed: list[str] = []
     monkeypatch.setattr(
-        "pyboinc.master.slave_archives.pack",
+        "pyboinc.archive.bundle.pack",
         lambda path, slave, *extra: (packed.append(slave), pack(path, slave, *extra))[1],
     )
     for value in range(10):

@@ -111,7 +111,14 @@ def test_jobs_count_as_queued_before_the_lab_has_counted_them(
     that its outcome is lost.
     """
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path / "config"))
-    reply = {"batch": "1", "bytes": 0, "checksum": "00000000", "archives": ["a"], "platforms": []}
+    digest = "a" * 64
+    reply = {
+        "batch": "1",
+        "bytes": 0,
+        "checksum": "00000000",
+        "archives": [digest],
+        "platforms": [],
+    }
     # "answer" is for the query longest_running: job 1 has been running for 60 seconds.
     reply |= {"outcomes": [], "errors": [], "answer": [1, 60.0], **Counts(1, done=1).to_message()}
     with stub_lab(200, pack(reply)) as lab, closing(JobDirectory(tmp_path)) as directory:
@@ -119,7 +126,7 @@ def test_jobs_count_as_queued_before_the_lab_has_counted_them(
         directory.lock()
         directory.begin(RunRecord("token", "lab", 1, "m.py"))
         for _ in range(2):
-            directory.spool.append("app_slave.py", "a", 1, {}, b"")
+            directory.spool.append("app_slave.py", digest, 1, {}, b"")
         with closing(LabBackend(directory, config.load(tmp_path, environ={}))) as backend:
             backend.wait(20)
             backend.submit(1, 2)

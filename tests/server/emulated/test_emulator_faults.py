@@ -44,7 +44,7 @@ def emulate_job(path: Path, faults: str) -> list[object]:
         rules = OutputValidator(UserClasses(path), MAX_OUTPUT, UserRules())
         emulator = BatchJobs(1, store, uploads, rules, MAX_OUTPUT)
         emulator.report = report = Mock(wraps=emulator.report)  # type: ignore[method-assign]
-        workers = Mock()
+        workers = Mock(lanes=[Mock()])
         workers.lane_with_room.return_value.number = 0
         options = replace(options, faults=faults, max_output=MAX_OUTPUT)
         timers = sched.scheduler(emulator.now)

@@ -72,7 +72,7 @@ class PoolDriver:
         """Assign instances while there is room; return the number of the worker for each."""
         lane_numbers = []
         while (lane := self.workers.lane_with_room()) is not None:
-            request: Any = SimpleNamespace(name=str(self.assigned_count), slot="")
+            request: Any = SimpleNamespace(name=str(self.assigned_count), slot="", cores=1)
             self.workers.assign(lane, request)
             self.assigned_count += 1
             lane_numbers.append(lane.number)
