@@ -23,6 +23,7 @@ from pyboinc.backends.boinc.app_versions import advise_new_version
 from pyboinc.backends.boinc.project import Project
 from pyboinc.backends.lab import LabBackend
 from pyboinc.errors import ConfigurationError
+from pyboinc.jobdir.archive_store import ListedFiles
 
 LINUX = "x86_64-pc-linux-gnu"
 MACOS = "arm64-apple-darwin"
@@ -128,6 +129,7 @@ def test_member_of_a_lab_names_packages_and_not_modules(
     session = {"archives": [], "modules": [], "add_package": "pyboinc build --with"}
     backend._ensure_session.return_value = session
     backend._directory.archives.imports_of.return_value = ["waves", "absent"]
+    backend._directory.archives.listed_files.return_value = ListedFiles()
 
     with pytest.raises(ConfigurationError, match=r"build --with '<package>' --with sea-waves$"):
         LabBackend._upload_archive(backend, "digest", "app_slave.py")

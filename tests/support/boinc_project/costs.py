@@ -286,4 +286,5 @@ class _BatchLifecycle:
             (
                 harness.project.pyboinc_folder / "batches" / harness.job_name(0).partition("_")[0]
             ).unlink()
+            assert run_cli("setup", self._project.root, "--cores", "2", "--dry-run").exit_code == 0
             assert run_cli("setup", self._project.root, "--remove", "--yes").exit_code == 0
