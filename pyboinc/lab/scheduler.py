@@ -132,8 +132,8 @@ class LabScheduler:
         """Give one computer the jobs that it has room for; return the reason if it gets none.
 
         Each batch has a limit on the tasks that this computer may hold.  If that limit is N, each
-        of the batch's tasks takes up 1/N of the computer.  So a computer holds many short jobs or
-        few long ones.
+        of the batch's tasks takes up 1/N of the computer for each of its cores.  So a computer
+        holds many short jobs or few long ones.
         """
         load = sum(part.load for part in parts.values())
         room = MAX_RESULTS_PER_REPLY - sum(len(part.assignments) for part in parts.values())
@@ -147,7 +147,7 @@ class LabScheduler:
                 seconds = part.batch.dispatcher.expected_seconds()
                 cores = part.assignments[-1].limits.cores
                 self._shares.record_job(program, cores * seconds, waiting)
-                load = load + part.load_per_task
+                load = load + cores * part.load_per_core
                 room = room - 1
             elif part.is_draining:  # other batches must not take the cores that it waits for
                 load = 1.0
@@ -252,13 +252,14 @@ class _BatchExchange:
         return self._dispatcher.holding_limit(self._host) if is_working else 0
 
     @property
-    def load_per_task(self) -> float:
+    def load_per_core(self) -> float:
         return 1 / (self._holding_limit or self._request.usable_cpus)
 
     @property
     def load(self) -> float:
         """The share of the computer that this batch's tasks take up."""
-        return self.task_count * self.load_per_task if self.task_count else 0.0
+        cores = sum(self._dispatcher.task_cores(self._host))
+        return cores * self.load_per_core if cores else 0.0
 
     def send_job(self) -> bool:
         """Send one unsent job; return False if the batch has none for this computer."""

@@ -205,13 +205,16 @@ def holding_limit(cores: int, job_seconds: float, backlog: Backlog, kept_cores: 
 def has_free_cores(host_cores: int, held: Collection[int], job_cores: int) -> bool:
     """Whether a host whose instances need the cores in *held* may get one that needs *job_cores*.
 
-    A client queues single-core instances, but it starts any instance as soon as one core is idle.
-    So as soon as an instance has several cores, the host must be able to run all of them at once.
+    A client starts any instance as soon as one core is idle.  So it may queue instances only if
+    they are alike and fill its cores exactly.  Otherwise it must be able to run all at once.
 
-    >>> has_free_cores(4, [1, 1, 1, 1], 1), has_free_cores(4, [1, 1], 2), has_free_cores(4, [3], 2)
-    (True, True, False)
+    >>> has_free_cores(4, [1, 1, 1, 1], 1), has_free_cores(4, [2, 2], 2), has_free_cores(4, [1], 2)
+    (True, True, True)
+    >>> has_free_cores(4, [1, 2], 2), has_free_cores(4, [3], 3)
+    (False, False)
     """
-    return max([job_cores, *held]) == 1 or sum(held) + job_cores <= host_cores
+    may_queue = host_cores % job_cores == 0 and all(cores == job_cores for cores in held)
+    return may_queue or sum(held) + job_cores <= host_cores
 
 
 def first_holding_limit(cores: int, backlog: Backlog, kept_cores: int = 0) -> int:

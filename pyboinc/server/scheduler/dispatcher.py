@@ -12,8 +12,9 @@ not silent, and has or wants jobs.  It is *starved* if its last request got less
 room for.  The *backup plan* says which jobs to back up on which idle hosts, and which unstarted
 tasks to take back from their hosts.  This computer's emulated hosts count as one host, ``WORKERS``.
 
-The policy assumes that a job takes one core.  If jobs need several, it is therefore told how many
-of the batch's latest job a host can run at once.  :mod:`.host_fit` keeps hosts from being overfull.
+The policy assumes that a job takes one core.  If jobs need several, a host's capacity is therefore
+how many of the batch's latest job it can run at once.  :mod:`.host_fit` keeps hosts from being
+overfull.
 """
 
 from __future__ import annotations
@@ -263,8 +264,8 @@ class Dispatcher:
         if not self._update_tasks(host).is_working(self._jobs.now()):
             return []
         may_hold = self.holding_limit(host)
-        sent = self.send_unsent(host, version, min(limit, may_hold - self.task_count(host)))
-        found_too_few = self.task_count(host) < may_hold or not self._jobs.unsent
+        sent = self.send_unsent(host, version, limit, may_hold - sum(self.task_cores(host)))
+        found_too_few = sum(self.task_cores(host)) < may_hold or not self._jobs.unsent
         if found_too_few and len(sent) < limit:
             sent += self.send_backups(host, version, limit - len(sent))
         return sent
@@ -288,7 +289,10 @@ class Dispatcher:
         return host.name in self._hosts and self._hosts[host.name].is_draining
 
     def holding_limit(self, host: Host) -> int:
-        """Return how many tasks *host* may hold.  Call this only if :meth:`is_working` is true."""
+        """Return how many tasks *host* may hold; one with N cores counts N times.
+
+        Call this only if :meth:`is_working` is true.
+        """
         activity = self._hosts[host.name]
         cores = activity.cores
         backlog = self._backlog()
@@ -324,11 +328,16 @@ class Dispatcher:
             self._update_tasks(host)
         return sent
 
-    def send_unsent(self, host: Host, version: OfferedVersion, limit: int) -> list[JobResult]:
-        """Send *host* up to *limit* unsent results that suit it, and return them."""
+    def send_unsent(
+        self, host: Host, version: OfferedVersion, limit: int, cores: float = math.inf
+    ) -> list[JobResult]:
+        """Send *host* up to *limit* unsent results that suit it, and return them.
+
+        No more are sent once they add up to this many *cores*.
+        """
         sent: list[JobResult] = []
         skipped: list[JobResult] = []
-        while len(sent) < limit and len(skipped) < _MAX_SKIPPED:
+        while len(sent) < limit and cores > 0 and len(skipped) < _MAX_SKIPPED:
             unsent = self._jobs.unsent.take()
             if unsent is None:
                 break
@@ -337,6 +346,7 @@ class Dispatcher:
                 skipped.append(unsent)
             elif self._fit.has_free_cores(host, job):
                 sent.append(self._send(host, *unsent))
+                cores -= job.details.cores
             else:  # smaller jobs must not overtake it, or it could wait forever
                 self._hosts[host.name].is_draining = True
                 self._jobs.unsent.add(*unsent)

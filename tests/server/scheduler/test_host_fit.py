@@ -117,7 +117,7 @@ def test_client_is_told_to_reserve_the_cores(bench):
     assert reply.count("<plan_class>mt3</plan_class>") == 2  # in the app version and in the task
 
 
-def test_host_never_holds_more_cores_than_it_has_and_no_job_is_overtaken(bench):
+def test_host_can_never_start_more_cores_than_it_has_and_no_job_is_overtaken(bench):
     widths = [1, 2, 4, 1, 1, 3, 2, 2, 1]
     for cores in widths:
         bench.create(cores=cores)
@@ -125,12 +125,26 @@ def test_host_never_holds_more_cores_than_it_has_and_no_job_is_overtaken(bench):
     finished = []
     for _ in widths:
         client.ask(seconds=1000)
-        assert sum(widths[sequence] for sequence in sequences(client)) <= 4
+        held = [widths[sequence] for sequence in sequences(client)]
+        assert sum(held) <= 4 or set(held) in ({1}, {2}, {4})
         name = next(iter(client.tasks))
         finished.append(client.tasks[name].sequence)
         client.finish(name, output(0))
 
     assert finished == list(range(len(widths)))
+
+
+@pytest.mark.parametrize(("cores", "has_queue"), [(2, True), (3, False)])
+def test_host_queues_equal_jobs_only_if_they_fill_its_cores(bench, cores, has_queue):
+    bench.create(100, cores=cores)
+    client = bench.client(cpus=4)
+    client.ask(seconds=1000)
+    assert len(client.tasks) == 4 // cores
+
+    for name in client.tasks:
+        client.finish(name, output(0), elapsed=1)
+    client.ask(seconds=1000)
+    assert (len(client.tasks) > 4 // cores) == has_queue
 
 
 def test_job_that_no_present_host_can_run_says_so_and_blocks_no_other(bench):
