@@ -187,7 +187,17 @@ def _comparable_text(output: bytes) -> str:
         return repr(([("plain", value) for value in returned], []))
     records, files = decode_for_display(returned[SEAL_BYTES:])
     # The first two fields of a CallRecord are the kind of result and its value.
-    return repr(([tuple(record.args[:2]) for record in records], [file.args for file in files]))
+    results = [tuple(record.args[:2]) for record in records]
+    return repr((results, [_comparable_change(*file.args) for file in files]))
+
+
+def _comparable_change(
+    kind: str, root: int, name: str, mode: int, offset: int, content: bytes | str, *_: object
+) -> tuple[object, ...]:
+    """Return what a ``Change`` does to a file, without such details as when its job began."""
+    if kind == "file" and isinstance(content, str):  # the path of a copy, named DIGEST-RANDOM
+        content = os.path.basename(content).partition("-")[0]
+    return kind, root, name, mode, offset, content
 
 
 def _results_of_local_calls(records: Sequence[Any]) -> _DecodedResults:
