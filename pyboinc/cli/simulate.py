@@ -50,7 +50,7 @@ _COMMON_FLAGS = (
         "How many runs, each with another seed. Default: 1 for a program, 10 for a batch.",
         _COUNT,
     ),
-    *settings_options("quorum", "max_errors", "delay_bound", "fpops"),
+    *settings_options("quorum", "max_errors", "delay_bound", "fpops", "cores"),
     _option("--processes N", "How many runs at once. Default: one for each core.", _COUNT),
     _option("--report FILE", "Write an HTML page: the findings, or a batch's charts.", ANY_PATH),
 )
@@ -68,7 +68,7 @@ PROGRAM_FLAGS = (
         "Give up on a job or a silent program after this. Default: an hour without progress.",
     ),
     *settings_options("failure_rate", "fault", "memory", "disk", "max_output", "include"),
-    *settings_options("workers", "isolation"),
+    *settings_options("outputs", "workers", "isolation"),
     _option("--master-crashes K", "Kill the program K times, at random steps.", _COUNT),
     click.Option(
         ["--every-crash-point"],

@@ -60,6 +60,7 @@ _PLAN_FIELD_BY_SETTING = {
     "max_errors": ("max_errors", 1.0),
     "delay_bound": ("delay_bound_days", DAY),
     "fpops": ("job_gflop", 1e9),
+    "cores": ("cores", 1.0),
 }
 """Maps a setting to the corresponding field of a plan, and to the divisor that converts its unit.
 
@@ -146,7 +147,7 @@ def _name_schedulers(variants: list[_Variant]) -> list[_Variant]:
 
 def _is_same_batch(plan: Plan, other: Plan) -> bool:
     """Return whether two plans have the same jobs and hosts, so that their times are comparable."""
-    names = "jobs", "job_gflop", "quorum", "hosts"
+    names = "jobs", "job_gflop", "quorum", "cores", "hosts"
     return all(getattr(plan, name) == getattr(other, name) for name in names)
 
 
@@ -164,7 +165,7 @@ def _apply_flags(plan: Plan, flags: dict[str, Any]) -> Plan:
     if flags["job_minutes"] is not None and "job_gflop" in dict(map(read_sweep, flags["sweep"])):
         echo("pyboinc: note: --job-minutes has no effect, because job_gflop is swept", err=True)
     elif flags["job_minutes"] is not None:
-        plan = plan.with_value("job_gflop", _minutes_to_gflop(flags["job_minutes"]))
+        plan = plan.with_value("job_gflop", _minutes_to_gflop(flags["job_minutes"], plan.cores))
     for name in ("jobs", "job_gflop", "start", "days", "redundancy", "max_backups"):
         if flags[name] is not None:
             plan = plan.with_value(name, flags[name])  # text, which the plan parses
@@ -176,8 +177,8 @@ def _apply_flags(plan: Plan, flags: dict[str, Any]) -> Plan:
     return plan
 
 
-def _minutes_to_gflop(text: str) -> float:
-    """Return the size, in GFLOP, of a job that takes *text* minutes on a core of this computer."""
+def _minutes_to_gflop(text: str, cores: int) -> float:
+    """Return the size, in GFLOP, of a job with *cores* that takes *text* minutes here."""
     try:
         minutes = parse_number(text, MINUTES)
     except ValueError as error:
@@ -185,9 +186,11 @@ def _minutes_to_gflop(text: str) -> float:
     if minutes is None or not 0 < minutes < math.inf:
         raise ConfigurationError(f"--job-minutes {text}: give a number above 0, as in 90 or 1.5h")
     speed = measure_gflops()
-    size = float(f"{60 * minutes * speed:.3g}")  # rounded to three significant digits
+    cores_used = min(cores, count_cores())
+    size = float(f"{60 * minutes * speed * cores_used:.3g}")  # rounded to three significant digits
+    job = "a job" if cores == 1 else f"a job on {cores_used} of them"
     echo(
-        f"pyboinc: note: a core of this computer does about {speed:g} GFLOPS, so that a job has"
+        f"pyboinc: note: a core of this computer does about {speed:g} GFLOPS, so that {job} has"
         f" {size:g} GFLOP; --job-gflop {size:g} plans the same on any computer",
         err=True,
     )

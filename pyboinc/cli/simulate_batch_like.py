@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import Counter
 from dataclasses import replace
 from pathlib import Path
-from statistics import median
+from statistics import fmean, median
 from typing import NamedTuple
 
 from pyboinc_simulator.plan.plan import Plan, days_text
@@ -37,6 +37,7 @@ class _PlannedLimits(NamedTuple):
     quorum: int
     max_errors: int
     delay_bound: float
+    cores: int
 
 
 class PlanFromRun(NamedTuple):
@@ -66,13 +67,16 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         is_remote = any(
             attempt.host in cores for attempts in attempts_by_job for attempt in attempts
         )
-        run = RecordedRun(attempts_by_job, is_remote)
+        job_limits = _limits_of_jobs(batch, sample)
+        job_cores = [_cores_used(limits.cores, is_remote) for limits in job_limits]
+        run = RecordedRun(attempts_by_job, is_remote, job_cores)
         if not run.job_seconds:
             raise ConfigurationError(
                 f"--like {path}: no time of a finished job is recorded; run the program until "
                 "some jobs are done, or use --job-minutes instead"
             )
-        limits = _most_common_limits(batch, sample)
+        limits = _most_common(job_limits)
+        shared_bytes, own_bytes = _sizes_of_large_files(batch, sample)
         # "project" is the simulator's model of a full BOINC server with PyBOINC's daemon.
         scheduler = {"boinc": "project", "lab": "lab"}.get(batch.record.backend)
         is_pool = EXECUTOR_ORIGIN in batch.record.origins
@@ -82,6 +86,9 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
         quorum=limits.quorum,
         max_errors=limits.max_errors,
         delay_bound_days=limits.delay_bound / DAY,
+        cores=limits.cores,
+        large_file_bytes=shared_bytes,
+        input_bytes=own_bytes,
         scheduler=scheduler,
     )
     if is_remote:  # a client's run times include the start of each job
@@ -92,11 +99,12 @@ def plan_like(path: Path, plan: Plan, takes_hosts: bool) -> PlanFromRun:
             "pyboinc: note: jobs that failed or are unfinished are planned as if they succeed",
             err=True,
         )
-    if not is_remote and run.concurrency > _CROWDED * count_cores():
+    crowding = run.concurrency * fmean(job_cores) / count_cores()
+    if not is_remote and crowding > _CROWDED:
         echo(
             f"pyboinc: note: {run.concurrency:.1f} jobs ran at once, and this computer has "
             f"{pluralize(count_cores(), 'core')}, so the jobs may be up to "
-            f"{run.concurrency / count_cores():.1f} times smaller than planned; time them with "
+            f"{crowding:.1f} times smaller than planned; time them with "
             "fewer workers",
             err=True,
         )
@@ -115,18 +123,41 @@ def _finished_jobs(batch: StoredBatch) -> list[int]:
     return sorted(job for job in jobs if batch.call_of(job) is not None)
 
 
-def _most_common_limits(batch: StoredBatch, jobs: list[int]) -> _PlannedLimits:
-    """Return the limits that most of the *jobs* have, and say so if others differ."""
-    defaults = Limits(**batch.record.limits)
-    counts: Counter[_PlannedLimits] = Counter()
+def _cores_used(cores: int, is_remote: bool) -> int:
+    """Return how many cores a job has had.  The emulator runs it even if there are too few."""
+    return cores if is_remote else min(cores, count_cores())
+
+
+def _sizes_of_large_files(batch: StoredBatch, jobs: list[int]) -> tuple[float, float]:
+    """Return the size of the large files that all *jobs* need, and a job's mean of the others."""
+    directory = batch.directory
+    uses: Counter[tuple[str, int]] = Counter()
     for job in jobs:
-        limits = defaults.replace(**batch.directory.spool.call(job).limits)
-        counts[_PlannedLimits(limits.quorum, limits.max_errors, limits.delay_bound)] += 1
+        archive = batch.record.archive_to_run(directory.spool.call(job).bundle)
+        files = directory.archives.listed_files(archive).large
+        uses.update({(file.digest, file.size) for file in files})
+    shared = sum(size for (_, size), count in uses.items() if count == len(jobs))
+    others = sum(size * count for (_, size), count in uses.items() if count < len(jobs))
+    return shared, others / len(jobs)
+
+
+def _limits_of_jobs(batch: StoredBatch, jobs: list[int]) -> list[_PlannedLimits]:
+    defaults = Limits(**batch.record.limits)
+    of_jobs = (defaults.replace(**batch.directory.spool.call(job).limits) for job in jobs)
+    return [
+        _PlannedLimits(limits.quorum, limits.max_errors, limits.delay_bound, limits.cores)
+        for limits in of_jobs
+    ]
+
+
+def _most_common(job_limits: list[_PlannedLimits]) -> _PlannedLimits:
+    """Return the limits that most jobs have, and say so if others differ."""
+    counts = Counter(job_limits)
     ((most_common, count),) = counts.most_common(1)
     if len(counts) > 1:
         echo(
-            "pyboinc: note: the jobs differ in quorum, max_errors or delay_bound; all are planned "
-            f"with the values that {count:,} of {len(jobs):,} have",
+            "pyboinc: note: the jobs differ in quorum, max_errors, delay_bound or cores; all are "
+            f"planned with the values that {count:,} of {len(job_limits):,} have",
             err=True,
         )
     return most_common

@@ -83,15 +83,18 @@ def _describe_start(plan: Plan, sample: _DrawnHosts) -> str:
 
 
 def _describe_jobs(plan: Plan, sample: _DrawnHosts) -> str:
-    time = days_text(plan.job_gflop * GIGA / sample.core_flops / DAY)
+    time = days_text(plan.job_gflop * GIGA / (sample.core_flops * plan.cores) / DAY)
     sizes = "jobs are equal" if len(set(plan.job_sizes)) == 1 else "jobs vary as recorded"
     # A host gets instances in proportion to its speed.
     speeds = [host.cores * host.flops for host in sample.hosts]
     errors = _percent(fmean(sample.error_rates, speeds))
     wrong = _percent(fmean(sample.wrong_rates, speeds))
+    use = f"one core, for {time} at that speed"
+    if plan.cores > 1:
+        able = _percent(fmean(cores >= plan.cores for cores in sample.cores))
+        use = f"{plan.cores} cores fully, for {time} at that speed; {able} of the hosts have enough"
     return (
-        f"{sizes}, and use one core, for {time} at that speed; {errors} of the instances fail, and "
-        f"{wrong} of the rest are wrong"
+        f"{sizes}, and use {use}; {errors} of the instances fail, and {wrong} of the rest are wrong"
     )
 
 
@@ -110,13 +113,20 @@ def _describe_clients(plan: Plan, sample: _DrawnHosts) -> str:
 
 
 def _describe_network(plan: Plan, sample: _DrawnHosts) -> str:
-    if not plan.input_bytes and not plan.output_bytes:
+    if not (plan.input_bytes or plan.output_bytes or plan.large_file_bytes):
         return "no files are transferred (--policy input_bytes=N, output_bytes=N)"
     server = plan.server_policies().bandwidth
     downstream = min(server, *(host.downstream for host in sample.hosts))
     upstream = min(server, *(host.upstream for host in sample.hosts))
     input_text = _describe_file("input", plan.input_bytes, downstream)
-    return f"{input_text}; {_describe_file('output', plan.output_bytes, upstream)}"
+    text = f"{input_text}; {_describe_file('output', plan.output_bytes, upstream)}"
+    if plan.large_file_bytes:
+        time = "" if downstream < inf else ", in no time, as no bandwidth is given"
+        text += (
+            f"; each host downloads {plan.large_file_bytes:,.0f} bytes of large files once{time}, "
+            "and has the disk for them"
+        )
+    return text
 
 
 def _describe_file(name: str, size: float, least_bandwidth: float) -> str:

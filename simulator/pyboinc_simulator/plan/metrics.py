@@ -128,6 +128,8 @@ class PlanRun:
     """The activities of a sample of hosts, by host number."""
     lacks_hosts: bool = False
     """Whether a job has failed or is unfinished because none of the hosts may have it again."""
+    lacks_cores: bool = False
+    """Whether none of the hosts that were drawn for this run has enough cores for a job."""
 
 
 def _rank(percent: float, runs: int) -> int:
@@ -199,6 +201,11 @@ class Summary:
 
     def describe_lack_of_hosts(self) -> str | None:
         """Return a warning if some jobs have not succeeded because there are too few hosts."""
+        if count := sum(run.lacks_cores for run in self.runs):
+            return (
+                f"in {count} of {pluralize(len(self.runs), 'run')}, no host has enough cores for a "
+                "job; give fewer --cores, or more or larger hosts"
+            )
         count = sum(run.lacks_hosts for run in self.runs)
         if not count:
             return None

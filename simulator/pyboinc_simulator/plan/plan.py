@@ -20,7 +20,7 @@ from typing import Any
 
 import numpy as np
 
-from pyboinc.config.limits import Limits
+from pyboinc.config.limits import MAX_CORES, Limits
 from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import pluralize, span_text
 from pyboinc.parsing.quantities import (
@@ -60,12 +60,14 @@ _NUMERIC_FIELDS: dict[str, tuple[float, float, Units]] = {
     "redundancy": (0, 1_000, COUNT),
     "delay_bound_days": (1e-6, MAX_DAYS, DAYS),
     "max_errors": (1, 1_000_000, COUNT),
+    "cores": (1, MAX_CORES, COUNT),
+    "large_file_bytes": (0, 1e15, BYTES),
     "input_bytes": (0, 1e15, BYTES),
     "output_bytes": (0, 1e15, BYTES),
 }
 """The minimum, maximum and accepted units of each numeric field."""
 
-_COUNT_FIELDS = ("jobs", "quorum", "redundancy", "max_errors")
+_COUNT_FIELDS = ("jobs", "quorum", "redundancy", "max_errors", "cores")
 
 
 @dataclass(frozen=True)
@@ -74,6 +76,8 @@ class Plan:
 
     * ``hosts``: values of ``--hosts`` (:mod:`pyboinc_simulator.volunteers.hosts_flag`);
     * ``jobs`` of ``job_gflop`` (billions of floating-point operations) each;
+    * ``cores``: how many a job occupies; it spreads its operations evenly over them;
+    * ``large_file_bytes``: the size of the files that all jobs need, which a host downloads once;
     * ``days``: how long to simulate at most;
     * ``quorum``: how many of a job's outputs are compared; a majority must agree;
     * ``redundancy``: how many instances of a job are sent initially, if more than the quorum;
@@ -104,6 +108,8 @@ class Plan:
     job_sizes: tuple[float, ...] = dataclasses.field(default=(1.0,), repr=False)
     host_groups: tuple[HostGroup, ...] = dataclasses.field(default=(), repr=False)
     start: str = DEFAULT_START
+    cores: int = 1
+    large_file_bytes: float = 0.0
 
     def __post_init__(self) -> None:
         if self.scheduler not in (None, *SCHEDULERS):
@@ -181,8 +187,8 @@ class Plan:
 
     @property
     def work_gflop(self) -> tuple[float, float]:
-        """The size of all jobs together, and of the largest."""
-        return self.jobs * self.job_gflop, max(self.job_sizes) * self.job_gflop
+        """The size of all jobs together, and one core's part of the largest."""
+        return self.jobs * self.job_gflop, max(self.job_sizes) * self.job_gflop / self.cores
 
     def server_policies(self) -> Policies:
         return SCHEDULERS[self.scheduler_name].policies.with_values(**dict(self.policies))
@@ -253,8 +259,17 @@ def check_hosts(plan: Plan, population: Population) -> str | None:
             f"different host, but the plan has {population.size}; use more hosts or a smaller "
             "quorum"
         )
-    seconds = plan.job_gflop * GIGA / population.flops
-    stay_seconds = population.leaves_at - population.joins_at
+    has_cores = population.cores >= plan.cores
+    if (large_hosts := int(np.count_nonzero(has_cores))) < needed:
+        raise ConfigurationError(
+            f"{large_hosts or 'none'} of {population.size} hosts can run a job with {plan.cores} "
+            f"cores, but a job needs {count_text(needed, 'host')}. The largest has "
+            f"{count_text(int(np.max(population.cores)), 'core')}; give fewer --cores, or other "
+            "hosts"
+        )
+    flops = population.flops[has_cores]
+    seconds = plan.job_gflop * GIGA / (flops * plan.cores)
+    stay_seconds = (population.leaves_at - population.joins_at)[has_cores]
     is_able = (seconds <= plan.delay_bound_days * DAY) & (seconds <= stay_seconds)
     able_hosts = int(np.count_nonzero(is_able))
     job = f"a job of {plan.job_gflop:,.15g} GFLOP within {days_text(plan.delay_bound_days)}"
@@ -262,11 +277,11 @@ def check_hosts(plan: Plan, population: Population) -> str | None:
         raise ConfigurationError(
             f"{able_hosts or 'none'} of {population.size} hosts can do {job} and before leaving, "
             f"but a job needs {count_text(needed, 'host')}. The fastest "
-            f"({np.max(population.flops) / GIGA:.3g} GFLOPS a core) needs "
+            f"({np.max(flops) / GIGA:.3g} GFLOPS a core) needs "
             f"{days_text(float(np.min(seconds)) / DAY)} if it is always on; give "
             "smaller jobs, a longer delay bound or other hosts"
         )
-    unable = population.size - able_hosts
+    unable = large_hosts - able_hosts  # the plan's assumptions say how many hosts are too small
     if unable < _NEGLIGIBLE_SHARE * population.size or plan.has_recorded_hosts:
         return None
     return (
@@ -304,6 +319,8 @@ def describe_plan(plan: Plan, host_counts: Sequence[int], swept_names: Iterable[
     size = "" if "job_gflop" in swept_names else f" of {plan.job_gflop:,.15g} GFLOP"
     if size and len(set(plan.job_sizes)) > 1:
         size += " (mean)"
+    if plan.cores > 1 and "cores" not in swept_names:
+        size += f" with {plan.cores} cores each"
     description = f"{jobs}{size} on {hosts}{kinds}"
     if "quorum" not in swept_names:
         description += f", quorum {plan.quorum}"

@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from itertools import compress, repeat
 from math import inf
 from statistics import fmean, geometric_mean
 
@@ -38,19 +39,23 @@ class RecordedRun:
     """The job sizes and hosts of a real run.
 
     *jobs* holds the attempts of each job.  If *is_remote* is false, the hosts were emulated on one
-    computer, so they all get the same speed.  This gives a plan for the same jobs on 200 hosts::
+    computer, so they all get the same speed.  *job_cores* has the cores that each job could use,
+    which is one by default.  This gives a plan for the same jobs on 200 hosts::
 
         recorded = RecordedRun(attempts_of_each_job, is_remote=True)
         plan = recorded.with_job_sizes(Plan(hosts=("200",)), gflops=4.5)
     """
 
-    def __init__(self, jobs: Sequence[Sequence[Attempt]], is_remote: bool) -> None:
+    def __init__(
+        self, jobs: Sequence[Sequence[Attempt]], is_remote: bool, job_cores: Sequence[int] = ()
+    ) -> None:
         self._attempts_by_host: dict[str, list[Attempt]] = defaultdict(list)
         for attempts in jobs:
             for attempt in attempts:
                 self._attempts_by_host[attempt.host].append(attempt)
         successes_by_job = [list(filter(_is_timed, attempts)) for attempts in jobs]
         timed = [successes for successes in successes_by_job if successes]
+        self._job_cores = list(compress(job_cores or repeat(1), successes_by_job))
         self._slowness = dict.fromkeys(self._attempts_by_host, 1.0)
         if is_remote and timed:
             typical = geometric_mean(
@@ -64,7 +69,7 @@ class RecordedRun:
             fmean(attempt.elapsed / self._slowness[attempt.host] for attempt in successes)
             for successes in timed
         ]
-        """The time of each finished job on a typical core of the run."""
+        """The time of each finished job on a typical host of the run."""
         self.start = min((attempt.sent for attempts in jobs for attempt in attempts), default=0.0)
         self._periods = sorted(
             (attempt.received - attempt.elapsed, attempt.received)
@@ -90,8 +95,10 @@ class RecordedRun:
 
     def with_job_sizes(self, plan: Plan, gflops: float) -> Plan:
         """Return *plan* with the sizes of these jobs, if a typical core does *gflops*."""
-        mean = fmean(self.job_seconds)
-        sizes = tuple(seconds / mean for seconds in self.job_seconds)
+        pairs = zip(self.job_seconds, self._job_cores, strict=True)
+        core_seconds = [seconds * cores for seconds, cores in pairs]
+        mean = fmean(core_seconds)
+        sizes = tuple(seconds / mean for seconds in core_seconds)
         return replace(plan, job_gflop=float(f"{mean * gflops:.4g}"), job_sizes=sizes)
 
     def host_groups(self, cores: Mapping[str, int], gflops: float) -> tuple[HostGroup, ...]:

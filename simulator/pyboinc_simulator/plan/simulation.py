@@ -92,6 +92,8 @@ class _Simulation:
             on_outcome=self._record_outcome,
             host_class=scheduler.host_class,
             server_class=scheduler.server_class,
+            job_cores=plan.cores,
+            large_file_bytes=plan.large_file_bytes,
         )
         self._world.server.on_task_event = self._record_task_event
         self._timeline = _Timeline(population) if record_hosts else None
@@ -177,6 +179,7 @@ class _Simulation:
             lacks_hosts=any(
                 not job.state.workunit.succeeded for job in world.server.jobs_without_host
             ),
+            lacks_cores=not world.hosts,
         )
 
     def _metrics(self, end: float) -> dict[str, float]:
@@ -196,9 +199,12 @@ class _Simulation:
         if self._is_finished:
             tail_start = list(self._finish_times.values())[math.ceil(0.9 * jobs) - 1]
             tail_days = (end - tail_start) / DAY
+        least = least_seconds(
+            world.population, self._job_flops, self._plan.quorum, self._plan.cores
+        )
         return {
             "days": end / DAY if self._is_finished else math.inf,
-            "least_days": least_seconds(world.population, self._job_flops, self._plan.quorum) / DAY,
+            "least_days": least / DAY,
             "tail_days": tail_days,
             "jobs_per_day": done / days,
             "done": done,
@@ -224,7 +230,7 @@ class _Simulation:
         of these for speed, so their number is estimated from how long the hosts were on.
         """
         world = self._world
-        if not isinstance(world.hosts[0], PromptHost):
+        if not world.hosts or not isinstance(world.hosts[0], PromptHost):
             return world.counters.requests
         hosts = cast("list[PromptHost]", world.hosts)
         routine = math.fsum(host.uptime(world.now) / host.request_interval for host in hosts)
@@ -234,8 +240,9 @@ class _Simulation:
         """Return the share of all work that was wasted, by cause."""
         counters = self._world.counters
         world = self._world
-        seconds = [host.unreported_seconds(world.now) for host in world.hosts]
-        unreported_work = math.fsum(world.population.flops * seconds)
+        unreported_work = math.fsum(
+            host.flops * host.unreported_seconds(world.now) for host in world.hosts
+        )
         waste = {**counters.waste, "not returned": unreported_work}
         total = math.fsum(waste.values()) + counters.work_done
         return {cause: work / total if total else 0.0 for cause, work in waste.items()}

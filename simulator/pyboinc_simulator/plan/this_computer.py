@@ -30,7 +30,7 @@ billion such additions per second.
 def describe_time_alone(*batches: tuple[float, float]) -> str:
     """Describe the range of times that this computer would need for *batches*, without retries.
 
-    Each batch is a pair: the total size of its jobs and the size of the largest, in GFLOP.
+    Each batch is a pair: the total size of its jobs and one core's part of the largest, in GFLOP.
     """
     days = [days_alone(*batch) for batch in batches]
     shortest = days_text(min(days))
@@ -40,7 +40,7 @@ def describe_time_alone(*batches: tuple[float, float]) -> str:
 
 
 def days_alone(total_gflop: float, largest_gflop: float) -> float:
-    """Return the days that this computer's cores need for a batch; no job can use two cores."""
+    """Return the days that this computer's cores need for a batch, given as such a pair."""
     return max(total_gflop / count_cores(), largest_gflop) / measure_gflops() / DAY
 
 

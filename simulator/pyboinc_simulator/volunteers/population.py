@@ -13,6 +13,7 @@ from bisect import bisect_right
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import accumulate, repeat
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -191,14 +192,20 @@ class Population:
             first_cycle = model.cycle_in_progress(stream)
         return Availability(model, self._up_streams.item(host), joins_at, leaves_at, first_cycle)
 
-    def computers(self) -> Iterator[Computer]:
+    def computers(self, job_cores: int = 1) -> Iterator[Computer]:
+        """Yield the hosts that can run a job with *job_cores*, as such jobs see them.
+
+        Each group of that many cores counts as one core, with the speed of all of them together.
+        """
         numbers = range(self.size)
-        columns: list[NDArray[Any]] = [self.flops, self.cores, self.joins_at, self.leaves_at]
+        columns: list[NDArray[Any]] = [self.flops * job_cores, self.cores // job_cores]
+        columns += [self.joins_at, self.leaves_at]
         columns += [self.downstream, self.upstream, self.latency]
         columns += [self.resource_share, self.other_job_seconds]
         columns += [self.starts_up, self.past_on_fraction]
         values = map(_python_values, columns)
-        return map(Computer, numbers, map(self.availability, numbers), *values)
+        computers = map(Computer, numbers, map(self.availability, numbers), *values)
+        return filter(attrgetter("cores"), computers)
 
 
 def _with_start(group: HostGroup, seconds_into_week: float) -> HostGroup:

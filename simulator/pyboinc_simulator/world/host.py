@@ -59,6 +59,7 @@ class SimulatedHost:
         "_cores",
         "_downstream",
         "_joins_at",
+        "_large_files_at",
         "_last_download_at",
         "_latency",
         "_leaves_at",
@@ -111,6 +112,7 @@ class SimulatedHost:
         self._report_at = inf  # when to report, unless a work request does so earlier
         self._may_request_at = 0.0
         self._last_download_at = -inf
+        self._large_files_at = inf  # when they arrive; infinity until the first task needs them
         self._lost_seconds = 0.0  # spent on the tasks that it held when it left the project
         # What the client remembers of the time before the simulation.
         self._past_seconds = _ON_FRACTION_MEMORY_SECONDS if computer.past_on_fraction else 0.0
@@ -155,6 +157,11 @@ class SimulatedHost:
                 self._server.schedule_reply(now)  # a mere report occupies the server too
         start_at = self._start_tasks(now, uptime)
         return self._next_event_time(uptime, min_backlog, start_at)
+
+    @property
+    def flops(self) -> float:
+        """The speed at which the host computes one task."""
+        return self._record.flops
 
     def uptime(self, now: float) -> float:
         """Return the seconds that the host has been on."""
@@ -250,19 +257,24 @@ class SimulatedHost:
             else:
                 task.assign_fate(self._choose_fate(task), now)
             size = task.job.template.input_bytes
-            if size > 0.0:
-                arrival = server.data_server.schedule_transfer(reply_at, size)
-                if self._downstream is not None:
-                    arrival = max(arrival, self._downstream.schedule_transfer(reply_at, size))
-                task.downloaded_at = arrival + self._latency
-            else:
-                task.downloaded_at = reply_at
+            task.downloaded_at = self._download(reply_at, size) if size > 0.0 else reply_at
+            if server.large_file_bytes:
+                if self._large_files_at == inf:
+                    self._large_files_at = self._download(reply_at, server.large_file_bytes)
+                task.downloaded_at = max(task.downloaded_at, self._large_files_at)
             task.downloaded_at += server.policies.download_delay
             if interval := server.policies.download_interval:
                 task.downloaded_at = max(task.downloaded_at, self._last_download_at + interval)
                 self._last_download_at = task.downloaded_at
             self._queued_seconds += task.cpu_seconds
             self._queue.append(task)
+
+    def _download(self, now: float, size: float) -> float:
+        """Begin to download *size* bytes, and return when they will have arrived."""
+        arrival = self._server.data_server.schedule_transfer(now, size)
+        if self._downstream is not None:
+            arrival = max(arrival, self._downstream.schedule_transfer(now, size))
+        return arrival + self._latency
 
     def _back_off(self, now: float) -> None:
         """Delay the next work request, by a randomised time that doubles with each refusal."""

@@ -155,6 +155,8 @@ class PolicyServer(SimulatedServer, ABC):
         room = 0
         if unsent := self.feeder.count():  # the feeder holds the unsent instances
             room = self._holding_limit(client, self._backlog(unsent, now)) - held
+            if self.job_cores > 1:
+                room = min(room, self._tasks_that_fit(host, held))
             if room > 0:
                 tasks = self.send_work(host, now, inf, 0.0, 1.0, room)
         client.is_starved = len(tasks) < room
@@ -174,6 +176,14 @@ class PolicyServer(SimulatedServer, ABC):
         elif client in self._idle:
             del self._idle[client]
         return tasks
+
+    def _tasks_that_fit(self, host: HostRecord, held: int) -> int:
+        """Return how many jobs with several cores *host* may get beside the *held* ones."""
+        cores = self.job_cores
+        count = 0
+        while policy.has_free_cores(host.cores * cores, [cores] * (held + count), cores):
+            count += 1
+        return count
 
     def _is_without_host(self, job: SimulatedJob, barred: Container[HostRecord | None]) -> bool:
         """Return whether no host has a task of *job*, and all active hosts are *barred* from it."""

@@ -42,6 +42,10 @@ class SimulatedServer:
         self.backend = ProjectDaemons(clock, policies, self.feeder, self.counters)
         """The daemons behind the scheduler; this is not a backend of a master."""
         self.data_server = Link(policies.bandwidth)
+        self.job_cores = 1
+        """How many real cores a job occupies, and one core of a ``HostRecord`` stands for."""
+        self.large_file_bytes = 0.0
+        """The size of the files that all jobs need, and that a host downloads only once."""
         self.on_task_event: Callable[[int, HostTask], None] | None = None
         """Called with each ``JobEvent`` that happens to a task."""
         self.max_delay_bound = 0.0

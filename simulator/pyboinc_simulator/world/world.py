@@ -51,6 +51,10 @@ class World:
     task (an instance on a host) ends; by default, the hosts' error rates do.  *on_outcome* receives
     finished jobs, which are otherwise kept for :meth:`run_until_outcome`.  *host_class* and
     *server_class* can replace BOINC's default client and scheduler; see ``schedulers.py``.
+
+    Every job occupies *job_cores*, so a host with fewer takes no part.  The rest of the engine sees
+    each group of that many as one core.  All jobs need the same large files, of *large_file_bytes*
+    in all, which each host downloads once.
     """
 
     def __init__(
@@ -62,10 +66,14 @@ class World:
         on_outcome: Callable[[SimulatedJob, Assimilation], None] | None = None,
         host_class: type[SimulatedHost] = SimulatedHost,
         server_class: type[SimulatedServer] = SimulatedServer,
+        job_cores: int = 1,
+        large_file_bytes: float = 0.0,
     ) -> None:
         self.population = population
         self.clock = Clock()
         self.server = server_class(self.clock, policies, population.seed)
+        self.server.job_cores = job_cores
+        self.server.large_file_bytes = large_file_bytes
         self.server.backend.on_outcome = on_outcome or self._keep_outcome
         self.counters = self.server.counters
         self._outcomes: list[JobOutcome] = []
@@ -75,7 +83,7 @@ class World:
         with gc_paused():
             self.hosts = [
                 host_class(self.server, computer, report_sampler, choose_fate)
-                for computer in population.computers()
+                for computer in population.computers(job_cores)
             ]
 
     @property

@@ -97,6 +97,31 @@ def test_plan_has_the_limits_that_most_calls_were_given(tmp_path: Path) -> None:
     assert "with the values that 7 of 8 have" in result.stderr
 
 
+def test_plan_has_the_cores_and_the_files_of_calls(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("pyboinc.cli.simulate_batch_like.count_cores", lambda: 4)
+    monkeypatch.setattr("pyboinc.cli.simulate_batch_like.measure_gflops", lambda: 5.0)
+    call = 'n, cores=2, include=["all.dat", f"{n}.dat"]) for n in range(2)'
+    (tmp_path / "app_master.py").write_text(MASTER.replace("n) for n in range(8)", call))
+    (tmp_path / "app_slave.py").write_text(SLAVE)
+    for name, size in {"all": 5_000, "0": 100, "1": 300}.items():
+        (tmp_path / f"{name}.dat").write_bytes(bytes(size))
+    subprocess.run([sys.executable, "app_master.py"], cwd=tmp_path, check=True, capture_output=True)
+    edit_database(tmp_path, "update result set elapsed = 60")
+    result = run_simulate("--like", tmp_path)
+    assert result.stdout.startswith("2 jobs of 600 GFLOP with 2 cores each")
+    assert "an input has 200 bytes" in result.stdout
+    assert "each host downloads 5,000 bytes of large files once, in no time" in result.stdout
+
+
+def test_size_of_a_recorded_job_counts_its_cores() -> None:
+    attempts = [Attempt(0, "a", "success", elapsed=10.0)]
+    run = RecordedRun([attempts, [], attempts], is_remote=False, job_cores=[1, 8, 3])
+    plan = run.with_job_sizes(Plan(("1",)), gflops=1.0)
+    assert (plan.job_gflop, plan.job_sizes) == (20.0, (0.5, 1.5))
+
+
 @pytest.mark.parametrize(("jobs_at_once", "is_warned"), [(2, False), (8, True)])
 def test_run_with_more_jobs_than_cores_is_pointed_out(
     local_run: Path,
