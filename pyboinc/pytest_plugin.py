@@ -17,6 +17,7 @@ PyBOINC is imported inside the fixtures, so that it does not slow down unrelated
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Generator, Iterator, Mapping
@@ -269,8 +270,17 @@ def pyboinc_simulate(
     return simulate
 
 
+@pytest.fixture(scope="session")
+def _pyboinc_large_files(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    """Provide a directory with one copy of each large input file, for all tests of slaves."""
+    directory = tmp_path_factory.mktemp("pyboinc-large-files")
+    yield directory
+    shutil.rmtree(directory, ignore_errors=True)  # pytest would keep it for several sessions
+
+
 @pytest.fixture
 def pyboinc_slave(
+    _pyboinc_large_files: Path,
     _pyboinc_measurement: CoverageMeasurement,
     _pyboinc_terminal: tuple[int, int] | None,
     request: pytest.FixtureRequest,
@@ -283,12 +293,12 @@ def pyboinc_slave(
         run = pyboinc_slave("app_slave.py", Input(7))
         assert run.output == Output(49)
 
-    The run also has ``stderr``, ``exit_code``, ``files`` and the number of ``checkpoints``.
-    ``run.resume(after=2)`` kills the job after its second checkpoint and resumes it.
-    ``run.resume_each()`` does so for each checkpoint in turn.
+    The run also has ``stderr``, ``exit_code``, ``files``, ``returned_files`` and the number of
+    ``checkpoints``.  ``run.resume(after=2)`` kills the job after its second checkpoint and resumes
+    it.  ``run.resume_each()`` does so for each checkpoint in turn.
 
-    The keyword arguments are ``include``, ``timeout``, and ``check=False`` for a slave that is
-    expected to fail.
+    The keyword arguments are ``include``, ``call_files``, ``outputs``, ``cores``, ``timeout``, and
+    ``check=False`` for a slave that is expected to fail.
     """
     from pyboinc_simulator.testing.slave_runs import SlaveRunner
 
@@ -298,6 +308,7 @@ def pyboinc_slave(
         scratch = tmp_path_factory.mktemp("pyboinc")
         _add_failure_line(request, f"files:  {scratch}")
         keywords |= {"terminal": _pyboinc_terminal, "around": lambda: _pyboinc_measurement.of(path)}
+        keywords["large_files"] = _pyboinc_large_files
         with _errors_as_failures():
             return SlaveRunner(path, input, scratch, **keywords).run()
 

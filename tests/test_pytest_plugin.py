@@ -24,6 +24,7 @@ from pyboinc_simulator.testing.slave_runs import SlaveFailed
 from source import ROOT
 
 from pyboinc import Job
+from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES
 from pyboinc.cli import init
 from pyboinc.errors import ConfigurationError
 
@@ -88,6 +89,38 @@ def copy_example(target: Path) -> Path:
     program = target / "app_master.py"
     program.write_text(program.read_text().replace("range(100)", "range(10)"))
     return program
+
+
+SLAVE_WITH_FILES = """
+import os
+from pathlib import Path
+from pyboinc import pyboinc_cores, pyboinc_get_input, pyboinc_return_output
+
+with open(f"parts/{pyboinc_get_input()}.bin", "rb") as large:
+    Path("first.txt").write_bytes(large.read(3))
+Path("scratch").write_text(str(os.listdir("parts")))
+pyboinc_return_output((pyboinc_cores(), os.stat(large.name).st_ino))
+"""
+
+
+def test_slave_gets_large_files_and_cores_and_returns_files(
+    tmp_path: Path, pyboinc_slave: Any
+) -> None:
+    (slave := tmp_path / "app_slave.py").write_text(SLAVE_WITH_FILES)
+    (tmp_path / "parts").mkdir()
+    for name in ("one", "two"):
+        (tmp_path / "parts" / f"{name}.bin").write_text(name)
+    os.truncate(tmp_path / "parts" / "one.bin", MAX_ARCHIVE_BYTES + 1)
+
+    run, again = (
+        pyboinc_slave(slave, "one", call_files="parts/one.bin", outputs="*.txt", cores=cores)
+        for cores in (3, 1)
+    )
+
+    assert run.returned_files == {"first.txt": b"one"}
+    assert run.files == {"first.txt": b"one", "scratch": b"['one.bin']"}
+    assert (run.output[0], again.output[0]) == (3, 1)
+    assert run.output[1] == again.output[1], "both runs use the same copy of the large file"
 
 
 def test_pytest_discovers_plugin() -> None:

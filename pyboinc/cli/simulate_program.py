@@ -148,4 +148,6 @@ def _print_plan_command(report: CheckReport) -> None:
     flags += [f"--hosts={hosts}" for hosts in report.options.hosts]
     if (quorum := max(call.limits.quorum for call in calls)) > 1:
         flags.append(f"--quorum={quorum}")
+    if (cores := max(call.limits.cores for call in calls)) > 1:
+        flags.append(f"--cores={cores}")
     echo(f"To estimate how long these jobs take: {shell_quote('pyboinc', 'simulate', *flags)}")

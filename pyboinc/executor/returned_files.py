@@ -12,6 +12,7 @@ from __future__ import annotations
 import json
 import os
 import shutil
+import sys
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -121,6 +122,7 @@ class ReturnedFiles:
                 if path.exists() and (is_collision or not self._was_returned(path)):
                     self._report(queue, name, self._keep(path), is_collision)
                 write_copy(path, content)
+            sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
             self._returned_in_this_run.add(path)
             self._record(path, sha256(content).hexdigest())
 

@@ -118,7 +118,9 @@ class OutcomeHandling:
             if warning := warning_in(attempt.stderr):
                 archives.has_warned_of_files_left = True
                 index = self._directory.program.call_of(file.sequence)
-                batch.warn_once(f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}")
+                # Not `warn_once`: the simulator looks at every job itself.
+                text = excerpt_line(warning, _MAX_WARNING_CHARACTERS)
+                batch.show_note_once(f"job {index} {text}")
                 return
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:

@@ -17,7 +17,9 @@ from typing import Any
 
 import numpy as np
 
+from pyboinc.codec.output_files import split
 from pyboinc.errors import RejectedResult
+from pyboinc.slave.files_left import is_log_file
 from pyboinc.validation.placeholders import attributes_of, decode_for_display
 from pyboinc_simulator.answers.archives import (
     UNPACKING_ERRORS,
@@ -25,12 +27,16 @@ from pyboinc_simulator.answers.archives import (
     members_of_tar,
     members_of_zip,
 )
+from pyboinc_simulator.answers.returned_files import has_files_of_calls, returned_files
 
 _PICKLE_START = b"\x80"
 _ARRAY_START = b"\x93NUMPY"
 _CONTAINER_PATTERN = re.compile(r"[\[{].*[\]}]")
 _NUMPY_NUMBER_PATTERN = re.compile(r"np\.\w+\(([^()]*)\)")  # as in np.float64(1.5)
 _MAX_DEPTH = 50  # this also stops the recursion in a value that contains itself
+
+_MAX_RETURNED_BYTES = 1 << 20
+"""A larger returned file is rendered as its checksum, because probes compare outputs many times."""
 
 
 def lines_of_file(data: bytes) -> list[str] | None:
@@ -119,11 +125,34 @@ def _parse_literal(text: str) -> Any:
 
 
 def lines_of_output(data: bytes) -> list[str]:
-    """Return the serialized output of a job as lines, in which every item keeps its index."""
+    """Return the serialized output of a job as lines, in which every item keeps its index.
+
+    The lines of its files follow, each with the file's name.  Those of logs are left out.
+    """
+    lines = _lines_of_returned_value(data)
+    for name, content in returned_files(data).items():
+        if not is_log_file(name):
+            lines += [f"file {name}: {line}" for line in _lines_of_returned_file(content)]
+    return lines
+
+
+def _lines_of_returned_value(output: bytes) -> list[str]:
     try:
-        return list(lines_of_value(decode_for_display(data), "output", keeps_order=True))
+        output, _files = split(output)
+        value = decode_for_display(output)
     except RejectedResult:
-        return [f"output = {len(data)} bytes with the checksum {zlib.crc32(data)}"]
+        return [f"output = {_describe_bytes(output)}"]
+    without_files = value[:2] if has_files_of_calls(value) else value
+    return list(lines_of_value(without_files, "output", keeps_order=True))
+
+
+def _lines_of_returned_file(content: bytes | memoryview) -> list[str]:
+    lines = lines_of_file(bytes(content)) if len(content) <= _MAX_RETURNED_BYTES else None
+    return lines or [_describe_bytes(content)]
+
+
+def _describe_bytes(data: bytes | memoryview) -> str:
+    return f"{len(data)} bytes with the checksum {zlib.crc32(data)}"
 
 
 def lines_of_value(

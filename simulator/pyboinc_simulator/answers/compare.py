@@ -24,7 +24,7 @@ from typing import NamedTuple
 from pyboinc.messages.formatting import excerpt_line
 from pyboinc_simulator.answers.archives import members_of_tar
 from pyboinc_simulator.answers.as_lines import expand_containers, lines_of_file, rows_of_arrays
-from pyboinc_simulator.answers.files_written import REMOVED, WrittenFile
+from pyboinc_simulator.answers.files_written import REMOVED, ChangedFile, WrittenFile
 from pyboinc_simulator.answers.ignored_files import is_compared, why_it_may_differ
 from pyboinc_simulator.answers.lines import (
     MASK,
@@ -37,6 +37,7 @@ from pyboinc_simulator.answers.lines import (
 )
 
 PRINTED = "what it printed"
+RETURNED = "the files that its jobs returned"
 
 _VARIES = "differs from run to run even without faults (a time, a host, random numbers)"
 _MAX_LINES_SHOWN = 4  # of the missing lines, and of the added ones
@@ -46,8 +47,8 @@ _CONTEXT_CHARACTERS = 40
 _GENERATED_PATTERN = re.compile(r"(?:[^\W_]*\d[^\W_]*[-_:]?)+")
 """Matches the parts of a file name that contain digits, and so may be a time or a random ID."""
 
-_CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80")
-"""The first bytes of HDF5, NetCDF, Parquet, Arrow and pickle files.
+_CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80", b"SQLite format 3")
+"""The first bytes of HDF5, NetCDF, Parquet, Arrow, pickle and SQLite files.
 
 In these formats, two files with equal data can have different bytes.
 """
@@ -60,6 +61,10 @@ class Answer:
     The first ``progress_lines`` of ``printed`` appeared before the last result was handled.
     ``printed_earlier`` has the lines of killed masters, and is None if there was no restart.
     If ``is_archive``, the ``files`` are the members of a tar file that the run wrote.
+
+    The files that slaves have returned are part of the answer, even if the master ignores them.
+    Which jobs there are may rightly differ between runs, so each job's files are compared with its
+    own fault-free ones.  ``changed_returns`` has those that differ.
     """
 
     printed: tuple[str, ...] = ()
@@ -67,6 +72,8 @@ class Answer:
     progress_lines: int = 0
     printed_earlier: tuple[str, ...] | None = None
     is_archive: bool = False
+    has_returned_files: bool = False
+    changed_returns: Mapping[str, ChangedFile] = field(default_factory=dict)
 
 
 class AnswerDifference(NamedTuple):
@@ -167,7 +174,26 @@ def compare(
         if expected.printed != actual.printed:
             _compare_printed(expected, actual, repeats, comparison)
     _compare_files(expected, actual, repeats, comparison)
+    if expected.has_returned_files or actual.has_returned_files:
+        comparison.compared.append(RETURNED)
+        _compare_returned_files([expected, actual, *repeats], comparison)
     return comparison
+
+
+def _compare_returned_files(answers: Sequence[Answer], comparison: Comparison) -> None:
+    """Compare each returned file that is not the fault-free one in any of the *answers*."""
+    originals = {
+        name: change.original
+        for answer in answers
+        for name, change in answer.changed_returns.items()
+    }
+
+    def as_written_files(answer: Answer) -> Answer:
+        files = originals | {name: change.actual for name, change in answer.changed_returns.items()}
+        return Answer(files={name: file for name, file in files.items() if file != REMOVED})
+
+    expected, actual, *repeats = map(as_written_files, answers)
+    _compare_files(expected, actual, repeats, comparison)
 
 
 def _compare_files(

@@ -15,6 +15,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
+from typing import NamedTuple
 
 from pyboinc.jobdir import ownership
 from pyboinc.jobdir.paths import STATE_DIRECTORY
@@ -39,6 +40,21 @@ class WrittenFile:
 
 REMOVED = WrittenFile("", 0)
 """Stands for a file that was deleted or does not exist."""
+
+
+class ChangedFile(NamedTuple):
+    """A file as its job returns it without faults, and as it did in some run."""
+
+    original: WrittenFile
+    actual: WrittenFile
+
+
+def file_with(content: bytes | memoryview | None) -> WrittenFile:
+    """Return the state of a file that has this *content*, or is missing."""
+    if content is None:
+        return REMOVED
+    stored = bytes(content) if len(content) <= MAX_STORED_BYTES else None
+    return WrittenFile(sha256(content).hexdigest(), len(content), stored)
 
 
 def files_written(

@@ -12,12 +12,15 @@ from typing import Any
 
 import numpy as np
 
-from pyboinc.worker.slave_faults import parts_of, replace_part
+from pyboinc.codec.output_files import split
+from pyboinc.worker.slave_faults import make_wrong, parts_of, replace_part
+from pyboinc_simulator.answers.returned_files import has_files_of_calls, with_files, with_value
 
 Alteration = Callable[[Any], Any]
 
 ROOT = "output"
 _MAX_ZEROED = 1000
+_KEEPS_FILES_BIT = 1 << 20
 _MAX_DEPTH = 20  # this also stops the recursion in a value that contains itself
 
 
@@ -48,6 +51,22 @@ def zeroed(output: Any, job_input: Any) -> Any:
     return output
 
 
+def with_one_wrong_part(right: bytes, wrong: bytes, salt: int) -> bytes:
+    """Return the output *right* with either the value of the output *wrong*, or a changed file.
+
+    The file's checksum is correct, as that of a faulty computation would be.
+    """
+    value, files = split(right)
+    if not files:
+        return wrong
+    wrong_value, _ = split(wrong)
+    # The low bits of the salt have chosen how the value changes.
+    if wrong_value != value and salt & _KEEPS_FILES_BIT:
+        return with_value(right, wrong_value)
+    contents = {name: bytes(content) for name, content in files.items()}
+    return with_files(value, make_wrong(contents, salt))
+
+
 def is_float(number: Any) -> bool:
     return isinstance(number, float) or getattr(number, "dtype", np.dtype(int)).kind == "f"
 
@@ -60,6 +79,8 @@ def _is_number(value: Any) -> bool:
 
 def _named_parts(value: Any, path: str) -> Iterator[tuple[Any, str, Any]]:
     """Yield the key, the path and the value of each item or attribute of *value*."""
+    if path == ROOT and has_files_of_calls(value):
+        value = value[:2]  # the numbers in its list of files are not results
     is_indexed = isinstance(value, dict | list | tuple) or hasattr(value, "shape")
     for key, part in list(parts_of(value).items()):
         if hasattr(value, "_fields"):  # a named tuple

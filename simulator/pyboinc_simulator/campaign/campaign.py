@@ -18,7 +18,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
 
@@ -29,7 +30,7 @@ from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.worker import Isolation
 from pyboinc_simulator.answers.compare import Answer
-from pyboinc_simulator.answers.files_written import WrittenFile, files_written, read_stamps
+from pyboinc_simulator.answers.files_written import Stamps, WrittenFile, files_written, read_stamps
 from pyboinc_simulator.campaign.copied_program import MasterProgram, copy_tree
 from pyboinc_simulator.campaign.kill_points import KillPoint, downtime, kill_points_of
 from pyboinc_simulator.campaign.master_process import HASH_SEEDS, ForkServer, MasterProcess
@@ -42,7 +43,7 @@ from pyboinc_simulator.campaign.simulated_run import MasterExit, ObservedCall, S
 from pyboinc_simulator.campaign.slaves import Slaves
 from pyboinc_simulator.campaign.volunteers import OneFastComputer, Volunteers
 from pyboinc_simulator.campaign.watchdog import Watchdog
-from pyboinc_simulator.probes.write_guard import link_if_large
+from pyboinc_simulator.probes.write_guard import link_if_large, shared_identity
 
 MAX_KILLS = 1_000
 """How often the fault ``master_killed`` may occur in one run."""
@@ -72,6 +73,9 @@ class Campaign:
         self.watchdog = Watchdog()
         self._max_output = max_output
         self._baseline: SimulatedRun | None = None
+        # Both are for the large files that runs share, and are keyed by `shared_identity`.
+        self._digests: dict[str, str] = {}
+        self._kept_copies: dict[str, str] = {}
         self._scratch_directory = ScratchDirectory(program.size())
         self.scratch = self._scratch_directory.path
         self._directory = self.scratch  # in_a_fork() gives each fork its own.
@@ -197,15 +201,39 @@ class Campaign:
                     hold_seconds=self.baseline().seconds if is_slow else None,
                     results_before_time_change=time_changes[0].number if time_changes else None,
                     time_change=time_changes[0].kind.value if time_changes else "",
+                    large_files=str(self.slaves.large_files),
+                    digests=self._digests,
                 )
                 server = self._fork_servers[entropy]
                 master = MasterProcess(self.program, server, directory, start, self.slaves.debugger)
                 exits.append(_run_master(master, project))
+                self._digests.update(exits[-1].report.digests)
             if project.last_error is not None:
                 raise project.last_error
-            original = self._pristine_copy / self._program_in_copy
-            answer = _answer_of(exits, files_written(directory, stamps_before, original))
+            answer = self._answer_of_run(project, exits, directory, stamps_before)
             return self._summarise(project, exits, answer, directory, time.monotonic() - began)
+
+    def _answer_of_run(
+        self,
+        project: SimulatedProject,
+        exits: Sequence[MasterExit],
+        directory: Path,
+        stamps_before: Stamps,
+    ) -> Answer:
+        # A pool does not rewrite a returned file if an earlier run has left the same one.  That
+        # file is part of the answer all the same.
+        returned = {
+            os.path.relpath(path, directory)
+            for master_exit in exits
+            for path in master_exit.report.files_returned
+        }
+        stamps = {name: stamp for name, stamp in stamps_before.items() if name not in returned}
+        original = self._pristine_copy / self._program_in_copy
+        return replace(
+            _answer_of(exits, files_written(directory, stamps, original)),
+            has_returned_files=project.has_returned_files,
+            changed_returns=project.changed_returns(),
+        )
 
     def _summarise(
         self,
@@ -298,8 +326,24 @@ class Campaign:
             prefix = re.sub(r"\W+", "-", title)[:80]
             target = tempfile.mkdtemp(prefix=f"{prefix}.", dir=self.keep)
             shutil.copytree(
-                directory, target, symlinks=True, ignore=_special_files, dirs_exist_ok=True
+                directory,
+                target,
+                symlinks=True,
+                ignore=_special_files,
+                copy_function=self._keep_file,
+                dirs_exist_ok=True,
             )
+
+    def _keep_file(self, source: str, target: str) -> None:
+        """Copy a file.  A large one that runs share is copied only once, and then linked."""
+        identity = shared_identity(os.stat(source))
+        if identity in self._kept_copies:
+            with suppress(OSError):  # that copy is gone, or the file system has no hard links
+                os.link(self._kept_copies[identity], target)
+                return
+        shutil.copy2(source, target)
+        if identity:
+            self._kept_copies[identity] = target
 
     @contextmanager
     def after_baseline(self) -> Iterator[IsolatedValidator]:

@@ -31,13 +31,11 @@ from pyboinc import system
 from pyboinc.backends.simulated import SOCKET_VARIABLE
 from pyboinc.errors import PyboincError
 from pyboinc.messages.log import say
+from pyboinc.slave.cores import THREAD_COUNT_VARIABLES
 from pyboinc.system.process_table import count_threads
 from pyboinc.worker.channel import Channel, channel_to_parent
 from pyboinc_simulator.campaign.simulated_master import MasterStart, StartRequest, run_master
 from pyboinc_simulator.probes.debugger import note_breakpoints, stop_at_breakpoints
-
-_THREAD_VARIABLES = ("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS")
-"""Setting these to 1 stops numerical libraries from starting threads on import."""
 
 _MAX_DESCRIPTORS = 6
 _MASTER_FLAG = "--master"
@@ -45,7 +43,8 @@ _MASTER_FLAG = "--master"
 
 def _preload(modules: Sequence[str]) -> None:
     """Import the modules that masters need, so that every fork inherits them."""
-    added = [name for name in _THREAD_VARIABLES if name not in os.environ]
+    # Setting these to 1 stops numerical libraries from starting threads on import.
+    added = [name for name in THREAD_COUNT_VARIABLES if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
     for name in ("pyboinc.master.functions", "pyboinc.backends.simulated", *modules):
         with suppress(Exception):  # the program's own import will report the error

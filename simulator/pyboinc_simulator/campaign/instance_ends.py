@@ -18,17 +18,21 @@ from signal import SIGKILL, SIGSEGV
 from typing import NamedTuple
 
 from pyboinc.backends.causes import FirstErrors, last_line
+from pyboinc.codec.output_files import split
 from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
 from pyboinc.faults import ACCOMPANYING_KINDS, FaultKind, FaultPlan
 from pyboinc.faults.garbage import choose_variant
 from pyboinc.parsing.spelling import suggest_name
 from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc.worker.slave_faults import INJECTED_ERROR_MESSAGE
+from pyboinc_simulator.answers.files_written import ChangedFile, file_with
+from pyboinc_simulator.answers.returned_files import with_value
 from pyboinc_simulator.campaign.altered_outputs import (
     alter,
     far_off,
     not_a_number,
     numbers_in,
+    with_one_wrong_part,
     zeroed,
 )
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
@@ -139,17 +143,21 @@ class InstanceSimulator:
         """
         classes = self.validator.classes
         right_output = self.output(job, end)
+
+        def encode(value: object) -> bytes:
+            return with_value(right_output, classes.encode(value, "output"))
+
         # ALL_WRONG and ZEROS show how the answer depends on the results, so their outputs must
         # reach the master.  They therefore skip the validator, and keep the label of the right
         # output.
         if self._scenario.find(Kind.ALL_WRONG):
             with suppress(EncodeError, RejectedResult):
                 altered = alter(classes.decode(right_output), far_off)
-                return end._replace(output=classes.encode(altered, "output"))
+                return end._replace(output=encode(altered))
         if self._scenario.find(Kind.ZEROS, job=number):
             with suppress(EncodeError, RejectedResult):
                 altered = zeroed(classes.decode(right_output), classes.decode(job.input))
-                return end._replace(output=classes.encode(altered, "output"))
+                return end._replace(output=encode(altered))
         events = self._scenario.find(Kind.NAN, Kind.FAR_OFF, job=number)
         if instance or not events:
             return end
@@ -159,7 +167,7 @@ class InstanceSimulator:
                 raise ConfigurationError(f'"{event}": {suggest_name(event.name, names)}')
             output = alter(output, not_a_number if event.kind is Kind.NAN else far_off, event.name)
         end = end._replace(faults=(FaultKind.WRONG,), label=None)
-        return self._with_output(job, end, classes.encode(output, "output"))
+        return self._with_output(job, end, encode(output))
 
     def _with_output(self, job: DistinctJob, end: InstanceEnd, output: bytes) -> InstanceEnd:
         """Return *end* with *output* and its label, or with the validator's refusal."""
@@ -207,19 +215,24 @@ class InstanceSimulator:
         if FaultKind.LOST_UPLOAD in faults or slave_exit.output_file is None:
             return end
         if variant is not job:
-            return self._with_output(job, end, self._slaves.read_output(slave_exit))
+            wrong = self._slaves.read_output(slave_exit)
+            right = self._fault_free_output(job) or wrong
+            return self._with_output(job, end, with_one_wrong_part(right, wrong, salt))
         if refusal := self._slaves.check_output(job, self.validator.refusal):
             end = end._replace(stderr=f"{end.stderr}its output is not valid: {refusal}\n")
             self._record_error(f"{name}_{instance}", end.stderr)
             return end
         return end._replace(label=RIGHT_OUTPUT)
 
+    def _fault_free_output(self, job: DistinctJob) -> bytes:
+        """Return the output of *job*; empty if it has none even without faults."""
+        slave_exit = self._slaves.exit_of(job)
+        return self._slaves.read_output(slave_exit) if slave_exit.output_file else b""
+
     def _label(self, job: DistinctJob, output: bytes) -> str:
         """Return the label of *output*, shared by all outputs that agree with it."""
-        fault_free_exit = self._slaves.exit_of(job)
-        if fault_free_exit.output_file and self.validator.same(
-            output, self._slaves.read_output(fault_free_exit)
-        ):
+        right_output = self._fault_free_output(job)
+        if right_output and self.validator.same(output, right_output):
             return RIGHT_OUTPUT  # nothing was changed, or too little for the user's `compare`
         for label, other in self._wrong_outputs[job].items():
             if self.validator.same(output, other):
@@ -239,6 +252,18 @@ class InstanceSimulator:
         if end.output is None or self._slaves.exit_of(job).output_file is None:
             return end.output is not None
         return end.output != self.output(job, end._replace(output=None))
+
+    def changed_files(self, job: DistinctJob, end: InstanceEnd) -> dict[str, ChangedFile]:
+        """Return the files in a slave's output that differ from those in its fault-free one."""
+        if end.output is None:
+            return {}
+        _, old = split(self._fault_free_output(job))
+        _, new = split(end.output)
+        return {
+            name: ChangedFile(file_with(old.get(name)), file_with(new.get(name)))
+            for name in {*old, *new}
+            if old.get(name) != new.get(name)
+        }
 
     def _record_error(self, instance_name: str, stderr: str) -> None:
         self.first_errors.note(instance_name, last_line(stderr) or "failed without a message")

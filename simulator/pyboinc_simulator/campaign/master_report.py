@@ -32,7 +32,9 @@ from pyboinc_simulator.probes.observer import describe_error
 
 _PACKAGE = os.path.dirname(pyboinc.__file__) + os.sep
 
-_EVENTS = frozenset({*file_events.OPERATIONS, "pyboinc.warning", "pyboinc.handler"})
+_EVENTS = frozenset(
+    {*file_events.OPERATIONS, "pyboinc.warning", "pyboinc.handler", "pyboinc.returned"}
+)
 
 
 class FileUse(NamedTuple):
@@ -84,6 +86,10 @@ class MasterReport(NamedTuple):
     """Whether one of those timeouts could not expire, because its result was delivered early."""
     may_overlap_calls: bool = False
     """Whether the program may have had several calls of a pool in progress at once."""
+    files_returned: Sequence[str] = ()
+    """The absolute paths of the files that a pool's calls have returned."""
+    digests: Mapping[str, str] = {}
+    """The digests of the large files that runs share (see ``shared_large_files.py``)."""
 
 
 class _EmptyInput(io.RawIOBase):
@@ -109,6 +115,7 @@ class MasterObserver:
         self._directory = os.getcwd()
         self._written: dict[str, FileUse] = {}
         self._read: set[str] = set()
+        self._returned: set[str] = set()
         self._warnings: list[str] = []
         self._handler = ""
         self._progress_bytes = 0
@@ -133,6 +140,8 @@ class MasterObserver:
             self._on_file_event(file_event)
         elif event == "pyboinc.warning":
             self._warnings.append(arguments[0])
+        elif event == "pyboinc.returned":
+            self._returned.add(arguments[0])
         elif event == "pyboinc.handler" and type(arguments[0]) in (FunctionType, MethodType):
             code = arguments[0].__code__
             self._handler = self._location(code.co_filename, code.co_firstlineno)
@@ -214,6 +223,7 @@ class MasterObserver:
             self._error,
             timeouts.has_untested_timeout,
             timeouts.may_overlap_calls,
+            sorted(self._returned),
         )
 
 

@@ -19,6 +19,7 @@ from pyboinc.jobdir.spool import SpooledCall
 from pyboinc.project import NEVER, Outcome, Result
 from pyboinc.server.batch.records import InstanceExecution, StoredJob, WorkunitDetails
 from pyboinc.server.emulated.hosts import PLATFORM_NAME, PYTHON_VERSION
+from pyboinc_simulator.answers.files_written import ChangedFile
 from pyboinc_simulator.campaign.instance_ends import InstanceEnd
 from pyboinc_simulator.campaign.slaves import DistinctJob
 from pyboinc_simulator.world.jobs_and_tasks import SimulatedJob
@@ -76,6 +77,8 @@ class ProgramJob:
     state: ProgramJobState = ProgramJobState.UNFINISHED
     is_wrong: bool = False
     """Whether the output that the program received is incorrect."""
+    changed_files: dict[str, ChangedFile] = field(default_factory=dict)
+    """The files of that output that differ from the fault-free ones."""
     sent_instances: dict[int, SimulatedInstance] = field(default_factory=dict)
 
     @property

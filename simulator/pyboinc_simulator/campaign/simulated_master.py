@@ -18,7 +18,7 @@ import re
 import signal
 import sys
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from fnmatch import fnmatchcase
 from pathlib import Path
 from threading import current_thread, main_thread
@@ -31,6 +31,7 @@ from pyboinc.master.program_runner import run
 from pyboinc.os_support import disk
 from pyboinc.reuse.random_states import restore_initial_random_states
 from pyboinc.worker.channel import Channel
+from pyboinc_simulator.campaign import shared_large_files
 from pyboinc_simulator.campaign.entropy import fix_entropy
 from pyboinc_simulator.campaign.kill_points import END_STEP, KillPoint
 from pyboinc_simulator.campaign.local_date import change_local_time
@@ -47,6 +48,9 @@ _JOB_SPECIFIC_PATTERN = re.compile(
     r"|^[0-9]+$"  # a call's number
 )
 """Matches the job-specific parts of names, which are masked so that similar steps count as one."""
+
+_RETURNED_FILE_STEP = "unpack output"
+"""The step that writes a returned file.  A pool's may lie outside the job directory."""
 
 LAST_MESSAGE = "last message"
 """The kind of request with which a master sends its ``MasterReport``."""
@@ -74,6 +78,10 @@ class MasterStart(NamedTuple):
 
     It is the text of a ``Kind`` of event, such as ``Kind.NEW_DAY.value``.
     """
+    large_files: str = ""
+    """The directory with the large files that earlier runs have stored, if there is one."""
+    digests: Mapping[str, str] = {}
+    """The digests that earlier runs have computed (see ``shared_large_files.py``)."""
 
 
 class StartRequest(NamedTuple):
@@ -102,10 +110,13 @@ def run_master(request: StartRequest, channel: Channel, stack_descriptor: int) -
             vars(sys.modules["tempfile"])["tempdir"] = None
     guard = WriteGuard(str(scratch), request.original)
     timeouts = ResultTimeouts(start.hold_seconds, observer.users_location)
+    digests = dict(start.digests)
+    if start.large_files:
+        shared_large_files.reuse_in_master(Path(start.large_files), digests)
 
     def send_report(killed_before: str | None, steps: list[tuple[str, str, int]]) -> None:
         report = observer.report(killed_before, steps, guard.files_outside, timeouts)
-        channel.send([LAST_MESSAGE, *report])
+        channel.send([LAST_MESSAGE, *report._replace(digests=dict(digests))])
 
     kill_point = KillPoint(*start.kill_point) if start.kill_point else None
 
@@ -181,7 +192,7 @@ class _MasterStepCounter:
 
     def count(self, step: str, path: str) -> None:
         """Count a step, and die if it is the one at the kill point."""
-        subject = path.removeprefix(self._root)
+        subject = "*" if step == _RETURNED_FILE_STEP else path.removeprefix(self._root)
         if subject.startswith("/"):
             raise ConfigurationError(
                 f"the program uses a job directory outside its own ({path}), which a simulation "

@@ -26,6 +26,7 @@ from typing import Any
 
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends import Failure, failure_to_bytes
+from pyboinc.codec.output_files import MAGIC
 from pyboinc.config.limits import Limits
 from pyboinc.errors import BackendError, PyboincError
 from pyboinc.faults import FaultKind, FaultPlan
@@ -40,6 +41,7 @@ from pyboinc.server.emulated.hosts import check_quorum
 from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import IsolatedValidator
+from pyboinc_simulator.answers.files_written import ChangedFile
 from pyboinc_simulator.campaign.delivery_order import DeliveryOrder
 from pyboinc_simulator.campaign.instance_ends import InstanceSimulator
 from pyboinc_simulator.campaign.master_report import MasterReport
@@ -109,6 +111,8 @@ class SimulatedProject:
         """The jobs that were delivered as failed, and then again with a late output."""
         self.faults_struck: Counter[str] = Counter()
         """How often each kind of fault has occurred."""
+        self.has_returned_files = False
+        """Whether a slave's output with files was delivered."""
         self.last_error: PyboincError | None = None
         # A log of the run's events, each with its virtual time.
         self.trace: list[str] = []
@@ -146,6 +150,14 @@ class SimulatedProject:
         for number, job in enumerate(self.jobs):
             if job.is_wrong and job.state is ProgramJobState.DONE:
                 yield number
+
+    def changed_returns(self) -> dict[str, ChangedFile]:
+        """Return the files in slaves' accepted outputs that differ from the fault-free ones."""
+        return {
+            f"job {number}'s {name}": change
+            for number in self.wrong_jobs()
+            for name, change in self.jobs[number].changed_files.items()
+        }
 
     def serve(self, master: Channel, locate: Callable[[], str] = str) -> MasterReport:
         """Answer one master's requests until it has ended, and return its report.
@@ -262,7 +274,9 @@ class SimulatedProject:
         data = read_input(spool, call.sequence, call.offset, call.size, call.crc32)
         digest = self._newer_archives.get(call.bundle, call.bundle)
         archive = self._slaves.keep_archive(JobPaths(self._directory).archives / f"{digest}.zip")
-        job = DistinctJob(archive, call.slave, data, limits.delay_bound, limits.memory, limits.disk)
+        job = DistinctJob(
+            archive, call.slave, data, limits.delay_bound, limits.memory, limits.disk, limits.cores
+        )
         self._slaves.submit(job)
         return job
 
@@ -372,7 +386,9 @@ class SimulatedProject:
                 self.add_to_trace(f"decided {job.name} {accepted}")
                 end = job.sent_instances[accepted].end
                 job.is_wrong = self._runner.is_wrong(job.distinct_job, end)
+                job.changed_files = self._runner.changed_files(job.distinct_job, end)
                 data = self._runner.output(job.distinct_job, end)
+                self.has_returned_files |= data.startswith(MAGIC)
             disk.publish(self._outcome_file(job, "new"), data)
 
     def _record_failure(self, number: int) -> Failure:

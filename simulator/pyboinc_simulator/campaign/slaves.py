@@ -24,15 +24,18 @@ from typing import NamedTuple
 
 from pyboinc.errors import BackendError, RejectedResult
 from pyboinc.jobdir import check_archive
+from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.os_support import disk, rmtree
 from pyboinc.os_support.polling import wait_readable
 from pyboinc.server.emulated.end_report import exit_status, stderr_to_store
 from pyboinc.slave import CHECKPOINT, FRACTION_DONE
 from pyboinc.slave.emulated_instance import SEED_RECORDS
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.worker import processes
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Isolation, Worker
+from pyboinc_simulator.campaign import shared_large_files
 from pyboinc_simulator.campaign.watchdog import POLL_SECONDS, Watchdog
 from pyboinc_simulator.probes.launcher import HASH_SEED, ProbedJob, ProbeResult
 from pyboinc_simulator.probes.probe import Interruption, OtherJob, Probe, Sharing, SlaveStep
@@ -70,6 +73,7 @@ class DistinctJob(NamedTuple):
     time_limit: float
     memory: float
     disk: float
+    cores: int = 1
     fault: str | None = None
     salt: int = 0
 
@@ -142,6 +146,8 @@ class Slaves:
         self._preload = ["pyboinc_simulator.probes.preload"]
         self._archives = directory / "archives"
         self._archives.mkdir(parents=True, exist_ok=True)
+        self.large_files = directory / LARGE_FILES_DIRECTORY
+        """The large files of those archives.  A job finds them because they are beside these."""
         self._make_directories()
         self.seeds_file = directory / f"{SEED_RECORDS}.complete"
         """The random seeds of the first few jobs.  The file exists once those jobs have ended."""
@@ -181,10 +187,15 @@ class Slaves:
         return Worker(self._isolation, self._preload, variables=self._environment)
 
     def keep_archive(self, path: Path) -> str:
-        """Copy a slave's archive to the cache shared by all runs, and return its path there."""
+        """Copy a slave's archive to the cache shared by all runs, and return its path there.
+
+        Its large files are linked instead.
+        """
         shared_path = self._archives / path.name
         if not shared_path.exists():
             check_archive(path, path.stem)
+            stored = path.parent.with_name(LARGE_FILES_DIRECTORY)
+            shared_large_files.keep(ListedFiles.of(path).large, stored, self.large_files)
             partial_copy = shared_path.with_suffix(f".{os.getpid()}")
             shutil.copyfile(path, partial_copy)
             partial_copy.rename(shared_path)
@@ -269,6 +280,7 @@ class Slaves:
             environment=processes.slave_environment() | self._environment,
             timeout=None if self.debugger else timeout,
             debugger=self.debugger,
+            cores=job.cores,
         )
 
     def finish_seed_records(self) -> None:
@@ -299,7 +311,9 @@ class Slaves:
         worker = min(self._workers, key=lambda worker: jobs_sent[id(worker)])
         if jobs_sent[id(worker)] < _MAX_JOBS_PER_WORKER:
             return worker
-        if len(self._workers) == self._max_workers or time.monotonic() < self._next_worker_at:
+        # As in the emulator, the setting `workers` counts cores.
+        cores = (len(self._workers) + 1) * next(iter(self._queue)).cores
+        if cores > self._max_workers or time.monotonic() < self._next_worker_at:
             return None
         self._add_worker()
         return self._workers[-1]

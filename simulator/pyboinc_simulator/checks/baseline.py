@@ -17,7 +17,8 @@ from dataclasses import replace
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.master.slave_reports import note_on_seeds
-from pyboinc.messages.formatting import pluralize, shorten_list
+from pyboinc.messages.formatting import pluralize, printable_line, shorten_list
+from pyboinc.slave.files_left import warning_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import Comparison, compare
 from pyboinc_simulator.answers.files_written import contents_of
@@ -121,6 +122,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     )
     for warning in filter(None, [*baseline.last_exit.report.warnings, seeds]):
         result.add(Finding(NAME, Severity.WARNING, warning))
+    _note_files_left(experiments, result)
     with experiments.outside_budget():
         _check_equal_inputs(experiments, result)
     if not has_worked(baseline):
@@ -144,6 +146,20 @@ def run(experiments: Experiments, result: CheckResult) -> None:
         with experiments.outside_budget():
             result.add(_compare_with_local_run(experiments, result))
         result.exercised.append("the same calls in a local pool")
+
+
+def _note_files_left(experiments: Experiments, result: CheckResult) -> None:
+    """Name the setting ``outputs`` if any job has left a file that it does not declare.
+
+    This is no finding, because a correct job may leave a scratch file or its own checkpoint.
+    """
+    jobs = JobExperiments(experiments)
+    warnings = {job: warning_in(jobs.exit_of(job).stderr) for job in jobs.succeeded()}
+    if leaving := [job for job, warning in warnings.items() if warning]:
+        first, *others = leaving
+        note = printable_line(f"job {first} {warnings[first]}")
+        more = f"; so did {pluralize(len(others), 'other job')}" if others else ""
+        result.not_checked.append(note + more)
 
 
 def _check_equal_inputs(experiments: Experiments, result: CheckResult) -> None:
@@ -325,7 +341,8 @@ def _explain_local_difference(
                 f"its calls write {names}, which stay on the hosts; if the program is given these "
                 "files, its answer is right"
             )
-            return replace(finding, cause=cause, fix="Return the data, and let the program save it")
+            fix = "Name the files in the setting outputs, or return the data and save it here"
+            return replace(finding, cause=cause, fix=fix)
     for job in range(min(len(experiments.baseline.calls), _MAX_JOBS_SEARCHED)):
         if missed := portability.find_missed_file(experiments, job):
             return replace(finding, location=missed.location, cause=missed.cause, fix=missed.fix)
@@ -347,6 +364,12 @@ def _without_call_side_effects(experiments: Experiments, local: SimulatedRun) ->
     on_volunteers = experiments.baseline.answer
     files = {name: file for name, file in local.answer.files.items() if name in on_volunteers.files}
     return replace(local, answer=replace(local.answer, files=files, printed_earlier=()))
+
+
+def _has_results_in_files(experiments: Experiments) -> bool:
+    """Whether jobs return files, which are part of the answer whatever numbers come with them."""
+    baseline = experiments.baseline
+    return baseline.answer.has_returned_files or bool(baseline.last_exit.report.files_returned)
 
 
 def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:
@@ -376,6 +399,7 @@ def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> 
             bool(with_wrong_outputs.change)
             or with_wrong_outputs.run is None
             or not with_wrong_outputs.run.wrong
+            or _has_results_in_files(experiments)
         )
         if files_kept_between_runs:
             name, use = files_kept_between_runs[0]

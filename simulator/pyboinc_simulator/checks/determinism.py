@@ -1,16 +1,17 @@
 """The check *determinism*: a job gives the same output on two hosts, as a quorum requires.
 
 The job is run again in new interpreters with other hash seeds.  The check applies only to jobs with
-a quorum of 2 or more.
+a quorum of 2 or more.  The files that a job returns must have the same bytes.
 """
 
 from __future__ import annotations
 
 from pyboinc.messages.formatting import pluralize
+from pyboinc_simulator.answers.returned_files import differing_files, returned_files
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.checks.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
-from pyboinc_simulator.checks.job_experiments import JobExperiments, exact_difference
+from pyboinc_simulator.checks.job_experiments import JobExperiments, names_of_differing_files
 from pyboinc_simulator.probes.probe import Probe, SlaveStep, Trait
 
 NAME = "determinism"
@@ -44,6 +45,11 @@ times in both probes.  Both also have the same hash seed, unlike the runs that d
 they agree without any trait, the hash seed is the cause.
 """
 
+_FIX_FOR_FILES = (
+    "A quorum needs the same bytes in {}, whatever compare says. Keep time stamps, durations and "
+    "host names out of returned files, as with gzip's mtime=0, or take those files out of outputs"
+)
+
 _NOT_THE_CAUSE = "they also disagree with a fixed hash seed, fixed random numbers or a fixed clock"
 
 
@@ -64,24 +70,20 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     """Run the job that *scenario* names with other hash seeds; return a finding if it disagrees."""
     jobs = JobExperiments(experiments)
     job = jobs.job_of(scenario)
-    probe = scenario.probe_of(job) or Probe()
-    first = jobs.output_of(job)
-    for shift in range(1, 1 + _HASH_SEEDS_TRIED):
-        result = jobs.probe(job, probe._replace(hash_seed_shift=shift))
-        if (second := result.output) is None:
-            reason = jobs.failure_of(job, result)[-1].strip()
-            raise NotObserved(f"job {job} has no output in another interpreter: {reason}")
-        if not jobs.agree(first, second):
-            break
-    else:
+    outputs = _disagreeing_outputs(jobs, job, scenario.probe_of(job) or Probe())
+    if outputs is None:
         return None
     location = ""
     cause = ""
     fix = ""
-    evidence = jobs.show(job, exact_difference(first, second))
+    evidence = jobs.show_disagreement(job, *outputs)
+    names = names_of_differing_files(*outputs)
     with experiments.explaining():
-        location, cause, fix = _explain(jobs, job)
+        location, cause, fix = _explain(jobs, job, in_files=bool(names))
         evidence += () if cause else (_NOT_THE_CAUSE,)
+    # The other fixes hold for files too, but the one for the clock relies on `compare`.
+    if names and (cause, fix) in (("", ""), _CAUSES[Trait.FAST_CLOCK,]):
+        fix = _FIX_FOR_FILES.format(names)
     title = (
         f"two hosts do not agree on a job, so its quorum of {jobs.calls[job].limits.quorum} is not "
         "reached"
@@ -89,8 +91,35 @@ def examine(experiments: Experiments, scenario: Scenario) -> Finding | None:
     return Finding(NAME, Severity.ERROR, title, scenario, evidence, location, cause, fix)
 
 
-def _explain(jobs: JobExperiments, job: int) -> tuple[str, str, str]:
-    """Return the location, the cause and the fix.
+def _disagreeing_outputs(
+    jobs: JobExperiments, job: int, probe: Probe
+) -> tuple[bytes, bytes] | None:
+    """Return two outputs of *job* that a quorum would not accept together, if any are found."""
+    first = jobs.output_of(job)
+    for shift in range(1, 1 + _HASH_SEEDS_TRIED):
+        result = jobs.probe(job, probe._replace(hash_seed_shift=shift))
+        if (second := result.output) is None:
+            reason = jobs.failure_of(job, result)[-1].strip()
+            raise NotObserved(f"job {job} has no output in another interpreter: {reason}")
+        if not jobs.agree(first, second):
+            return first, second
+    return _outputs_with_dated_files(jobs, job) if result.observed(SlaveStep.CLOCK) else None
+
+
+def _outputs_with_dated_files(jobs: JobExperiments, job: int) -> tuple[bytes, bytes] | None:
+    """Return the outputs of *job* in two different years, if their files differ.
+
+    A time stamp in a file may be too coarse to differ between runs in quick succession.
+    """
+    if not returned_files(jobs.output_of(job)):
+        return None
+    now = jobs.probe(job, Probe((Trait.FAST_CLOCK,))).output
+    later = jobs.probe(job, Probe((Trait.OTHER_YEAR,))).output
+    return (now, later) if now and later and differing_files(now, later) else None
+
+
+def _explain(jobs: JobExperiments, job: int, in_files: bool) -> tuple[str, str, str]:
+    """Return the location, the cause and the fix; *in_files* says whether files differ.
 
     Sources of variation are removed one at a time, until two runs agree.
     """
@@ -100,5 +129,13 @@ def _explain(jobs: JobExperiments, job: int) -> tuple[str, str, str]:
         if first.output and second.output and jobs.agree(first.output, second.output):
             kinds = (SlaveStep.CLOCK if trait == Trait.FAST_CLOCK else trait for trait in traits)
             observations = [observation for kind in kinds for observation in first.observed(kind)]
+            if in_files and not observations and _may_agree_by_chance(jobs, job, first.output):
+                continue
             return observations[0].location if observations else "", cause, fix
     return "", "", ""
+
+
+def _may_agree_by_chance(jobs: JobExperiments, job: int, output: bytes) -> bool:
+    """Whether two probes may have given this *output* only because they ran in the same second."""
+    differs_from_baseline = bool(differing_files(jobs.output_of(job), output))
+    return differs_from_baseline or _outputs_with_dated_files(jobs, job) is not None

@@ -13,11 +13,12 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.messages.formatting import excerpt_line, span_text
+from pyboinc.messages.formatting import excerpt_line, shorten_list, span_text
 from pyboinc.validation.shown_values import texts_of_job, tracebacks_in
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import show_difference
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference
+from pyboinc_simulator.answers.returned_files import differing_files
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
 from pyboinc_simulator.campaign.slaves import SlaveExit
 from pyboinc_simulator.checks.experiments import (
@@ -40,6 +41,8 @@ _MAX_JOBS_ALIKE = 30
 
 _LONG_JOB_SECONDS = 120.0
 """A longer job is probed only if the user asks for it, because all probes could take an hour."""
+
+_MAX_FILES_SHOWN = 3
 
 _FRAME_PATTERN = re.compile(r'^ *File "([^"<]+)", line (\d+)', re.MULTILINE)
 
@@ -207,13 +210,25 @@ class JobExperiments:
         heading = f"{self.describe(job)} (- expected, + actual):"
         return heading, *(f"  {line}" for line in show_difference(difference))
 
+    def show_disagreement(self, job: int, expected: bytes, actual: bytes) -> tuple[str, ...]:
+        """Return the lines that show why a quorum finds two outputs of *job* different."""
+        lines = self.show(job, _exact_difference(expected, actual))
+        # Files with equal lines may still differ, as two gzip files do in their time stamps.
+        names = names_of_differing_files(expected, actual)
+        return (*lines, f"  other bytes in {names}") if names else lines
+
     def agree(self, first: bytes, second: bytes) -> bool:
         """Whether the project would count two outputs as the same, by the user's ``compare``."""
         with self._campaign.after_baseline() as validator:
             return validator.same(first, second)
 
 
-def exact_difference(expected: bytes, actual: bytes) -> LineDifference:
+def names_of_differing_files(first: bytes, second: bytes) -> str:
+    """Name, for a message, the files that differ between two outputs; "" if none do."""
+    return shorten_list(differing_files(first, second), _MAX_FILES_SHOWN)
+
+
+def _exact_difference(expected: bytes, actual: bytes) -> LineDifference:
     """Return the lines in which two outputs differ, even if only in the last digit."""
     old = lines_of_output(expected)
     new = lines_of_output(actual)

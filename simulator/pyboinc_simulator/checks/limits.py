@@ -58,6 +58,7 @@ def run(experiments: Experiments, result: CheckResult) -> None:
     result.add(_near_limit(jobs, done, "max_output", output))
     result.add(_underestimated(experiments, jobs, done))
     result.add(_too_slow(experiments, jobs, done))
+    _note_missing_cores(experiments, jobs, result)
     result.exercised.append(f"time, memory and output of {pluralize(len(done), 'job')}")
 
 
@@ -77,6 +78,19 @@ def _near_limit(
         cause="another Python, or a slightly larger job, will exceed the limit and fail",
         fix=f"Raise {name} to {format_size(2 * used)}",
     )
+
+
+def _note_missing_cores(
+    experiments: Experiments, jobs: JobExperiments, result: CheckResult
+) -> None:
+    """Say so if a job needs more cores than any simulated host has."""
+    cores = max(call.limits.cores for call in jobs.calls)
+    most = int(Population(Volunteers(experiments.options.hosts).groups, seed=0).cores.max())
+    if cores > most:
+        result.not_checked.append(
+            f"whether a host has the {cores} cores that a job needs: the simulated ones have at "
+            f"most {most}, and run it all the same, but a real job would wait for a larger host"
+        )
 
 
 def _is_fpops_set(experiments: Experiments, job: int) -> bool:
@@ -118,7 +132,9 @@ def _too_slow(experiments: Experiments, jobs: JobExperiments, done: list[int]) -
     speed = measure_gflops() * GIGA
 
     def operations(job: int) -> float:
-        stated = jobs.calls[job].limits.fpops if _is_fpops_set(experiments, job) else 0.0
+        """Return the operations that each of the job's cores has to do."""
+        limits = jobs.calls[job].limits
+        stated = limits.fpops / limits.cores if _is_fpops_set(experiments, job) else 0.0
         return max(stated, jobs.exit_of(job).work_seconds * speed)
 
     job = max(done, key=lambda job: operations(job) / jobs.calls[job].limits.delay_bound)

@@ -29,8 +29,8 @@ from pyboinc_simulator.checks.experiments import Experiments, NotObserved
 from pyboinc_simulator.checks.findings import CheckResult, Finding, Severity
 from pyboinc_simulator.checks.job_experiments import (
     JobExperiments,
-    exact_difference,
     line_at_fault,
+    names_of_differing_files,
 )
 from pyboinc_simulator.checks.varying_outputs import ComparedProbe, compare_probe, effect_on_answer
 from pyboinc_simulator.probes.probe import FOREIGN_TRAITS, Observation, Probe, SlaveStep, Trait
@@ -276,6 +276,12 @@ def _explain(
         if compare_lines(*lines_of_both, tolerance=_USUAL_TOLERANCE).change:
             cause = f"{cause}; the job amplifies the difference beyond nine digits"
             fix = ""
+        elif files := names_of_differing_files(expected, compared.result.output or b""):
+            cause = f"it calls {names}, whose last bit differs between systems, and changes {files}"
+            fix = (
+                "A quorum needs the same bytes in files, whatever compare says; round the numbers "
+                "before you write them, or return them as values and let compare allow for that"
+            )
     return replace(finding, cause=cause, fix=fix)
 
 
@@ -294,4 +300,4 @@ def _disagreement(jobs: JobExperiments, job: int, probe: Probe) -> ComparedProbe
     plain = jobs.probe(job, Probe()).output
     if plain is None or not jobs.agree(expected, plain):
         return ComparedProbe(result)
-    return ComparedProbe(result, jobs.show(job, exact_difference(expected, result.output)))
+    return ComparedProbe(result, jobs.show_disagreement(job, expected, result.output))

@@ -21,6 +21,7 @@ from pyboinc.analysis.job_files import TYPES_FILE
 from pyboinc.errors import EncodeError, RejectedResult
 from pyboinc.messages.formatting import pluralize
 from pyboinc.worker.isolated_validator import IsolatedValidator
+from pyboinc_simulator.answers.returned_files import with_value
 from pyboinc_simulator.campaign.altered_outputs import (
     Alteration,
     alter,
@@ -133,7 +134,8 @@ def _altered(
     validator: IsolatedValidator, output: bytes, name: str, alteration: Alteration
 ) -> bytes:
     classes = validator.classes
-    return classes.encode(alter(classes.decode(output), alteration, name), "output")
+    altered = alter(classes.decode(output), alteration, name)
+    return with_value(output, classes.encode(altered, "output"))
 
 
 def _replace_number(new: float, number: Any) -> Any:

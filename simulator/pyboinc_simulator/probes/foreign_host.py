@@ -30,6 +30,7 @@ from pyboinc.file_events import path_of
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.messages.formatting import excerpt_line
 from pyboinc.slave.files import copy_or_link
+from pyboinc.slave.large_files import listed_in
 from pyboinc_simulator.probes import windows
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import SlaveStep, Trait
@@ -138,6 +139,8 @@ def _hide_users_files(observer: Observer) -> None:
     # -e`, count as installed packages.
     visible = [order.slot, order.program_directory, *filter(None, sys.path)]
     visible += [order.home, order.temporary_directory]
+    for file in listed_in(order.program_directory):  # a job may resolve the link to a large file
+        visible.append(os.path.realpath(os.path.join(order.program_directory, file.name)))
 
     def on_path(path: str, creates: bool) -> None:
         is_ancestor = any(

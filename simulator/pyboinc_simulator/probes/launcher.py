@@ -19,6 +19,7 @@ from pathlib import Path
 from pyboinc.errors import PyboincError, RejectedResult
 from pyboinc.os_support import disk
 from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT
+from pyboinc.slave.cores import variables_for
 from pyboinc.slave.files import unpack
 from pyboinc.worker import processes
 from pyboinc.worker.slots import STDERR
@@ -88,6 +89,7 @@ class ProbedJob:
     environment: Mapping[str, str]
     timeout: float | None = None
     debugger: tuple[int, int] | None = None
+    cores: int = 1
     is_resumed: bool = True
     """Whether the job starts again after an interruption."""
     meanwhile: Callable[[], object] | None = None
@@ -162,6 +164,7 @@ class ProbedJob:
         )
         hash_seed = HASH_SEED + (probe.hash_seed_shift if Trait.HASH_SEED in probe.traits else 0)
         environment = {**self.environment, "PYTHONHASHSEED": str(hash_seed)}
+        environment |= variables_for(self.cores)
         environment |= processes.slot_variables(str(slot), str(home), str(temporary))
         with (slot / STDERR).open("wb") as stderr:
             process = processes.start_python(

@@ -54,6 +54,13 @@ def link_if_large(source: str, target: str) -> None:
         shutil.copy2(source, target)
 
 
+def shared_identity(status: os.stat_result) -> str:
+    """Return a key for the content of a hard link that runs share; "" for any other file."""
+    if status.st_nlink == 1 or status.st_size <= LARGE_FILE_BYTES:
+        return ""
+    return f"{status.st_dev} {status.st_ino} {status.st_size} {status.st_mtime_ns}"
+
+
 class WriteGuard:
     """An audit hook for a program that runs in *scratch*, not in its *original* directory."""
 
@@ -200,7 +207,7 @@ def _copy_if_linked(file: Path) -> None:
         status = file.stat()
     except OSError:
         return
-    if status.st_nlink > 1 and status.st_size > LARGE_FILE_BYTES:
+    if shared_identity(status):
         private_copy = f"{file}.{os.getpid()}"
         shutil.copy2(file, private_copy)
         os.replace(private_copy, file)

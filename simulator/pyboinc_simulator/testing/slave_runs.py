@@ -14,13 +14,17 @@ from pathlib import Path
 from typing import Any
 
 from pyboinc import config
-from pyboinc.archive.bundle import pack
+from pyboinc.archive.bundle import Bundle, pack
+from pyboinc.archive.large_files import provide
 from pyboinc.errors import ConfigurationError, PyboincError
+from pyboinc.jobdir.large_file_store import LargeFileStore
 from pyboinc.master.program_runner import read_source
 from pyboinc.messages.formatting import pluralize
 from pyboinc.slave import FILES_DIRECTORY
+from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker import processes
+from pyboinc_simulator.answers.returned_files import returned_files
 from pyboinc_simulator.checks.experiments import exit_text
 from pyboinc_simulator.probes import debugger
 from pyboinc_simulator.probes.launcher import ProbedJob, ProbeResult
@@ -40,7 +44,7 @@ class SlaveRun:
     ``exit_code`` is -N for signal N, and None after a timeout.  ``checkpoints`` is the number of
     checkpoints that all of its processes saved together.  ``files`` has the content of each file
     that the job left in its working ``directory``, apart from unchanged files that were sent with
-    it::
+    it.  ``returned_files`` has those that the setting ``outputs`` brings back::
 
         def test_slave_resumes(pyboinc_slave):
             run = pyboinc_slave("app_slave.py", 4)
@@ -52,6 +56,7 @@ class SlaveRun:
     stderr: str = field(repr=False)
     checkpoints: int
     files: Mapping[str, bytes] = field(repr=False)
+    returned_files: Mapping[str, bytes] = field(repr=False)
     directory: Path = field(repr=False)
     resumed_after: tuple[int, ...]
     """The checkpoints after which the job was killed and resumed; see :meth:`resume`."""
@@ -79,9 +84,11 @@ class SlaveRun:
 class SlaveRunner:
     """Runs *slave* on *input*, each time in a new directory below *scratch*.
 
-    *include* names further files to send with the slave.  If *check* is true, a run that returns no
-    output raises :class:`SlaveFailed`.  *terminal* is the pair of file descriptors on which a
-    ``breakpoint()`` reads and writes.  *around* returns a context manager that encloses each run::
+    *include* names further files to send with the slave, and *call_files* those that a call would
+    name itself.  *outputs* and *cores* override the settings.  If *check* is true, a run that
+    returns no output raises :class:`SlaveFailed`.  *terminal* is the pair of file descriptors on
+    which a ``breakpoint()`` reads and writes.  *around* returns a context manager that encloses
+    each run.  Runners can share the copies of large input files in the directory *large_files*::
 
         run = SlaveRunner(Path("app_slave.py"), 4, scratch).run()
         print(run.output, run.checkpoints)
@@ -94,18 +101,22 @@ class SlaveRunner:
         scratch: Path,
         *,
         include: str | Sequence[str] = (),
+        call_files: str | Sequence[str] = (),
+        outputs: str | Sequence[str] | None = None,
+        cores: int | None = None,
         timeout: float = 120.0,
         check: bool = True,
         terminal: tuple[int, int] | None = None,
         around: Callable[[], AbstractContextManager[object]] = nullcontext,
+        large_files: Path | None = None,
     ) -> None:
         read_source(slave)  # this raises if the file can't be read
         directory = slave.absolute().parent
-        settings = config.load(directory, argv=())
-        patterns = [include] if isinstance(include, str) else include
-        bundle = pack(directory, slave.name, [*settings.include, *patterns])
-        archive = scratch / f"{bundle.digest}.zip"
-        archive.write_bytes(bundle.data)
+        settings = config.load(directory, arguments={"outputs": outputs, "cores": cores})
+        of_call = _as_list(call_files)
+        patterns = [*settings.include, *_as_list(include), *of_call]
+        bundle = pack(directory, slave.name, patterns, settings.outputs, of_call)
+        archive = _store(bundle, scratch, large_files)
         self._classes = UserClasses(directory)
         self._classes.add(bundle.modules)
         self._scratch = scratch
@@ -120,6 +131,7 @@ class SlaveRunner:
             users_directory=str(directory),
             environment={ORIGINAL_VARIABLE: str(directory), SCRATCH_VARIABLE: str(scratch)},
             timeout=timeout,
+            cores=settings.cores,
         )
 
     def run(self, resumed_after: tuple[int, ...] = ()) -> SlaveRun:
@@ -144,6 +156,10 @@ class SlaveRunner:
             stderr=result.stderr,
             checkpoints=len(result.observed(SlaveStep.CHECKPOINT)),
             files=_new_files(directory, Path(job.archive).with_suffix("")),
+            returned_files={
+                name: bytes(content)
+                for name, content in returned_files(result.output or b"").items()
+            },
             directory=directory,
             resumed_after=resumed_after,
             _run_again=self.run,
@@ -177,11 +193,31 @@ class SlaveRunner:
             )
 
 
+def _as_list(names: str | Sequence[str]) -> list[str]:
+    return [names] if isinstance(names, str) else list(names)
+
+
+def _store(bundle: Bundle, scratch: Path, shared_large_files: Path | None) -> Path:
+    """Put *bundle* and its large files below *scratch*, and return the path of the archive."""
+    archive = scratch / "bundles" / f"{bundle.digest}.zip"
+    archive.parent.mkdir(exist_ok=True)
+    archive.write_bytes(bundle.data)
+    if bundle.large:
+        beside_archives = scratch / LARGE_FILES_DIRECTORY
+        store = LargeFileStore(shared_large_files or beside_archives)
+        provide(bundle.data, bundle.large, store, store.directory)
+        if shared_large_files is not None:
+            beside_archives.symlink_to(shared_large_files)
+    return archive
+
+
 def _new_files(directory: Path, sent: Path) -> dict[str, bytes]:
     """Return the files in *directory* that are new or differ from those in the directory *sent*."""
     files = {}
     for path in sorted(filter(Path.is_file, directory.rglob("*"))):
         name = os.path.relpath(path, directory)
+        if path.is_symlink() and path.resolve() == (sent / name).resolve():
+            continue  # an input, which may be too large to read
         content = path.read_bytes()
         if not (sent / name).is_file() or (sent / name).read_bytes() != content:
             files[name] = content
