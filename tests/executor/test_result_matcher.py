@@ -399,6 +399,16 @@ print(*run(work, range(4), workers=2, quorum=2))
     assert Script(tmp_path, text, {"0.txt": "a", "1.txt": "b"}).run()[0] == "a b a b"
 
 
+def test_calls_that_write_files_reach_their_quorum(tmp_path: Path) -> None:
+    text = """
+def work(size):
+    return Path(f"{size}.dat").write_bytes(bytes(size))
+
+print(*run(work, [3, 5_000_000], workers=2, quorum=2))
+"""
+    assert Script(tmp_path, text).run()[0] == "3 5000000"
+
+
 @pytest.mark.parametrize("lookup", ["getattr(options, name)", "str(options)"])
 def test_option_that_is_not_read_by_name_changes_the_key(lookup: str) -> None:
     """Of an ``argparse.Namespace``, a key normally covers only the options that the code names.
