@@ -27,6 +27,7 @@ from pyboinc_simulator.answers.archives import (
     members_of_tar,
     members_of_zip,
 )
+from pyboinc_simulator.answers.files_written import file_with
 from pyboinc_simulator.answers.returned_files import has_files_of_calls, returned_files
 
 _PICKLE_START = b"\x80"
@@ -147,8 +148,8 @@ def _lines_of_returned_value(output: bytes) -> list[str]:
 
 
 def _lines_of_returned_file(content: bytes | memoryview) -> list[str]:
-    lines = lines_of_file(bytes(content)) if len(content) <= _MAX_RETURNED_BYTES else None
-    return lines or [_describe_bytes(content)]
+    readable = file_with(content).content if len(content) <= _MAX_RETURNED_BYTES else None
+    return lines_of_file(readable or b"") or [_describe_bytes(content)]
 
 
 def _describe_bytes(data: bytes | memoryview) -> str:

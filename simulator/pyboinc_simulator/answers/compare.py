@@ -47,8 +47,8 @@ _CONTEXT_CHARACTERS = 40
 _GENERATED_PATTERN = re.compile(r"(?:[^\W_]*\d[^\W_]*[-_:]?)+")
 """Matches the parts of a file name that contain digits, and so may be a time or a random ID."""
 
-_CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80", b"SQLite format 3")
-"""The first bytes of HDF5, NetCDF, Parquet, Arrow, pickle and SQLite files.
+_CONTAINER_FORMATS = (b"\x89HDF", b"CDF", b"PAR1", b"ARROW1", b"\x80")
+"""The first bytes of HDF5, NetCDF, Parquet, Arrow and pickle files.
 
 In these formats, two files with equal data can have different bytes.
 """

@@ -15,6 +15,7 @@ from contextlib import closing, suppress
 from dataclasses import dataclass
 from hashlib import sha256
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import NamedTuple
 
 from pyboinc.jobdir import ownership
@@ -24,6 +25,7 @@ MAX_STORED_BYTES = 8 << 20
 """Files up to this size are kept in memory, so that their contents can be compared and shown."""
 
 _MAX_LINE_BYTES = 1 << 20
+_SQLITE_START = b"SQLite format 3\0"
 
 Stamps = Mapping[str, tuple[int, int]]
 """The size and modification time (ns) of each file, by name."""
@@ -53,6 +55,10 @@ def file_with(content: bytes | memoryview | None) -> WrittenFile:
     """Return the state of a file that has this *content*, or is missing."""
     if content is None:
         return REMOVED
+    if content[: len(_SQLITE_START)] == _SQLITE_START:  # its rows count, and not its bytes
+        with TemporaryDirectory() as directory:
+            (path := Path(directory, "database")).write_bytes(content)
+            return _read_file(path)
     stored = bytes(content) if len(content) <= MAX_STORED_BYTES else None
     return WrittenFile(sha256(content).hexdigest(), len(content), stored)
 
@@ -151,7 +157,7 @@ def _read_file(path: Path) -> WrittenFile:
     if not stat.S_ISREG(path.stat().st_mode):
         return _with_content(b"no plain file")
     with path.open("rb") as file:
-        if file.read(16) == b"SQLite format 3\0":
+        if file.read(len(_SQLITE_START)) == _SQLITE_START:
             with suppress(sqlite3.Error):
                 return _with_content("".join(_rows_of_database(path)).encode())
         file.seek(0)

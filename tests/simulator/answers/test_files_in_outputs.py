@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+import sqlite3
+from contextlib import closing
+from pathlib import Path
+
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.compare import Answer, compare
 from pyboinc_simulator.answers.files_written import ChangedFile, file_with
@@ -24,6 +28,13 @@ def test_lines_of_an_output_name_its_files_and_leave_out_logs() -> None:
         "file a.txt: x 1",
         "file b.bin: 1 bytes with the checksum 4278190080",
     ]
+
+
+def test_returned_database_is_compared_by_its_rows(tmp_path: Path) -> None:
+    with closing(sqlite3.connect(tmp_path / "a.db")) as database:
+        database.executescript("create table t (x); insert into t values (5)")
+    output = with_files(codec.encode(4), {"a.db": (tmp_path / "a.db").read_bytes()})
+    assert lines_of_output(output)[-1] == "file a.db: t: (5,)"
 
 
 def test_files_of_calls_are_shown_by_name_and_are_not_altered_as_numbers() -> None:
