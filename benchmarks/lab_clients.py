@@ -90,6 +90,7 @@ class Office:
         self._pyboinc = [python, "-m", "pyboinc"]
         self.lab_command = [*self._pyboinc, "lab", str(path / "lab")]
         self.lab = self._start([*self.lab_command, "--serve=127.0.0.1:0", "--while-in-use"])
+        stack.callback(self.lab.kill)  # after an orderly stop, it would leave a standby process
         wait_until((path / "lab/url").exists)
         url = (path / "lab/url").read_text().strip()
         password = json.loads((path / "lab/lab.json").read_text())["word"]

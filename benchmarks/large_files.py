@@ -97,13 +97,14 @@ def downloads(new_office: NewOffice) -> str:
 
 
 def memory(new_office: NewOffice) -> str:
-    """The peaks of the master and of the lab, against those for an input of one byte."""
+    """The peaks of the master and of the lab.  With the first job, the lab also packs Python."""
     office = new_office(clients=1)
     peaks = []
-    for size in (1, 200_000_000, 2_000_000_000):
+    for size in (1, 2, 200_000_000, 2_000_000_000):
         folder = write_program(office.path / f"{size}", READING_MASTER, READING_SLAVE)
         with open(folder / "data.bin", "wb") as file:
             file.truncate(size)
+        Path(f"/proc/{office.lab.pid}/clear_refs").write_text("5")  # resets its peak
         master = office.run(folder, "--lab")
         peak_of_master = os.wait4(master.pid, 0)[2].ru_maxrss
         assert rows_of(master) == [[size]]

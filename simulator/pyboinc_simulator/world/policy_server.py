@@ -156,7 +156,7 @@ class PolicyServer(SimulatedServer, ABC):
         if unsent := self.feeder.count():  # the feeder holds the unsent instances
             room = self._holding_limit(client, self._backlog(unsent, now)) - held
             if self.job_cores > 1:
-                room = min(room, self._tasks_that_fit(host, held))
+                room = self._tasks_that_fit(host, held, room)
             if room > 0:
                 tasks = self.send_work(host, now, inf, 0.0, 1.0, room)
         client.is_starved = len(tasks) < room
@@ -177,11 +177,12 @@ class PolicyServer(SimulatedServer, ABC):
             del self._idle[client]
         return tasks
 
-    def _tasks_that_fit(self, host: HostRecord, held: int) -> int:
-        """Return how many jobs with several cores *host* may get beside the *held* ones."""
+    def _tasks_that_fit(self, host: HostRecord, held: int, limit: int) -> int:
+        """Return how many jobs with several cores, up to *limit*, fit beside the *held* ones."""
         cores = self.job_cores
+        host_cores = self.real_cores[host.number]
         count = 0
-        while policy.has_free_cores(host.cores * cores, [cores] * (held + count), cores):
+        while count < limit and policy.has_free_cores(host_cores, [cores] * (held + count), cores):
             count += 1
         return count
 

@@ -44,6 +44,8 @@ class SimulatedServer:
         self.data_server = Link(policies.bandwidth)
         self.job_cores = 1
         """How many real cores a job occupies, and one core of a ``HostRecord`` stands for."""
+        self.real_cores: list[int] = []
+        """The real cores of each host, by its number."""
         self.large_file_bytes = 0.0
         """The size of the files that all jobs need, and that a host downloads only once."""
         self.on_task_event: Callable[[int, HostTask], None] | None = None

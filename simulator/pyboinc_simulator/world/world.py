@@ -73,6 +73,7 @@ class World:
         self.clock = Clock()
         self.server = server_class(self.clock, policies, population.seed)
         self.server.job_cores = job_cores
+        self.server.real_cores = population.cores.tolist()
         self.server.large_file_bytes = large_file_bytes
         self.server.backend.on_outcome = on_outcome or self._keep_outcome
         self.counters = self.server.counters

@@ -42,8 +42,9 @@ def test_job_runs_on_its_cores_and_only_on_hosts_that_have_them(scheduler: str) 
 
 
 @pytest.mark.parametrize("scheduler", ["served", "lab", "project"])
-def test_host_queues_no_jobs_with_several_cores(
-    scheduler: str, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("host_cores", "has_queue"), [(4, True), (5, False)])
+def test_host_queues_jobs_with_several_cores_only_if_they_fill_it(
+    scheduler: str, host_cores: int, has_queue: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     held = []
     assign = PolicyServer.assign
@@ -54,8 +55,8 @@ def test_host_queues_no_jobs_with_several_cores(
         return tasks
 
     monkeypatch.setattr(PolicyServer, "assign", assign_and_count)
-    simulate(plan_on(5, jobs=60, job_gflop=10, cores=2, scheduler=scheduler), 1)
-    assert max(held) == 2
+    simulate(plan_on(host_cores, jobs=60, job_gflop=10, cores=2, scheduler=scheduler), 1)
+    assert (max(held) > 2) == has_queue
 
 
 def test_plan_is_refused_if_no_host_has_the_cores() -> None:
