@@ -21,6 +21,7 @@ from pyboinc.jobdir.large_file_store import LargeFileStore
 from pyboinc.master.program_runner import read_source
 from pyboinc.messages.formatting import pluralize
 from pyboinc.slave import FILES_DIRECTORY
+from pyboinc.slave.files_left import warning_in
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker import processes
@@ -153,7 +154,7 @@ class SlaveRunner:
         return SlaveRun(
             output=None if result.output is None else self._classes.decode(result.output),
             exit_code=result.exit_code,
-            stderr=result.stderr,
+            stderr=_without_warning_of_files(result.stderr),
             checkpoints=len(result.observed(SlaveStep.CHECKPOINT)),
             files=_new_files(directory, Path(job.archive).with_suffix("")),
             returned_files={
@@ -209,6 +210,13 @@ def _store(bundle: Bundle, scratch: Path, shared_large_files: Path | None) -> Pa
         if shared_large_files is not None:
             beside_archives.symlink_to(shared_large_files)
     return archive
+
+
+def _without_warning_of_files(stderr: str) -> str:
+    """Return *stderr* without PyBOINC's line about undeclared files, as tests compare it whole."""
+    # It comes last, and may continue a line that the slave has not ended.
+    before, _, rest = stderr.rpartition("wrote ")
+    return before if warning_in(rest) else stderr
 
 
 def _new_files(directory: Path, sent: Path) -> dict[str, bytes]:
