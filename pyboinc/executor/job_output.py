@@ -28,7 +28,7 @@ from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.record import EXISTS
 from pyboinc.slave.calls import results_budget
-from pyboinc.slave.calls.call_files import ReturnedFile
+from pyboinc.slave.calls.call_files import ReturnedFile, are_files_by_call
 from pyboinc.validation.shown_values import PICKLE_MARK
 
 
@@ -139,19 +139,14 @@ def unpack_output(
 
 def _checked_files(files_by_call: dict[Any, Any]) -> dict[int, list[ReturnedFile]]:
     """Return the untrusted *files_by_call* if they are well-formed, with safe names."""
-    for position, files in files_by_call.items():
-        if type(position) is not int or type(files) is not list or not all(map(_is_file, files)):
-            raise RejectedResult("its list of files is malformed")
+    if not are_files_by_call(files_by_call):
+        raise RejectedResult("its list of files is malformed")
+    for files in files_by_call.values():
         for root in (0, 1):
             check_names([name for number, name, _ in files if number == root])
     if sum(map(len, files_by_call.values())) > MAX_FILES:
         raise RejectedResult(f"it has more than {MAX_FILES:,} files")
     return files_by_call
-
-
-def _is_file(item: Any) -> bool:
-    has_types = type(item) is tuple and tuple(map(type, item)) == (int, str, bytes)
-    return has_types and item[0] in (0, 1)
 
 
 def unseal_output(state_directory: str, data: bytes) -> JobOutput:

@@ -33,6 +33,7 @@ from pyboinc.analysis.syntax import module_level_nodes, names_bound
 from pyboinc.codec.agreement import bitwise, close_to
 from pyboinc.errors import ConfigurationError, RejectedResult
 from pyboinc.messages.log import say
+from pyboinc.slave.calls.call_files import files_in_output
 from pyboinc.validation.slave_modules import first_line, import_as_package
 from pyboinc.validation.user_classes import UserClasses
 
@@ -128,6 +129,8 @@ class OutputValidator:
                 return False
             first, second = (self._classes.decode(data, self._budget) for data in (a, b))
         except RejectedResult:
+            return False
+        if files_in_output(first) != files_in_output(second):
             return False
         try:
             return bool(self._user_rules.compare(first, second))

@@ -10,6 +10,8 @@ from hypothesis import strategies as st
 from pyboinc import codec
 from pyboinc.codec.output_files import header, split
 from pyboinc.errors import RejectedResult
+from pyboinc.validation.output_rules import OutputValidator, UserRules
+from pyboinc.validation.user_classes import UserClasses
 
 NO_CLASSES = codec.Registry({})
 
@@ -46,3 +48,18 @@ def test_header_keeps_a_name_with_accents():
 def test_outputs_agree_only_with_the_same_files(other, is_same):
     first = output_with({"a": b"1", "b": b"2"})
     assert codec.same_value(first, output_with(other), NO_CLASSES) == is_same
+
+
+@pytest.mark.parametrize(
+    "make_output",
+    [
+        lambda value, content: output_with({"a": content}, codec.encode(value)),
+        lambda value, content: codec.encode(([value], {}, {0: [(0, "a", content)]})),
+    ],
+    ids=["slave", "pool"],
+)
+def test_own_compare_judges_values_but_not_files(tmp_path, make_output):
+    rules = UserRules(compare=lambda first, second: True)
+    validator = OutputValidator(UserClasses(tmp_path), 10_000, rules)
+    assert validator.same(make_output(1, b"same"), make_output(2, b"same"))
+    assert not validator.same(make_output(1, b"one"), make_output(1, b"other"))

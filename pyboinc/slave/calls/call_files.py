@@ -10,7 +10,7 @@ on which others share its job.
 from __future__ import annotations
 
 import os
-from typing import Container, Mapping, Sequence, Tuple
+from typing import Any, Container, Mapping, Sequence, Tuple
 
 from pyboinc.codec.output_files import MAX_FILES
 from pyboinc.errors import EncodeError
@@ -26,6 +26,25 @@ _SHARE_FOR_FILES = 0.99  # of the output; the results need room too
 def limit_attachments(max_output: int) -> dict[str, bytes]:
     """Return the attachments that tell a job the limit of its output, which a client does not."""
     return {_ATTACHMENT: b"%d" % max_output}
+
+
+def are_files_by_call(value: Any) -> bool:
+    """Return whether an untrusted *value* has the types of :attr:`CallFiles.by_call`."""
+    return type(value) is dict and all(
+        type(index) is int and type(files) is list and all(map(_is_file, files))
+        for index, files in value.items()
+    )
+
+
+def _is_file(item: Any) -> bool:
+    has_types = type(item) is tuple and tuple(map(type, item)) == (int, str, bytes)
+    return has_types and item[0] in (0, 1)
+
+
+def files_in_output(output: Any) -> object:
+    """Return the files in the decoded *output* of a pool's job; None for any other value."""
+    has_files = type(output) is tuple and len(output) == 3 and are_files_by_call(output[2])
+    return (output[2] or None) if has_files else None
 
 
 class CallFiles:
