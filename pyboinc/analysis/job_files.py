@@ -106,9 +106,7 @@ def read_beginning(path: Path) -> bytes:
         raise unreadable_file_error(path, error) from None
 
 
-def choose_large_files(
-    data_sizes: Mapping[str, int], other_bytes: int, limit: int = MAX_ARCHIVE_BYTES
-) -> list[str]:
+def choose_large_files(data_sizes: Mapping[str, int], other_bytes: int, limit: int) -> list[str]:
     """Return the data files to send apart, given their sizes and the bytes of all other files.
 
     There are none if everything fits within *limit*.  Such jobs also run on hosts with an app
@@ -205,11 +203,11 @@ class FileSet:
         self.unread[name] = path
         return beginning
 
-    def read_what_fits(self) -> None:
-        """Read the unread files, except those that are to be sent apart from the archive."""
+    def read_what_fits(self, limit: int) -> None:
+        """Read the unread files, except those that are sent apart if all exceed *limit* bytes."""
         sizes = self.sizes()
         unread_sizes = {name: sizes[name] for name in self.unread}
-        large = choose_large_files(unread_sizes, sum(map(len, self.contents.values())))
+        large = choose_large_files(unread_sizes, sum(map(len, self.contents.values())), limit)
         check_size(self.program_name, {name: sizes[name] for name in sizes.keys() - large})
         for name in self.unread.keys() - large:
             self.add(self.unread.pop(name), name)

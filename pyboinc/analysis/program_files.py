@@ -14,7 +14,12 @@ from pathlib import Path
 
 from pyboinc.analysis.data_files import DataFiles
 from pyboinc.analysis.include_patterns import IncludedFiles
-from pyboinc.analysis.job_files import TYPES_FILE, ArchiveTooLarge, check_member_count
+from pyboinc.analysis.job_files import (
+    MAX_ARCHIVE_BYTES,
+    TYPES_FILE,
+    ArchiveTooLarge,
+    check_member_count,
+)
 from pyboinc.analysis.master_outputs import add_master_outputs
 from pyboinc.analysis.path_expressions import files_only_written
 from pyboinc.analysis.program_modules import ProgramModules, is_master
@@ -66,7 +71,8 @@ def find_program_files(
     add_master_outputs(program_files.data, modules.root, modules.slave_modules)
     program_files.add_referenced_files(withheld_matches=included.files_left_out)
 
-    program_files.files.read_what_fits()
+    # Each call with files of its own gets a copy of the archive, which must therefore be small.
+    program_files.files.read_what_fits(limit=0 if call_files else MAX_ARCHIVE_BYTES)
     for name in program_files.files.contents:
         if problem := problem_with_name(name):
             raise ConfigurationError(f"{printable_line(name)} cannot be sent to hosts: {problem}")

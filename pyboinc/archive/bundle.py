@@ -132,17 +132,21 @@ class SlavePacker:
     ) -> None:
         self._pack = partial(pack, job_directory, slave, include, outputs)
         self._wildcards: frozenset[str] = frozenset()
-        self._bundles: dict[frozenset[str], Bundle] = {}  # by the wildcards that a call replaces
+        self._bundles: dict[frozenset[str] | None, Bundle] = {}
 
     def pack(self, call_files: Collection[str] = ()) -> Bundle:
         """Return the archive to which a call adds the files with the names *call_files*."""
-        key = wildcards_matching(self._wildcards, call_files)
+        key = self._key_for(call_files)
         if key not in self._bundles:
             bundle = self._pack(call_files)
             self._wildcards |= bundle.wildcards
-            key = wildcards_matching(self._wildcards, call_files)
+            key = self._key_for(call_files)
             self._bundles[key] = bundle
         return self._bundles[key]
+
+    def _key_for(self, call_files: Collection[str]) -> frozenset[str] | None:
+        """Return the wildcards that a call's files replace; None for a call without files."""
+        return wildcards_matching(self._wildcards, call_files) if call_files else None
 
     def pack_like(self, old: ListedFiles) -> Bundle:
         """Return the current archive for a call that was made with an archive that listed *old*.

@@ -51,6 +51,7 @@ from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
+from pyboinc.jobdir.paths import JobPaths
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.messages.formatting import Remark, shorten_list
@@ -188,6 +189,10 @@ class ArchiveBuilder:
             return None
         has_large_files = self.store.archives.has_large_files(stored.path.stem)
         if needs.outputs != list(self.settings.outputs) or not has_large_files:
+            return None
+        # The archive lists the user's files, so that hosts notice when a call looks for one.
+        returned = JobPaths(Path(self.function.program.job_directory)).returned_files
+        if returned.exists() and returned.stat().st_mtime > stored.path.stat().st_mtime:
             return None
         # Old releases packed the whole environment for a call that started a subprocess.  Such an
         # archive must not be sent again.

@@ -50,6 +50,7 @@ from pyboinc.credentials import environment, hide_environment, kind_of_named_val
 from pyboinc.executor.call_reads import Reads, state_of, variables_read_by_name
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.archive_store import ArchiveStore
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.master.caller import program_arguments
@@ -61,7 +62,7 @@ from pyboinc.slave.calls.call_files import limit_attachments
 from pyboinc.slave.calls.call_runner import FILE_PREFIX, LARGE_FILE_PREFIX
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
-from pyboinc.slave.calls.unsent_files import hash_of_name
+from pyboinc.slave.calls.unsent_files import UNSENT_FILES_ATTACHMENT, hash_of_name
 from pyboinc.slave.output_files import is_declared
 
 _MAX_LOCAL_FILES = 100_000
@@ -107,7 +108,7 @@ class Needs:
     def sends_named_file(self, path: str, roots: Iterable[str]) -> bool:
         """Whether a file goes with the calls that name it; *roots* are those of ``outputs``."""
         is_input = self.reads_outputs or not matches_outputs(path, roots, self.outputs)
-        return self.sends_named_files and is_input
+        return (self.sends_named_files and is_input) or path in RETURNED_PATHS
 
 
 def matches_outputs(path: str, roots: Iterable[str], outputs: Collection[str]) -> bool:
@@ -175,6 +176,9 @@ class VolunteerArchive:
             attachments[LARGE_FILE_PREFIX + name] = state_of(name, directory).encode()
         attachments |= overrun_attachments(overrun_seconds)
         attachments |= limit_attachments(max_output) if self.needs.outputs else {}
+        if returned := RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls)):
+            names = (relative_name(path, directory) for path in returned)
+            attachments[UNSENT_FILES_ATTACHMENT] = b"".join(map(hash_of_name, names))
         job_input = encode_job_input(self.function.name, calls, attachments)
         return PreparedJob(self._bundle_with(files.large), job_input)
 

@@ -39,6 +39,7 @@ from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.late_imports import LateImports
 from pyboinc.executor.program_calls import Arguments, PoolCall, split_callable
 from pyboinc.executor.replaced_functions import describe_functions, describe_numbers
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.executor.variable_pickler import (
     VariableName,
@@ -67,6 +68,8 @@ class VolunteerCall(PoolCall):
     """The separately encoded values that the call refers to."""
     files: Collection[str] = ()
     """The files whose paths appear in its arguments."""
+    returned_before: int = field(default_factory=lambda: len(RETURNED_PATHS))
+    """How many files other calls had returned when it was submitted."""
 
 
 class ImportedFiles:

@@ -19,6 +19,7 @@ from functools import cached_property
 from hashlib import sha256
 from itertools import takewhile
 from pathlib import Path
+from tempfile import mkdtemp
 
 from pyboinc.analysis.file_digests import file_digest
 from pyboinc.analysis.send_policy import is_pyboinc_file
@@ -27,13 +28,20 @@ from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import read_archive
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.output_files import has_content, write_copy
 from pyboinc.messages.formatting import Remark
 from pyboinc.os_support import disk
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.record import ReadKind
+from pyboinc.slave import MAX_OUTPUT
 from pyboinc.slave.calls.call_files import ReturnedFile
 from pyboinc.slave.calls.portable_paths import absolute_path
 from pyboinc.slave.output_files import is_declared, parts_of
+
+_PROGRAM_BEGINNINGS = b"#!/", b"#! /", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"
+"""How scripts begin, and the binaries of Linux and macOS."""
 
 
 class ReturnedFiles:
@@ -42,8 +50,8 @@ class ReturnedFiles:
     def __init__(self, directory: JobDirectory, warn: Callable[[str], None]) -> None:
         self._directory = directory
         self._warn = warn
-        self._log_path = directory.state / "returned"
-        self._returned_in_this_run: set[Path] = set()
+        self._log_path = directory.paths.returned_files
+        self._read_by_calls: set[str] = set()
         self._warned_of: set[tuple[str, bool]] = set()
 
     @cached_property
@@ -84,26 +92,47 @@ class ReturnedFiles:
         needs = self._needs_of(sequence)
         if needs is None:
             raise RejectedResult("it has files, although its job has run on this computer")
+        files = [file for of_call in output.returned_files.values() for file in of_call]
+        # A pickle can refer to one content many times, so its own size proves nothing.
+        max_output = self._directory.run_record.max_output or MAX_OUTPUT
+        if sum(len(content) for _, _, content in files) > max_output:
+            raise RejectedResult(f"its files have more than {max_output:,} bytes (max_output)")
         roots = self._roots_of(sequence, queue)
-        inputs = {absolute_path(name, str(self._directory.path)) for name in needs.reads}
-        for files in output.returned_files.values():
-            for root, name, content in files:
-                path = Path(roots[root], name)
-                is_named = queue.is_named_by_calls(str(path))
-                is_input = str(path) in inputs or (
-                    is_named and needs.sends_named_file(str(path), roots)
-                )
-                problem = _problem_with_place(path, name, needs.outputs)
-                if not problem and is_input and not self._may_replace_input(path, content):
-                    problem = (
-                        "would replace an input of the calls; write it under another name, or "
-                        "remove it if an earlier run has left it"
-                    )
-                if problem:
-                    raise RejectedResult(f"its file {name!r} {problem}")
+        directory = str(self._directory.path)
+        self._read_by_calls.update(absolute_path(name, directory) for name in needs.reads)
+        for root, name, content in files:
+            path = Path(roots[root], name)
+            is_named = queue.is_named_by_calls(str(path))
+            is_sent = is_named and needs.sends_named_file(str(path), roots)
+            problem = _problem_with_place(path, name, needs.outputs)
+            if problem := problem or self._problem_with_replacing(path, name, content, is_sent):
+                raise RejectedResult(f"its file {name!r} {problem}")
 
-    def _may_replace_input(self, path: Path, content: bytes) -> bool:
-        return not path.exists() or has_content(path, content) or self._was_returned(path)
+    def _problem_with_replacing(
+        self, path: Path, name: str, content: bytes, is_sent: bool
+    ) -> str | None:
+        """Return why what is at *path* must stay, or None; *is_sent* if it goes with a call."""
+        if obstacle := _obstacle_to(path, name):
+            if self._has_only_returned_files(obstacle):
+                return None
+            kind = "directory" if obstacle == path else "file"
+            return f"has no room because of the {kind} {obstacle.name}"
+        if not path.exists() or has_content(path, content) or self._was_returned(path):
+            return None
+        if _is_program(path):
+            return "would replace a program"
+        read_by_program = PROGRAM_READS.names[ReadKind.CONTENT]
+        if is_sent or str(path) in self._read_by_calls or str(path) in read_by_program:
+            return (
+                "would replace an input of the program; write it under another name, or remove it "
+                "if an earlier run has left it"
+            )
+        return None
+
+    def _has_only_returned_files(self, path: Path) -> bool:
+        entries = [path, *path.rglob("*")]
+        files = [entry for entry in entries if entry.is_symlink() or not entry.is_dir()]
+        return bool(files) and all(file.is_file() and self._was_returned(file) for file in files)
 
     def _was_returned(self, path: Path) -> bool:
         """Whether the existing file *path* is as a job has returned it."""
@@ -117,13 +146,15 @@ class ReturnedFiles:
         roots = self._roots_of(sequence, queue)
         for root, name, content in files:
             path = Path(roots[root], name)
+            if obstacle := _obstacle_to(path, name):
+                self._report(queue, name, self._move_aside(obstacle), is_collision=True)
             if not has_content(path, content):
-                is_collision = path in self._returned_in_this_run
+                is_collision = str(path) in RETURNED_PATHS
                 if path.exists() and (is_collision or not self._was_returned(path)):
                     self._report(queue, name, self._keep(path), is_collision)
                 write_copy(path, content)
             sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
-            self._returned_in_this_run.add(path)
+            RETURNED_PATHS.add(str(path))
             self._record(path, sha256(content).hexdigest())
 
     def _keep(self, path: Path) -> Path:
@@ -133,6 +164,13 @@ class ReturnedFiles:
             disk.make_private_directory(copy.parent)
             shutil.copyfile(path, copy)
         return copy
+
+    def _move_aside(self, path: Path) -> Path:
+        """Move a returned file, or a directory of such files, and return its new path."""
+        parent = self._directory.state / "replaced"
+        with disk.wrap_os_errors("move", path):
+            disk.make_private_directory(parent)
+            return Path(shutil.move(path, mkdtemp(dir=parent)))
 
     def _report(self, queue: CallQueue, name: str, copy: Path, is_collision: bool) -> None:
         if (queue.name, is_collision) in self._warned_of:
@@ -161,10 +199,8 @@ def _problem_with_place(path: Path, name: str, outputs: Sequence[str]) -> str | 
         return "does not match the setting outputs"
     if is_pyboinc_file(name, path):
         return "has the name of one of PyBOINC's own files"
-    if path.is_symlink() or (path.exists() and not path.is_file()):
-        return "would replace a link, a directory or a special file"
-    if path.is_file() and _is_program(path):
-        return "would replace a program"
+    if path.is_symlink() or (path.exists() and not (path.is_file() or path.is_dir())):
+        return "would replace a link or a special file"
 
     # The user may have named a link to a directory, but a wildcard must not lead through one.
     named_depth = max(len([*takewhile(_is_literal, parts_of(pattern))]) for pattern in patterns)
@@ -172,9 +208,15 @@ def _problem_with_place(path: Path, name: str, outputs: Sequence[str]) -> str | 
     for depth, directory in enumerate(directories, start=1):
         if directory.is_symlink() and depth > named_depth:
             return f"is behind the link {directory.name}, which the setting outputs does not name"
-        if os.path.lexists(directory) and not directory.is_dir():
-            return f"needs a directory in place of the file {directory.name}"
     return None
+
+
+def _obstacle_to(path: Path, name: str) -> Path | None:
+    """Return a directory at the *path* of the file *name*, or a file in place of its directory."""
+    for directory in path.parents[: name.count("/")]:
+        if os.path.lexists(directory) and not directory.is_dir():
+            return directory
+    return path if path.is_dir() else None
 
 
 def _is_literal(part: str) -> bool:
@@ -182,11 +224,7 @@ def _is_literal(part: str) -> bool:
 
 
 def _is_program(path: Path) -> bool:
-    """Whether *path* is a script or a binary.  Some file systems mark every file as executable."""
-    if not os.access(path, os.X_OK):
-        return False
+    """Whether *path* is a script or a binary, with or without the permission to execute it."""
     with suppress(OSError), open(path, "rb") as file:
-        return file.read(4).startswith(
-            (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
-        )
+        return file.read(4).startswith(_PROGRAM_BEGINNINGS)
     return True

@@ -7,9 +7,10 @@ are first needed, and made again if they have been changed or removed since.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import cached_property
+from itertools import chain
 from pathlib import Path, PurePath
 from typing import overload
 
@@ -87,17 +88,23 @@ def require_declared(directory: JobDirectory, sequence: int, names: Collection[s
     """Raise ``RejectedResult`` unless the job *sequence* was asked for files with these *names*."""
     if not names:
         return
-    # The job may have run with its original archive, or with the one that has replaced it.
+    record = directory.run_record
     original = directory.spool.call(sequence).bundle
-    archives = original, directory.run_record.archive_to_run(original)
-    patterns = {
-        pattern
-        for digest in archives
-        for pattern in directory.archives.listed_files(digest).outputs
-    }
-    for name in names:
-        if not is_declared(name, patterns):
-            raise RejectedResult(f"its file {name!r} does not match the setting outputs")
+    archives = {original, record.archive_to_run(original)}
+    undeclared = _undeclared(directory, archives, names)
+    if undeclared:  # the job may have run with a version in between, whose results were accepted
+        groups = filter(archives.intersection, record.equivalent_archives)
+        undeclared = _undeclared(directory, chain.from_iterable(groups), undeclared)
+    if undeclared:
+        raise RejectedResult(f"its file {undeclared[0]!r} does not match the setting outputs")
+
+
+def _undeclared(
+    directory: JobDirectory, archives: Iterable[str], names: Iterable[str]
+) -> list[str]:
+    listed = map(directory.archives.listed_files, archives)
+    patterns = {pattern for files in listed for pattern in files.outputs}
+    return [name for name in names if not is_declared(name, patterns)]
 
 
 def files_of_job(directory: JobDirectory, sequence: int) -> OutputFiles:

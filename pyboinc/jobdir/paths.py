@@ -52,6 +52,8 @@ class JobPaths:
         self.large_files = state / LARGE_FILES_DIRECTORY
         #: a directory for each job whose output files have been unpacked
         self.output_files = state / "outputs"
+        #: the log of the files that a pool's calls have returned
+        self.returned_files = state / "returned"
         #: files that the master refused, each with its reason
         self.quarantine = state / "quarantine"
         #: batches and outcomes that ``--fresh`` and ``pyboinc rerun`` have set aside

@@ -22,6 +22,7 @@ from pyboinc.errors import RejectedResult, ReplayMismatch
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.slave_archives import SlaveArchives
 from pyboinc.reuse.known_jobs import KnownJobs
+from pyboinc.reuse.recorder import Recorder
 from pyboinc.validation.user_classes import UserClasses
 
 _receivers: list[CallRegistrar] = []
@@ -90,16 +91,21 @@ class CallRegistrar:
         self._replay = CallReplay(self._directory, self.classes, unordered_end=position + repeated)
 
     def record_call(
-        self, slave: str, value: Any, limits: Mapping[str, Any], include: object = None
+        self,
+        slave: str,
+        value: Any,
+        limits: Mapping[str, Any],
+        include: object = None,
+        recorder: Recorder | None = None,
     ) -> int:
         """Record a call, or check it if it repeats a recorded one; return its index.
 
-        *include* names the files that only this call needs.
+        *include* names the files that only this call needs; *recorder* is told about them.
         """
         if include is None:
             archive = self.archives.pack(slave)
         else:
-            archive = self.archives.pack_for_call(slave, include)
+            archive = self.archives.pack_for_call(slave, include, recorder)
         limits = read_limits(limits) if limits else limits
         if self._show_count is not None:
             self._show_count(self.position)

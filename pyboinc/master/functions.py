@@ -58,8 +58,9 @@ def pyboinc_call(
             "call it in the functions that you give to pyboinc_master, and pass those by name: "
             "make_calls, not make_calls()"
         )
+    recorder = LISTENER.recorder
     with LISTENER.paused():
-        return calls.record_call(slave, input, limits, include)
+        return calls.record_call(slave, input, limits, include, recorder)
 
 
 def pyboinc_master(

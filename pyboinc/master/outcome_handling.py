@@ -16,6 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from pyboinc.backends import Failure, Job
+from pyboinc.backends.attempts import SUCCESS
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
@@ -114,7 +115,9 @@ class OutcomeHandling:
         self._new_outputs += 1
         if archives.has_warned_of_files_left or self._new_outputs.bit_count() > 1:
             return
-        for attempt in batch.backend.describe(file.job_name):
+        # Earlier attempts may have run with other outputs.
+        attempts = batch.backend.describe(file.job_name)
+        for attempt in [each for each in attempts if each.outcome == SUCCESS][-1:]:
             if warning := warning_in(attempt.stderr):
                 archives.has_warned_of_files_left = True
                 index = self._directory.program.call_of(file.sequence)

@@ -24,7 +24,7 @@ from pyboinc.config.readers import file_names
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.package_versions import installed_versions
-from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.recorder import Recorder
 from pyboinc.slave.files_left import warning_in
 from pyboinc.validation.output_rules import load_user_rules
 from pyboinc.validation.user_classes import UserClasses
@@ -105,12 +105,16 @@ class SlaveArchives:
         self.store(variant)
         return variant
 
-    def pack_for_call(self, slave: str, include: object) -> Bundle:
-        """Like :meth:`pack`, for a call that also needs the files that *include* names."""
+    def pack_for_call(self, slave: str, include: object, recorder: Recorder | None) -> Bundle:
+        """Like :meth:`pack`, for a call that also needs the files that *include* names.
+
+        They count as read by the part of the program that *recorder* observes.
+        """
         paths = _call_files(self._directory.path.resolve(), include)
         archive = self.pack(slave, paths)
-        for path in paths.values():
-            PROGRAM_READS.on_call_file(str(path))
+        if recorder is not None:
+            for path in paths.values():
+                recorder.on_call_file(str(path))
         self._guard.check(credentials_in_large_files(paths))
         sources = large_files.describe(self._directory.path, paths, is_of_call=True)
         variant = replace(archive.with_call_files(sources), large=sources)

@@ -104,11 +104,6 @@ class ProgramReads(Recorder):
         if kind is ReadKind.CONTENT:
             self.earlier_contents.read_files.add(name)
 
-    def on_call_file(self, path: str) -> None:
-        """Record that a call is sent with a file, and so must be made again if that changes."""
-        if path not in self.written:
-            self.on_read(ReadKind.CONTENT, path)
-
     def on_stream(self, path: str) -> None:
         """Record a read from a stream such as standard input.
 

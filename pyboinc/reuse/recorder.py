@@ -34,6 +34,11 @@ class Recorder:
     def on_read(self, kind: ReadKind, name: str) -> None:
         """A path, glob pattern or environment variable is read."""
 
+    def on_call_file(self, path: str) -> None:
+        """A call is sent with a file, and so must be made again if that changes."""
+        if path not in self.written:
+            self.on_read(ReadKind.CONTENT, path)
+
     def on_inspection(self, path: str) -> None:
         """A file is opened for reading, or the user's own code asks about it, as by ``exists``."""
 

@@ -153,7 +153,10 @@ def _link_large_file(directory: str, file: LargeFile, store: str) -> None:
     source = os.path.abspath(os.path.join(store, file.stored_name))
     if os.path.exists(source):
         mode = os.stat(source).st_mode & 0o555 | (0o100 if file.is_executable else 0)
-        os.chmod(source, mode | _ADDED_PERMISSIONS)
+        try:
+            os.chmod(source, mode | _ADDED_PERMISSIONS)
+        except PermissionError:
+            pass  # a client's downloads belong to another user on macOS
     path = member_path(directory, file.name)
     os.makedirs(os.path.dirname(path), exist_ok=True)
     temporary = _temporary_beside(directory)

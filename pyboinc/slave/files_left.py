@@ -37,15 +37,17 @@ def walk_files(
 ) -> Iterator[tuple[str, str]]:
     """Yield the relative name and the path of each entry under *directory* that is no directory.
 
-    Python's cache is left out, and links are not followed.  Hidden entries are left out, except in
-    the subdirectories for whose names *shows_hidden* returns True.
+    Python's cache is left out, and links are not followed.  Hidden entries are left out, except for
+    those in subdirectories for whose names *shows_hidden* returns True.
     """
     try:
         entries = sorted(os.scandir(directory), key=lambda entry: (entry.is_dir(), entry.name))
     except FileNotFoundError:  # the job has removed it
         return
     for entry in entries:
-        is_hidden = entry.name.startswith(".") and not (prefix and shows_hidden(prefix[:-1]))
+        is_hidden = entry.name.startswith(".") and not (
+            prefix and shows_hidden(prefix + entry.name)
+        )
         if is_hidden or entry.name == "__pycache__":
             continue
         if entry.is_dir(follow_symlinks=False):

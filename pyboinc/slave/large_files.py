@@ -101,7 +101,10 @@ def listed_in(program_directory: str) -> list[LargeFile]:
 
 
 def mark_as_verified(path: str) -> None:
-    os.utime(path, (_VERIFIED_TIME, _VERIFIED_TIME))
+    try:
+        os.utime(path, (_VERIFIED_TIME, _VERIFIED_TIME))
+    except PermissionError:
+        return  # a client's downloads belong to another user on macOS, so each job hashes them
 
 
 def is_intact(path: str, digest: str, size: int) -> bool:

@@ -30,7 +30,10 @@ def is_declared(name: str, patterns: Iterable[str]) -> bool:
     (False, True)
     """
     parts = name.split("/")
-    return any(_matches(parts, parts_of(pattern)) for pattern in patterns)
+    below_directories = (
+        f"{pattern}*" if pattern.endswith("/") else pattern for pattern in patterns
+    )
+    return any(_matches(parts, parts_of(pattern)) for pattern in below_directories)
 
 
 def parts_of(pattern: str) -> list[str]:
@@ -58,7 +61,7 @@ def find_written(
     paths = {}
     # Hidden files cannot be returned.  But a directory such as a Zarr store is incomplete without
     # its own, so those are an error.
-    for name, path in walk_files(directory, lambda parent: is_declared(parent, patterns)):
+    for name, path in walk_files(directory, lambda name: is_declared(name, patterns)):
         if not is_declared(name, patterns) or (path in given and is_unchanged(path)):
             continue
         if not stat.S_ISREG(os.lstat(path).st_mode):

@@ -103,6 +103,29 @@ def test_job_gets_only_the_files_of_its_call_and_reruns_when_one_changes(tmp_pat
     assert workdir.calls() == 3
 
 
+CALLS_FROM_A_HANDLER = """
+from pyboinc import pyboinc_call, pyboinc_master
+
+def handle_result(output, job):
+    if job.input == 0:
+        pyboinc_call("app_slave.py", 1, include=["1.dat"])
+    else:
+        print(output)
+
+pyboinc_master(lambda: pyboinc_call("app_slave.py", 0), handle_result, include=["shared.bin"])
+"""
+
+
+def test_handlers_call_reruns_when_its_file_changes_and_copies_no_shared_data(tmp_path):
+    workdir = program(tmp_path, "result = number and open(str(number) + os.extsep + 'dat').read()")
+    (workdir / "app_master.py").write_text(CALLS_FROM_A_HANDLER)
+    (workdir / "shared.bin").write_bytes(bytes(2_000_000))
+    for content in ("first", "second"):
+        (workdir / "1.dat").write_text(content)
+        assert output_of(workdir) == f"{content}\n"
+    assert sum(path.stat().st_size for path in (workdir / ".pyboinc/bundles").iterdir()) < 3_000_000
+
+
 @pytest.mark.parametrize(
     ("include", "message"),
     [

@@ -17,7 +17,10 @@ from pyboinc.errors import RejectedResult
 from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.returned_files import ReturnedFiles
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.reuse.record import ReadKind
 
 SCRIPT = """
 import os
@@ -39,13 +42,22 @@ def script(path, body, settings="", arguments="range(3)"):
     )
 
 
+@pytest.fixture(autouse=True)
+def forget_returned_paths():
+    yield
+    RETURNED_PATHS.clear()
+
+
 class Landing:
     """The files of a job whose call has read ``input.txt``, for a script in *path*."""
 
     def __init__(self, path, outputs=("*", "linked/")):
         (path / ".pyboinc").mkdir(exist_ok=True)
         self.warnings = []
-        self.files = ReturnedFiles(JobDirectory(path), self.warnings.append)
+        RETURNED_PATHS.clear()  # as in a new run
+        directory = JobDirectory(path)
+        directory.record = SimpleNamespace(max_output=1000)
+        self.files = ReturnedFiles(directory, self.warnings.append)
         needs = Needs(reads={"input.txt": ""}, outputs=list(outputs))
         self.files._manifest_of = lambda sequence: {"needs": vars(needs), "script": "fit.py"}
         self.queue = SimpleNamespace(
@@ -60,23 +72,25 @@ class Landing:
 
 IN_THE_WAY = {
     "input": ("input.txt", "would replace an input"),
+    "input of the main program": ("parameters.txt", "would replace an input"),
     "shell script": ("run.sh", "would replace a program"),
     "link": ("link.txt", "would replace a link"),
-    "existing directory": ("data", "would replace a link, a directory"),
+    "existing directory": ("data", "no room because of the directory data"),
     "path through a link": ("elsewhere/a.txt", "is behind the link elsewhere"),
-    "path through a file": ("input.txt/a", "needs a directory"),
+    "path through a file": ("input.txt/a", "no room because of the file input.txt"),
     "checkpoint": ("pyboinc_checkpoint", "PyBOINC's own files"),
     "settings": ("pyboinc.toml", "PyBOINC's own files"),
 }
 
 
 @pytest.mark.parametrize("case", [*NAMES, *IN_THE_WAY])
-def test_hostile_file_is_refused_before_anything_is_written(tmp_path, case):
+def test_hostile_file_is_refused_before_anything_is_written(tmp_path, monkeypatch, case):
     job = tmp_path / "job"
     (job / "data").mkdir(parents=True)
     (job / "input.txt").write_text("input")
     (job / "run.sh").write_text("#!/bin/sh\n")
-    (job / "run.sh").chmod(0o755)
+    (job / "parameters.txt").write_text("read by the program")
+    monkeypatch.setitem(PROGRAM_READS.names, ReadKind.CONTENT, {str(job / "parameters.txt")})
     (job / "link.txt").symlink_to("input.txt")
     (job / "elsewhere").symlink_to(tmp_path)
     name, reason = {**NAMES, **IN_THE_WAY}[case]
@@ -98,6 +112,52 @@ def test_malformed_list_of_files_is_refused(files):
 def test_file_that_is_not_declared_is_refused(tmp_path):
     with pytest.raises(RejectedResult, match="does not match the setting outputs"):
         Landing(tmp_path, ["*.png"]).receive("a.txt")
+
+
+def test_files_count_towards_the_limit_even_if_they_share_their_content(tmp_path):
+    content = bytes(400)
+    output = unpack_output(None, None, ([None], {}, {0: [(0, name, content) for name in "abc"]}))
+    landing = Landing(tmp_path)
+    with pytest.raises(RejectedResult, match="more than 1,000 bytes"):
+        landing.files.check(0, landing.queue, output)
+
+
+@pytest.mark.parametrize("names", [("7.png/x", "7.png"), ("7.png", "7.png/x")])
+def test_returned_file_cannot_block_the_place_of_another(tmp_path, names):
+    landing = Landing(tmp_path)
+    landing.receive(names[0], b"first")
+    landing.receive(names[1], b"second")
+
+    assert (tmp_path / names[1]).read_bytes() == b"second"
+    assert [path.read_bytes() for path in tmp_path.glob(f".pyboinc/replaced/*/{names[0]}")] == [
+        b"first"
+    ]
+    assert len(landing.warnings) == 1
+
+
+CHAIN = """
+import os
+from pathlib import Path
+from pyboinc import Executor
+
+def step(number, previous):
+    previous = previous or f"{number - 1}.state"
+    count = int(Path(previous).read_text()) if os.path.exists(previous) else 0
+    Path(f"{number}.state").write_text(str(count + 1))
+    return count + 1
+
+if __name__ == "__main__":
+    with Executor(outputs=["*.state"]) as pool:
+        print([pool.submit(step, number, f"{number - 1}.state").result() for number in range(3)])
+        print(pool.submit(step, 3, None).exception())
+"""
+
+
+@pytest.mark.slow
+def test_call_gets_an_earlier_calls_file_if_it_names_it_and_otherwise_fails(tmp_path):
+    counts, error = run(Workdir(tmp_path, {"fit.py": CHAIN}), "fit.py").stdout.splitlines()
+    assert counts == "[1, 2, 3]"
+    assert error.startswith("the call looked for 2.state, which exists on your computer")
 
 
 def test_file_may_go_through_a_link_that_the_setting_names(tmp_path):

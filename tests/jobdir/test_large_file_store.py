@@ -5,11 +5,13 @@ from __future__ import annotations
 import errno
 import hashlib
 import os
+from io import BytesIO
 from types import SimpleNamespace
 
 import pytest
 
 from pyboinc.archive import large_files
+from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.errors import (
     ConfigurationError,
     DirectoryDamaged,
@@ -19,6 +21,7 @@ from pyboinc.errors import (
 )
 from pyboinc.jobdir import JobDirectory, large_file_store
 from pyboinc.jobdir.large_file_store import IncomingFile
+from pyboinc.slave.files import unpack
 from pyboinc.slave.large_files import CHUNK_BYTES, LargeFile, check, from_member, to_member
 
 CONTENT = bytes(range(256)) * (3 * CHUNK_BYTES // 256)
@@ -170,3 +173,24 @@ def test_invalid_list_of_large_files_is_refused(listing):
 def test_job_with_too_many_large_files_is_refused():
     with pytest.raises(ConfigurationError, match=r"would need 81 files .* such as a zip file"):
         large_files.as_members([FILE] * 81)
+
+
+def test_job_uses_a_download_that_belongs_to_another_user(tmp_path, monkeypatch):
+    """That is how BOINC is installed on macOS."""
+    download = tmp_path / FILE.stored_name
+    download.write_bytes(CONTENT)
+
+    def refuse_for_download(function):
+        def checked(path, *arguments):
+            if path == str(download):
+                raise PermissionError(errno.EPERM, "not the owner")
+            function(path, *arguments)
+
+        return checked
+
+    for name in ("chmod", "utime"):
+        monkeypatch.setattr(os, name, refuse_for_download(getattr(os, name)))
+    archive = BytesIO(uncompressed_zip(large_files.as_members([FILE])))
+    unpack(archive, str(tmp_path / "program"), large_files=str(tmp_path))
+    check(str(tmp_path / "program/data.bin"), FILE)
+    assert (tmp_path / "program/data.bin").read_bytes() == CONTENT

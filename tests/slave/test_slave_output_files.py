@@ -28,6 +28,7 @@ def write(directory, *names, content=b"x"):
         ("**/*.h5", "runs/1/a.h5", True),
         ("plots", "plots/1/a.png", True),
         ("./plots/", "plots/a.png", True),
+        ("plots/", "plots", False),
         ("plots/", "plots2/a.png", False),
         ("plots/*.png", "plots/a.txt", False),
         ("run_*/", "run_1/a", True),

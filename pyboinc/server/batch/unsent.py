@@ -7,7 +7,8 @@ job is sent again, as on a real BOINC project.  An instance is stored as a BOINC
 from __future__ import annotations
 
 import heapq
-from collections.abc import Callable, Iterable
+from collections import defaultdict
+from collections.abc import Callable, Hashable, Iterable
 from typing import NamedTuple
 
 from pyboinc.project import Result, ServerState
@@ -55,10 +56,13 @@ class UnsentQueue:
         )
         # A second heap, for instances that only real BOINC clients may take.
         self._client_entries: list[_QueueEntry] = []
+        # Further heaps, for instances that were too large for a host, by what they need.
+        self._demanding_entries: defaultdict[Hashable, list[_QueueEntry]] = defaultdict(list)
 
     def __len__(self) -> int:
         """Return the number of entries, including outdated ones (see :meth:`take`)."""
-        return len(self._entries) + len(self._client_entries)
+        heaps = self._entries, self._client_entries, *self._demanding_entries.values()
+        return sum(map(len, heaps))
 
     def add_new(self, job: StoredJob, result: Result, job_count: int) -> None:
         """Add a new instance; if it is a retry, it goes behind the *job_count* existing jobs."""
@@ -70,20 +74,35 @@ class UnsentQueue:
 
     def add(self, job: StoredJob, result: Result, for_clients_only: bool = False) -> None:
         """Add an instance at its original position, for example if it could not be sent."""
+        entries = self._client_entries if for_clients_only else self._entries
+        heapq.heappush(entries, self._entry_for(job, result))
+
+    def add_demanding(self, job: StoredJob, result: Result, demand: Hashable) -> None:
+        """Like :meth:`add`, but keep it with the others of this *demand*, which hosts skip as one.
+
+        Otherwise, many jobs that no host can run would hide all jobs behind them.
+        """
+        heapq.heappush(self._demanding_entries[demand], self._entry_for(job, result))
+
+    def _entry_for(self, job: StoredJob, result: Result) -> _QueueEntry:
         job_id = job.workunit.id
         instance = result.instance
         jobs_ahead = self._jobs_ahead_of_retry.get((job_id, instance), job.details.sequence)
-        entries = self._client_entries if for_clients_only else self._entries
-        heapq.heappush(entries, _QueueEntry(-job.workunit.priority, jobs_ahead, job_id, instance))
+        return _QueueEntry(-job.workunit.priority, jobs_ahead, job_id, instance)
 
-    def take(self, for_client: bool = True) -> JobResult | None:
+    def take(
+        self, for_client: bool = True, fits: Callable[[StoredJob], bool] = lambda job: True
+    ) -> JobResult | None:
         """Remove and return the next instance, skipping outdated entries; None if there is none.
 
         An entry is *outdated* if its instance is no longer unsent, or if its job has got another
         priority since.  *for_client* is true for a real BOINC client, and false for an emulated
-        host.
+        host.  Of the instances from :meth:`add_demanding`, *fits* is asked about each first one.
         """
         heaps = [self._entries, self._client_entries] if for_client else [self._entries]
+        for heap in self._demanding_entries.values():
+            if heap and fits(self._get_job(heap[0].job_id, ())):
+                heaps.append(heap)
         while any(heaps):
             heap = min(filter(None, heaps), key=lambda entries: entries[0])
             entry = heapq.heappop(heap)

@@ -102,13 +102,13 @@ class InstanceRunner:
                 if not self._workers.has_cores_for(self._interrupted[-1][0].details.cores):
                     break
                 self._resume_instance(lane, *self._interrupted.pop())
-            elif unsent := self._jobs.unsent.take(for_client=False):
+            elif unsent := self._jobs.unsent.take(for_client=False, fits=self._has_workers_for):
                 quorum = unsent.job.workunit.min_quorum
                 siblings = unsent.job.results
                 # The outputs of a quorum must come from different hosts.  If every emulated host
                 # has this job already, leave the instance to a real client.
                 cores = unsent.job.details.cores
-                is_too_wide = cores > len(self._workers.lanes)
+                is_too_wide = not self._has_workers_for(unsent.job)
                 if self._serves_clients and (
                     is_too_wide or not self._hosts.may_take(quorum, siblings)
                 ):
@@ -123,6 +123,9 @@ class InstanceRunner:
             else:
                 break
         self._workers.rebalance()
+
+    def _has_workers_for(self, job: StoredJob) -> bool:
+        return job.details.cores <= len(self._workers.lanes)
 
     def _warn_of_too_few_workers(self, cores: int) -> None:
         self._jobs.first_errors.note(

@@ -120,8 +120,8 @@ class HostActivity:
     is_shared: bool = False  # whether it also works for other projects
     other_tasks: int = 0  # in a lab, how many tasks of other batches it holds
     other_cores: Sequence[int] = ()  # the cores of each of those tasks
-    is_draining: bool = False
-    """Whether the next job fits only once some of its tasks have ended, and so must wait."""
+    draining_for: tuple[int, int] | None = None
+    """The job ID and number of an instance that fits only once some of its tasks have ended."""
     free_disk: float = math.inf
     downloaded_files: frozenset[str] = frozenset()
     suspended_since: float = math.inf

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 from typing import NamedTuple
 
 from pyboinc.app_versions import operating_system_of
@@ -53,6 +54,9 @@ from pyboinc.server.scheduler.stragglers import BackupPlan, Stragglers
 
 _MAX_SKIPPED = 200
 """How many unsuitable results one request may skip; BOINC's own server has a similar limit."""
+
+_MAX_TOO_LARGE = 5_000
+"""The same for results that are too large for the host; later requests need not visit them."""
 
 _MAX_COUNTED_CORES = MAX_CORES  # per host, since a host can claim any number
 
@@ -132,7 +136,7 @@ class Dispatcher:
         activity.cores = min(request.usable_cpus, _MAX_COUNTED_CORES)
         activity.wants_work = request.work_seconds > 0
         activity.is_starved = False
-        activity.is_draining = False
+        activity.draining_for = None
         activity.free_disk = request.free_disk
         activity.downloaded_files = request.downloaded_files
         if request.flops:
@@ -286,7 +290,7 @@ class Dispatcher:
 
     def is_draining(self, host: Host) -> bool:
         """Whether the next job was not sent only because *host* has too few free cores."""
-        return host.name in self._hosts and self._hosts[host.name].is_draining
+        return host.name in self._hosts and self._hosts[host.name].draining_for is not None
 
     def holding_limit(self, host: Host) -> int:
         """Return how many tasks *host* may hold; one with N cores counts N times.
@@ -320,7 +324,7 @@ class Dispatcher:
         activity.is_starved = True
         activity.other_tasks = other_tasks
         load = self._load(host.name)
-        if load.held < load.cores and not activity.is_draining:
+        if load.held < load.cores and not self.is_draining(host):
             for job in self._planned_backups(host.name)[:limit]:
                 fits = self._fit.can_start(host, job)
                 if fits and self.check_sendable(JobResult(job, job.results[-1]), version):
@@ -337,26 +341,47 @@ class Dispatcher:
         """
         sent: list[JobResult] = []
         skipped: list[JobResult] = []
-        while len(sent) < limit and cores > 0 and len(skipped) < _MAX_SKIPPED:
-            unsent = self._jobs.unsent.take()
+        too_large: list[JobResult] = []
+        fits = partial(self._fit.check, host)
+        while len(sent) < limit and cores > 0:
+            has_searched_enough = len(skipped) >= _MAX_SKIPPED or len(too_large) >= _MAX_TOO_LARGE
+            unsent = None if has_searched_enough else self._jobs.unsent.take(fits=fits)
             if unsent is None:
                 break
             job = unsent.job
             if not (self.check_sendable(unsent, version) and self._is_suitable(host, version, job)):
                 skipped.append(unsent)
+            elif not fits(job):
+                too_large.append(unsent)
             elif self._fit.has_free_cores(host, job):
                 sent.append(self._send(host, *unsent))
                 cores -= job.details.cores
-            else:  # smaller jobs must not overtake it, or it could wait forever
-                self._hosts[host.name].is_draining = True
+            elif self._try_to_drain(host, unsent):
                 self._jobs.unsent.add(*unsent)
                 break
+            else:
+                skipped.append(unsent)
         for job, result in skipped:
             self._jobs.unsent.add(job, result)
+        for job, result in too_large:
+            self._jobs.unsent.add_demanding(job, result, self._fit.demand_of(job))
         if skipped and not sent:
             self._warn_of_missing_host(job for job, _ in skipped)
         self._update_tasks(host)
         return sent
+
+    def _try_to_drain(self, host: Host, unsent: JobResult) -> bool:
+        """Let *host* wait until it has the cores for *unsent*, unless another host does already.
+
+        Smaller jobs would otherwise keep overtaking it.
+        """
+        instance = unsent.job.workunit.id, unsent.result.instance
+        now = self._jobs.now()
+        for name, other in self._hosts.items():
+            if other.draining_for == instance and name != host.name and other.is_working(now):
+                return False
+        self._hosts[host.name].draining_for = instance
+        return True
 
     def _warn_of_missing_host(self, jobs: Iterable[StoredJob]) -> None:
         """Tell the user, once, if one of the *jobs* can't continue with the present hosts."""
@@ -515,7 +540,7 @@ class Dispatcher:
 
     def _is_suitable(self, host: Host, version: OfferedVersion, job: StoredJob) -> bool:
         """Whether *host*, which uses the app *version*, may get a result of *job*."""
-        if not (self._can_agree_with_quorum(version.platform, job) and self._fit.check(host, job)):
+        if not self._can_agree_with_quorum(version.platform, job):
             return False
         if may_send(host.name, job.workunit, job.results, one_result_per_host=True):
             return True

@@ -29,6 +29,11 @@ class HostFit:
         """Whether *job* needs several cores or large files.  Any host suits the other jobs."""
         return job.details.cores > 1 or bool(self._project.large_files.listed_for(job).large)
 
+    def demand_of(self, job: StoredJob) -> tuple[int, int]:
+        """Return a key that is equal for jobs with the same cores and about the same disk space."""
+        large_bytes = self._project.large_files.listed_for(job).large_bytes
+        return job.details.cores, large_bytes.bit_length()
+
     def is_large_enough(self, host: Host, job: StoredJob) -> bool:
         """Whether *host* has the disk space for *job*, and as many cores, busy or not."""
         activity = self._activities[host.name]

@@ -11,7 +11,7 @@ from __future__ import annotations
 import re
 import secrets
 from collections import Counter, defaultdict
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from urllib.parse import urljoin, urlsplit
 
@@ -269,6 +269,8 @@ class ServedProject:
                 "or several cores; build it again with the next --version"
             )
         code = self.catalogue.job_files(self.jobs.archive_digest(job), job.details.slave, version)
+        if any(file.is_of_call for file in listed.large):  # few other jobs have the same archive
+            code = (replace(code[0], sticky=False), *code[1:])
         return (*code, *self.large_files.downloads_for(job))
 
     def find_download(self, name: str) -> Path | None:

@@ -42,7 +42,7 @@ from .overrun_watch import OverrunWatch
 from .random_generators import generators_in
 from .random_streams import seed_for_call
 from .script import ImportedProgram
-from .unsent_files import UnsentFiles
+from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
 
 Call = Union[Tuple[Any, ...], bytes]
 
@@ -63,7 +63,10 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     """
     os.environ.setdefault(IN_SLOT, job.slot)
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
-    unsent = UnsentFiles(program.manifest["local_files"], program.directory)
+    keys, packed_calls = job_input
+    calls, attachments = calls_and_attachments(packed_calls)
+    local_files = program.manifest["local_files"] + attachments.get(UNSENT_FILES_ATTACHMENT, b"")
+    unsent = UnsentFiles(local_files, program.directory)
     unsent.install()
     program.import_modules()  # first, because the pickles refer to these modules
     reader = VariableReader(program.directory)
@@ -73,8 +76,6 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     # `streams` reseeds the program's random generators before each call, from that call's key.
     streams = reader.streams(program.manifest["generator_states"])
 
-    keys, packed_calls = job_input
-    calls, attachments = calls_and_attachments(packed_calls)
     _write_files(attachments, program)
     decoder = _CallDecoder(program, installed, definitions, attachments)
     results = CallResults(program, installed, job.max_output)

@@ -20,6 +20,9 @@ from pyboinc.errors import SlaveError
 
 from .portable_paths import relative_name
 
+UNSENT_FILES_ATTACHMENT = "unsent files"
+"""The attachment of a job with the hashes of files that are newer than its archive."""
+
 _HASH_BYTES = 8
 _AUDITED_LOOKUPS = file_events.OPEN, file_events.DATABASE, file_events.LIST
 # These functions raise no audit event (see sys.addaudithook), so they are wrapped.  Wrapping

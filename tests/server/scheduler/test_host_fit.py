@@ -148,13 +148,26 @@ def test_host_queues_equal_jobs_only_if_they_fill_its_cores(bench, cores, has_qu
 
 
 def test_job_that_no_present_host_can_run_says_so_and_blocks_no_other(bench):
-    bench.create(cores=8)
+    bench.create(300, cores=8)
     bench.create()
     small = bench.client(0, cpus=4)
     small.ask()
-    assert sequences(small) == [1]
+    assert sequences(small) == [300]
     assert "needs 8 cores, but no host that is present offers more than 4" in bench.notes[0]
 
     large = bench.client(1, cpus=8)
     large.ask()
     assert sequences(large) == [0]
+
+
+def test_only_one_host_waits_for_a_job_with_many_cores(bench):
+    first, second = (bench.client(number, cpus=2) for number in range(2))
+    for client in (first, second):
+        bench.create()
+        client.ask()
+    bench.create(cores=2)
+    bench.create(2)
+
+    first.ask()
+    second.ask()
+    assert (sequences(first), sequences(second)) == ([0], [1, 3])

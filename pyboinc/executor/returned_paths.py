@@ -1,0 +1,39 @@
+"""Remembers which files the calls of this process's pools have returned from other computers.
+
+Locally, a call sees the files that earlier calls have written.  On a host it does not.  So such a
+file is sent with a call that names it, and any other call that looks for it fails.
+"""
+
+from __future__ import annotations
+
+_MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
+
+
+class ReturnedPaths:
+    """Absolute paths, in the order in which they were first returned."""
+
+    def __init__(self) -> None:
+        self._order: list[str] = []
+        self._paths: set[str] = set()
+
+    def __len__(self) -> int:
+        return len(self._order)
+
+    def __contains__(self, path: str) -> bool:
+        return path in self._paths
+
+    def add(self, path: str) -> None:
+        if path not in self._paths:
+            self._paths.add(path)
+            self._order.append(path)
+
+    def latest_of_first(self, count: int) -> list[str]:
+        """Return the last few of the paths that were there when there were *count*."""
+        return self._order[max(0, count - _MAX_REPORTED) : count]
+
+    def clear(self) -> None:
+        self._order.clear()
+        self._paths.clear()
+
+
+RETURNED_PATHS = ReturnedPaths()
