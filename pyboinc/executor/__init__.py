@@ -37,7 +37,8 @@ Volunteers' computers have no copy of the program, so a call for them needs more
   ``call_encoder.py``), or explains why that is impossible (``unsendable_objects.py``).  For a
   lab, it adds the modules that calls may import later (``late_imports.py``).
 * ``call_queue.py`` gets an archive from ``archive_builder.py``, which packs it
-  (``archive_for_volunteers.py``) and tests it before anything is sent (``trials.py``).
+  (``archive_for_volunteers.py``) and tests it before anything is sent (``trials.py``,
+  ``trial_files.py``).
 * :mod:`pyboinc.slave.calls` executes the calls on the volunteer's computer, and stops early if
   they take far too long (``overruns.py``).
 """

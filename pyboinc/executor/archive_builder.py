@@ -19,6 +19,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
+from functools import partial
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
@@ -31,7 +32,7 @@ from pyboinc.archive.bundle import Bundle
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
-from pyboinc.executor import simulation_hooks
+from pyboinc.executor import simulation_hooks, trial_files
 from pyboinc.executor.archive_for_volunteers import Needs, PreparedJob, VolunteerArchive
 from pyboinc.executor.call_reads import (
     ARGUMENTS,
@@ -49,6 +50,7 @@ from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
+from pyboinc.executor.trial_files import FileDifferences
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.jobdir.paths import JobPaths
@@ -85,6 +87,7 @@ class ArchiveBuilder:
     store: CallRegistrar
     launcher: TrialLauncher
     call_time: CallTime = field(default_factory=CallTime)
+    _has_warned_of_bytes: bool = field(default=False, init=False)
 
     @property
     def _is_for_lab(self) -> bool:
@@ -147,8 +150,12 @@ class ArchiveBuilder:
             trials, problem = self._compare(archive, local, [first_call])
         calls_within_budget = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
         sample = _sample(other_calls, calls_within_budget)
+        if self.settings.outputs and not sample:  # however slow it is, see what another call reads
+            sample = [call for call in other_calls[-1:] if call is not first_call]
         if sample and not problem and self.settings.backend != "simulated":
-            _, problem = self._compare(archive, self._run_locally(sample), sample)
+            sample_trials, problem = self._compare(archive, self._run_locally(sample), sample)
+            if problem or self.settings.outputs:
+                problem = self._with_unsent_inputs(problem, archive, sample, sample_trials.local)
         replaced = find_replaced(imported_values, trials.remote.imports)
         if problem:
             if DependencyKind.INHERITED_VARIABLE.name_of(ALL_VARIABLES) in needs.reads:
@@ -174,6 +181,67 @@ class ArchiveBuilder:
         notes = *archive.bundle.notes, *self._notes(trials), *map(_explain_replaced, replaced)
         archive.bundle = replace(archive.bundle, notes=notes)
         return archive
+
+    def _with_unsent_inputs(
+        self,
+        problem: str | None,
+        archive: VolunteerArchive,
+        calls: Sequence[VolunteerCall],
+        local: Trial,
+    ) -> str | None:
+        """Add to a *problem*, if any, the files that *calls* have read but would not get."""
+        unsent = trial_files.unsent_inputs(archive, calls, local.output)
+        if not unsent:
+            return problem
+        advice = (
+            f"another call of {self.function.name}() reads {shorten_list(unsent, _MAX_NAMES_SHOWN)}"
+            ", which would not be sent; pass each call the paths of its files, or name the files "
+            "of all calls with include=[...]"
+        )
+        return f"{problem}\nA possible cause: {advice}" if problem else advice
+
+    def _compare_files(
+        self, archive: VolunteerArchive, trials: TrialPair, calls: Sequence[VolunteerCall]
+    ) -> str | None:
+        """Describe the files that only the local trial writes; warn about those that differ."""
+        missing, different = self._file_differences(trials, calls)
+        name = self.function.name
+        if missing:
+            return (
+                f"{name}() writes {shorten_list(missing, _MAX_NAMES_SHOWN)} here, but not there; "
+                "write it by a relative path, and name any files that it needs with include=[...]"
+            )
+        if different and not self._has_warned_of_bytes:
+            self._has_warned_of_bytes = True
+            note = (
+                f"{name}() writes other bytes to {shorten_list(different, _MAX_NAMES_SHOWN)} on a "
+                "host than here. That is harmless if they are paths or dates; if it lacks a file "
+                "there, such as an earlier version of that one, name it with include=[...]"
+            )
+            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, note))
+        return None
+
+    def _file_differences(
+        self, trials: TrialPair, calls: Sequence[VolunteerCall]
+    ) -> FileDifferences:
+        """Compare the first call's files, except those that differ between local runs too."""
+        local = trials.local.output
+        remote = trials.remote.output
+        are_complete = local.results and remote.results and not trials.local.was_cut_short
+        has_raised = 0 in local.exceptions or 0 in remote.exceptions
+        if not (self.settings.outputs and are_complete) or has_raised:
+            return FileDifferences([], [])
+        written = partial(trial_files.written_locally, self.function, outputs=self.settings.outputs)
+        directory = self.function.program.working_directory
+        expected = written(local)
+        returned = trial_files.returned_by_host(self.function, remote)
+        differences = FileDifferences.between(expected, returned, directory)
+        if any(differences):
+            again = written(self._run_locally(calls[:1]).output)
+            stable = {path: expected[path] for path in expected.keys() & again.keys()}
+            stable |= {path: None for path in stable if again[path] != expected[path]}
+            differences = FileDifferences.between(stable, returned, directory)
+        return differences
 
     def _path_of_replaced_names(self, bundle: Bundle) -> Path:
         return Path(self.function.state_directory, "parts", f"replaced-{bundle.digest}")
@@ -256,7 +324,8 @@ class ArchiveBuilder:
             ),
             reads={name: state for name, state in reads.items() if name not in files_of_this_call},
             output_folders=self._output_directories(local),
-            sends_named_files=not named_files.keys().isdisjoint(reads),
+            # A program that consumes a file, as gzip does, is not seen to read it.
+            sends_named_files=bool(outputs) or not named_files.keys().isdisjoint(reads),
             sends_arguments=ARGUMENTS in reads,
         )
         yield needs
@@ -358,6 +427,7 @@ class ArchiveBuilder:
                     "; a third interpreter gives yet another result, so it depends on hash() of a "
                     "string or on the order of a set: sort the set, or use hashlib"
                 )
+        problem = problem or self._compare_files(archive, trials, calls)
         if marker is not None and not problem:
             # The marker is a directory, because the simulator would count a new file as one that
             # the user's program has written.

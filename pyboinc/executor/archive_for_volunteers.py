@@ -400,25 +400,33 @@ def _manifest(
     }
 
 
-def _read_data_files(
-    function: FunctionForVolunteers, needs: Needs
-) -> tuple[_FilesToSend, list[str]]:
-    """Return the data files to send, and those that are withheld, each with the reason."""
+def files_to_send(
+    function: FunctionForVolunteers, reads: Iterable[str], included: Collection[str]
+) -> tuple[dict[str, Path], list[str]]:
+    """Return the data files among *reads*, and those that are withheld, each with the reason."""
     program = function.program
     paths: dict[str, Path] = {}
     refused = []
-    for read in needs.reads:
+    for read in reads:
         path = Path(program.job_directory, read)
         name = relative_name(str(path), program.job_directory)
         if read.startswith("$") or name in program.sources or not path.is_file():
             continue
         reason = reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME)
-        if reason and read not in needs.included_files:
+        if reason and read not in included:
             refused.append(f"{name} ({reason})")
         else:
             paths[name] = path
+    return paths, refused
+
+
+def _read_data_files(
+    function: FunctionForVolunteers, needs: Needs
+) -> tuple[_FilesToSend, list[str]]:
+    """Like :func:`files_to_send`, but read those that fit into the archive."""
+    paths, refused = files_to_send(function, needs.reads, needs.included_files)
     pickles = function.pickled_variables, function.pickled_definitions
-    other_bytes = sum(map(len, (*program.sources.values(), *pickles)))
+    other_bytes = sum(map(len, (*function.program.sources.values(), *pickles)))
     return _split_files(paths, other_bytes, MAX_ARCHIVE_BYTES), refused
 
 

@@ -183,7 +183,12 @@ class ReturnedFiles:
                 f"earlier one, which {kept}; give each call its own file name"
             )
         else:
-            self._warn(Remark(f"{queue.name}() has replaced your file {name}, which {kept}"))
+            self._warn(
+                Remark(
+                    f"{queue.name}() has replaced your file {name}, which {kept}; the call has "
+                    "run without it"
+                )
+            )
 
     def _record(self, path: Path, digest: str) -> None:
         if self._digests.get(str(path)) != digest:

@@ -19,7 +19,6 @@ same name and kind.  A *state* is a string, usually a hash, that changes wheneve
 
 from __future__ import annotations
 
-import fcntl
 import json
 import os
 from collections import defaultdict
@@ -38,7 +37,7 @@ from pyboinc.reuse.listener import LISTENER
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind, StateReader, find_changes
 from pyboinc.reuse.recorder import Recorder, may_be_data
-from pyboinc.system.descriptors import open_descriptors, path_of_descriptor
+from pyboinc.system.descriptors import path_of_descriptor, writable_descriptors
 
 _MAX_LOG_BYTES = 256 << 20
 
@@ -317,8 +316,7 @@ class HandlerRecorder(Recorder):
 
 def _files_open_for_writing() -> list[str]:
     paths = []
-    for descriptor in open_descriptors():
-        with suppress(OSError):  # the descriptor of the listing itself is closed by now
-            if fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR):
-                paths.append(path_of_descriptor(descriptor))
+    for descriptor in writable_descriptors():
+        with suppress(OSError):  # it has no path, or a thread has just closed it
+            paths.append(path_of_descriptor(descriptor))
     return list(filter(os.path.isfile, paths))

@@ -8,13 +8,15 @@ from __future__ import annotations
 
 import os
 import stat
+from contextlib import suppress
 from fnmatch import fnmatchcase
 
 from pyboinc.codec.output_files import MAX_FILES, check_names, header
 from pyboinc.errors import RejectedResult, SlaveError
 from pyboinc.slave.files import is_unchanged, read_bytes
-from pyboinc.slave.files_left import walk_files
+from pyboinc.slave.files_left import stamps_of_files, walk_files
 from pyboinc.slave.large_files import CHUNK_BYTES
+from pyboinc.system.descriptors import writable_descriptors
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -84,24 +86,32 @@ def find_written(
     return paths
 
 
+def require_none_beside_slave(
+    directory: str, patterns: Collection[str], stamps_before: Mapping[str, tuple[int, int]]
+) -> None:
+    """Raise :class:`SlaveError` if a declared file was written to the program's *directory*.
+
+    Jobs may share that directory, so nobody knows whose file it is.
+    """
+    for name, stamp in stamps_of_files(directory).items():
+        parts = name.split("/")
+        ends = ("/".join(parts[depth:]) for depth in range(len(parts)))  # in any subdirectory
+        if stamp != stamps_before.get(name) and any(is_declared(end, patterns) for end in ends):
+            raise SlaveError(
+                f"{name} was written relative to __file__, where it cannot be returned; write it "
+                "by a relative path, into the working directory"
+            )
+
+
 def find_open(paths: Mapping[str, str]) -> list[str]:
     """Return the names of the files that this process has open for writing; none on Windows.
 
     Such a file may be incomplete, because its last bytes are still in a buffer.
     """
-    if os.name == "nt" or not paths:
-        return []
-    import fcntl
-
-    from pyboinc.system.descriptors import open_descriptors
-
     written = set()
-    for descriptor in open_descriptors():
-        try:
-            if fcntl.fcntl(descriptor, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY:
-                written.add(_identity(os.fstat(descriptor)))
-        except OSError:
-            continue  # the descriptor of the listing itself
+    for descriptor in writable_descriptors() if paths else ():
+        with suppress(OSError):  # a thread has just closed it
+            written.add(_identity(os.fstat(descriptor)))
     return [name for name, path in paths.items() if _identity(os.stat(path)) in written]
 
 

@@ -52,6 +52,7 @@ from zlib import crc32
 from pyboinc.errors import RejectedArchive
 from pyboinc.slave.files import member_path, read_bytes, write_bytes
 from pyboinc.slave.wheel_layout import Layout, is_script
+from pyboinc.system.descriptors import try_to_lock
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -201,17 +202,10 @@ def _lock(environment: str, is_exclusive: bool = False) -> int:
     On Windows, any open file keeps its directory from being renamed.
     """
     descriptor = os.open(os.path.join(environment, _WHEELS_FILE), os.O_RDWR)
-    if not _IS_WINDOWS:
-        import fcntl
-
-        try:
-            fcntl.flock(
-                descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB if is_exclusive else fcntl.LOCK_SH
-            )
-        except OSError:
-            if is_exclusive:  # a job can do without, if the file system has no locks
-                os.close(descriptor)
-                raise
+    # A job can do without its shared lock, if the file system has no locks.
+    if not try_to_lock(descriptor, is_exclusive) and is_exclusive:
+        os.close(descriptor)
+        raise BlockingIOError(f"{environment} is in use")
     return descriptor
 
 

@@ -117,7 +117,7 @@ def _advice_on_writing(error: FileNotFoundError) -> str | None:
         return None
     return (
         f"there is no directory {os.path.dirname(name)}: a slave works in a temporary directory of "
-        "its own; return what you need, and write it in the master"
+        "its own; create it with os.makedirs(), and name its files in the setting outputs"
     )
 
 

@@ -47,6 +47,7 @@ def run(program: SlaveProgram) -> int:
     ending = "ended"
     instance = slave.current()
     given: set[str] = set()
+    beside_slave = stamps_of_files(program.directory) if program.outputs else {}
     try:
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
         os.chdir(instance.working_directory)
@@ -72,7 +73,7 @@ def run(program: SlaveProgram) -> int:
     _run_exitfuncs()
     stdout.flush_with_tail()
     if status == 0 and not program.runs_calls:  # a pool's job returns files with each call
-        status = _return_files(program, instance, given)
+        status = _return_files(program, instance, given, beside_slave)
     try:
         sys.stderr.flush()
     except (AttributeError, OSError, ValueError):
@@ -82,10 +83,16 @@ def run(program: SlaveProgram) -> int:
     return status
 
 
-def _return_files(program: SlaveProgram, instance: slave.Instance, given: set[str]) -> int:
+def _return_files(
+    program: SlaveProgram,
+    instance: slave.Instance,
+    given: set[str],
+    beside_slave: dict[str, tuple[int, int]],
+) -> int:
     """Add the declared files to the output, and warn about other ones; return the exit status.
 
-    *given* has the paths of the files that came with the job.
+    *given* has the paths of the files that came with the job.  *beside_slave* has the stamps that
+    the files in the program's directory had before it.
     """
     directory = instance.working_directory
     paths: dict[str, str] = {}
@@ -93,6 +100,7 @@ def _return_files(program: SlaveProgram, instance: slave.Instance, given: set[st
         from pyboinc.slave import output_files
 
         try:
+            output_files.require_none_beside_slave(program.directory, program.outputs, beside_slave)
             paths = output_files.find_written(directory, program.outputs, given)
             if output_files.find_open(paths) or os.name == "nt":
                 vars(program.main).clear()  # closes its files, as Python does when it exits

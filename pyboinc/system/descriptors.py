@@ -17,6 +17,34 @@ def open_descriptors() -> list[int]:
     return [int(name) for name in os.listdir("/dev/fd")]
 
 
+def writable_descriptors() -> list[int]:
+    """Return the descriptors that are open for writing; none on Windows, which can't list them."""
+    writable: list[int] = []
+    if sys.platform != "win32":
+        import fcntl
+
+        for descriptor in open_descriptors():
+            try:
+                if fcntl.fcntl(descriptor, fcntl.F_GETFL) & (os.O_WRONLY | os.O_RDWR):
+                    writable.append(descriptor)
+            except OSError:
+                continue  # the descriptor of the listing itself is closed by now
+    return writable
+
+
+def try_to_lock(descriptor: int, is_exclusive: bool) -> bool:
+    """Take a ``flock`` lock, waiting only for a shared one.  On Windows, do nothing but succeed."""
+    if sys.platform != "win32":
+        import fcntl
+
+        operation = fcntl.LOCK_EX | fcntl.LOCK_NB if is_exclusive else fcntl.LOCK_SH
+        try:
+            fcntl.flock(descriptor, operation)
+        except OSError:
+            return False
+    return True
+
+
 def path_of_descriptor(descriptor: int) -> str:
     """Return the path of the file that is open as *descriptor*; raise ``OSError`` if unknown.
 

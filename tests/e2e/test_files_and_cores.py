@@ -197,6 +197,12 @@ def test_unclosed_file_of_a_script_is_returned_whole(tmp_path):
     assert output_of(program(tmp_path, body, "outputs=['out.txt']")) == WITH_FILES
 
 
+def test_file_beside_the_slave_fails_the_job_instead_of_being_lost(tmp_path):
+    body = "Path(__file__).with_name('out.txt').write_text('lost')"
+    run = program(tmp_path, body, "outputs=['*.txt'], max_errors=1", calls=1).run()
+    assert "out.txt was written relative to __file__" in run.stderr
+
+
 def test_output_of_ten_times_the_limit_fails_only_its_job(tmp_path):
     body = "Path('out.txt').write_text('x' * 100_000 * number)"
     run = program(tmp_path, body, "outputs=['out.txt'], max_output=10_000, max_errors=1").run()

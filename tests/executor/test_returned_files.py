@@ -246,3 +246,35 @@ def test_local_calls_get_a_thread_for_each_core(tmp_path):
 
     ran = workdir.run(command=[sys.executable, "fit.py"], environ={"OPENBLAS_NUM_THREADS": "1"})
     assert ran.stdout in ("[(2, [2])]\n", "[(2, [])]\n"), ran  # Apple's BLAS is not listed
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("body", "code", "message"),
+    [
+        pytest.param(
+            "os.system(f'cat {argument}.in > {argument}.out')",
+            2,
+            "another call of call() reads 2.in, which would not be sent",
+            marks=pytest.mark.linux,
+            id="input of a subprocess",
+        ),
+        pytest.param(
+            "os.system(f'test -d .pyboinc && touch {argument}.out'); return None",
+            2,
+            "call() writes 0.out here, but not there",
+            id="missing file",
+        ),
+        pytest.param(
+            "Path(f'{argument}.out').write_text(os.getcwd())",
+            0,
+            "call() writes other bytes to 0.out on a host than here",
+            id="other bytes",
+        ),
+    ],
+)
+def test_trial_notices_files_that_would_be_wrong_on_hosts(tmp_path, body, code, message):
+    workdir = script(tmp_path, body, "outputs=['*.out']")
+    for number in range(3):
+        (workdir / f"{number}.in").write_text("input")
+    assert message in run(workdir, "fit.py", code=code).stderr

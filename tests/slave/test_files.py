@@ -172,7 +172,7 @@ def test_slave_specific_errors_suggest_fix(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("program", "advice"),
     [
-        ("open('results/1.txt', 'w')", "return what you need, and write it in the master"),
+        ("open('results/1.txt', 'w')", "os.makedirs(), and name its files in the setting outputs"),
         ("import numpy\nnumpy.savetxt('results/1.txt', [1])", "return what you need, and write it"),
         (
             "import pathlib\npathlib.Path('results/1.txt').write_text('')",

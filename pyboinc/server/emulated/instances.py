@@ -109,13 +109,13 @@ class InstanceRunner:
                 # has this job already, leave the instance to a real client.
                 cores = unsent.job.details.cores
                 is_too_wide = not self._has_workers_for(unsent.job)
+                if is_too_wide:
+                    self._warn_of_too_few_workers(cores)
                 if self._serves_clients and (
                     is_too_wide or not self._hosts.may_take(quorum, siblings)
                 ):
                     self._jobs.unsent.add(*unsent, for_clients_only=True)
                 elif self._workers.has_cores_for(cores):
-                    if is_too_wide:
-                        self._warn_of_too_few_workers(cores)
                     self._send_instance(lane, *unsent)
                 else:  # no later job may overtake it, or it could wait forever
                     self._jobs.unsent.add(*unsent)
@@ -128,11 +128,13 @@ class InstanceRunner:
         return job.details.cores <= len(self._workers.lanes)
 
     def _warn_of_too_few_workers(self, cores: int) -> None:
+        consequence = "run one at a time here, and more slowly than on a host with that many cores"
+        if self._serves_clients:
+            consequence = "wait for a BOINC client with that many cores"
         self._jobs.first_errors.note(
             NOTE,
             f"a job needs {cores} cores, but this computer has "
-            f"{pluralize(len(self._workers.lanes), 'worker')}; such jobs run one at a time here, "
-            "and more slowly than on a host with that many cores",
+            f"{pluralize(len(self._workers.lanes), 'worker')}; such jobs {consequence}",
         )
 
     def _send_instance(self, lane: Lane, job: StoredJob, result: Result) -> None:

@@ -1,0 +1,97 @@
+"""Compares the files of a pool's trials, for a function whose files are its results.
+
+A call that lacks an input often fails without a sign, as when a shell command or a ``glob`` finds
+nothing.  Its returned value is then no evidence, but its files and its reads are.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Sequence
+from typing import NamedTuple
+
+from pyboinc.codec.output_files import problem_with_name
+from pyboinc.executor.archive_for_volunteers import (
+    VolunteerArchive,
+    files_to_send,
+    matches_outputs,
+    output_roots,
+)
+from pyboinc.executor.call_reads import dependency_of, inputs_to_send, split_writes
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.private_files.own_files import content_hash, hash_start
+from pyboinc.slave.calls.portable_paths import relative_name
+
+Digests = dict[str, str | None]
+"""The digest of each file by its absolute path; None if the content is unknown."""
+
+
+class FileDifferences(NamedTuple):
+    """The names of the files that one trial has written, and another has not or not alike."""
+
+    missing: list[str]
+    different: list[str]
+
+    @classmethod
+    def between(cls, expected: Digests, actual: Digests, directory: str) -> FileDifferences:
+        differences = cls([], [])
+        for path, digest in sorted(expected.items()):
+            if path not in actual:
+                differences.missing.append(relative_name(path, directory))
+            elif digest and actual[path] and digest != actual[path]:
+                differences.different.append(relative_name(path, directory))
+        return differences
+
+
+def written_locally(
+    function: FunctionForVolunteers, output: JobOutput, outputs: Sequence[str]
+) -> Digests:
+    """Return the files that the first call in a local *output* has written for *outputs*."""
+    digests: Digests = {}
+    for name in output.real_writes(0):
+        path = os.path.join(function.program.job_directory, dependency_of(name).subject)
+        if os.path.isfile(path):
+            digests[path] = hash_start(path, os.path.getsize(path))
+    overlaid = function.live.runner.writable_directories
+    for change in output.private_writes(0):
+        if change.kind == "file":
+            content = change.content_or_digest()
+            digest = content if isinstance(content, str) else content_hash(content).hexdigest()
+            # An append to an existing file differs from whatever a host writes without that file.
+            path = os.path.join(overlaid[change.root], change.name)
+            digests[path] = "appended" if change.offset > 0 else digest
+    roots = output_roots(function)
+    return {
+        path: digest
+        for path, digest in digests.items()
+        if matches_outputs(path, roots, outputs) and _may_be_returned(path, roots)
+    }
+
+
+def _may_be_returned(path: str, roots: Sequence[str]) -> bool:
+    return any(problem_with_name(relative_name(path, root)) is None for root in roots)
+
+
+def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Digests:
+    """Return the files that the first call in a host's *output* has returned."""
+    roots = output_roots(function)
+    return {
+        os.path.join(roots[root], name): content_hash(content).hexdigest()
+        for root, name, content in output.returned_files.get(0, ())
+    }
+
+
+def unsent_inputs(
+    archive: VolunteerArchive, calls: Sequence[VolunteerCall], output: JobOutput
+) -> list[str]:
+    """Return the files that *calls* have read for their local *output*, but would not get."""
+    function = archive.function
+    reads: set[str] = set()
+    for record in output.records:
+        reads.update(inputs_to_send(split_writes(record.reads)[0]))
+    unsent = reads - archive.needs.reads.keys() - archive.named_files(calls)
+    # Without private files, a trial leaves its own files behind.
+    written = {dependency_of(name).subject for name in output.real_writes(0)}
+    paths, _refused = files_to_send(function, unsent - written, included=())
+    return sorted(paths)
