@@ -9,17 +9,19 @@ from pathlib import Path
 import pytest
 
 from pyboinc.app_versions.bytecode import add_pycache
-from pyboinc.app_versions.wheels import _installed_versions, _unpacked
+from pyboinc.app_versions.wheels import _installed_files, _installed_versions
+from pyboinc.slave.wheel_layout import Layout
 
 
 def test_packages_keep_tests_stubs_and_sources(tmp_path: Path) -> None:
-    """A package may read any of its Python files at run time, but does not need C sources."""
+    """A package may read any of its files at run time, as PyTensor does its C sources."""
     with zipfile.ZipFile(tmp_path / "a.whl", "w") as wheel:
         for name in ("a/__init__.py", "a/__init__.pyi", "a/tests/helper.py", "a/fast.c"):
             wheel.writestr(name, "")
-    files = add_pycache(dict(_unpacked(tmp_path / "a.whl")))
-    assert {"a/__init__.py", "a/__init__.pyi", "a/tests/helper.py"} < files.keys()
-    assert "a/fast.c" not in files
+    layout = Layout("3.12", is_windows=False)
+    installed = _installed_files(tmp_path / "a.whl", layout)
+    files = add_pycache({path.removeprefix(f"{layout.library}/"): data for path, data in installed})
+    assert {"a/__init__.py", "a/__init__.pyi", "a/tests/helper.py", "a/fast.c"} < files.keys()
     assert f"a/__pycache__/__init__.{sys.implementation.cache_tag}.pyc" in files
 
 

@@ -155,7 +155,7 @@ def test_oversized_archive_is_rejected(
     (job_directory / "data/table.csv").write_bytes(bytes(2_000))
 
     with pytest.raises(
-        ConfigurationError, match=r"1,000 bytes at most; the largest is data/table\.csv"
+        ConfigurationError, match=r"1,000 bytes at most, .* the rest is data/table\.csv"
     ):
         pack(job_directory, "app_slave.py", ["data"])
 

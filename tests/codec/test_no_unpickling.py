@@ -42,6 +42,9 @@ ALLOWED = {
     ("simulator/pyboinc_simulator/answers/as_lines.py", "numpy.load"): (
         "with allow_pickle=False, on files that the user's own program has written"
     ),
+    ("examples/asteroid_search/app_slave.py", "numpy.load"): (
+        "without allow_pickle, on the user's own input file"
+    ),
     ("examples/pools/search_grid.py", "joblib.*"): (
         "parallel_config alone, which says who does the calls; outputs come by our executor"
     ),

@@ -173,10 +173,10 @@ def test_slave_specific_errors_suggest_fix(tmp_path: Path) -> None:
     ("program", "advice"),
     [
         ("open('results/1.txt', 'w')", "os.makedirs(), and name its files in the setting outputs"),
-        ("import numpy\nnumpy.savetxt('results/1.txt', [1])", "return what you need, and write it"),
+        ("import numpy\nnumpy.savetxt('results/1.txt', [1])", "create it with os.makedirs()"),
         (
             "import pathlib\npathlib.Path('results/1.txt').write_text('')",
-            "return what you need, and write it",
+            "create it with os.makedirs()",
         ),
         ("open('results/1.txt')", 'include = ["results/1.txt"]'),
     ],

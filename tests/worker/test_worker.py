@@ -21,6 +21,7 @@ from pathlib import Path
 import pytest
 from computers import HEAD, ISOLATION, TIMEOUT, Computer, Fifo, pack
 
+from pyboinc.slave.files_left import FILES_LEFT_ADVICE
 from pyboinc.worker import slave_faults, slots
 
 
@@ -401,7 +402,7 @@ pyboinc_return_output([state + 2, os.path.exists("mine")])
     ended = computer.run(program, fifo.path, sent=100.0)
     assert ended.exit_status == 0
     assert computer.output() == [42, True]
-    assert computer.stderr() == "at None\nat 40\n"
+    assert computer.stderr() == f"at None\nat 40\nwrote mine, {FILES_LEFT_ADVICE}\n"
 
 
 def test_slot_creation_failure_is_reported(computer: Computer) -> None:

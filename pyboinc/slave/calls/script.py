@@ -49,7 +49,7 @@ class ImportedProgram:
         self.directory = absolute_path(self.manifest["job_directory"], root)
         self.module_names = {*self.manifest["modules"], "__main__"}
         #: the patterns of the files that calls return
-        self.outputs: list[str] = self.manifest["needs"].get("outputs", [])
+        self.outputs: list[str] = self.manifest.get("needs", {}).get("outputs", [])
         #: the paths of the files that came with the job
         self.given_files: set[str] = set()
 
