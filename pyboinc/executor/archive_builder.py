@@ -151,7 +151,7 @@ class ArchiveBuilder:
         calls_within_budget = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
         sample = _sample(other_calls, calls_within_budget)
         if self.settings.outputs and not sample:  # however slow it is, see what another call reads
-            sample = [call for call in other_calls[-1:] if call is not first_call]
+            sample = [call for call in _sample(other_calls, 1) if call is not first_call]
         if sample and not problem and self.settings.backend != "simulated":
             sample_trials, problem = self._compare(archive, self._run_locally(sample), sample)
             if problem or self.settings.outputs:
@@ -174,6 +174,10 @@ class ArchiveBuilder:
             for explanation in map(_explain_replaced, replaced):
                 problem += f"\nA possible cause: {explanation}"
             raise self._refusal(problem)
+        if files_left := warning_in(trials.remote.stderr):  # for runs that reuse the results
+            path = path_of_files_left(self.function.state_directory, archive.bundle.digest)
+            disk.make_directory(path.parent)
+            disk.publish(path, f"{self.function.name}() {files_left}".encode())
         path = self._path_of_replaced_names(archive.bundle)
         if replaced or path.exists():  # a later run that reuses the archive makes no trial
             disk.make_directory(path.parent)
@@ -209,7 +213,8 @@ class ArchiveBuilder:
         if missing:
             return (
                 f"{name}() writes {shorten_list(missing, _MAX_NAMES_SHOWN)} here, but not there; "
-                "write it by a relative path, and name any files that it needs with include=[...]"
+                "use a relative path, create its directory in the call, and name any files that "
+                "the call needs with include=[...]"
             )
         if different and not self._has_warned_of_bytes:
             self._has_warned_of_bytes = True
@@ -369,11 +374,23 @@ class ArchiveBuilder:
         return sorted(relative_name(path, job_directory) for path in existing)
 
     def _included_files(self, needs: Needs) -> list[str]:
+        paths = self._paths_in_include()
+        paths += self.function.late_files(needs.reads) if self._is_for_lab else []
+        return [self.function.program.recorded_name(str(path)) for path in paths]
+
+    def _paths_in_include(self) -> list[Path]:
         program = self.function.program
         root = Path(program.script).parent if program.script else Path(program.working_directory)
-        paths = [*IncludedFiles(root, self.settings.include).files]
-        paths += self.function.late_files(needs.reads) if self._is_for_lab else []
-        return [program.recorded_name(str(path)) for path in paths]
+        return [*IncludedFiles(root, self.settings.include).files]
+
+    def included_inputs(self) -> set[str]:
+        """Return the names of the files that the setting ``include`` matches, except outputs."""
+        roots = packing.output_roots(self.function)
+        return {
+            self.function.program.recorded_name(path)
+            for path in map(str, self._paths_in_include())
+            if not packing.matches_outputs(path, roots, self.settings.outputs)
+        }
 
     def _named_variables(self) -> list[str]:
         return packing.variables_matching(self.settings.send_env)
@@ -481,6 +498,11 @@ class ArchiveBuilder:
             )
         if explanation := explain_shared_object(self.function.unsent_values()):
             yield explanation
+
+
+def path_of_files_left(state_directory: str | Path, archive: str) -> Path:
+    """Return the file with the warning about what the calls of *archive* leave on hosts."""
+    return Path(state_directory, "parts", f"left-{archive}")
 
 
 def _explain_replaced(name: str) -> str:

@@ -15,6 +15,7 @@ import os
 from collections import deque
 from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
+from functools import cached_property
 from itertools import count
 from operator import attrgetter
 from typing import cast
@@ -23,7 +24,7 @@ from pyboinc.analysis.job_files import MAX_ARCHIVE_BYTES
 from pyboinc.archive.bundle import Bundle
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.archive_builder import ArchiveBuilder
-from pyboinc.executor.archive_for_volunteers import VolunteerArchive
+from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_for_volunteers import VolunteerCall
 from pyboinc.executor.function_snapshot import FunctionSnapshot
@@ -108,6 +109,10 @@ class CallQueue:
         """Whether the arguments of a call that goes to another computer name the file *path*."""
         return False
 
+    def has_new_included_files(self, needs: Needs) -> bool:
+        """Whether ``include`` now matches more files than a host's job with *needs* was sent."""
+        return False  # for local calls, those files count towards the version of the function
+
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the encoded input for a job that runs *calls*."""
         # This empty entry in the input is a flag: the job may use one copy of the function, and of
@@ -169,6 +174,16 @@ class VolunteerCallQueue(CallQueue):
 
     def is_named_by_calls(self, path: str) -> bool:
         return path in self._builder.function.encoder.use_counts
+
+    def has_new_included_files(self, needs: Needs) -> bool:
+        return bool(needs.included_files) and not self._included_inputs <= set(needs.included_files)
+
+    @cached_property
+    def _included_inputs(self) -> set[str]:
+        try:
+            return self._builder.included_inputs()
+        except ConfigurationError:
+            return set()  # building an archive reports that
 
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""

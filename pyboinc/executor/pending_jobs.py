@@ -25,6 +25,7 @@ import math
 import sys
 import time
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TextIO
@@ -32,6 +33,7 @@ from typing import Any, TextIO
 from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.attempts import NO_REPLY
 from pyboinc.executor import effects
+from pyboinc.executor.archive_builder import path_of_files_left
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
@@ -97,6 +99,7 @@ class PendingJobs:
             writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
         )
         self._returned_files = ReturnedFiles(directory, batch.warn_once)
+        self._has_right_files: dict[tuple[CallQueue, str], bool] = {}  # by queue and archive
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._call_logs = CallLogs(directory.state)
         self._jobs: dict[int, _PendingJob] = {}
@@ -194,15 +197,36 @@ class PendingJobs:
         return True
 
     def _claim(self, queue: CallQueue, call: PoolCall) -> EarlierCall | None:
-        """Claim an earlier call that has the result of *call*, and all of its declared files."""
+        """Claim an earlier call that has the result of *call*, and had the right files."""
         while earlier := queue.matcher.claim(call, self._failed_jobs):
-            if self._returned_files.has_all_outputs(earlier.sequence, self._batch.settings.outputs):
+            archive = self._directory.spool.call(earlier.sequence).bundle
+            if (queue, archive) not in self._has_right_files:
+                self._has_right_files[queue, archive] = self._check_files(queue, earlier.sequence)
+            if self._has_right_files[queue, archive]:
                 return earlier
+        return None
+
+    def _check_files(self, queue: CallQueue, sequence: int) -> bool:
+        """Return whether a host's job got and returned the files that the settings now name."""
+        needs = self._returned_files.needs_of(sequence)
+        if needs is None:
+            return True
+        if not set(self._batch.settings.outputs) <= set(needs.outputs):
             self._batch.show_note_once(
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
                 "files on their hosts are recomputed"
             )
-        return None
+            return False
+        if queue.has_new_included_files(needs):
+            self._batch.show_note_once(
+                f"the setting include matches new files: calls of {queue.name}() are recomputed"
+            )
+            return False
+        archive = self._directory.spool.call(sequence).bundle
+        with suppress(FileNotFoundError):
+            warning = path_of_files_left(self._directory.state, archive).read_text("utf-8")
+            self._batch.warn_once(warning)
+        return True
 
     def _use_earlier_job(self, sequence: int, is_finished: bool) -> None:
         self._used_jobs.add(sequence)

@@ -69,15 +69,10 @@ class ReturnedFiles:
         archive = self._directory.bundle_path(self._directory.spool.call(sequence).bundle)
         return read_archive(archive).manifest
 
-    def _needs_of(self, sequence: int) -> Needs | None:
+    def needs_of(self, sequence: int) -> Needs | None:
         """Return what the job was sent with; None for a local job."""
         needs = self._manifest_of(sequence).get("needs")
         return Needs(**needs) if isinstance(needs, dict) else None
-
-    def has_all_outputs(self, sequence: int, outputs: Sequence[str]) -> bool:
-        """Whether the job was asked for the files that match *outputs*, or has run here."""
-        needs = self._needs_of(sequence) if outputs else None
-        return needs is None or set(outputs) <= set(needs.outputs)
 
     def _roots_of(self, sequence: int, queue: CallQueue) -> list[str]:
         script_directory = os.path.dirname(str(self._manifest_of(sequence)["script"]))
@@ -89,7 +84,7 @@ class ReturnedFiles:
         """Raise ``RejectedResult`` unless every file in a job's *output* may be put in place."""
         if not output.returned_files:
             return
-        needs = self._needs_of(sequence)
+        needs = self.needs_of(sequence)
         if needs is None:
             raise RejectedResult("it has files, although its job has run on this computer")
         files = [file for of_call in output.returned_files.values() for file in of_call]

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from pyboinc.backends import Failure, Job
-from pyboinc.backends.attempts import SUCCESS
+from pyboinc.backends.attempts import INCONCLUSIVE, SUCCESS
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
@@ -100,7 +100,17 @@ class OutcomeHandling:
             self.doubled_results.before_new_result()
             if file.kind == OUTPUT:
                 self._warn_of_unused_files(file)
+            else:
+                self._mention_files_in_quorum(outcome)
         self._call_handler(file, outcome)
+
+    def _mention_files_in_quorum(self, failure: Failure) -> None:
+        has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
+        if has_disagreed and self.batch.calls.archives.outputs:
+            self.batch.show_note_once(
+                "under a quorum, returned files must have the same bytes, whatever compare says; "
+                "`pyboinc simulate --select determinism` names a file that differs"
+            )
 
     def _warn_of_unused_files(self, file: OutcomeFile) -> None:
         """Tell the user about files that jobs write, but that will not reach the handler."""

@@ -121,6 +121,11 @@ class SlaveProgram:
         self.outputs = _lines_of(directory, OUTPUTS_MEMBER)
         self.runs_calls = os.path.isdir(os.path.join(directory, EXECUTOR_DIRECTORY))
 
+    def check_large_files(self) -> None:
+        """Raise :class:`SlaveError` unless each large file has its listed content."""
+        for file in self.large_files:
+            large_files.check(os.path.join(self.directory, file.name), file)
+
     def _make_main_spec(self) -> _MainSpec:
         # A child that `multiprocessing` spawns imports the main module again, and learns only this
         # name.  So the name encodes the slave's path, from which child.py loads the slave.
@@ -289,9 +294,7 @@ def place_data(program: SlaveProgram, directory: str) -> set[str]:
 
     Return the paths of the files in *directory*.
     """
-    for file in program.large_files:
-        large_files.check(os.path.join(program.directory, file.name), file)
-
+    program.check_large_files()
     placed = set()
     slave_directories = program.slave.split("/")[:-1]
     for depth in range(len(slave_directories) + 1):

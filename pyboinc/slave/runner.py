@@ -72,6 +72,8 @@ def run(program: SlaveProgram) -> int:
         status = 1
     _run_exitfuncs()
     stdout.flush_with_tail()
+    if status == 0 and program.large_files:
+        status = _check_inputs_again(program)
     if status == 0 and not program.runs_calls:  # a pool's job returns files with each call
         status = _return_files(program, instance, given, beside_slave)
     try:
@@ -81,6 +83,20 @@ def run(program: SlaveProgram) -> int:
     if instance.task is not None and status == 0:
         instance.task.finish_successfully()
     return status
+
+
+def _check_inputs_again(program: SlaveProgram) -> int:
+    """Fail the job if a job has written to a shared file, as root can; return the exit status."""
+    try:
+        program.check_large_files()
+    except (SlaveError, OSError) as error:
+        _print_line(error)
+        return 1
+    return 0
+
+
+def _print_line(error: Exception) -> None:
+    os.write(2, f"{error}\n".encode("utf-8", "replace"))  # sys.stderr may be closed
 
 
 def _return_files(
@@ -108,7 +124,7 @@ def _return_files(
             if paths:
                 instance.add_files(paths)
         except (SlaveError, OSError) as error:
-            os.write(2, f"{error}\n".encode("utf-8", "replace"))  # sys.stderr may be closed
+            _print_line(error)
             return 1
     report_files_left(list(stamps_of_files(directory, excluded=given.union(paths.values()))))
     return 0

@@ -6,6 +6,7 @@ import sys
 import zipfile
 from pathlib import Path
 
+import packaging.version  # noqa: F401  # for the test that empties sys.path
 import pytest
 
 from pyboinc.app_versions.bytecode import add_pycache

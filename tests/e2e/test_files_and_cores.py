@@ -103,6 +103,16 @@ def test_job_gets_only_the_files_of_its_call_and_reruns_when_one_changes(tmp_pat
     assert workdir.calls() == 3
 
 
+def test_job_that_writes_to_a_large_file_fails(tmp_path):
+    body = "os.chmod('a.csv', 0o600); open('a.csv', 'r+').write('X')"
+    workdir = program(tmp_path, body, "max_errors=1", "include=['a.csv']", calls=1)
+    (workdir / "a.csv").write_text("data" * 500_000)
+    run = workdir.run()
+    assert "0 done, 1 failed" in run.stderr
+    assert "a.csv was damaged, or changed by a job" in run.stderr
+    assert (workdir / "a.csv").read_text() == "data" * 500_000
+
+
 CALLS_FROM_A_HANDLER = """
 from pyboinc import pyboinc_call, pyboinc_master
 
@@ -214,6 +224,7 @@ def test_quorum_compares_files(tmp_path):
     body = "Path('out.txt').write_text(str(number and time.time_ns()))"
     run = program(tmp_path, body, "outputs=['out.txt'], quorum=2, max_errors=1").run()
     assert "1 done, 1 failed" in run.stderr
+    assert "returned files must have the same bytes" in run.stderr
 
 
 @pytest.mark.slow

@@ -217,6 +217,7 @@ def test_calls_are_recomputed_once_their_files_are_declared(tmp_path):
     workdir = script(tmp_path, "Path(f'{argument}.out').write_text('x')", arguments="[0]")
     assert "name the file in the setting outputs" in run(workdir, "fit.py").stderr
     (workdir / "0.out").unlink(missing_ok=True)
+    assert "in the setting outputs" in run(workdir, "fit.py").stderr, "also for cached results"
 
     run(workdir, "fit.py", PYBOINC_OUTPUTS="*.out")
     assert (workdir / "0.out").read_text() == "x"
@@ -278,3 +279,33 @@ def test_trial_notices_files_that_would_be_wrong_on_hosts(tmp_path, body, code, 
     for number in range(3):
         (workdir / f"{number}.in").write_text("input")
     assert message in run(workdir, "fit.py", code=code).stderr
+
+
+@pytest.mark.slow
+def test_calls_are_recomputed_when_an_included_directory_gains_a_file(tmp_path):
+    body = "return len(os.listdir(f'data/{argument}'))"
+    workdir = script(tmp_path, body, "include=['data']")
+    for number in range(3):
+        (workdir / f"data/{number}").mkdir(parents=True)
+        (workdir / f"data/{number}/a").write_text("")
+    assert run(workdir, "fit.py").stdout == "[1, 1, 1]\n"
+
+    (workdir / "data/1/b").write_text("")
+    assert run(workdir, "fit.py").stdout == "[1, 2, 1]\n"
+
+
+@pytest.mark.slow
+def test_refusal_is_shown_even_if_nobody_reads_the_results(tmp_path):
+    workdir = script(tmp_path, "open('.pyboinc/run.json')", "outputs=['*.out']", "[0]")
+    source = workdir / "fit.py"
+    source.write_text(
+        source.read_text().replace("print(list(pool.map(call, [0])))", "pool.submit(call, 0)")
+    )
+    assert "calls fail without their files: nothing was sent" in run(workdir, "fit.py").stderr
+
+
+@pytest.mark.slow
+def test_single_call_returns_its_file(tmp_path):
+    body = "Path('a.out').write_text('x'); __import__('time').sleep(2.1)"
+    run(script(tmp_path, body, "outputs=['*.out']", "[0]"), "fit.py")
+    assert (tmp_path / "a.out").read_text() == "x"
