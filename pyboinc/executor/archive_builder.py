@@ -87,7 +87,7 @@ class ArchiveBuilder:
     store: CallRegistrar
     launcher: TrialLauncher
     call_time: CallTime = field(default_factory=CallTime)
-    _has_warned_of_bytes: bool = field(default=False, init=False)
+    _warned_of: set[str] = field(default_factory=set, init=False)
 
     @property
     def _is_for_lab(self) -> bool:
@@ -216,14 +216,23 @@ class ArchiveBuilder:
                 "use a relative path, create its directory in the call, and name any files that "
                 "the call needs with include=[...]"
             )
-        if different and not self._has_warned_of_bytes:
-            self._has_warned_of_bytes = True
-            note = (
+        notes = {}
+        if different:
+            notes["different"] = (
                 f"{name}() writes other bytes to {shorten_list(different, _MAX_NAMES_SHOWN)} on a "
-                "host than here. That is harmless if they are paths or dates; if it lacks a file "
-                "there, such as an earlier version of that one, name it with include=[...]"
+                "host than here. If it lacks a file there, such as an earlier version of that one, "
+                "name it with include=[...]; paths and dates in a file also differ"
             )
-            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, note))
+        removed = trial_files.removed_locally(self.function, trials.local.output)
+        if removed and self.settings.outputs:
+            notes["removed"] = (
+                f"{name}() removes or renames {shorten_list(removed, _MAX_NAMES_SHOWN)}, but a "
+                "call on a host cannot remove your files, so old ones stay; remove them in the "
+                "main program"
+            )
+        for kind in sorted(notes.keys() - self._warned_of):
+            self._warned_of.add(kind)
+            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, notes[kind]))
         return None
 
     def _file_differences(

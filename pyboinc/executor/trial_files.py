@@ -69,6 +69,15 @@ def written_locally(
     }
 
 
+def removed_locally(function: FunctionForVolunteers, output: JobOutput) -> list[str]:
+    """Return the names of the user's files that the first call in a local *output* has removed."""
+    directory = function.program.job_directory
+    overlaid = function.live.runner.writable_directories
+    changes = (change for change in output.private_writes(0) if change.kind == "removed")
+    paths = {os.path.join(overlaid[change.root], change.name) for change in changes}
+    return sorted(relative_name(path, directory) for path in paths)
+
+
 def _may_be_returned(path: str, roots: Sequence[str]) -> bool:
     return any(problem_with_name(relative_name(path, root)) is None for root in roots)
 

@@ -272,6 +272,13 @@ def test_local_calls_get_a_thread_for_each_core(tmp_path):
             "call() writes other bytes to 0.out on a host than here",
             id="other bytes",
         ),
+        pytest.param(
+            "os.system(f'rm -f {argument}.in; touch {argument}.out')",
+            0,
+            "call() removes or renames 0.in",
+            marks=pytest.mark.linux,
+            id="removal",
+        ),
     ],
 )
 def test_trial_notices_files_that_would_be_wrong_on_hosts(tmp_path, body, code, message):
