@@ -105,7 +105,7 @@ def slot(tmp_path: Path) -> Path:
 def test_pool_job_imports_script_and_runs_calls(slot: Path) -> None:
     ran = python(slot, "-m", "pyboinc.slave.runner", "archive.zip", "job.py")
     assert ran.returncode == 0, ran.stderr
-    assert f"wrote {Path('notes/all.txt')}, which stays on the computer that runs it" in ran.stderr
+    assert "wrote notes/all.txt, which stays on the computer that runs it" in ran.stderr
     results, exceptions = codec.decode((slot / "out").read_bytes(), codec.Registry({}))
 
     class Square:

@@ -209,7 +209,7 @@ def emulate(path: Path, quorum: int, order: random.Random) -> tuple[int, list[ob
         uploads = Uploads(path / "upload", path / "new", path / "old")
         rules = OutputValidator(UserClasses(path), MAX_OUTPUT, UserRules())
         emulator = BatchJobs(1, store, uploads, rules, MAX_OUTPUT)
-        workers = Mock()
+        workers = Mock(lanes=[Mock()])
         timers = sched.scheduler(emulator.now)
         running = []
         workers.assign.side_effect = lambda lane, request: running.append(request)
