@@ -20,7 +20,7 @@ from pyboinc.executor.archive_for_volunteers import (
 from pyboinc.executor.call_reads import dependency_of, inputs_to_send, split_writes
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.job_output import JobOutput
-from pyboinc.executor.private_files.own_files import content_hash, hash_start
+from pyboinc.executor.private_files.own_files import Change, content_hash, hash_start
 from pyboinc.slave.calls.portable_paths import relative_name
 
 Digests = dict[str, str | None]
@@ -56,17 +56,22 @@ def written_locally(
     overlaid = function.live.runner.writable_directories
     for change in output.private_writes(0):
         if change.kind == "file":
-            content = change.content_or_digest()
-            digest = content if isinstance(content, str) else content_hash(content).hexdigest()
-            # An append to an existing file differs from whatever a host writes without that file.
-            path = os.path.join(overlaid[change.root], change.name)
-            digests[path] = "appended" if change.offset > 0 else digest
+            digests[os.path.join(overlaid[change.root], change.name)] = _digest_of(change)
     roots = output_roots(function)
     return {
         path: digest
         for path, digest in digests.items()
         if matches_outputs(path, roots, outputs) and _may_be_returned(path, roots)
     }
+
+
+def _digest_of(change: Change) -> str | None:
+    if change.offset > 0:
+        # A rewrite that begins like the old content also looks like an append, but has a digest of
+        # that content.  A true append differs from whatever a host writes without the file.
+        return None if change.base_digest else "appended"
+    content = change.content_or_digest()
+    return content if isinstance(content, str) else content_hash(content).hexdigest()
 
 
 def removed_locally(function: FunctionForVolunteers, output: JobOutput) -> list[str]:

@@ -308,7 +308,7 @@ def test_refusal_is_shown_even_if_nobody_reads_the_results(tmp_path):
     source.write_text(
         source.read_text().replace("print(list(pool.map(call, [0])))", "pool.submit(call, 0)")
     )
-    assert "calls fail without their files: nothing was sent" in run(workdir, "fit.py").stderr
+    assert "calls have failed: nothing was sent" in run(workdir, "fit.py").stderr
 
 
 @pytest.mark.slow
@@ -316,3 +316,11 @@ def test_single_call_returns_its_file(tmp_path):
     body = "Path('a.out').write_text('x'); __import__('time').sleep(2.1)"
     run(script(tmp_path, body, "outputs=['*.out']", "[0]"), "fit.py")
     assert (tmp_path / "a.out").read_text() == "x"
+
+
+@pytest.mark.slow
+def test_rewritten_file_that_begins_like_its_old_content_causes_no_warning(tmp_path):
+    workdir = script(tmp_path, "Path('a.out').write_text('10')", "outputs=['*.out']", "[0]")
+    (workdir / "a.out").write_text("1")
+    assert "other bytes" not in run(workdir, "fit.py").stderr
+    assert (workdir / "a.out").read_text() == "10"
