@@ -298,6 +298,23 @@ class ArchiveBuilder:
             bundle = replace(bundle, notes=tuple(map(_explain_replaced, replaced)))
         return VolunteerArchive(self.function, revision, needs, bundle)
 
+    def lacks_returned_files(
+        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
+    ) -> bool:
+        """Whether other calls have since added files to what *archive* includes or has listed."""
+        returned_count = max(call.returned_before for call in calls)
+        if returned_count <= archive.returned_count:
+            return False
+        archive.returned_count = returned_count
+        directory = self.function.program.job_directory
+        # A file that has changed is sent with each job, so only listings matter.
+        has_new_listing = any(
+            state_of(name, directory) != state and not Path(directory, name).is_file()
+            for name, state in archive.needs.reads.items()
+        )
+        included = set(map(self.function.program.recorded_name, map(str, self._paths_in_include())))
+        return has_new_listing or not included.issubset(archive.needs.included_files)
+
     def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> PreparedJob:
         """Return the stored archive and the input of a job.  Unlike a trial, it may stop early."""
         limit = overrun_seconds(self.settings, calls, self.call_time.seconds)

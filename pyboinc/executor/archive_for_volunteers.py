@@ -142,6 +142,8 @@ class VolunteerArchive:
     revision: int
     needs: Needs
     bundle: Bundle
+    returned_count: int = 0
+    """How many files calls had returned when it was last found to lack none of them."""
 
     def can_serve(self, shared_values: Set[str]) -> bool:
         """Whether the archive contains the named *shared_values* and all current definitions."""

@@ -203,6 +203,8 @@ class VolunteerCallQueue(CallQueue):
         # This raises if the calls contain a password or another credential that must not be sent.
         self._builder.store.guard.check([*self._builder.function.credentials_in_calls.values()])
         needed = self._shared_values(calls, MAX_ARCHIVE_BYTES)
+        lacks_files = self._builder.lacks_returned_files
+        self._archives = [archive for archive in self._archives if not lacks_files(archive, calls)]
         for archive in self._archives:
             if archive.can_serve(needed.keys()):
                 return archive

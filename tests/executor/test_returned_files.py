@@ -324,3 +324,27 @@ def test_rewritten_file_that_begins_like_its_old_content_causes_no_warning(tmp_p
     (workdir / "a.out").write_text("1")
     assert "other bytes" not in run(workdir, "fit.py").stderr
     assert (workdir / "a.out").read_text() == "10"
+
+
+ROUNDS = """
+import glob
+from pathlib import Path
+from pyboinc import Executor
+
+def write_part(number):
+    Path(f"{number}.part").write_text(str(number))
+
+def merge():
+    return sum(int(Path(name).read_text()) for name in glob.glob("*.part"))
+
+if __name__ == "__main__":
+    with Executor(outputs=["*.part"]) as pool:
+        for numbers in (1, 2), (3, 4):
+            list(pool.map(write_part, numbers))
+            print(pool.submit(merge).result())
+"""
+
+
+@pytest.mark.slow
+def test_call_that_lists_files_sees_those_of_each_round(tmp_path):
+    assert run(Workdir(tmp_path, {"fit.py": ROUNDS}), "fit.py").stdout == "3\n10\n"
