@@ -301,15 +301,17 @@ class ArchiveBuilder:
     def lacks_returned_files(
         self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
     ) -> bool:
-        """Whether other calls have since added files to what *archive* includes or has listed."""
+        """Whether *calls* may need files that were returned after *archive* was made."""
         returned_count = max(call.returned_before for call in calls)
         if returned_count <= archive.returned_count:
             return False
         archive.returned_count = returned_count
         directory = self.function.program.job_directory
-        # A file that has changed is sent with each job, so only listings matter.
+        # A file that has changed is sent with each job, so only listings matter.  A later call may
+        # use another pattern than the first one, which only a new trial can show.
         has_new_listing = any(
-            state_of(name, directory) != state and not Path(directory, name).is_file()
+            dependency_of(name).kind is DependencyKind.PATTERN
+            or (state_of(name, directory) != state and not Path(directory, name).is_file())
             for name, state in archive.needs.reads.items()
         )
         included = set(map(self.function.program.recorded_name, map(str, self._paths_in_include())))

@@ -348,3 +348,26 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_call_that_lists_files_sees_those_of_each_round(tmp_path):
     assert run(Workdir(tmp_path, {"fit.py": ROUNDS}), "fit.py").stdout == "3\n10\n"
+
+
+GENERATIONS = """
+import glob
+from pathlib import Path
+from pyboinc import Executor
+
+def step(generation, number):
+    earlier = glob.glob(f"{generation - 1}_*.gen")
+    total = 1 + sum(int(Path(name).read_text()) for name in earlier)
+    Path(f"{generation}_{number}.gen").write_text(str(total))
+    return total
+
+if __name__ == "__main__":
+    with Executor(outputs=["*.gen"]) as pool:
+        print([list(pool.map(step, [generation] * 2, range(2))) for generation in range(3)])
+"""
+
+
+@pytest.mark.slow
+def test_each_round_finds_the_files_of_the_one_before_by_its_own_pattern(tmp_path):
+    ran = run(Workdir(tmp_path, {"fit.py": GENERATIONS}), "fit.py")
+    assert ran.stdout == "[[1, 1], [3, 3], [7, 7]]\n"
