@@ -301,8 +301,8 @@ def pack_bundle(
     # The members that are added below do not count towards the size limit.  They are PyBOINC's own
     # code for hosts, and the shared values, which have their own limit.
     member_sizes = {name: len(content) for name, content in members.items()}
-    variables = "the global variables (open a large file inside the function instead)"
-    member_sizes[variables] = member_sizes.pop(layout.VARIABLES_FILE)
+    variables_label = "the global variables (open a large file inside the function instead)"
+    member_sizes[variables_label] = member_sizes.pop(layout.VARIABLES_FILE)
     check_size(f"{function.name}()", member_sizes)
     for name, content in slave_half.source_files().items():
         members[f"{layout.LIBRARY_DIRECTORY}/{name}"] = content
