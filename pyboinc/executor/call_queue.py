@@ -217,6 +217,7 @@ class VolunteerCallQueue(CallQueue):
         except ConfigurationError as error:
             self._build_error = error
             raise
+        archive.returned_count = max(call.returned_before for call in calls)
         self._builder.store.archives.add_function(archive.bundle)
         archive.bundle = replace(archive.bundle, data=b"")  # it is on disk now: free the memory
         self._archives.append(archive)

@@ -10,7 +10,7 @@ _MAX_REPORTED = 2_000  # each one adds eight bytes to a job's input
 
 
 class ReturnedPaths:
-    """Absolute paths, in the order in which they were first returned."""
+    """Absolute paths, in the order in which they were returned; its length counts repeats too."""
 
     def __init__(self) -> None:
         self._order: list[str] = []
@@ -23,9 +23,8 @@ class ReturnedPaths:
         return path in self._paths
 
     def add(self, path: str) -> None:
-        if path not in self._paths:
-            self._paths.add(path)
-            self._order.append(path)
+        self._paths.add(path)
+        self._order.append(path)
 
     def latest_of_first(self, count: int) -> list[str]:
         """Return the last few of the paths that were there when there were *count*."""

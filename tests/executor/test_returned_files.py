@@ -371,3 +371,30 @@ if __name__ == "__main__":
 def test_each_round_finds_the_files_of_the_one_before_by_its_own_pattern(tmp_path):
     ran = run(Workdir(tmp_path, {"fit.py": GENERATIONS}), "fit.py")
     assert ran.stdout == "[[1, 1], [3, 3], [7, 7]]\n"
+
+
+FEWER_PARTS = """
+import os, shutil
+from pathlib import Path
+from pyboinc import Executor
+
+def write_part(number, value):
+    Path(f"parts/{number}").write_text(str(value))
+
+def merge(round):
+    return sum(int(Path("parts", name).read_text()) for name in os.listdir("parts"))
+
+if __name__ == "__main__":
+    with Executor(outputs=["parts/"]) as pool:
+        for count in 4, 2:
+            shutil.rmtree("parts", ignore_errors=True)
+            os.mkdir("parts")
+            list(pool.map(write_part, range(count), [count] * count))
+            print([pool.submit(merge, (count, repeat)).result() for repeat in range(2)])
+"""
+
+
+@pytest.mark.slow
+def test_later_round_does_not_get_files_that_the_program_has_removed(tmp_path):
+    ran = run(Workdir(tmp_path, {"fit.py": FEWER_PARTS}), "fit.py")
+    assert ran.stdout == "[16, 16]\n[4, 4]\n"

@@ -352,7 +352,7 @@ class Dispatcher:
             if not (self.check_sendable(unsent, version) and self._is_suitable(host, version, job)):
                 skipped.append(unsent)
             elif not fits(job):
-                too_large.append(unsent)
+                (too_large if self._fit.demand_of(job) else skipped).append(unsent)
             elif self._fit.has_free_cores(host, job):
                 sent.append(self._send(host, *unsent))
                 cores -= job.details.cores

@@ -29,10 +29,11 @@ class HostFit:
         """Whether *job* needs several cores or large files.  Any host suits the other jobs."""
         return job.details.cores > 1 or bool(self._project.large_files.listed_for(job).large)
 
-    def demand_of(self, job: StoredJob) -> tuple[int, int]:
-        """Return a key that is equal for jobs with the same cores and about the same disk space."""
-        large_bytes = self._project.large_files.listed_for(job).large_bytes
-        return job.details.cores, large_bytes.bit_length()
+    def demand_of(self, job: StoredJob) -> tuple[int, int] | None:
+        """Return the cores and the disk space that *job* needs; None if it has files of its own."""
+        listed = self._project.large_files.listed_for(job)
+        has_own_files = any(file.is_of_call for file in listed.large)
+        return None if has_own_files else (job.details.cores, listed.large_bytes)
 
     def is_large_enough(self, host: Host, job: StoredJob) -> bool:
         """Whether *host* has the disk space for *job*, and as many cores, busy or not."""

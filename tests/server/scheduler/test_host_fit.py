@@ -29,9 +29,9 @@ def bench(tmp_path):
     return bench
 
 
-def use_large_file(bench, is_of_call=False):
-    """Make the jobs that are created from now on need ``CONTENT``; return their archive."""
-    (bench.path / "data.bin").write_bytes(CONTENT)
+def use_large_file(bench, is_of_call=False, content=CONTENT):
+    """Make the jobs that are created from now on need a file; return their archive."""
+    (bench.path / "data.bin").write_bytes(content)
     directory = JobDirectory(bench.path)
     sources = large_files.describe(bench.path, {"data.bin": bench.path / "data.bin"}, is_of_call)
     large_files.store(sources, directory)
@@ -171,3 +171,15 @@ def test_only_one_host_waits_for_a_job_with_many_cores(bench):
     first.ask()
     second.ask()
     assert (sequences(first), sequences(second)) == ([0], [1, 3])
+
+
+def test_job_whose_own_file_is_too_large_blocks_no_smaller_one(bench):
+    for size in (15_000, 10_000, 10_001):
+        use_large_file(bench, is_of_call=True, content=bytes(size))
+        bench.create()
+    client = bench.client(cpus=4)
+    limit_disk(client, 12_000)
+    for sequence in (1, 2):
+        client.ask()
+        assert sequences(client) == [sequence]
+        client.finish(next(iter(client.tasks)), output(0))
