@@ -172,8 +172,7 @@ def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
     assert workdir.select(states.format(first_job_id + 1)) == [(3, 203), (1, 0)]
     assert workdir.select(states.format(first_job_id + 7)) == [(3, 1)] * 2
     assert workdir.select(states.format(first_job_id + 8)) == [(3, 11)] * 2
-    # On a busy computer, the restarted server may also send a backup before it hears of the first.
-    assert workdir.select(states.format(first_job_id))[0] == (1, 0), "resumed, not repeated"
+    assert workdir.select(states.format(first_job_id)) == [(1, 0)], "resumed, not repeated"
     query = f"select stderr from result where workunit = {first_job_id + 7} and {KEPT}"
     stderr = workdir.select(query)[0][0]
     assert str(stderr).endswith("ValueError: this job fails on purpose: \u00fc\n")
