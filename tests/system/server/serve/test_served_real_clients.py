@@ -148,7 +148,9 @@ def test_batch_survives_suspend_abort_kill_and_failure(tmp_path: Path) -> None:
         tmp_path / "job", {"app_types.py": TYPES, "app_slave.py": SLAVE, "app_master.py": MASTER}
     )
     install_keys(workdir / ".pyboinc/local")
-    harness = ServedRun(workdir, workdir.start(command=command(2, "--max-errors=1")))
+    # The endless jobs are stragglers.  Their backups would add to the instances counted below.
+    master = workdir.start(command=command(2, "--max-errors=1", "--max-backups=0"))
+    harness = ServedRun(workdir, master)
     for number in (0, 1, 6):
         harness.until(f"job {number} runs", lambda n=number: harness.starts(n))
     _check_progress_and_checkpoint(harness, "1_0_0")
