@@ -19,7 +19,7 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cached_property, partial
 from hashlib import sha256
 from io import BytesIO
 from pathlib import Path
@@ -46,6 +46,7 @@ from pyboinc.executor.call_reads import (
 )
 from pyboinc.executor.earlier_results import StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.host_reports import HostReports
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.overruns import overrun_seconds
@@ -63,7 +64,6 @@ from pyboinc.reuse.record import EXISTS
 from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.calls.portable_paths import relative_name
-from pyboinc.slave.files_left import warning_in
 
 _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
@@ -87,7 +87,11 @@ class ArchiveBuilder:
     store: CallRegistrar
     launcher: TrialLauncher
     call_time: CallTime = field(default_factory=CallTime)
-    _warned_of: set[str] = field(default_factory=set, init=False)
+    _has_warned_of_other_bytes: bool = field(default=False, init=False)
+
+    @cached_property
+    def reports(self) -> HostReports:
+        return HostReports(self.function)
 
     @property
     def _is_for_lab(self) -> bool:
@@ -158,7 +162,7 @@ class ArchiveBuilder:
                 problem = self._with_unsent_inputs(problem, archive, sample, sample_trials.local)
         replaced = find_replaced(imported_values, trials.remote.imports)
         if problem:
-            if DependencyKind.INHERITED_VARIABLE.name_of(ALL_VARIABLES) in needs.reads:
+            if _starts_program(needs):
                 problem += (
                     "\nIt starts a program or copies the environment, which is not sent: name the "
                     "variables that it needs with --send-env"
@@ -174,16 +178,22 @@ class ArchiveBuilder:
             for explanation in map(_explain_replaced, replaced):
                 problem += f"\nA possible cause: {explanation}"
             raise self._refusal(problem)
-        if files_left := warning_in(trials.remote.stderr):  # for runs that reuse the results
-            path = path_of_files_left(self.function.state_directory, archive.bundle.digest)
-            disk.make_directory(path.parent)
-            disk.publish(path, f"{self.function.name}() {files_left}".encode())
+        removed = trial_files.removed_locally(self.function, local.output) if needs.outputs else []
+        about_files = self.reports.of_trial(archive.bundle.digest, trials.remote.stderr, removed)
         path = self._path_of_replaced_names(archive.bundle)
         if replaced or path.exists():  # a later run that reuses the archive makes no trial
             disk.make_directory(path.parent)
             disk.publish(path, "\n".join(replaced).encode())
-        notes = *archive.bundle.notes, *self._notes(trials), *map(_explain_replaced, replaced)
-        archive.bundle = replace(archive.bundle, notes=notes)
+        notes = [*archive.bundle.notes, *self._notes(trials), *about_files]
+        notes += map(_explain_replaced, replaced)
+        if needs.outputs and _starts_program(needs) and len(other_calls) > len(sample) + 1:
+            notes.append(
+                Remark(
+                    f"{self.function.name}() starts a program, whose files cannot be observed on "
+                    "hosts: pass each call the paths of its files, or name them with include=[...]"
+                )
+            )
+        archive.bundle = replace(archive.bundle, notes=tuple(notes))
         return archive
 
     def _with_unsent_inputs(
@@ -216,23 +226,14 @@ class ArchiveBuilder:
                 "use a relative path, create its directory in the call, and name any files that "
                 "the call needs with include=[...]"
             )
-        notes = {}
-        if different:
-            notes["different"] = (
+        if different and not self._has_warned_of_other_bytes:
+            self._has_warned_of_other_bytes = True
+            note = (
                 f"{name}() writes other bytes to {shorten_list(different, _MAX_NAMES_SHOWN)} on a "
                 "host than here. If it lacks a file there, such as an earlier version of that one, "
                 "name it with include=[...]; paths and dates in a file also differ"
             )
-        removed = trial_files.removed_locally(self.function, trials.local.output)
-        if removed and self.settings.outputs:
-            notes["removed"] = (
-                f"{name}() removes or renames {shorten_list(removed, _MAX_NAMES_SHOWN)}, but a "
-                "call on a host cannot remove your files, so old ones stay; remove them in the "
-                "main program"
-            )
-        for kind in sorted(notes.keys() - self._warned_of):
-            self._warned_of.add(kind)
-            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, notes[kind]))
+            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, note))
         return None
 
     def _file_differences(
@@ -517,8 +518,6 @@ class ArchiveBuilder:
             yield Remark(f"a call of {name}() takes long, so only its beginning was tried here")
         if any(record.printed != ("", "") for record in local.output.records):
             yield Remark(f"what {name}() prints on other computers is shown by: pyboinc output JOB")
-        if files_left := warning_in(sandboxed.stderr):
-            yield f"{name}() {files_left}"
         if unsent := sorted(variable for _, variable in self.function.unsent_variables):
             yield (
                 f"{shorten_list(unsent, _MAX_NAMES_SHOWN)} cannot be sent: each job creates its "
@@ -528,9 +527,9 @@ class ArchiveBuilder:
             yield explanation
 
 
-def path_of_files_left(state_directory: str | Path, archive: str) -> Path:
-    """Return the file with the warning about what the calls of *archive* leave on hosts."""
-    return Path(state_directory, "parts", f"left-{archive}")
+def _starts_program(needs: Needs) -> bool:
+    """Whether the first call has passed on its whole environment, as to a subprocess."""
+    return DependencyKind.INHERITED_VARIABLE.name_of(ALL_VARIABLES) in needs.reads
 
 
 def _explain_replaced(name: str) -> str:

@@ -113,6 +113,16 @@ class CallQueue:
         """Whether ``include`` now matches more files than a host's job with *needs* was sent."""
         return False  # for local calls, those files count towards the version of the function
 
+    def earlier_warnings(self, archive: str) -> list[str]:
+        """Return what earlier runs have found out about the files of *archive*'s jobs on hosts."""
+        return []
+
+    def warnings_of_job(
+        self, archive: str, needs: Needs, calls: Sequence[PoolCall], stderr: str
+    ) -> list[str]:
+        """Return what the *stderr* of a host's job shows about the files of its *calls*."""
+        return []
+
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the encoded input for a job that runs *calls*."""
         # This empty entry in the input is a flag: the job may use one copy of the function, and of
@@ -177,6 +187,15 @@ class VolunteerCallQueue(CallQueue):
 
     def has_new_included_files(self, needs: Needs) -> bool:
         return bool(needs.included_files) and not self._included_inputs <= set(needs.included_files)
+
+    def earlier_warnings(self, archive: str) -> list[str]:
+        return self._builder.reports.stored(archive)
+
+    def warnings_of_job(
+        self, archive: str, needs: Needs, calls: Sequence[PoolCall], stderr: str
+    ) -> list[str]:
+        job_calls = cast("Sequence[VolunteerCall]", calls)
+        return self._builder.reports.of_job(archive, needs, job_calls, stderr)
 
     @cached_property
     def _included_inputs(self) -> set[str]:

@@ -25,15 +25,13 @@ import math
 import sys
 import time
 from collections.abc import Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TextIO
 
 from pyboinc.backends import Failure, Job, failure_to_bytes
-from pyboinc.backends.attempts import NO_REPLY
+from pyboinc.backends.attempts import NO_REPLY, SUCCESS
 from pyboinc.executor import effects
-from pyboinc.executor.archive_builder import path_of_files_left
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
@@ -223,8 +221,7 @@ class PendingJobs:
             )
             return False
         archive = self._directory.spool.call(sequence).bundle
-        with suppress(FileNotFoundError):
-            warning = path_of_files_left(self._directory.state, archive).read_text("utf-8")
+        for warning in queue.earlier_warnings(archive):
             self._batch.warn_once(warning)
         return True
 
@@ -312,8 +309,10 @@ class PendingJobs:
         is_new = sequence >= self.earlier.job_count
         are_all_awaited = is_new or all(position in job.calls for position in range(call_count))
         self._outputs[sequence] = JobOutput() if are_all_awaited else outcome
-        # Deliver the results first, because the program is waiting.  The job's duration, which is
-        # looked up at the end, only serves to size later jobs.
+        name, _, _extension = arrival.file.rpartition(".")
+        details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
+        # The program may change its files as soon as it has a result.
+        self._warn_of_files_on_host(sequence, details)
         self._deliver_output(sequence, outcome)
         self._resolve_held_back_jobs(job.queue, sequence)
         self._call_logs.remove(self._call_logs.by_sequence().get(sequence, []))
@@ -323,9 +322,19 @@ class PendingJobs:
                 f"calls overwrite {path} at the same time, and this system has no private files "
                 "(see pyboinc doctor): results may be wrong; give each call its own file name"
             )
-        name, _, _extension = arrival.file.rpartition(".")
-        details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         job.queue.call_time.record_job(details, call_count)
+
+    def _warn_of_files_on_host(self, sequence: int, details: Job) -> None:
+        job = self._jobs[sequence]
+        needs = None if job.queue.jobs_need_copy else self._returned_files.needs_of(sequence)
+        if needs is None:
+            return
+        archive = self._directory.spool.call(sequence).bundle
+        for attempt in [each for each in details.attempts if each.outcome == SUCCESS][-1:]:
+            calls = [*job.calls.values()]
+            self._batch.show_notes(
+                *job.queue.warnings_of_job(archive, needs, calls, attempt.stderr)
+            )
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         job = self._jobs.pop(sequence)

@@ -14,17 +14,20 @@ class ReturnedPaths:
 
     def __init__(self) -> None:
         self._order: list[str] = []
-        self._paths: set[str] = set()
+        self._first_positions: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._order)
 
     def __contains__(self, path: str) -> bool:
-        return path in self._paths
+        return path in self._first_positions
 
     def add(self, path: str) -> None:
-        self._paths.add(path)
+        self._first_positions.setdefault(path, len(self._order))
         self._order.append(path)
+
+    def is_among_first(self, count: int, path: str) -> bool:
+        return self._first_positions.get(path, count) < count
 
     def latest_of_first(self, count: int) -> list[str]:
         """Return the last few of the paths that were there when there were *count*."""
@@ -32,7 +35,7 @@ class ReturnedPaths:
 
     def clear(self) -> None:
         self._order.clear()
-        self._paths.clear()
+        self._first_positions.clear()
 
 
 RETURNED_PATHS = ReturnedPaths()

@@ -121,9 +121,11 @@ class OutcomeHandling:
                 "the setting outputs is given, but handle_result has no parameter `job`; add one "
                 "to get job.files, or read the files later with pyboinc.load_results()"
             )
-        # Asking the project for a job's stderr takes time, so only outputs 1, 2, 4, 8, ... count.
+        # Asking the project for a job's stderr takes time, so unless the program wants files back,
+        # only outputs 1, 2, 4, 8, ... count.
         self._new_outputs += 1
-        if archives.has_warned_of_files_left or self._new_outputs.bit_count() > 1:
+        is_examined = archives.outputs or self._new_outputs.bit_count() == 1
+        if archives.has_warned_of_files_left or not is_examined:
             return
         # Earlier attempts may have run with other outputs.
         attempts = batch.backend.describe(file.job_name)

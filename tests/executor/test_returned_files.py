@@ -398,3 +398,59 @@ if __name__ == "__main__":
 def test_later_round_does_not_get_files_that_the_program_has_removed(tmp_path):
     ran = run(Workdir(tmp_path, {"fit.py": FEWER_PARTS}), "fit.py")
     assert ran.stdout == "[16, 16]\n[4, 4]\n"
+
+
+ONLY_THE_MIDDLE_CALL = """import glob, shutil, time
+    if argument == 0:
+        time.sleep(1.1)  # so slow that only the first and the last call are tried
+    if argument == 2:
+        {}
+    return argument"""
+
+
+def script_with_odd_call(path, statement):
+    settings = "outputs=['*.out'], include=['data/sent.csv']"
+    workdir = script(path, ONLY_THE_MIDDLE_CALL.format(statement), settings, "range(4)")
+    (workdir / "data").mkdir()
+    for name in ("sent.csv", "unsent.csv", "notes.txt"):
+        (workdir / "data" / name).write_text("1")
+    return workdir
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("statement", "message"),
+    [
+        ("glob.glob('data/*.csv')", "on a host that lacked data/unsent.csv, so its results"),
+        ("list(Path('.').rglob('*.csv'))", "on a host that lacked data/unsent.csv, so"),
+        ("os.listdir('data')", "lacked data/notes.txt, data/unsent.csv, so its results"),
+        ("Path('extra.txt').touch()", "call() wrote extra.txt, which stays on the computer"),
+        ("shutil.rmtree('data')", "call() removes or renames data"),
+    ],
+)
+def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statement, message):
+    workdir = script_with_odd_call(tmp_path, statement)
+    for _ in ("computed", "cached"):
+        assert run(workdir, "fit.py").stderr.count(message) == 1
+
+
+@pytest.mark.slow
+def test_search_that_misses_no_input_causes_no_warning(tmp_path):
+    statement = (
+        "import importlib.metadata as metadata; list(metadata.distributions()); "
+        "glob.glob('data/s*'); list(Path().glob('*.out'))"
+    )
+    workdir = script_with_odd_call(tmp_path, statement)
+    (workdir / "earlier.out").write_text("from an earlier run")
+    assert "lacked" not in run(workdir, "fit.py").stderr
+
+
+@pytest.mark.slow
+def test_following_the_advice_recomputes_the_call_that_lacked_files(tmp_path):
+    workdir = script_with_odd_call(tmp_path, "return len(glob.glob('data/*.csv'))")
+    assert "give the pool include=['data']" in run(workdir, "fit.py").stderr
+    source = workdir / "fit.py"
+    source.write_text(source.read_text().replace("data/sent.csv", "data"))
+    ran = run(workdir, "fit.py")
+    assert "lacked" not in ran.stderr
+    assert ran.stdout == "[0, 1, 2, 3]\n"

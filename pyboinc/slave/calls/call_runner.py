@@ -66,7 +66,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
     local_files = program.manifest["local_files"] + attachments.get(UNSENT_FILES_ATTACHMENT, b"")
-    unsent = UnsentFiles(local_files, program.directory)
+    unsent = UnsentFiles(local_files, program.directory, program.root)
     unsent.install()
     program.import_modules()  # first, because the pickles refer to these modules
     reader = VariableReader(program.directory)
@@ -117,6 +117,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
             may_outgrow = files.may_outgrow or results.may_outgrow(job.max_output)
             if watch.end_call() or may_outgrow or not is_clean:
                 break  # the submitting program puts the remaining calls into new jobs
+    unsent.report().write()
     report_written_files(working_directory, stamps_before)
     return (*results.output(), files.by_call) if files.by_call else results.output()
 

@@ -1,7 +1,8 @@
 """Fails a call that looks for a file which exists on the user's computer but was not sent.
 
 A call that treats such a file as optional would silently return another result.  The archive lists
-the user's files by hash, so volunteers are not shown their names.
+the user's files by hash, so volunteers are not shown their names.  Listings and removals cannot be
+judged here, so they are collected for a ``FileReport``.
 """
 
 from __future__ import annotations
@@ -18,6 +19,7 @@ from typing import Any, Callable, Iterator
 from pyboinc import file_events
 from pyboinc.errors import SlaveError
 
+from .file_report import FileReport
 from .portable_paths import relative_name
 
 UNSENT_FILES_ATTACHMENT = "unsent files"
@@ -25,6 +27,9 @@ UNSENT_FILES_ATTACHMENT = "unsent files"
 
 _HASH_BYTES = 8
 _AUDITED_LOOKUPS = file_events.OPEN, file_events.DATABASE, file_events.LIST
+_REMOVALS = file_events.REMOVE, file_events.RENAME, file_events.REMOVE_TREE
+# These list the directories of sys.path, in search of modules rather than data.
+_MODULE_FINDERS = "importlib", "_frozen_importlib", "pkgutil", "pkg_resources"
 # These functions raise no audit event (see sys.addaudithook), so they are wrapped.  Wrapping
 # ``os.stat`` alone is not enough: on some systems and versions, the others do not call it.
 _OTHER_LOOKUPS = (
@@ -42,10 +47,10 @@ class UnsentFiles:
     """Detects lookups of files that the user has, but that were not sent with the job.
 
     *hashes* is the concatenated :func:`hash_of_name` of the user's files, whose names are relative
-    to *directory*.
+    to *directory*.  All of the job's files are below *root*, which is that directory by default.
     """
 
-    def __init__(self, hashes: bytes, directory: str) -> None:
+    def __init__(self, hashes: bytes, directory: str, root: str = "") -> None:
         self._hashes = {
             hashes[start : start + _HASH_BYTES] for start in range(0, len(hashes), _HASH_BYTES)
         }
@@ -54,6 +59,12 @@ class UnsentFiles:
         # so.
         self._missed: dict[str, TracebackType | None] = {}
         self._created: set[str] = set()
+        self._prefix = os.path.join(root or directory, "")
+        self._is_in_call = False
+        self._has_seen_glob = False
+        self._searched: set[str] = set()
+        self._removed: set[str] = set()
+        self._removed_by_call: set[str] = set()
 
     def install(self) -> None:
         """Observe lookups from now on.
@@ -63,7 +74,7 @@ class UnsentFiles:
         """
         if not self._hashes:
             return
-        file_events.add_hook(self._on_file_event, *_AUDITED_LOOKUPS)
+        file_events.add_hook(self._on_file_event, file_events.MATCH, *_AUDITED_LOOKUPS, *_REMOVALS)
         for owner, names in _OTHER_LOOKUPS:
             for name in names:
                 setattr(owner, name, self._wrap_lookup(getattr(owner, name)))
@@ -72,7 +83,13 @@ class UnsentFiles:
     def checking(self) -> Iterator[None]:
         """Raise ``SlaveError`` if the body looks for an unsent file, unless it then creates it."""
         self._missed.clear()
-        yield
+        self._removed_by_call.clear()
+        self._is_in_call = True
+        try:
+            yield
+        finally:
+            self._is_in_call = False
+        self._removed.update(path for path in self._removed_by_call if not _exists(path))
         for path, traceback in list(self._missed.items()):
             if path not in self._created and not os.path.lexists(path):
                 name = relative_name(path, self._directory)
@@ -80,6 +97,10 @@ class UnsentFiles:
                     f"the call looked for {name}, which exists on your computer but was not sent: "
                     f"give the pool include=[{os.path.dirname(name) or name!r}]"
                 ).with_traceback(traceback)
+
+    def report(self) -> FileReport:
+        removed = [relative_name(path, self._directory) for path in self._removed]
+        return FileReport(self._searched, removed)
 
     def _wrap_lookup(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a wrapper of *function* that reports the path in its first argument."""
@@ -98,19 +119,49 @@ class UnsentFiles:
         return observed
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
-        self._on_lookup(event.path, creates=bool(event.flags & os.O_CREAT))
+        if event.operation in _AUDITED_LOOKUPS:
+            self._on_lookup(event.path, creates=bool(event.flags & os.O_CREAT))
+        if not self._is_in_call:
+            return
+        if event.operation == file_events.MATCH:
+            self._has_seen_glob = True
+            self._on_search(event.path)
+        elif event.operation == file_events.LIST and self._is_listing_for_call():
+            self._on_search(os.path.join(file_events.escape_wildcards(event.path), "*"))
+        elif event.operation in _REMOVALS and self._is_users(event.path):
+            # A file that is written again is not removed in the end, but a directory's others are.
+            is_tree = event.operation == file_events.REMOVE_TREE
+            (self._removed if is_tree else self._removed_by_call).add(event.path)
+
+    def _is_listing_for_call(self) -> bool:
+        """Whether a directory is listed for the call's own use, not for an import or a pattern."""
+        caller = _caller()
+        module = str(caller.f_globals.get("__name__"))
+        is_glob = module.startswith(("glob", "pathlib")) and caller.f_code.co_name != "iterdir"
+        return not (module.startswith(_MODULE_FINDERS) or (is_glob and self._has_seen_glob))
+
+    def _on_search(self, pattern: str) -> None:
+        # The directory's own name may or may not have been escaped.
+        for escape in (file_events.escape_wildcards, str):
+            if pattern.startswith(escape(self._prefix)):
+                self._searched.add(relative_name(pattern, escape(self._directory)))
+                return
+
+    def _is_users(self, path: str) -> bool:
+        with suppress(ValueError):  # no usable path, or one on another drive
+            return hash_of_name(relative_name(path, self._directory)) in self._hashes
+        return False
 
     def _on_lookup(self, path: str, creates: bool) -> None:
-        with suppress(ValueError):  # no usable path, or one on another drive
-            if hash_of_name(relative_name(path, self._directory)) not in self._hashes:
-                return
-            if creates:
-                self._created.add(path)
-            elif path not in self._missed and not _exists(path):
-                caller = _caller()
-                # Ignore the import system, which looks for files while it searches sys.path.
-                if not caller.f_code.co_filename.startswith("<frozen importlib"):
-                    self._missed[path] = _traceback_to(caller)
+        if not self._is_users(path):
+            return
+        if creates:
+            self._created.add(path)
+        elif path not in self._missed and not _exists(path):
+            caller = _caller()
+            # Ignore the import system, which looks for files while it searches sys.path.
+            if not caller.f_code.co_filename.startswith("<frozen importlib"):
+                self._missed[path] = _traceback_to(caller)
 
 
 def _caller() -> FrameType:
@@ -123,7 +174,7 @@ def _caller() -> FrameType:
 
 def _exists(path: str) -> bool:
     """Like ``os.path.lexists``, but sure not to call a wrapped function, which would recurse."""
-    with suppress(OSError):
+    with suppress(OSError, ValueError):
         os.lstat(path)
         return True
     return False

@@ -1,0 +1,141 @@
+"""Warns if a pool's finished job has used files on its host otherwise than it would here.
+
+Trials cover only a few calls.  For the others, the evidence is what their job writes to its stderr:
+the files that it leaves behind, and its ``FileReport``.  The warnings are stored, so that a run
+which reuses the results repeats them.
+"""
+
+from __future__ import annotations
+
+import glob
+import os
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+
+from pyboinc.analysis.send_policy import is_pyboinc_file
+from pyboinc.executor.archive_for_volunteers import Needs, matches_outputs, output_roots
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.messages.formatting import excerpt_line, shorten_list
+from pyboinc.os_support import disk
+from pyboinc.slave.calls.file_report import FileReport
+from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
+from pyboinc.slave.files_left import warning_in
+
+_MAX_NAMES_SHOWN = 3
+_MAX_WARNING_CHARACTERS = 400
+
+
+class HostReports:
+    """The warnings about the jobs of *function*.  Each kind of warning is given once."""
+
+    def __init__(self, function: FunctionForVolunteers) -> None:
+        self._function = function
+        self._kinds_given: set[str] = set()
+
+    def stored(self, archive: str) -> list[str]:
+        """Return the warnings of earlier runs about the jobs of *archive*."""
+        warnings = {}
+        for kind in ("left", "removed", "lacked"):
+            with suppress(FileNotFoundError):
+                warnings[kind] = self._path_of(kind, archive).read_text("utf-8")
+        return self._not_given_yet(warnings)
+
+    def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
+        """Return the new warnings about a trial, whose local call has *removed* these files."""
+        return self._store(archive, self._changes_not_returned(stderr, removed))
+
+    def of_job(
+        self, archive: str, needs: Needs, calls: Sequence[VolunteerCall], stderr: str
+    ) -> list[str]:
+        """Return the new warnings about a job that has run *calls*, and written *stderr*."""
+        report = FileReport.read(stderr)
+        warnings = self._changes_not_returned(stderr, [*report.removed] if needs.outputs else [])
+        is_known = "lacked" in self._kinds_given and self._path_of("lacked", archive).exists()
+        if report.searched and calls and not is_known:
+            lacked = sorted(self._files_lacked(needs, calls, [*report.searched]))
+            if lacked:
+                warnings["lacked"] = (
+                    "has searched for files on a host that lacked "
+                    f"{shorten_list(lacked, _MAX_NAMES_SHOWN)}, so its results may be wrong; pass "
+                    "each call the paths of its files, or give the pool "
+                    f"include=[{os.path.dirname(lacked[0]) or lacked[0]!r}]"
+                )
+        return self._store(archive, warnings)
+
+    def _changes_not_returned(self, stderr: str, removed: Sequence[str]) -> dict[str, str]:
+        warnings = {}
+        if files_left := warning_in(stderr):
+            warnings["left"] = files_left
+        if removed:
+            warnings["removed"] = (
+                f"removes or renames {shorten_list(removed, _MAX_NAMES_SHOWN)}, but a call on a "
+                "host cannot remove your files, so old ones stay; remove them in the main program"
+            )
+        return warnings
+
+    def _files_lacked(
+        self, needs: Needs, calls: Sequence[VolunteerCall], patterns: Sequence[str]
+    ) -> Iterator[str]:
+        """Yield the names of what matches the *patterns* here, but was not on the host."""
+        directory = self._function.program.job_directory
+        roots = output_roots(self._function)
+        returned_before = max(call.returned_before for call in calls)
+
+        def is_input(file: str) -> bool:
+            if matches_outputs(file, roots, needs.outputs):
+                return RETURNED_PATHS.is_among_first(returned_before, file)
+            return not is_pyboinc_file(relative_name(file, directory), Path(file))
+
+        for path in set(self._matches(patterns)) - self._paths_sent(needs, calls):
+            if any(map(is_input, _files_at(path))):
+                yield relative_name(path, directory)
+
+    def _paths_sent(self, needs: Needs, calls: Sequence[VolunteerCall]) -> set[str]:
+        """Return the paths of the files and directories that the host of *calls* has had."""
+        program = self._function.program
+        roots = output_roots(self._function)
+        names = *needs.reads, *needs.output_folders, *program.sources
+        paths = {absolute_path(name, program.job_directory) for name in names}
+        named = (path for call in calls for path in call.files)
+        paths |= {path for path in named if needs.sends_named_file(path, roots)}
+        return paths | {str(parent) for path in paths for parent in Path(path).parents}
+
+    def _matches(self, patterns: Sequence[str]) -> Iterator[str]:
+        """Yield the paths that match, in the directories whose files a host is told about."""
+        program = self._function.program
+        directories = program.job_directory, program.working_directory
+        prefixes = tuple(os.path.join(glob.escape(directory), "") for directory in directories)
+        for pattern in patterns:
+            absolute = absolute_path(pattern, glob.escape(program.job_directory))
+            if absolute.startswith(prefixes):
+                with suppress(ValueError):  # it has a null character
+                    yield from map(os.path.normpath, glob.iglob(absolute, recursive=True))
+
+    def _store(self, archive: str, warnings: dict[str, str]) -> list[str]:
+        texts = {}
+        for kind, warning in warnings.items():
+            printable = excerpt_line(warning, _MAX_WARNING_CHARACTERS)
+            texts[kind] = f"{self._function.name}() {printable}"
+            path = self._path_of(kind, archive)
+            if not path.exists():
+                disk.make_directory(path.parent)
+                disk.publish(path, texts[kind].encode("utf-8", "replace"))
+        return self._not_given_yet(texts)
+
+    def _not_given_yet(self, warnings: dict[str, str]) -> list[str]:
+        new = [text for kind, text in warnings.items() if kind not in self._kinds_given]
+        self._kinds_given.update(warnings)
+        return new
+
+    def _path_of(self, kind: str, archive: str) -> Path:
+        return Path(self._function.state_directory, "parts", f"{kind}-{archive}")
+
+
+def _files_at(path: str) -> Iterator[str]:
+    """Yield *path* if it is a file, and the files below it if it is a directory."""
+    if not os.path.isdir(path):
+        yield path
+    for directory, _, names in os.walk(path):
+        yield from (os.path.join(directory, name) for name in names)

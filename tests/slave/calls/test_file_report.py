@@ -1,0 +1,36 @@
+"""Tests the line in which a host reports where its calls have searched for files."""
+
+import pytest
+
+from pyboinc.slave.calls.file_report import FileReport
+
+
+def through_stderr(capsys, report):
+    report.write()
+    return FileReport.read(f"before\n{capsys.readouterr().err}after\n")
+
+
+def test_report_survives_among_other_output(capsys):
+    report = FileReport(["a b/*.csv", "c/**/\u00e9\n"], ["old.txt"])
+    assert through_stderr(capsys, report) == report
+
+
+def test_job_that_has_used_no_files_writes_nothing(capsys):
+    FileReport().write()
+    assert capsys.readouterr().err == ""
+
+
+@pytest.mark.parametrize(
+    "patterns", [[f"data/{number}/*.csv" for number in range(500)], ["data/**/a/**/*.csv"]]
+)
+def test_patterns_that_are_too_many_or_too_slow_are_widened(capsys, patterns):
+    assert through_stderr(capsys, FileReport(patterns)).searched == ["data/**"]
+
+
+@pytest.mark.parametrize(
+    "text",
+    ["", "[" * 100_000, "[1]", '{"other": []}', '{"searched": [1]}', '{"removed": 1}'],
+    ids=["empty", "deep", "list", "unknown key", "number as pattern", "number as list"],
+)
+def test_malformed_report_counts_as_none(text):
+    assert FileReport.read(f"files that the calls have used: {text}") == FileReport()
