@@ -162,10 +162,6 @@ def _apply_flags(plan: Plan, flags: dict[str, Any]) -> Plan:
     for name, (field, unit) in _PLAN_FIELD_BY_SETTING.items():
         if flags[name] is not None:
             plan = plan.with_value(field, read_limits({name: flags[name]})[name] / unit)
-    if flags["job_minutes"] is not None and "job_gflop" in dict(map(read_sweep, flags["sweep"])):
-        echo("pyboinc: note: --job-minutes has no effect, because job_gflop is swept", err=True)
-    elif flags["job_minutes"] is not None:
-        plan = plan.with_value("job_gflop", _minutes_to_gflop(flags["job_minutes"], plan.cores))
     for name in ("jobs", "job_gflop", "start", "days", "redundancy", "max_backups"):
         if flags[name] is not None:
             plan = plan.with_value(name, flags[name])  # text, which the plan parses
@@ -174,7 +170,16 @@ def _apply_flags(plan: Plan, flags: dict[str, Any]) -> Plan:
         if not equals:
             raise ConfigurationError(f"--policy {text}: write NAME=VALUE, as in adaptive_target=2")
         plan = plan.with_value(name.strip().replace("-", "_"), value)
+    if flags["job_minutes"] is not None and "job_gflop" in dict(map(read_sweep, flags["sweep"])):
+        echo("pyboinc: note: --job-minutes has no effect, because job_gflop is swept", err=True)
+    elif flags["job_minutes"] is not None and not _sets_job_size(flags["policy"]):
+        plan = plan.with_value("job_gflop", _minutes_to_gflop(flags["job_minutes"], plan.cores))
     return plan
+
+
+def _sets_job_size(policies: Sequence[str]) -> bool:
+    names = (text.partition("=")[0].strip().replace("-", "_") for text in policies)
+    return "job_gflop" in names
 
 
 def _minutes_to_gflop(text: str, cores: int) -> float:

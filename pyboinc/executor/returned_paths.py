@@ -30,8 +30,13 @@ class ReturnedPaths:
         return self._first_positions.get(path, count) < count
 
     def latest_of_first(self, count: int) -> list[str]:
-        """Return the last few of the paths that were there when there were *count*."""
-        return self._order[max(0, count - _MAX_REPORTED) : count]
+        """Return the last few different paths that were there when there were *count*."""
+        latest: dict[str, None] = {}
+        for position in reversed(range(min(count, len(self._order)))):
+            latest[self._order[position]] = None
+            if len(latest) == _MAX_REPORTED:
+                break
+        return list(reversed(latest))
 
     def clear(self) -> None:
         self._order.clear()

@@ -454,3 +454,10 @@ def test_following_the_advice_recomputes_the_call_that_lacked_files(tmp_path):
     ran = run(workdir, "fit.py")
     assert "lacked" not in ran.stderr
     assert ran.stdout == "[0, 1, 2, 3]\n"
+
+
+def test_files_that_are_returned_again_do_not_crowd_out_others():
+    RETURNED_PATHS.add("gain.txt")
+    for number in range(5_000):
+        RETURNED_PATHS.add(f"{number % 500}.txt")
+    assert "gain.txt" in RETURNED_PATHS.latest_of_first(len(RETURNED_PATHS))

@@ -23,9 +23,10 @@ class _QueueEntry(NamedTuple):
     """A position in the queue; the smallest entry is sent first.
 
     *jobs_ahead* is the job's sequence number or, for a retry, the number of jobs that existed when
-    the retry was created.
+    the retry was created.  *size* is 0 except among instances that were too large for a host.
     """
 
+    size: int
     negated_priority: int
     jobs_ahead: int
     job_id: int
@@ -51,7 +52,7 @@ class UnsentQueue:
             (int(ServerState.UNSENT), batch),
         )
         self._entries = sorted(  # a sorted list is a heap
-            _QueueEntry(-priority, job_count if is_retry else sequence, job_id, instance)
+            _QueueEntry(0, -priority, job_count if is_retry else sequence, job_id, instance)
             for priority, is_retry, sequence, job_id, instance in rows
         )
         # A second heap, for instances that only real BOINC clients may take.
@@ -77,18 +78,20 @@ class UnsentQueue:
         entries = self._client_entries if for_clients_only else self._entries
         heapq.heappush(entries, self._entry_for(job, result))
 
-    def add_demanding(self, job: StoredJob, result: Result, demand: Hashable) -> None:
+    def add_demanding(self, job: StoredJob, result: Result, demand: Hashable, size: int) -> None:
         """Like :meth:`add`, but keep it with the others of this *demand*, which hosts skip as one.
 
-        Otherwise, many jobs that no host can run would hide all jobs behind them.
+        Otherwise, many jobs that no host can run would hide all jobs behind them.  The one of the
+        smallest *size* goes first, since no other fits a host that it does not fit.
         """
-        heapq.heappush(self._demanding_entries[demand], self._entry_for(job, result))
+        entry = self._entry_for(job, result)._replace(size=size)
+        heapq.heappush(self._demanding_entries[demand], entry)
 
     def _entry_for(self, job: StoredJob, result: Result) -> _QueueEntry:
         job_id = job.workunit.id
         instance = result.instance
         jobs_ahead = self._jobs_ahead_of_retry.get((job_id, instance), job.details.sequence)
-        return _QueueEntry(-job.workunit.priority, jobs_ahead, job_id, instance)
+        return _QueueEntry(0, -job.workunit.priority, jobs_ahead, job_id, instance)
 
     def take(
         self, for_client: bool = True, fits: Callable[[StoredJob], bool] = lambda job: True
@@ -104,7 +107,7 @@ class UnsentQueue:
             if heap and fits(self._get_job(heap[0].job_id, ())):
                 heaps.append(heap)
         while any(heaps):
-            heap = min(filter(None, heaps), key=lambda entries: entries[0])
+            heap = min(filter(None, heaps), key=lambda entries: entries[0][1:])  # without the size
             entry = heapq.heappop(heap)
             job = self._get_job(entry.job_id, (later.job_id for later in heap[:_READ_AHEAD]))
             result = job.results[entry.instance]

@@ -352,7 +352,7 @@ class Dispatcher:
             if not (self.check_sendable(unsent, version) and self._is_suitable(host, version, job)):
                 skipped.append(unsent)
             elif not fits(job):
-                (too_large if self._fit.demand_of(job) else skipped).append(unsent)
+                too_large.append(unsent)
             elif self._fit.has_free_cores(host, job):
                 sent.append(self._send(host, *unsent))
                 cores -= job.details.cores
@@ -364,7 +364,7 @@ class Dispatcher:
         for job, result in skipped:
             self._jobs.unsent.add(job, result)
         for job, result in too_large:
-            self._jobs.unsent.add_demanding(job, result, self._fit.demand_of(job))
+            self._jobs.unsent.add_demanding(job, result, *self._fit.demand_of(job))
         if skipped and not sent:
             self._warn_of_missing_host(job for job, _ in skipped)
         self._update_tasks(host)

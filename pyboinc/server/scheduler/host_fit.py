@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Hashable, Mapping
 
 from pyboinc.backends import NOTE
 from pyboinc.config.limits import format_size
@@ -29,11 +29,11 @@ class HostFit:
         """Whether *job* needs several cores or large files.  Any host suits the other jobs."""
         return job.details.cores > 1 or bool(self._project.large_files.listed_for(job).large)
 
-    def demand_of(self, job: StoredJob) -> tuple[int, int] | None:
-        """Return the cores and the disk space that *job* needs; None if it has files of its own."""
+    def demand_of(self, job: StoredJob) -> tuple[Hashable, int]:
+        """Return a key for the cores and shared files of *job*, and the size of all its files."""
         listed = self._project.large_files.listed_for(job)
-        has_own_files = any(file.is_of_call for file in listed.large)
-        return None if has_own_files else (job.details.cores, listed.large_bytes)
+        shared_bytes = sum(file.size for file in listed.large if not file.is_of_call)
+        return (job.details.cores, shared_bytes), listed.large_bytes
 
     def is_large_enough(self, host: Host, job: StoredJob) -> bool:
         """Whether *host* has the disk space for *job*, and as many cores, busy or not."""

@@ -72,7 +72,7 @@ class Answer:
     progress_lines: int = 0
     printed_earlier: tuple[str, ...] | None = None
     is_archive: bool = False
-    has_returned_files: bool = False
+    returned_names: frozenset[str] = frozenset()
     changed_returns: Mapping[str, ChangedFile] = field(default_factory=dict)
 
 
@@ -174,8 +174,8 @@ def compare(
         if expected.printed != actual.printed:
             _compare_printed(expected, actual, repeats, comparison)
     _compare_files(expected, actual, repeats, comparison)
-    if expected.has_returned_files or actual.has_returned_files:
-        comparison.compared.append(RETURNED)
+    if names := sorted(expected.returned_names | actual.returned_names):
+        comparison.compared += [RETURNED] if any(map(is_compared, names)) else names
         _compare_returned_files([expected, actual, *repeats], comparison)
     return comparison
 

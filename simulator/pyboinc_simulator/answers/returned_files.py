@@ -15,6 +15,7 @@ from pyboinc import codec
 from pyboinc.codec.output_files import header, split
 from pyboinc.errors import RejectedResult
 from pyboinc.slave.calls import results_budget
+from pyboinc.slave.calls.call_files import are_files_by_call
 
 Contents = Mapping[str, bytes | memoryview]
 """The content of each file, by its name."""
@@ -35,15 +36,8 @@ def has_files_of_calls(value: Any) -> bool:
     """Whether *value* is the decoded output of a pool's job whose calls have returned files."""
     match value:
         case (list() | bytes(), dict(), dict(files_by_call)) if files_by_call:
-            return all(
-                type(files) is list and all(map(_is_file, files))
-                for files in files_by_call.values()
-            )
+            return are_files_by_call(files_by_call) and all(files_by_call.values())
     return False
-
-
-def _is_file(item: Any) -> bool:
-    return type(item) is tuple and tuple(map(type, item)) == (int, str, bytes)
 
 
 def differing_files(first: bytes, second: bytes) -> list[str]:

@@ -231,7 +231,7 @@ class Campaign:
         original = self._pristine_copy / self._program_in_copy
         return replace(
             _answer_of(exits, files_written(directory, stamps, original)),
-            has_returned_files=project.has_returned_files,
+            returned_names=frozenset(project.returned_names),
             changed_returns=project.changed_returns(),
         )
 

@@ -42,6 +42,7 @@ from pyboinc.validation.user_classes import UserClasses
 from pyboinc.worker.channel import Channel
 from pyboinc.worker.isolated_validator import IsolatedValidator
 from pyboinc_simulator.answers.files_written import ChangedFile
+from pyboinc_simulator.answers.returned_files import returned_files
 from pyboinc_simulator.campaign.delivery_order import DeliveryOrder
 from pyboinc_simulator.campaign.instance_ends import InstanceSimulator
 from pyboinc_simulator.campaign.master_report import MasterReport
@@ -111,7 +112,7 @@ class SimulatedProject:
         """The jobs that were delivered as failed, and then again with a late output."""
         self.faults_struck: Counter[str] = Counter()
         """How often each kind of fault has occurred."""
-        self.has_returned_files = False
+        self.returned_names: set[str] = set()
         """Whether a slave's output with files was delivered."""
         self.last_error: PyboincError | None = None
         # A log of the run's events, each with its virtual time.
@@ -388,7 +389,8 @@ class SimulatedProject:
                 job.is_wrong = self._runner.is_wrong(job.distinct_job, end)
                 job.changed_files = self._runner.changed_files(job.distinct_job, end)
                 data = self._runner.output(job.distinct_job, end)
-                self.has_returned_files |= data.startswith(MAGIC)
+                if data.startswith(MAGIC):
+                    self.returned_names.update(returned_files(data))
             disk.publish(self._outcome_file(job, "new"), data)
 
     def _record_failure(self, number: int) -> Failure:

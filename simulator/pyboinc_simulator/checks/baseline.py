@@ -10,6 +10,7 @@ After all other checks, :func:`check_answer_was_compared` reports if too much of
 
 from __future__ import annotations
 
+import os
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import suppress
@@ -367,9 +368,10 @@ def _without_call_side_effects(experiments: Experiments, local: SimulatedRun) ->
 
 
 def _has_results_in_files(experiments: Experiments) -> bool:
-    """Whether jobs return files, which are part of the answer whatever numbers come with them."""
+    """Whether jobs return files that are compared, whatever numbers come with them."""
     baseline = experiments.baseline
-    return baseline.answer.has_returned_files or bool(baseline.last_exit.report.files_returned)
+    of_pools = map(os.path.basename, baseline.last_exit.report.files_returned)
+    return any(map(is_compared, [*baseline.answer.returned_names, *of_pools]))
 
 
 def check_answer_was_compared(experiments: Experiments, result: CheckResult) -> None:

@@ -22,8 +22,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from pyboinc.messages.formatting import excerpt_line, shorten_list
+from pyboinc.slave.files_left import is_log_file
 from pyboinc_simulator.answers.as_lines import lines_of_output
 from pyboinc_simulator.answers.lines import ChangeKind, LineDifference, compare_lines, is_scaled
+from pyboinc_simulator.answers.returned_files import differing_files
 from pyboinc_simulator.campaign.scenario import Kind, Scenario
 from pyboinc_simulator.checks.experiments import ComparedRun, OutOfTime
 from pyboinc_simulator.checks.job_experiments import JobExperiments
@@ -96,8 +98,22 @@ def compare_probe(jobs: JobExperiments, job: int, probe: Probe) -> ComparedProbe
             "clock; if it may vary, set a tolerance"
         )
     elif compared.varying_lines:
-        return _judge_varying_output(jobs, job, probe, compared)
+        compared = _judge_varying_output(jobs, job, probe, compared)
+    if not compared.evidence:
+        _check_logs_are_unused(jobs, job, probe, differing_files(expected, result.output or b""))
     return compared
+
+
+def _check_logs_are_unused(jobs: JobExperiments, job: int, probe: Probe, names: list[str]) -> None:
+    """Mark the check as incomplete if logs among the changed files *names* reach the answer."""
+    if logs := list(filter(is_log_file, names)):
+        scenario = Scenario.of_probe(job, probe)
+        answer = jobs.experiments.attempt(scenario)
+        if answer.change is ChangeKind.VALUE:
+            jobs.experiments.mark_incomplete(
+                f"job {job} returns another {logs[0]}, and {answer.effect} when {scenario}; a file "
+                "that is named like a log is not compared, so rename it if it has results"
+            )
 
 
 def effect_on_answer(

@@ -183,3 +183,15 @@ def test_job_whose_own_file_is_too_large_blocks_no_smaller_one(bench):
         client.ask()
         assert sequences(client) == [sequence]
         client.finish(next(iter(client.tasks)), output(0))
+
+
+@pytest.mark.parametrize(("own_bytes", "cores"), [(100, 8), (50_000, 1)])
+def test_many_unfit_jobs_with_own_files_block_no_others(bench, own_bytes, cores):
+    use_large_file(bench, is_of_call=True, content=bytes(own_bytes))
+    bench.create(200, cores=cores)
+    use_large_file(bench, is_of_call=True, content=bytes(100))
+    bench.create(3)
+    client = bench.client(cpus=4)
+    limit_disk(client, 12_000)
+    client.ask()
+    assert sequences(client) == [200, 201, 202]

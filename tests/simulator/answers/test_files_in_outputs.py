@@ -18,7 +18,7 @@ from pyboinc import codec
 
 def answer_with(name: str, original: bytes | None, actual: bytes | None) -> Answer:
     change = ChangedFile(file_with(original), file_with(actual))
-    return Answer(has_returned_files=True, changed_returns={name: change})
+    return Answer(returned_names=frozenset({"a.txt"}), changed_returns={name: change})
 
 
 def test_lines_of_an_output_name_its_files_and_leave_out_logs() -> None:
@@ -55,12 +55,21 @@ def test_wrong_output_has_either_another_value_or_another_file() -> None:
 
 
 def test_missing_returned_file_is_named() -> None:
-    comparison = compare(Answer(has_returned_files=True), answer_with("job 1's a.txt", b"1", None))
+    comparison = compare(
+        Answer(returned_names=frozenset({"a.txt"})), answer_with("job 1's a.txt", b"1", None)
+    )
     assert comparison.lines == ["job 1's a.txt is missing"]
 
 
 def test_returned_file_that_varies_without_faults_is_masked() -> None:
     actual, repeat = (answer_with("job 1's a.txt", b"at 1", text) for text in (b"at 2", b"at 3"))
-    baseline = Answer(has_returned_files=True)
+    baseline = Answer(returned_names=frozenset({"a.txt"}))
     assert compare(baseline, actual).change is ChangeKind.VALUE
     assert compare(baseline, actual, [repeat]).change is ChangeKind.NONE
+
+
+def test_value_that_resembles_a_pools_output_is_compared_whole() -> None:
+    first, second = (
+        codec.encode(([1], {}, {name: []}), "the output", codec.Registry({})) for name in "ab"
+    )
+    assert lines_of_output(first) != lines_of_output(second)

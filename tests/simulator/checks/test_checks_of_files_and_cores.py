@@ -131,6 +131,47 @@ def test_returned_files_are_the_answer_of_a_master_that_prints_nothing(tmp_path:
     assert "compares the files that its jobs returned" in check_of(report, "baseline")["exercised"]
 
 
+WRITES_PICTURE = """\
+with open("plot.png", "wb") as file:
+    file.write(bytes([255, number]))
+output = number * 1.5"""
+
+
+def test_returned_pictures_are_not_said_to_be_compared(tmp_path: Path) -> None:
+    files = make_program(WRITES_PICTURE, more='outputs=["*.png"]', end="")
+    check = check_of(simulate(write_program(tmp_path, files), "--select=baseline"), "baseline")
+    assert not any("compares" in line for line in check["exercised"])
+    assert "plot.png: logs and pictures may differ between runs" in check["not_checked"]
+
+
+def test_returned_picture_does_not_make_up_for_an_answer_that_varies(tmp_path: Path) -> None:
+    end = "import random; print(sum(results.values()) + random.SystemRandom().random())"
+    files = make_program(WRITES_PICTURE, jobs=3, more='outputs=["*.png"]', end=end)
+    report = simulate(write_program(tmp_path, files), "--select=baseline,order")
+    assert "could not be compared" in str(report["findings"])
+
+
+FORGETS_ROWS = """\
+from pyboinc import pyboinc_load_checkpoint, pyboinc_save_checkpoint
+rows = []
+for row in range(pyboinc_load_checkpoint() or 0, 4):
+    rows.append(row)
+    pyboinc_save_checkpoint(row + 1)
+with open("well_log.csv", "w", encoding="ascii") as file:
+    print(rows, file=file)
+output = None"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_read", [True, False])
+def test_changed_log_counts_only_if_it_reaches_the_answer(tmp_path: Path, is_read: bool) -> None:
+    handler = "results[job.input] = " + ("job.files[0].read_text()" if is_read else "1")
+    files = make_program(FORGETS_ROWS, handler=handler, more='outputs=["*.csv"]')
+    report = simulate(write_program(tmp_path, files), "--select=baseline,checkpoint")
+    assert report["complete"] is not is_read
+    assert ("job 0 returns another well_log.csv" in str(report)) is is_read
+
+
 # ---------------------------------------------------------------- large inputs
 
 COUNTS_READS = """\

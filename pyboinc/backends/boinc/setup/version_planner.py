@@ -79,8 +79,7 @@ class VersionPlanner:
         """
         found = _find_built_versions(build_directory, self._project.app) if build_directory else {}
         built = {_with_cores(version, cores): source for version, source in found.items()}
-        moved = self._find_versions_to_move(cores, built)
-        built |= moved
+        built |= self._find_versions_to_move(cores, built)
         current = self._read_current_versions(cores)
         newest = dict(current)
         added = []
@@ -101,7 +100,8 @@ class VersionPlanner:
                 newest[version.platform] = contents
         if public_key and not newest:
             self._plan.notes.append(f"no app version yet; to add some, run: {self._advice()}")
-        self._plan_registration(sorted(self._installed.union(built)), moved)
+        successors = {_with_cores(version, cores) for version in self._find_live_versions()}
+        self._plan_registration(sorted(self._installed.union(built)), successors & built.keys())
         if self._registered is not None:
             self._plan_core_retirements(self._registered, cores)
             self._plan_retirements(list(newest.values()))

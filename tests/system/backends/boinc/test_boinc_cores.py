@@ -6,6 +6,7 @@ The project is a stand-in with a real database, whose ``world`` plays the daemon
 
 from __future__ import annotations
 
+import shutil
 from collections.abc import Callable
 from pathlib import Path
 
@@ -117,6 +118,15 @@ def test_released_app_version_gets_no_job_with_several_cores(harness: BoincHarne
     harness.call(0, cores=2)
     with pytest.raises(ConfigurationError, match=r"has several cores, .* too old: 1\.1/"):
         harness.submit()
+
+
+def test_same_build_is_offered_again_when_the_cores_change_back(project: StandIn, tmp_path) -> None:
+    built = tmp_path / "built"
+    shutil.copytree(project.root / "apps", built / "apps")
+    for cores, plan_class in ((4, "pyboinc_mt4"), (1, "")):
+        result = run_setup(project, "--apps", built, "--cores", cores)
+        assert result.exit_code == 0, result.output
+        assert active_versions(project) == [(100, plan_class)]
 
 
 def test_app_versions_follow_every_change_of_the_cores(project: StandIn) -> None:
