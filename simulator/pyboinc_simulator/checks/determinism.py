@@ -6,6 +6,8 @@ a quorum of 2 or more.  The files that a job returns must have the same bytes.
 
 from __future__ import annotations
 
+import time
+
 from pyboinc.messages.formatting import pluralize
 from pyboinc_simulator.answers.returned_files import differing_files, returned_files
 from pyboinc_simulator.campaign.scenario import Event, Kind, Scenario
@@ -17,6 +19,7 @@ from pyboinc_simulator.probes.probe import Probe, SlaveStep, Trait
 NAME = "determinism"
 
 _HASH_SEEDS_TRIED = 2  # a small set may have the same order under two seeds
+_COARSEST_TIME_STAMP_SECONDS = 2.0  # as in a zip file
 
 _CAUSES: dict[tuple[str, ...], tuple[str, str]] = {
     (): (
@@ -96,6 +99,8 @@ def _disagreeing_outputs(
 ) -> tuple[bytes, bytes] | None:
     """Return two outputs of *job* that a quorum would not accept together, if any are found."""
     first = jobs.output_of(job)
+    if returned_files(first):
+        _wait_for_other_time_stamps(jobs.experiments)
     for shift in range(1, 1 + _HASH_SEEDS_TRIED):
         result = jobs.probe(job, probe._replace(hash_seed_shift=shift))
         if (second := result.output) is None:
@@ -104,6 +109,13 @@ def _disagreeing_outputs(
         if not jobs.agree(first, second):
             return first, second
     return _outputs_with_dated_files(jobs, job) if result.observed(SlaveStep.CLOCK) else None
+
+
+def _wait_for_other_time_stamps(experiments: Experiments) -> None:
+    """Let real time pass since the baseline, because libraries do not see a fake clock."""
+    passed = time.monotonic() - experiments.baseline_ended_at
+    with experiments.outside_budget():
+        time.sleep(max(0.0, _COARSEST_TIME_STAMP_SECONDS - passed))
 
 
 def _outputs_with_dated_files(jobs: JobExperiments, job: int) -> tuple[bytes, bytes] | None:

@@ -156,6 +156,7 @@ class Experiments:
         campaign.watchdog.max_jobs = None
         with self.debugging(options.select == ("baseline",) and options.scenario is None):
             self.baseline = campaign.baseline()
+        self.baseline_ended_at = time.monotonic()
         # The experiments take about as long as the baseline, so further notices would add nothing.
         campaign.watchdog.stop_notifying()
         self.not_compared: dict[str, str] = {}
