@@ -350,6 +350,10 @@ class ArchiveBuilder:
         files_of_this_call = {name for name, path in named_files.items() if use_counts[path] == 1}
         outputs = list(self.settings.outputs)
         roots = packing.output_roots(self.function)
+        for name in trial_files.overwritten_unread(self.function, local.output):
+            path = os.path.join(self.function.program.job_directory, name)
+            if packing.matches_outputs(path, roots, outputs):
+                reads.pop(name, None)
         named_reads = (path for name, path in named_files.items() if name in reads)
         needs = Needs(
             outputs=outputs,

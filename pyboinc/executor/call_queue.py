@@ -109,7 +109,7 @@ class CallQueue:
         """Whether the arguments of a call that goes to another computer name the file *path*."""
         return False
 
-    def has_new_included_files(self, needs: Needs) -> bool:
+    def has_new_included_files(self, archive: str, needs: Needs) -> bool:
         """Whether ``include`` now matches more files than a host's job with *needs* was sent."""
         return False  # for local calls, those files count towards the version of the function
 
@@ -185,8 +185,10 @@ class VolunteerCallQueue(CallQueue):
     def is_named_by_calls(self, path: str) -> bool:
         return path in self._builder.function.encoder.use_counts
 
-    def has_new_included_files(self, needs: Needs) -> bool:
-        return bool(needs.included_files) and not self._included_inputs <= set(needs.included_files)
+    def has_new_included_files(self, archive: str, needs: Needs) -> bool:
+        # A first `include` is usually for calls that have failed, and changes no other result.
+        may_matter = bool(needs.included_files) or self._builder.reports.has_lacked_files(archive)
+        return may_matter and not self._included_inputs <= set(needs.included_files)
 
     def earlier_warnings(self, archive: str) -> list[str]:
         return self._builder.reports.stored(archive)

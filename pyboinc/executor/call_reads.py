@@ -59,6 +59,8 @@ class DependencyKind(Enum):
     COMMAND_DIRECTORY = "started in "
     PACKAGE = "the package "
     PROGRAM = "the program "
+    # Never stored: it only describes why a result is outdated; see updated_files.py.
+    UPDATED = "$ a file that is updated: "
     ARGUMENTS = "$ the program's arguments"
     WORKING_DIRECTORY = "$ the working directory"
     # What earlier calls read in the same worker process, which may have kept it in memory.  The
@@ -139,6 +141,7 @@ _READ_KINDS = {
 _CHANGE_PHRASES = {
     DependencyKind.PATTERN: "{name} were changed",
     DependencyKind.WRITTEN: "{subject} is not as the last run left it",
+    DependencyKind.UPDATED: "one function writes {subject} and another changes it in place",
     DependencyKind.OPENED: "{subject} was changed",
     DependencyKind.UNOPENED: "{subject} was changed",
     DependencyKind.PRESENT: "{subject}, which C code or a subprocess may have read, was changed",

@@ -7,20 +7,18 @@ which reuses the results repeats them.
 
 from __future__ import annotations
 
-import glob
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from pyboinc.analysis.send_policy import is_pyboinc_file
+from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.executor.archive_for_volunteers import Needs, matches_outputs, output_roots
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.messages.formatting import excerpt_line, shorten_list
 from pyboinc.os_support import disk
-from pyboinc.slave.calls.file_report import FileReport
-from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
+from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import warning_in
 
 _MAX_NAMES_SHOWN = 3
@@ -42,6 +40,9 @@ class HostReports:
                 warnings[kind] = self._path_of(kind, archive).read_text("utf-8")
         return self._not_given_yet(warnings)
 
+    def has_lacked_files(self, archive: str) -> bool:
+        return self._path_of("lacked", archive).exists()
+
     def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
         """Return the new warnings about a trial, whose local call has *removed* these files."""
         return self._store(archive, self._changes_not_returned(stderr, removed))
@@ -52,9 +53,9 @@ class HostReports:
         """Return the new warnings about a job that has run *calls*, and written *stderr*."""
         report = FileReport.read(stderr)
         warnings = self._changes_not_returned(stderr, [*report.removed] if needs.outputs else [])
-        is_known = "lacked" in self._kinds_given and self._path_of("lacked", archive).exists()
+        is_known = "lacked" in self._kinds_given and self.has_lacked_files(archive)
         if report.searched and calls and not is_known:
-            lacked = sorted(self._files_lacked(needs, calls, [*report.searched]))
+            lacked = self._files_lacked(needs, calls, report.searched)
             if lacked:
                 warnings["lacked"] = (
                     "has searched for files on a host that lacked "
@@ -76,42 +77,22 @@ class HostReports:
         return warnings
 
     def _files_lacked(
-        self, needs: Needs, calls: Sequence[VolunteerCall], patterns: Sequence[str]
-    ) -> Iterator[str]:
-        """Yield the names of what matches the *patterns* here, but was not on the host."""
-        directory = self._function.program.job_directory
+        self, needs: Needs, calls: Sequence[VolunteerCall], patterns: Iterable[str]
+    ) -> list[str]:
+        """Return the names of what matches the *patterns* here, but was not on the host."""
+        program = self._function.program
         roots = output_roots(self._function)
+        named = (path for call in calls for path in call.files)
+        sent = [path for path in named if needs.sends_named_file(path, roots)]
+        sent += [*needs.reads, *needs.output_folders]
         returned_before = max(call.returned_before for call in calls)
 
-        def is_input(file: str) -> bool:
-            if matches_outputs(file, roots, needs.outputs):
-                return RETURNED_PATHS.is_among_first(returned_before, file)
-            return not is_pyboinc_file(relative_name(file, directory), Path(file))
+        def is_input(path: str) -> bool:
+            is_from_earlier_call = RETURNED_PATHS.is_among_first(returned_before, path)
+            return is_from_earlier_call or not matches_outputs(path, roots, needs.outputs)
 
-        for path in set(self._matches(patterns)) - self._paths_sent(needs, calls):
-            if any(map(is_input, _files_at(path))):
-                yield relative_name(path, directory)
-
-    def _paths_sent(self, needs: Needs, calls: Sequence[VolunteerCall]) -> set[str]:
-        """Return the paths of the files and directories that the host of *calls* has had."""
-        program = self._function.program
-        roots = output_roots(self._function)
-        names = *needs.reads, *needs.output_folders, *program.sources
-        paths = {absolute_path(name, program.job_directory) for name in names}
-        named = (path for call in calls for path in call.files)
-        paths |= {path for path in named if needs.sends_named_file(path, roots)}
-        return paths | {str(parent) for path in paths for parent in Path(path).parents}
-
-    def _matches(self, patterns: Sequence[str]) -> Iterator[str]:
-        """Yield the paths that match, in the directories whose files a host is told about."""
-        program = self._function.program
         directories = program.job_directory, program.working_directory
-        prefixes = tuple(os.path.join(glob.escape(directory), "") for directory in directories)
-        for pattern in patterns:
-            absolute = absolute_path(pattern, glob.escape(program.job_directory))
-            if absolute.startswith(prefixes):
-                with suppress(ValueError):  # it has a null character
-                    yield from map(os.path.normpath, glob.iglob(absolute, recursive=True))
+        return find_missed_files(directories, patterns, sent, is_input)
 
     def _store(self, archive: str, warnings: dict[str, str]) -> list[str]:
         texts = {}
@@ -131,11 +112,3 @@ class HostReports:
 
     def _path_of(self, kind: str, archive: str) -> Path:
         return Path(self._function.state_directory, "parts", f"{kind}-{archive}")
-
-
-def _files_at(path: str) -> Iterator[str]:
-    """Yield *path* if it is a file, and the files below it if it is a directory."""
-    if not os.path.isdir(path):
-        yield path
-    for directory, _, names in os.walk(path):
-        yield from (os.path.join(directory, name) for name in names)

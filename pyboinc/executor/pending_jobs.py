@@ -22,6 +22,7 @@ used.
 from __future__ import annotations
 
 import math
+import os
 import sys
 import time
 from collections.abc import Sequence
@@ -107,6 +108,7 @@ class PendingJobs:
         the sequence of the last job that may have run at the same time."""
         self._spot_check_jobs: dict[CallQueue, int] = {}
         self._serial_queues: set[CallQueue] = set()  # those whose jobs must run one by one
+        self._queues_with_repeated_update: set[CallQueue] = set()
         self._failed_jobs: set[int] = set()
         self._outputs: dict[int, JobOutput] = {}
         """The outputs of finished jobs, for calls that the program may still submit.  An output is
@@ -174,10 +176,22 @@ class PendingJobs:
         for call in calls:
             queue.enqueue(call)
 
+    def _warn_of_repeated_update(self, queue: CallQueue, call: PoolCall) -> None:
+        """Warn if *call*, which is about to be computed, finds its own earlier change in a file."""
+        path = self.earlier.find_repeated_update(call.key)
+        if path and queue not in self._queues_with_repeated_update:
+            self._queues_with_repeated_update.add(queue)
+            self._batch.warn_once(
+                f"{queue.name}() is recomputed, but {os.path.relpath(path)} still has the changes "
+                "of the last run, because the call that wrote it first is cached: results may be "
+                "wrong; run once with PYBOINC_FRESH=1"
+            )
+
     def _try_to_reuse(self, queue: CallQueue, call: PoolCall) -> bool:
         """Attach *call* to an earlier job or a spot check; return False if it needs a new job."""
         earlier = self._claim(queue, call)
         if earlier is None:
+            self._warn_of_repeated_update(queue, call)
             return queue.matcher.postpone(call)
         if not call.start():
             return True
@@ -215,12 +229,12 @@ class PendingJobs:
                 "files on their hosts are recomputed"
             )
             return False
-        if queue.has_new_included_files(needs):
+        archive = self._directory.spool.call(sequence).bundle
+        if queue.has_new_included_files(archive, needs):
             self._batch.show_note_once(
                 f"the setting include matches new files: calls of {queue.name}() are recomputed"
             )
             return False
-        archive = self._directory.spool.call(sequence).bundle
         for warning in queue.earlier_warnings(archive):
             self._batch.warn_once(warning)
         return True

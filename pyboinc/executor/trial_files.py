@@ -96,6 +96,19 @@ def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Dige
     }
 
 
+def overwritten_unread(function: FunctionForVolunteers, output: JobOutput) -> set[str]:
+    """Return the files that a local trial has written without reading them.
+
+    They may be among its reads all the same: a library such as Pillow looks whether they exist.
+    """
+    overlaid = function.live.runner.writable_directories
+    return {
+        function.program.recorded_name(os.path.join(overlaid[change.root], change.name))
+        for change in output.file_changes
+        if change.kind == "file" and change.basis in ("none", "existence")
+    }
+
+
 def unsent_inputs(
     archive: VolunteerArchive, calls: Sequence[VolunteerCall], output: JobOutput
 ) -> list[str]:
@@ -106,6 +119,11 @@ def unsent_inputs(
         reads.update(inputs_to_send(split_writes(record.reads)[0]))
     unsent = reads - archive.needs.reads.keys() - archive.named_files(calls)
     # Without private files, a trial leaves its own files behind.
-    written = {dependency_of(name).subject for name in output.real_writes(0)}
+    written = {
+        dependency_of(name).subject
+        for position in range(len(output.records))
+        for name in output.real_writes(position)
+    }
+    written |= overwritten_unread(function, output)
     paths, _refused = files_to_send(function, unsent - written, included=())
     return sorted(paths)

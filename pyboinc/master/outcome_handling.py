@@ -11,10 +11,13 @@ an edited program has made its calls again; ``program.call_of()`` converts a seq
 from __future__ import annotations
 
 import inspect
+import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from typing import Any
+from zipfile import ZipFile
 
+from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.backends import Failure, Job
 from pyboinc.backends.attempts import INCONCLUSIVE, SUCCESS
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
@@ -23,11 +26,15 @@ from pyboinc.jobdir.compact import HandledOutcome
 from pyboinc.jobdir.output_files import files_of_job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.doubled_results import DoubledResultsCheck
-from pyboinc.messages.formatting import excerpt_line, pluralize
+from pyboinc.messages.formatting import excerpt_line, pluralize, shorten_list
 from pyboinc.reuse.handler_log import HandlerRecorder
+from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import warning_in
+from pyboinc.slave.output_files import is_declared
 
 Handler = Callable[..., object]
+
+_MAX_NAMES_SHOWN = 3
 
 _MAX_WARNING_CHARACTERS = 400
 
@@ -51,6 +58,7 @@ class OutcomeHandling:
         self._directory = self.batch.directory
         self._wants_job = wants_job(self.handle_result)
         self._new_outputs = 0
+        self._has_warned_of_missed_files = False
 
     def replay(self) -> None:
         """Handle the outcomes that earlier runs handled in this phase, in the same order."""
@@ -100,6 +108,7 @@ class OutcomeHandling:
             self.doubled_results.before_new_result()
             if file.kind == OUTPUT:
                 self._warn_of_unused_files(file)
+                self._warn_of_missed_files(file)
             else:
                 self._mention_files_in_quorum(outcome)
         self._call_handler(file, outcome)
@@ -127,16 +136,43 @@ class OutcomeHandling:
         is_examined = archives.outputs or self._new_outputs.bit_count() == 1
         if archives.has_warned_of_files_left or not is_examined:
             return
-        # Earlier attempts may have run with other outputs.
-        attempts = batch.backend.describe(file.job_name)
-        for attempt in [each for each in attempts if each.outcome == SUCCESS][-1:]:
-            if warning := warning_in(attempt.stderr):
-                archives.has_warned_of_files_left = True
-                index = self._directory.program.call_of(file.sequence)
-                # Not `warn_once`: the simulator looks at every job itself.
-                text = excerpt_line(warning, _MAX_WARNING_CHARACTERS)
-                batch.show_note_once(f"job {index} {text}")
-                return
+        if warning := warning_in(self._stderr_of(file)):
+            archives.has_warned_of_files_left = True
+            index = self._directory.program.call_of(file.sequence)
+            # Not `warn_once`: the simulator looks at every job itself.
+            batch.show_note_once(f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}")
+
+    def _warn_of_missed_files(self, file: OutcomeFile) -> None:
+        """Warn if a job with files of its own has searched for files that it did not get."""
+        digest = self._directory.spool.call(file.sequence).bundle
+        listed = self._directory.archives.listed_files(digest)
+        if self._has_warned_of_missed_files or not any(each.is_of_call for each in listed.large):
+            return
+        patterns = FileReport.read(self._stderr_of(file)).searched
+        if not patterns:
+            return
+        with ZipFile(self._directory.bundle_path(digest)) as archive:
+            sent = [*archive.namelist(), *(each.name for each in listed.large)]
+        root = str(self._directory.path)
+        missed = find_missed_files(
+            [root],
+            patterns,
+            sent,
+            lambda path: not is_declared(os.path.relpath(path, root), listed.outputs),
+        )
+        if missed:
+            self._has_warned_of_missed_files = True
+            index = self._directory.program.call_of(file.sequence)
+            self.batch.warn_once(
+                f"job {index} has searched for files, but did not get "
+                f"{excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN))}, so its result may be "
+                "wrong; name all the files that a call needs in its include"
+            )
+
+    def _stderr_of(self, file: OutcomeFile) -> str:
+        """Return the stderr of the last success; earlier ones may have run with other settings."""
+        attempts = self.batch.backend.describe(file.job_name)
+        return next((each.stderr for each in reversed(attempts) if each.outcome == SUCCESS), "")
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
         calls = self.batch.calls

@@ -33,6 +33,7 @@ if TYPE_CHECKING:  # the module typing takes longer to import than all of this
     from collections.abc import Sequence
 
     from pyboinc.slave.boinc_api import Task
+    from pyboinc.slave.file_report import FileSearches
 
 PROGRAM_DIRECTORY = "program"  # in a slot; the archive is unpacked there
 
@@ -47,11 +48,13 @@ def run(program: SlaveProgram) -> int:
     ending = "ended"
     instance = slave.current()
     given: set[str] = set()
+    searches = None
     beside_slave = stamps_of_files(program.directory) if program.outputs else {}
     try:
         os.makedirs(instance.working_directory, exist_ok=True)  # already exists after a restart
         os.chdir(instance.working_directory)
         given = place_data(program, instance.working_directory)
+        searches = _observe_searches(program, instance.working_directory)
         try:
             program.execute()
         finally:
@@ -72,6 +75,8 @@ def run(program: SlaveProgram) -> int:
         status = 1
     _run_exitfuncs()
     stdout.flush_with_tail()
+    if status == 0 and searches is not None:
+        searches.report().write()
     if status == 0 and program.large_files:
         status = _check_inputs_again(program)
     if status == 0 and not program.runs_calls:  # a pool's job returns files with each call
@@ -83,6 +88,18 @@ def run(program: SlaveProgram) -> int:
     if instance.task is not None and status == 0:
         instance.task.finish_successfully()
     return status
+
+
+def _observe_searches(program: SlaveProgram, working_directory: str) -> FileSearches | None:
+    """If the job's call has named files, observe where the job searches for further ones."""
+    if program.runs_calls or not any(file.is_of_call for file in program.large_files):
+        return None
+    from pyboinc.slave.file_report import FileSearches
+
+    roots = os.path.realpath(working_directory), os.path.abspath(program.directory)
+    searches = FileSearches({root: root for root in roots})
+    searches.install()
+    return searches
 
 
 def _check_inputs_again(program: SlaveProgram) -> int:

@@ -295,3 +295,20 @@ def test_invalid_setting_gets_one_line(tmp_path, setting, message):
     line, location = run.stderr.splitlines()
     assert message in line
     assert "app_master.py, line" in location
+
+
+@pytest.mark.parametrize(("pattern", "is_reported"), [("*.txt", True), ("a.*", False)])
+def test_search_beside_a_calls_own_file_is_reported_if_it_misses_one(
+    tmp_path, pattern, is_reported
+):
+    body = f"result = len(list(Path(f'sample{{number}}').glob({pattern!r})))"
+    workdir = program(tmp_path, body, of_call="include=[f'sample{number}/a.txt']")
+    for name in ("sample0/a.txt", "sample1/a.txt", "sample1/b.txt"):
+        (workdir / name).parent.mkdir(exist_ok=True)
+        (workdir / name).write_text(name)
+    run = workdir.run()
+    assert run.code == 0, run.stderr
+    assert ("has searched for files" in run.stderr) is is_reported
+    assert (
+        "job 1 has searched for files, but did not get sample1/b.txt" in run.stderr
+    ) is is_reported

@@ -447,11 +447,12 @@ def test_search_that_misses_no_input_causes_no_warning(tmp_path):
 
 @pytest.mark.slow
 def test_following_the_advice_recomputes_the_call_that_lacked_files(tmp_path):
-    workdir = script_with_odd_call(tmp_path, "return len(glob.glob('data/*.csv'))")
-    assert "give the pool include=['data']" in run(workdir, "fit.py").stderr
-    source = workdir / "fit.py"
-    source.write_text(source.read_text().replace("data/sent.csv", "data"))
-    ran = run(workdir, "fit.py")
+    statement = "return len(glob.glob('*.csv'))"
+    workdir = script(tmp_path, ONLY_THE_MIDDLE_CALL.format(statement), "", "range(4)")
+    (workdir / "a.csv").write_text("1")
+    (workdir / "b.csv").write_text("2")
+    assert "give the pool include=['a.csv']" in run(workdir, "fit.py").stderr
+    ran = run(workdir, "fit.py", PYBOINC_INCLUDE="*.csv")
     assert "lacked" not in ran.stderr
     assert ran.stdout == "[0, 1, 2, 3]\n"
 
@@ -461,3 +462,14 @@ def test_files_that_are_returned_again_do_not_crowd_out_others():
     for number in range(5_000):
         RETURNED_PATHS.add(f"{number % 500}.txt")
     assert "gain.txt" in RETURNED_PATHS.latest_of_first(len(RETURNED_PATHS))
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_output_of_an_earlier_run_is_no_input_if_a_library_only_looks_for_it(tmp_path):
+    body = "name = f'{argument}.out'; os.path.exists(name); open(name, 'w+b').close()"
+    workdir = script(tmp_path, body, "outputs=['*.out']")
+    for number in range(3):
+        (workdir / f"{number}.out").write_text("from an earlier run")
+    run(workdir, "fit.py")
+    assert [(workdir / f"{number}.out").read_text() for number in range(3)] == [""] * 3

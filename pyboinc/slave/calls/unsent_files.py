@@ -8,7 +8,6 @@ judged here, so they are collected for a ``FileReport``.
 from __future__ import annotations
 
 import os
-import sys
 from contextlib import contextmanager, suppress
 from functools import wraps
 from hashlib import sha256
@@ -18,8 +17,8 @@ from typing import Any, Callable, Iterator
 
 from pyboinc import file_events
 from pyboinc.errors import SlaveError
+from pyboinc.slave.file_report import FileReport, FileSearches, calling_frame
 
-from .file_report import FileReport
 from .portable_paths import relative_name
 
 UNSENT_FILES_ATTACHMENT = "unsent files"
@@ -28,8 +27,6 @@ UNSENT_FILES_ATTACHMENT = "unsent files"
 _HASH_BYTES = 8
 _AUDITED_LOOKUPS = file_events.OPEN, file_events.DATABASE, file_events.LIST
 _REMOVALS = file_events.REMOVE, file_events.RENAME, file_events.REMOVE_TREE
-# These list the directories of sys.path, in search of modules rather than data.
-_MODULE_FINDERS = "importlib", "_frozen_importlib", "pkgutil", "pkg_resources"
 # These functions raise no audit event (see sys.addaudithook), so they are wrapped.  Wrapping
 # ``os.stat`` alone is not enough: on some systems and versions, the others do not call it.
 _OTHER_LOOKUPS = (
@@ -59,10 +56,8 @@ class UnsentFiles:
         # so.
         self._missed: dict[str, TracebackType | None] = {}
         self._created: set[str] = set()
-        self._prefix = os.path.join(root or directory, "")
+        self._searches = FileSearches({root or directory: directory})
         self._is_in_call = False
-        self._has_seen_glob = False
-        self._searched: set[str] = set()
         self._removed: set[str] = set()
         self._removed_by_call: set[str] = set()
 
@@ -100,7 +95,7 @@ class UnsentFiles:
 
     def report(self) -> FileReport:
         removed = [relative_name(path, self._directory) for path in self._removed]
-        return FileReport(self._searched, removed)
+        return self._searches.report(removed)
 
     def _wrap_lookup(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a wrapper of *function* that reports the path in its first argument."""
@@ -123,29 +118,11 @@ class UnsentFiles:
             self._on_lookup(event.path, creates=bool(event.flags & os.O_CREAT))
         if not self._is_in_call:
             return
-        if event.operation == file_events.MATCH:
-            self._has_seen_glob = True
-            self._on_search(event.path)
-        elif event.operation == file_events.LIST and self._is_listing_for_call():
-            self._on_search(os.path.join(file_events.escape_wildcards(event.path), "*"))
-        elif event.operation in _REMOVALS and self._is_users(event.path):
+        self._searches.on_file_event(event)
+        if event.operation in _REMOVALS and self._is_users(event.path):
             # A file that is written again is not removed in the end, but a directory's others are.
             is_tree = event.operation == file_events.REMOVE_TREE
             (self._removed if is_tree else self._removed_by_call).add(event.path)
-
-    def _is_listing_for_call(self) -> bool:
-        """Whether a directory is listed for the call's own use, not for an import or a pattern."""
-        caller = _caller()
-        module = str(caller.f_globals.get("__name__"))
-        is_glob = module.startswith(("glob", "pathlib")) and caller.f_code.co_name != "iterdir"
-        return not (module.startswith(_MODULE_FINDERS) or (is_glob and self._has_seen_glob))
-
-    def _on_search(self, pattern: str) -> None:
-        # The directory's own name may or may not have been escaped.
-        for escape in (file_events.escape_wildcards, str):
-            if pattern.startswith(escape(self._prefix)):
-                self._searched.add(relative_name(pattern, escape(self._directory)))
-                return
 
     def _is_users(self, path: str) -> bool:
         with suppress(ValueError):  # no usable path, or one on another drive
@@ -158,18 +135,10 @@ class UnsentFiles:
         if creates:
             self._created.add(path)
         elif path not in self._missed and not _exists(path):
-            caller = _caller()
+            caller = calling_frame()
             # Ignore the import system, which looks for files while it searches sys.path.
             if not caller.f_code.co_filename.startswith("<frozen importlib"):
                 self._missed[path] = _traceback_to(caller)
-
-
-def _caller() -> FrameType:
-    """Return the innermost frame outside this module and ``file_events``."""
-    frame = sys._getframe()
-    while frame.f_back and frame.f_globals.get("__name__") in (__name__, file_events.__name__):
-        frame = frame.f_back
-    return frame
 
 
 def _exists(path: str) -> bool:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from pyboinc.slave.calls.file_report import FileReport
+from pyboinc.slave.file_report import FileReport
 
 
 def through_stderr(capsys, report):
@@ -33,4 +33,4 @@ def test_patterns_that_are_too_many_or_too_slow_are_widened(capsys, patterns):
     ids=["empty", "deep", "list", "unknown key", "number as pattern", "number as list"],
 )
 def test_malformed_report_counts_as_none(text):
-    assert FileReport.read(f"files that the calls have used: {text}") == FileReport()
+    assert FileReport.read(f"files that the job has used: {text}") == FileReport()

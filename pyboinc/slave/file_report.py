@@ -1,0 +1,116 @@
+"""Reports where a job has searched for files, and which of the user's files it has removed.
+
+A host has only some of the user's files, so it cannot tell whether a ``glob`` has missed one.  It
+writes a line to the job's stderr instead, and the user's computer compares that with the real
+files (``analysis/missed_files.py``).
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import posixpath
+import sys
+from contextlib import suppress
+from types import FrameType
+from typing import Collection, Mapping, NamedTuple
+
+from pyboinc import file_events
+
+_PREFIX = "files that the job has used: "
+_MAX_CHARACTERS = 1_500  # of the patterns; only the end of a job's stderr is stored
+_MAX_REMOVED = 3
+
+# These list the directories of sys.path, in search of modules rather than data.
+_MODULE_FINDERS = "importlib", "_frozen_importlib", "pkgutil", "pkg_resources"
+
+
+class FileReport(NamedTuple):
+    """Glob patterns and file names, relative to the job directory."""
+
+    searched: Collection[str] = ()
+    removed: Collection[str] = ()
+
+    def write(self) -> None:
+        if not (self.searched or self.removed):
+            return
+        patterns = sorted(set(map(_with_one_recursion, self.searched)))
+        if len(json.dumps(patterns)) > _MAX_CHARACTERS:
+            patterns = [_everything_below(patterns)]
+        report = {"searched": patterns, "removed": sorted(self.removed)[:_MAX_REMOVED]}
+        # The user's function may have closed stderr, replaced it, or set it to None.
+        with suppress(AttributeError, OSError, ValueError):
+            sys.stderr.write(f"{_PREFIX}{json.dumps(report)}\n")
+
+    @classmethod
+    def read(cls, stderr: str) -> FileReport:
+        """Return the report in a host's untrusted *stderr*; an empty one if there is none."""
+        _, found, rest = stderr.rpartition(_PREFIX)
+        with suppress(ValueError, TypeError, RecursionError):
+            report = cls(**json.loads(rest.partition("\n")[0] if found else ""))
+            is_small = len(json.dumps(report.searched)) <= _MAX_CHARACTERS
+            if is_small and all(type(name) is str for names in report for name in names):
+                return report._replace(searched=list(map(_with_one_recursion, report.searched)))
+        return cls()
+
+
+class FileSearches:
+    """Collects the glob patterns and directory listings of a job.
+
+    Only those below the keys of *directories* count.  Each value is the directory that stands for
+    the user's job directory there.
+    """
+
+    def __init__(self, directories: Mapping[str, str]) -> None:
+        self._directories = directories
+        self._has_seen_glob = False
+        self._patterns: set[str] = set()
+
+    def install(self) -> None:
+        file_events.add_hook(self.on_file_event, file_events.MATCH, file_events.LIST)
+
+    def report(self, removed: Collection[str] = ()) -> FileReport:
+        return FileReport(self._patterns, removed)
+
+    def on_file_event(self, event: file_events.FileEvent) -> None:
+        if event.operation == file_events.MATCH:
+            self._has_seen_glob = True
+            self._add(event.path)
+        elif event.operation == file_events.LIST and self._is_listing_for_job():
+            self._add(os.path.join(file_events.escape_wildcards(event.path), "*"))
+
+    def _is_listing_for_job(self) -> bool:
+        """Whether a directory is listed for the job's own use, not for an import or a pattern."""
+        caller = calling_frame()
+        module = str(caller.f_globals.get("__name__"))
+        is_glob = module.startswith(("glob", "pathlib")) and caller.f_code.co_name != "iterdir"
+        return not (module.startswith(_MODULE_FINDERS) or (is_glob and self._has_seen_glob))
+
+    def _add(self, pattern: str) -> None:
+        for root, directory in self._directories.items():
+            # The name of the directory itself may or may not have been escaped.
+            for escape in (file_events.escape_wildcards, str):
+                if pattern.startswith(os.path.join(escape(root), "")):
+                    relative = os.path.relpath(pattern, escape(directory))
+                    self._patterns.add(relative.replace(os.sep, "/"))
+                    return
+
+
+def calling_frame() -> FrameType:
+    """Return the innermost frame outside the modules that observe file events."""
+    observers = __name__, file_events.__name__, f"{__package__}.calls.unsent_files"
+    frame = sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__") in observers:
+        frame = frame.f_back
+    return frame
+
+
+def _with_one_recursion(pattern: str) -> str:
+    """Widen a *pattern* with several ``**``, which could take very long to match."""
+    return pattern if pattern.count("**") < 2 else _everything_below([pattern])
+
+
+def _everything_below(patterns: Collection[str]) -> str:
+    """Return one pattern that matches everything that the *patterns* match."""
+    directories = [posixpath.dirname(pattern.partition("**")[0]) for pattern in patterns]
+    return posixpath.join(posixpath.commonpath(directories), "**")

@@ -1,0 +1,70 @@
+"""Tests pipelines in which one function changes, in place, the files that another has written."""
+
+import sys
+
+import pytest
+from masters import Workdir
+
+from pyboinc.executor.updated_files import FileWrite, find_updates
+
+PIPELINE = """
+import os
+from pathlib import Path
+from pyboinc import {pool} as Pool
+
+def make(number):
+    Path(f"{{number}}.txt").write_text(str(number))
+    return f"{{number}}.txt"
+
+def scale(name):
+    value = int(Path(name).read_text()) * {factor}
+    Path(name).write_text(str(value))
+    return value
+
+if __name__ == "__main__":
+    with Pool(2) as pool:
+        names = list(pool.map(make, (1, 2, 3)))
+        print(list(pool.map(scale, names)), flush=True)
+        {end}
+"""
+
+pools = pytest.mark.parametrize("pool", ["Executor", "ProcessPoolExecutor"])
+
+
+def run_pipeline(path, pool, factor, end=""):
+    workdir = Workdir(path, {"fit.py": PIPELINE.format(pool=pool, factor=factor, end=end)})
+    return workdir.run(command=[sys.executable, "fit.py"])
+
+
+@pytest.mark.slow
+@pools
+def test_edited_second_stage_starts_from_the_files_of_the_first(tmp_path, pool):
+    for factor in (2, 3, 3, 5):
+        run = run_pipeline(tmp_path, pool, factor)
+        assert run.stdout == f"{[factor, 2 * factor, 3 * factor]}\n", run.stderr
+        assert (tmp_path / "3.txt").read_text() == str(3 * factor)
+    assert "and another changes it in place" in run.stderr
+
+
+@pytest.mark.slow
+@pools
+def test_resumed_pipeline_is_reused_and_warns_only_if_a_change_is_repeated(tmp_path, pool):
+    kill = "os.kill(os.getpid(), 9)"
+    run_pipeline(tmp_path, pool, 2, kill)
+    resumed = run_pipeline(tmp_path, pool, 2, kill)
+    assert resumed.stdout == "[2, 4, 6]\n"
+    assert "recomputed" not in resumed.stderr
+    edited = run_pipeline(tmp_path, pool, 3, kill)
+    assert edited.stderr.count("still has the changes of the last run") == 1
+
+
+@pytest.mark.parametrize(
+    ("writes", "is_found"),
+    [
+        pytest.param([("f", b"1", True), ("g", b"2", True)], True, id="pipeline"),
+        pytest.param([("f", b"1", True), ("g", b"2", False)], False, id="scratch file"),
+        pytest.param([("f", b"1", True), ("f", b"2", True), ("g", b"3", True)], False, id="shared"),
+    ],
+)
+def test_only_a_change_to_one_calls_file_is_an_update(writes, is_found):
+    assert bool(list(find_updates(FileWrite("a", *write) for write in writes))) is is_found
