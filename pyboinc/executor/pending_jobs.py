@@ -176,9 +176,8 @@ class PendingJobs:
         for call in calls:
             queue.enqueue(call)
 
-    def _warn_of_repeated_update(self, queue: CallQueue, call: PoolCall) -> None:
-        """Warn if *call*, which is about to be computed, finds its own earlier change in a file."""
-        path = self.earlier.find_repeated_update(call.key)
+    def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
+        path = self.earlier.find_repeated_update(output, position)
         if path and queue not in self._queues_with_repeated_update:
             self._queues_with_repeated_update.add(queue)
             self._batch.warn_once(
@@ -191,7 +190,6 @@ class PendingJobs:
         """Attach *call* to an earlier job or a spot check; return False if it needs a new job."""
         earlier = self._claim(queue, call)
         if earlier is None:
-            self._warn_of_repeated_update(queue, call)
             return queue.matcher.postpone(call)
         if not call.start():
             return True
@@ -460,6 +458,8 @@ class PendingJobs:
         elif call.is_spot_check:
             self._finish_spot_check(queue, output, position)
         else:
+            if not call.is_reused:
+                self._warn_of_repeated_update(queue, output, position)
             if output.records:
                 _show_printed(output.records[position], call.is_reused)
             if position in output.exceptions:

@@ -25,6 +25,8 @@ class FileWrite(NamedTuple):
     key: bytes
     may_be_update: bool
     """False if the call is known to have replaced the file without looking at it."""
+    call: tuple[int, int] = (0, 0)
+    """The sequence of the call's job, and its position there."""
 
 
 def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, bool]:
