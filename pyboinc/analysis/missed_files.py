@@ -6,6 +6,7 @@ import glob
 import os
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from pathlib import Path
 
 from pyboinc.analysis.send_policy import is_pyboinc_file
@@ -24,30 +25,58 @@ def find_missed_files(
     these are searched.  A file counts if *is_input* is true of its path, unless it is Python code.
     """
     job_directory = directories[0]
-    sent_paths = {Path(absolute_path(name, job_directory)) for name in sent}
-    sent_paths |= {parent for path in sent_paths for parent in path.parents}
+    sent_paths: set[str] = set()
+    for name in sent:
+        path = absolute_path(name, job_directory)
+        while path not in sent_paths:  # its directories are sent too
+            sent_paths.add(path)
+            path = os.path.dirname(path)
 
     def is_data(path: str) -> bool:
         name = relative_name(path, job_directory)
-        return not (name.endswith(".py") or is_pyboinc_file(name, Path(path))) and is_input(path)
+        is_excluded = name.endswith(".py") or is_pyboinc_file(name, Path(path))
+        return not is_excluded and os.path.isfile(path) and is_input(path)
 
-    unsent = {path for path in _matches(directories, patterns) if Path(path) not in sent_paths}
-    missed = (path for path in unsent if any(map(is_data, _files_at(path))))
+    unsent = set(_matches(directories, patterns)) - sent_paths
+    missed = (path for path in unsent if any(map(is_data, _walk(path))))
     return sorted(relative_name(path, job_directory) for path in missed)
 
 
 def _matches(directories: Sequence[str], patterns: Iterable[str]) -> Iterator[str]:
-    prefixes = tuple(os.path.join(glob.escape(directory), "") for directory in directories)
     for pattern in patterns:
-        absolute = absolute_path(pattern, prefixes[0])
-        if absolute.startswith(prefixes):
-            with suppress(ValueError):  # it has a null character
-                yield from map(os.path.normpath, glob.iglob(absolute, recursive=True))
+        absolute = absolute_path(pattern, glob.escape(directories[0]))
+        for directory in dict.fromkeys(directories):
+            prefix = os.path.join(glob.escape(directory), "")
+            if absolute.startswith(prefix):
+                yield from _glob(directory, absolute.removeprefix(prefix).split(os.sep))
 
 
-def _files_at(path: str) -> Iterator[str]:
-    """Yield *path* if it is a file, and the files below it if it is a directory."""
-    if not os.path.isdir(path):
-        yield path
-    for directory, _, names in os.walk(path):
-        yield from (os.path.join(directory, name) for name in names)
+def _glob(directory: str, parts: Sequence[str]) -> list[str]:
+    """Like ``glob.glob``, but no pattern or link can make it visit a directory without end."""
+    paths = [directory]
+    for part in parts:
+        directories = {os.path.realpath(path): path for path in reversed(paths)}.values()
+        if part == "**":
+            paths = [path for top in _outermost(directories) for path in _walk(top)]
+        else:
+            entries = (entry for parent in directories for entry in _entries(parent))
+            paths = [entry.path for entry in entries if fnmatchcase(entry.name, part)]
+    return paths
+
+
+def _outermost(paths: Iterable[str]) -> list[str]:
+    all_paths = set(paths)
+    return sorted(path for path in all_paths if os.path.dirname(path) not in all_paths)
+
+
+def _walk(path: str) -> Iterator[str]:
+    """Yield *path* and everything below it, without following the links there."""
+    yield path
+    for entry in _entries(path):
+        yield from _walk(entry.path) if entry.is_dir(follow_symlinks=False) else [entry.path]
+
+
+def _entries(directory: str) -> list[os.DirEntry[str]]:
+    with suppress(OSError), os.scandir(directory) as entries:
+        return [entry for entry in entries if not entry.name.startswith(".")]
+    return []

@@ -142,3 +142,8 @@ def _evidence_of(attempt: Attempt) -> _Evidence:
     if attempt.exit_status in PROGRAM_EXIT_STATUSES and not attempt.signal:
         return _Evidence.EXIT_STATUS
     return _Evidence.UNEXPLAINED
+
+
+def stderr_of_success(attempts: Sequence[Attempt]) -> str:
+    """Return the stderr of the last success; earlier ones may have run with other settings."""
+    return next((each.stderr for each in reversed(attempts) if each.outcome == SUCCESS), "")

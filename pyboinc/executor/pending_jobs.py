@@ -31,7 +31,7 @@ from pathlib import Path
 from typing import Any, TextIO
 
 from pyboinc.backends import Failure, Job, failure_to_bytes
-from pyboinc.backends.attempts import NO_REPLY, SUCCESS
+from pyboinc.backends.attempts import NO_REPLY, stderr_of_success
 from pyboinc.executor import effects
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
@@ -177,7 +177,7 @@ class PendingJobs:
             queue.enqueue(call)
 
     def _warn_of_repeated_update(self, queue: CallQueue, output: JobOutput, position: int) -> None:
-        path = self.earlier.find_repeated_update(output, position)
+        path = self.earlier.record_computed(output, position)
         if path and queue not in self._queues_with_repeated_update:
             self._queues_with_repeated_update.add(queue)
             self._batch.warn_once(
@@ -342,11 +342,9 @@ class PendingJobs:
         if needs is None:
             return
         archive = self._directory.spool.call(sequence).bundle
-        for attempt in [each for each in details.attempts if each.outcome == SUCCESS][-1:]:
-            calls = [*job.calls.values()]
-            self._batch.show_notes(
-                *job.queue.warnings_of_job(archive, needs, calls, attempt.stderr)
-            )
+        stderr = stderr_of_success(details.attempts)
+        calls = [*job.calls.values()]
+        self._batch.show_notes(*job.queue.warnings_of_job(archive, needs, calls, stderr))
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         job = self._jobs.pop(sequence)

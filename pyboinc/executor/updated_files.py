@@ -1,32 +1,46 @@
-"""Finds the files that one function's call has written, and another function has then changed.
+"""Decides about cached calls whose file one function writes and another then changes in place.
 
-In such a pipeline, the file no longer is as the first call left it.  If that call's result were
-reused and a later call recomputed, the later one would apply its change a second time.
+Such a file no longer is as the first call left it.  If that call were reused and a later one
+recomputed, the later one would apply its change a second time.  So after a finished run, the first
+call is recomputed, and with it the updates.  A resumed run reuses both, and notices a repeated one.
 
-A file that several calls of the first function write is shared, like a database, and is not meant.
+A file that several calls of the first function write is shared, like a database, and is left out.
 """
 
 from __future__ import annotations
 
 import os
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from functools import cached_property
+from itertools import groupby
 from typing import NamedTuple
 
 from pyboinc.executor.call_reads import dependency_of
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.slave.files_left import is_log_file
+
+Call = tuple[int, int]
+"""The sequence of a call's job, and its position in that job."""
 
 
 class FileWrite(NamedTuple):
-    """The call with this *key*, of *function*, has written the file *path*."""
+    """A *call* of *function*, which has this *key*, has written the file *path*."""
 
     path: str
+    call: Call
     function: str
     key: bytes
     may_be_update: bool
     """False if the call is known to have replaced the file without looking at it."""
-    call: tuple[int, int] = (0, 0)
-    """The sequence of the call's job, and its position there."""
+
+
+class _Chain(NamedTuple):
+    """The call that wrote a file *first*, and the *updates* by other functions that followed."""
+
+    first: frozenset[Call]  # several, if it was repeated
+    updates: frozenset[Call]
+    is_latest: bool
 
 
 def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, bool]:
@@ -37,18 +51,64 @@ def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dic
     real = (dependency_of(name).subject for name in output.real_writes(position))
     paths = {os.path.join(roots[0], name): True for name in real}
     for change in output.private_writes(position):
-        if change.kind == "file" and change.root < len(roots):
+        is_log = change.is_append and is_log_file(change.name)
+        if change.kind == "file" and change.root < len(roots) and not is_log:
             is_update = change.is_append or change.basis in ("read", "unobserved")
             paths[os.path.join(roots[change.root], change.name)] = is_update
     return paths
 
 
-def find_updates(writes: Iterable[FileWrite]) -> Iterator[FileWrite]:
-    """Yield those of a run's *writes*, given in order, that change another function's file."""
-    by_path: dict[str, list[FileWrite]] = defaultdict(list)
-    for write in writes:
-        by_path[write.path].append(write)
-    for first, *later in by_path.values():
-        if all(write.function != first.function or write.key == first.key for write in later):
-            by_others = (write for write in later if write.function != first.function)
-            yield from (write for write in by_others if write.may_be_update)
+class UpdatedFiles:
+    """*load_writes* returns the writes of all earlier runs, in order; it is called if needed."""
+
+    def __init__(self, load_writes: Callable[[], Iterable[FileWrite]]) -> None:
+        self._load_writes = load_writes
+        self._rewritten: set[str] = set()  # by calls that this run has computed
+        # For the files of reused first calls: the updates that they have, but this run has not.
+        self._stale_updates: dict[str, set[Call]] = {}
+
+    @cached_property
+    def _chains(self) -> dict[str, list[_Chain]]:
+        by_path: dict[str, list[FileWrite]] = defaultdict(list)
+        for write in self._load_writes():
+            by_path[write.path].append(write)
+        return {path: chains for path in by_path if (chains := _find_chains(by_path[path]))}
+
+    def find_outdated(self, call: Call, paths: Iterable[str], is_finished: bool) -> str | None:
+        """Return one of the *paths* that *call* has written, if the call must be recomputed."""
+        for path in paths:
+            for chain in self._chains.get(path, ()):
+                if call in chain.first and (is_finished or not chain.is_latest):
+                    return path
+                if call in chain.updates and (path in self._rewritten or not chain.is_latest):
+                    return path
+        return None
+
+    def record_reused(self, call: Call, paths: Iterable[str]) -> None:
+        for path in paths:
+            for chain in self._chains.get(path, ()):
+                if call in chain.first:
+                    self._stale_updates[path] = set(chain.updates)
+            self._stale_updates.get(path, set()).discard(call)
+
+    def record_computed(self, paths: dict[str, bool]) -> str | None:
+        """Note the *paths* of a new call; return one that it has updated a second time, if any."""
+        self._rewritten.update(paths)
+        return next((path for path in paths if paths[path] and self._stale_updates.get(path)), None)
+
+
+def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
+    chains: list[_Chain] = []
+    first: frozenset[Call] = frozenset()
+    for is_first_stage, group in groupby(
+        writes, lambda write: write.function == writes[0].function
+    ):
+        stage = list(group)
+        if is_first_stage:
+            if len({write.key for write in stage}) > 1:
+                return []
+            first = frozenset(write.call for write in stage)
+            chains = [chain._replace(is_latest=False) for chain in chains]
+        elif updates := frozenset(write.call for write in stage if write.may_be_update):
+            chains.append(_Chain(first, updates, is_latest=True))
+    return chains

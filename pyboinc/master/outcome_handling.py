@@ -19,7 +19,7 @@ from zipfile import ZipFile
 
 from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.backends import Failure, Job
-from pyboinc.backends.attempts import INCONCLUSIVE, SUCCESS
+from pyboinc.backends.attempts import INCONCLUSIVE, stderr_of_success
 from pyboinc.errors import ConfigurationError, PyboincError, ReplayMismatch
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.compact import HandledOutcome
@@ -107,8 +107,9 @@ class OutcomeHandling:
         else:
             self.doubled_results.before_new_result()
             if file.kind == OUTPUT:
-                self._warn_of_unused_files(file)
-                self._warn_of_missed_files(file)
+                job = Job(0, file.job_name, self.batch.backend.describe)  # loads attempts only once
+                self._warn_of_unused_files(file, job)
+                self._warn_of_missed_files(file, job)
             else:
                 self._mention_files_in_quorum(outcome)
         self._call_handler(file, outcome)
@@ -121,7 +122,7 @@ class OutcomeHandling:
                 "`pyboinc simulate --select determinism` names a file that differs"
             )
 
-    def _warn_of_unused_files(self, file: OutcomeFile) -> None:
+    def _warn_of_unused_files(self, file: OutcomeFile, job: Job) -> None:
         """Tell the user about files that jobs write, but that will not reach the handler."""
         batch = self.batch
         archives = batch.calls.archives
@@ -136,19 +137,19 @@ class OutcomeHandling:
         is_examined = archives.outputs or self._new_outputs.bit_count() == 1
         if archives.has_warned_of_files_left or not is_examined:
             return
-        if warning := warning_in(self._stderr_of(file)):
+        if warning := warning_in(stderr_of_success(job.attempts)):
             archives.has_warned_of_files_left = True
             index = self._directory.program.call_of(file.sequence)
             # Not `warn_once`: the simulator looks at every job itself.
             batch.show_note_once(f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}")
 
-    def _warn_of_missed_files(self, file: OutcomeFile) -> None:
+    def _warn_of_missed_files(self, file: OutcomeFile, job: Job) -> None:
         """Warn if a job with files of its own has searched for files that it did not get."""
         digest = self._directory.spool.call(file.sequence).bundle
         listed = self._directory.archives.listed_files(digest)
         if self._has_warned_of_missed_files or not any(each.is_of_call for each in listed.large):
             return
-        patterns = FileReport.read(self._stderr_of(file)).searched
+        patterns = FileReport.read(stderr_of_success(job.attempts)).searched
         if not patterns:
             return
         with ZipFile(self._directory.bundle_path(digest)) as archive:
@@ -168,11 +169,6 @@ class OutcomeHandling:
                 f"{excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN))}, so its result may be "
                 "wrong; name all the files that a call needs in its include"
             )
-
-    def _stderr_of(self, file: OutcomeFile) -> str:
-        """Return the stderr of the last success; earlier ones may have run with other settings."""
-        attempts = self.batch.backend.describe(file.job_name)
-        return next((each.stderr for each in reversed(attempts) if each.outcome == SUCCESS), "")
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
         calls = self.batch.calls

@@ -34,7 +34,7 @@ class FileReport(NamedTuple):
     def write(self) -> None:
         if not (self.searched or self.removed):
             return
-        patterns = sorted(set(map(_with_one_recursion, self.searched)))
+        patterns = sorted(self.searched)
         if len(json.dumps(patterns)) > _MAX_CHARACTERS:
             patterns = [_everything_below(patterns)]
         report = {"searched": patterns, "removed": sorted(self.removed)[:_MAX_REMOVED]}
@@ -50,7 +50,7 @@ class FileReport(NamedTuple):
             report = cls(**json.loads(rest.partition("\n")[0] if found else ""))
             is_small = len(json.dumps(report.searched)) <= _MAX_CHARACTERS
             if is_small and all(type(name) is str for names in report for name in names):
-                return report._replace(searched=list(map(_with_one_recursion, report.searched)))
+                return report
         return cls()
 
 
@@ -75,14 +75,16 @@ class FileSearches:
     def on_file_event(self, event: file_events.FileEvent) -> None:
         if event.operation == file_events.MATCH:
             self._has_seen_glob = True
-            self._add(event.path)
+            # pathlib may implement one search with another, wider one.
+            if not _module_of(calling_frame().f_back).startswith("pathlib"):
+                self._add(event.path)
         elif event.operation == file_events.LIST and self._is_listing_for_job():
             self._add(os.path.join(file_events.escape_wildcards(event.path), "*"))
 
     def _is_listing_for_job(self) -> bool:
         """Whether a directory is listed for the job's own use, not for an import or a pattern."""
         caller = calling_frame()
-        module = str(caller.f_globals.get("__name__"))
+        module = _module_of(caller)
         is_glob = module.startswith(("glob", "pathlib")) and caller.f_code.co_name != "iterdir"
         return not (module.startswith(_MODULE_FINDERS) or (is_glob and self._has_seen_glob))
 
@@ -105,9 +107,8 @@ def calling_frame() -> FrameType:
     return frame
 
 
-def _with_one_recursion(pattern: str) -> str:
-    """Widen a *pattern* with several ``**``, which could take very long to match."""
-    return pattern if pattern.count("**") < 2 else _everything_below([pattern])
+def _module_of(frame: FrameType | None) -> str:
+    return str(frame.f_globals.get("__name__")) if frame else ""
 
 
 def _everything_below(patterns: Collection[str]) -> str:

@@ -5,7 +5,9 @@ import sys
 import pytest
 from masters import Workdir
 
-from pyboinc.executor.updated_files import FileWrite, find_updates
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.private_files.own_files import Change
+from pyboinc.executor.updated_files import FileWrite, UpdatedFiles, paths_written
 
 PIPELINE = """
 import os
@@ -67,4 +69,25 @@ def test_resumed_pipeline_is_reused_and_warns_only_if_a_change_is_repeated(tmp_p
     ],
 )
 def test_only_a_change_to_one_calls_file_is_an_update(writes, is_found):
-    assert bool(list(find_updates(FileWrite("a", *write) for write in writes))) is is_found
+    files = UpdatedFiles(lambda: [FileWrite("a", (n, 0), *each) for n, each in enumerate(writes)])
+    assert bool(files.find_outdated((0, 0), ["a"], is_finished=True)) is is_found
+
+
+@pytest.mark.slow
+@pools
+def test_pipeline_is_right_after_an_interrupted_rerun_and_another_script(tmp_path, pool):
+    run_pipeline(tmp_path, pool, 2)
+    source = (tmp_path / "fit.py").read_text()
+    interrupted = source.replace("        print(", "        os.kill(os.getpid(), 9); print(")
+    other = source.replace("names = ", "list(pool.map(abs, [1])); raise SystemExit; names = ")
+    for text in (interrupted, other):
+        Workdir(tmp_path, {"fit.py": text}).run(command=[sys.executable, "fit.py"])
+        run = run_pipeline(tmp_path, pool, 2)
+        assert run.stdout == "[2, 4, 6]\n", run.stderr
+        assert (tmp_path / "3.txt").read_text() == "6"
+        assert "may be wrong" not in run.stderr
+
+
+def test_appending_to_a_log_is_no_update():
+    change = Change("file", 0, "run.log", offset=10, basis="read")
+    assert paths_written(JobOutput([None], file_changes=[change]), 0, ["/job"]) == {}

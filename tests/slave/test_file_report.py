@@ -20,10 +20,8 @@ def test_job_that_has_used_no_files_writes_nothing(capsys):
     assert capsys.readouterr().err == ""
 
 
-@pytest.mark.parametrize(
-    "patterns", [[f"data/{number}/*.csv" for number in range(500)], ["data/**/a/**/*.csv"]]
-)
-def test_patterns_that_are_too_many_or_too_slow_are_widened(capsys, patterns):
+def test_patterns_that_are_too_many_are_widened(capsys):
+    patterns = [f"data/{number}/*.csv" for number in range(500)]
     assert through_stderr(capsys, FileReport(patterns)).searched == ["data/**"]
 
 
