@@ -25,26 +25,34 @@ from pyboinc.analysis.send_policy import (
 )
 from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import printable_line, shorten_list
+from pyboinc.slave.output_files import is_declared
 
 _WILDCARD_PATTERN = re.compile(r"[*?\[]")
 
 
 class IncludedFiles:
-    """The files in the job directory *root* that match *patterns*, and whether each is sent."""
+    """The files in the job directory *root* that match *patterns*, and whether each is sent.
 
-    def __init__(self, root: Path, patterns: Sequence[str]) -> None:
+    A pattern must match a file, unless it is among the *outputs*, which calls have yet to write.
+    """
+
+    def __init__(self, root: Path, patterns: Sequence[str], outputs: Sequence[str] = ()) -> None:
         #: the files to send, as an ordered set that follows the order of *patterns*
         self.files: dict[Path, None] = {}
         #: the files that match but are not sent, each with the reason
         self.files_left_out: dict[Path, Withheld] = {}
         self._root = root
+        self._outputs = outputs
         for pattern in patterns:
             self._add_matches(pattern)
 
     def _add_matches(self, pattern: str) -> None:
         relative_pattern = _path_from_root(self._root, pattern)
         paths = _matching_files(self._root, relative_pattern)
-        if not paths:
+        is_output = is_declared(f"{relative_pattern.rstrip('/')}/*", self._outputs) or any(
+            is_declared(output, [relative_pattern]) for output in self._outputs
+        )
+        if not paths and not is_output:
             raise ConfigurationError(
                 f"include {pattern!r} matches no file in the job directory {self._root}; correct "
                 "or remove it"

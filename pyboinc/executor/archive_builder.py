@@ -414,7 +414,7 @@ class ArchiveBuilder:
     def _paths_in_include(self) -> list[Path]:
         program = self.function.program
         root = Path(program.script).parent if program.script else Path(program.working_directory)
-        return [*IncludedFiles(root, self.settings.include).files]
+        return [*IncludedFiles(root, self.settings.include, self.settings.outputs).files]
 
     def included_inputs(self) -> set[str]:
         """Return the names of the files that the setting ``include`` matches, except outputs."""

@@ -12,6 +12,7 @@ import os
 import posixpath
 import sys
 from contextlib import suppress
+from itertools import filterfalse
 from types import FrameType
 from typing import Collection, Mapping, NamedTuple
 
@@ -65,11 +66,23 @@ class FileSearches:
         self._directories = directories
         self._has_seen_glob = False
         self._patterns: set[str] = set()
+        self._looked_for: set[str] = set()
 
     def install(self) -> None:
+        """Observe the job from now on, including the single files that it looks for in vain."""
         file_events.add_hook(self.on_file_event, file_events.MATCH, file_events.LIST)
+        file_events.add_hook(self._on_lookup, file_events.STAT, file_events.OPEN)
+
+    def _on_lookup(self, event: file_events.FileEvent) -> None:
+        if event.writes:
+            self._looked_for.discard(event.path)
+        elif event.path.startswith(tuple(self._directories)) and not os.path.lexists(event.path):
+            self._looked_for.add(event.path)
 
     def report(self, removed: Collection[str] = ()) -> FileReport:
+        for path in filterfalse(os.path.lexists, list(self._looked_for)):
+            if "__pycache__" not in path:
+                self._add(file_events.escape_wildcards(path))
         return FileReport(self._patterns, removed)
 
     def on_file_event(self, event: file_events.FileEvent) -> None:

@@ -297,11 +297,16 @@ def test_invalid_setting_gets_one_line(tmp_path, setting, message):
     assert "app_master.py, line" in location
 
 
-@pytest.mark.parametrize(("pattern", "is_reported"), [("*.txt", True), ("a.*", False)])
-def test_search_beside_a_calls_own_file_is_reported_if_it_misses_one(
-    tmp_path, pattern, is_reported
-):
-    body = f"result = len(list(Path(f'sample{{number}}').glob({pattern!r})))"
+@pytest.mark.parametrize(
+    ("search", "is_reported"),
+    [
+        ("list(sample.glob('*.txt'))", True),
+        ("(sample / bytes.fromhex('622e747874').decode()).exists()  # b.txt would be sent", True),
+        ("list(sample.glob('a.*')), (sample / 'c.txt').exists()", False),
+    ],
+)
+def test_search_beside_a_calls_own_file_is_reported_if_it_misses_one(tmp_path, search, is_reported):
+    body = f"sample = Path(f'sample{{number}}'); {search}"
     workdir = program(tmp_path, body, of_call="include=[f'sample{number}/a.txt']")
     for name in ("sample0/a.txt", "sample1/a.txt", "sample1/b.txt"):
         (workdir / name).parent.mkdir(exist_ok=True)

@@ -473,3 +473,28 @@ def test_output_of_an_earlier_run_is_no_input_if_a_library_only_looks_for_it(tmp
         (workdir / f"{number}.out").write_text("from an earlier run")
     run(workdir, "fit.py")
     assert [(workdir / f"{number}.out").read_text() for number in range(3)] == [""] * 3
+
+
+SECOND_STAGE_BUILDS_ITS_PATHS = """
+from pathlib import Path
+from pyboinc import Executor
+
+def write(number):
+    Path("middle").mkdir(exist_ok=True)
+    Path(f"middle/{number}.txt").write_text(str(number))
+
+def read(number):
+    return Path(f"middle/{number}.txt").read_text()
+
+if __name__ == "__main__":
+    with Executor(outputs=["middle/"], include=["middle/"]) as pool:
+        list(pool.map(write, range(3)))
+        print(list(pool.map(read, range(3))))
+"""
+
+
+@pytest.mark.slow
+def test_include_may_name_outputs_that_do_not_exist_yet(tmp_path):
+    workdir = Workdir(tmp_path, {"fit.py": SECOND_STAGE_BUILDS_ITS_PATHS})
+    for _ in ("computed", "cached"):
+        assert run(workdir, "fit.py").stdout == "['0', '1', '2']\n"
