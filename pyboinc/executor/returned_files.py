@@ -53,6 +53,7 @@ class ReturnedFiles:
         self._log_path = directory.paths.returned_files
         self._read_by_calls: set[str] = set()
         self._warned_of: set[tuple[str, bool]] = set()
+        self._warned_of_equal_files: set[str] = set()
 
     @cached_property
     def _digests(self) -> dict[str, str]:
@@ -148,6 +149,8 @@ class ReturnedFiles:
                 if path.exists() and (is_collision or not self._was_returned(path)):
                     self._report(queue, name, self._keep(path), is_collision)
                 write_copy(path, content)
+            elif str(path) in RETURNED_PATHS:
+                self._report_equal_files(queue, name)
             sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
             RETURNED_PATHS.add(str(path))
             self._record(path, sha256(content).hexdigest())
@@ -183,6 +186,14 @@ class ReturnedFiles:
                     f"{queue.name}() has replaced your file {name}, which {kept}; the call has "
                     "run without it"
                 )
+            )
+
+    def _report_equal_files(self, queue: CallQueue, name: str) -> None:
+        if queue.name not in self._warned_of_equal_files:
+            self._warned_of_equal_files.add(queue.name)
+            self._warn(
+                f"two calls have returned {name}, with the same content: if {queue.name}() appends "
+                "to it, it has only one call's part; give each call its own file name"
             )
 
     def _record(self, path: Path, digest: str) -> None:

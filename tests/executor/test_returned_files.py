@@ -498,3 +498,43 @@ def test_include_may_name_outputs_that_do_not_exist_yet(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": SECOND_STAGE_BUILDS_ITS_PATHS})
     for _ in ("computed", "cached"):
         assert run(workdir, "fit.py").stdout == "['0', '1', '2']\n"
+
+
+ROUNDS_WITH_RESTART_FILES = """
+from pathlib import Path
+from pyboinc import Executor
+
+def advance(number):
+    state = Path(f"state/{{number}}.txt")
+    state.parent.mkdir(exist_ok=True)
+    {step}
+    return len(state.read_text())
+
+if __name__ == "__main__":
+    with Executor(outputs=["state/"]) as pool:
+        print([list(pool.map(advance, (1, 2))) for _ in range(3)])
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "step",
+    [
+        "state.write_text((state.read_text() if state.exists() else '') + 'x' * number)",
+        "with state.open('a') as file: file.write('x' * number)",
+    ],
+    ids=["rewritten", "appended"],
+)
+def test_call_does_not_silently_start_over_without_its_restart_file(tmp_path, step):
+    files = {"fit.py": ROUNDS_WITH_RESTART_FILES.format(step=step)}
+    refused = run(Workdir(tmp_path / "without", files), "fit.py", code=1)
+    assert "give the pool include=['state']" in refused.stderr
+    ran = run(Workdir(tmp_path / "with", files), "fit.py", PYBOINC_INCLUDE="state")
+    assert ran.stdout == "[[1, 2], [2, 4], [3, 6]]\n"
+
+
+def test_two_calls_with_one_file_name_are_reported_even_if_the_files_are_equal(tmp_path):
+    landing = Landing(tmp_path)
+    landing.receive("rows.csv")
+    landing.receive("rows.csv")
+    assert ["with the same content" in warning for warning in landing.warnings] == [True]

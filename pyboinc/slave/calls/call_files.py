@@ -62,6 +62,8 @@ class CallFiles:
         self._given = given
         self._max_bytes = float(attachments.get(_ATTACHMENT, b"inf")) * _SHARE_FOR_FILES
         self.by_call: dict[int, list[ReturnedFile]] = {}
+        self.has_taken_input = False
+        """Whether a file that came with the job was collected, so that later calls lack it."""
         self._count = 0
         self._bytes = 0
 
@@ -88,6 +90,7 @@ class CallFiles:
         for path, (root, name) in found.items():
             self.by_call.setdefault(index, []).append((root, name, read_bytes(path)))
             os.unlink(path)
+            self.has_taken_input |= path in self._given
         self._count += len(found)
         self._bytes += size
         return True

@@ -65,8 +65,8 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
-    local_files = program.manifest["local_files"] + attachments.get(UNSENT_FILES_ATTACHMENT, b"")
-    unsent = UnsentFiles(local_files, program.directory, program.root)
+    returned = attachments.get(UNSENT_FILES_ATTACHMENT, b"")
+    unsent = UnsentFiles(program.manifest["local_files"], program.directory, program.root, returned)
     unsent.install()
     program.import_modules()  # first, because the pickles refer to these modules
     reader = VariableReader(program.directory)
@@ -115,7 +115,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
         if len(calls) > 1:
             job.fraction_done((index + 1) / len(calls))
             may_outgrow = files.may_outgrow or results.may_outgrow(job.max_output)
-            if watch.end_call() or may_outgrow or not is_clean:
+            if watch.end_call() or may_outgrow or files.has_taken_input or not is_clean:
                 break  # the submitting program puts the remaining calls into new jobs
     unsent.report().write()
     report_written_files(working_directory, stamps_before)

@@ -40,17 +40,23 @@ def hash_of_name(name: str) -> bytes:
     return sha256(name.encode("utf-8", "backslashreplace")).digest()[:_HASH_BYTES]
 
 
+def _split_hashes(hashes: bytes) -> set[bytes]:
+    return {hashes[start : start + _HASH_BYTES] for start in range(0, len(hashes), _HASH_BYTES)}
+
+
 class UnsentFiles:
     """Detects lookups of files that the user has, but that were not sent with the job.
 
     *hashes* is the concatenated :func:`hash_of_name` of the user's files, whose names are relative
     to *directory*.  All of the job's files are below *root*, which is that directory by default.
+    *returned* has the hashes of the files that earlier calls of this run have returned.
     """
 
-    def __init__(self, hashes: bytes, directory: str, root: str = "") -> None:
-        self._hashes = {
-            hashes[start : start + _HASH_BYTES] for start in range(0, len(hashes), _HASH_BYTES)
-        }
+    def __init__(
+        self, hashes: bytes, directory: str, root: str = "", returned: bytes = b""
+    ) -> None:
+        self._returned = _split_hashes(returned)
+        self._hashes = _split_hashes(hashes) | self._returned
         self._directory = directory
         # The unsent files that the current call has looked for, each with the place where it did
         # so.
@@ -76,7 +82,11 @@ class UnsentFiles:
 
     @contextmanager
     def checking(self) -> Iterator[None]:
-        """Raise ``SlaveError`` if the body looks for an unsent file, unless it then creates it."""
+        """Raise ``SlaveError`` if the body looks for an unsent file.
+
+        It may create an earlier run's file again, but not one that an earlier call has returned:
+        it would have continued from that.
+        """
         self._missed.clear()
         self._removed_by_call.clear()
         self._is_in_call = True
@@ -86,8 +96,9 @@ class UnsentFiles:
             self._is_in_call = False
         self._removed.update(path for path in self._removed_by_call if not _exists(path))
         for path, traceback in list(self._missed.items()):
-            if path not in self._created and not os.path.lexists(path):
-                name = relative_name(path, self._directory)
+            name = relative_name(path, self._directory)
+            is_created = path in self._created or os.path.lexists(path)
+            if not is_created or hash_of_name(name) in self._returned:
                 raise SlaveError(
                     f"the call looked for {name}, which exists on your computer but was not sent: "
                     f"give the pool include=[{os.path.dirname(name) or name!r}]"
@@ -115,22 +126,24 @@ class UnsentFiles:
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
         if event.operation in _AUDITED_LOOKUPS:
+            if event.flags & os.O_APPEND and self._is_among(self._returned, event.path):
+                self._on_lookup(event.path, creates=False)
             self._on_lookup(event.path, creates=bool(event.flags & os.O_CREAT))
         if not self._is_in_call:
             return
         self._searches.on_file_event(event)
-        if event.operation in _REMOVALS and self._is_users(event.path):
+        if event.operation in _REMOVALS and self._is_among(self._hashes, event.path):
             # A file that is written again is not removed in the end, but a directory's others are.
             is_tree = event.operation == file_events.REMOVE_TREE
             (self._removed if is_tree else self._removed_by_call).add(event.path)
 
-    def _is_users(self, path: str) -> bool:
+    def _is_among(self, hashes: set[bytes], path: str) -> bool:
         with suppress(ValueError):  # no usable path, or one on another drive
-            return hash_of_name(relative_name(path, self._directory)) in self._hashes
+            return hash_of_name(relative_name(path, self._directory)) in hashes
         return False
 
     def _on_lookup(self, path: str, creates: bool) -> None:
-        if not self._is_users(path):
+        if not self._is_among(self._hashes, path):
             return
         if creates:
             self._created.add(path)
