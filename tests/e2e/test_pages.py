@@ -3,6 +3,7 @@
 A ``python`` block that begins with the comment ``# NAME`` is the file NAME.  A ``console`` block is
 a *session*: its lines with ``$`` are typed, and the others are the expected output, apart from
 details that vary.  Unlike in ``test_readme.py``, the sessions of a page share one directory.
+A page asks to be tested with a comment such as ``<!-- tested: 2 sessions in squares -->``.
 ``PYTHONPATH=tests/support python tests/e2e/test_pages.py [PAGE...]`` writes the current output into
 the pages.
 """
@@ -37,16 +38,17 @@ pytestmark = pytest.mark.unmeasured
 
 TUTORIAL = "docs/tutorial.md"
 
-PAGES = {
-    "docs/checkpoints.md": ("walk", 1),
-    "docs/debugging.md": ("squares", 2),
-    "docs/files_and_cores.md": ("tables", 3),
-    "docs/simulate.md": ("squares", 2),
-    "docs/validation.md": ("pi", 1),
+_MARKER = re.compile(r"<!-- tested: (\d+) sessions? in (\w+)(, after pyboinc init)? -->")
+_MARKERS = {
+    f"docs/{page.name}": marker
+    for page in sorted(ROOT.glob("docs/*.md"))
+    if (marker := _MARKER.search(page.read_text()))
 }
+
+PAGES = {page: (marker[2], int(marker[1])) for page, marker in _MARKERS.items()}
 """Each page other than the tutorial, with its job directory's name and its number of sessions."""
 
-START_FROM_INIT = {"docs/checkpoints.md", "docs/debugging.md"}
+START_FROM_INIT = {page for page, marker in _MARKERS.items() if marker[3]}
 """The pages that tell the reader to start from the program that ``pyboinc init`` writes."""
 
 
