@@ -128,7 +128,7 @@ class CheckpointMismatch(PyboincError, ValueError):
     """The batch in the job directory was made by another program, or by a newer PyBOINC.
 
     For example, it is raised if you edit the slave and run the master again, without saying with
-    ``--accept-changes`` or ``--fresh`` what should happen to the stored results.
+    ``--trust-old-results`` or ``--fresh`` what should happen to the stored results.
     """
 
     exit_code = 4

@@ -27,28 +27,18 @@ from pyboinc.messages.formatting import shell_quote
 from pyboinc.os_support import disk
 from pyboinc.parsing.spelling import suggest_name
 
-COMMANDS = (
-    "init",
-    "run",
-    "serve",
-    "lab",
-    "join",
-    "simulate",
-    "status",
-    "errors",
-    "output",
-    "replay",
-    "rerun",
-    "cancel",
-    "clean",
-    "config",
-    "doctor",
-    "keygen",
-    "sign",
-    "build",
-    "setup",
-)
+COMMANDS_BY_TASK = {
+    "Start": ("init", "run", "docs"),
+    "Test and plan": ("simulate", "plan"),
+    "Follow and debug a batch": ("status", "errors", "output", "replay"),
+    "Change a batch": ("rerun", "cancel", "clean"),
+    "Use your own computers": ("serve", "lab", "join"),
+    "Use a BOINC project": ("setup", "keygen", "build", "sign"),
+    "Check your setup": ("config", "doctor"),
+}
 """The commands, in the order in which users need them.  Each module defines a ``command``."""
+
+COMMANDS = tuple(name for names in COMMANDS_BY_TASK.values() for name in names)
 
 # The first line, "\b", keeps click from rewrapping the table.
 EXIT_CODES = """\b
@@ -76,6 +66,18 @@ class LazyGroup(click.Group):
         refuse_windows()
         command: click.Command = import_module(f"{__name__}.{cmd_name}").command
         return command
+
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
+        width = max(map(len, COMMANDS))
+        for task, names in COMMANDS_BY_TASK.items():
+            commands = {name: self.get_command(ctx, name) for name in names}
+            rows = [
+                (name.ljust(width), command.get_short_help_str(formatter.width))
+                for name, command in commands.items()
+                if command is not None
+            ]
+            with formatter.section(task):
+                formatter.write_dl(rows)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]
@@ -129,6 +131,6 @@ class LazyGroup(click.Group):
 def main() -> None:
     """Run Python jobs on BOINC, and test them locally first.
 
-    Begin with `pyboinc init my_app`.  A master is your program that submits jobs; a slave is the
-    program that computes one.  DIR is the master's directory, by default the current one.
+    Begin with `pyboinc init --pool my_app`, or read `pyboinc docs quickstart`.  A batch is the jobs
+    of one program.  DIR is that program's directory, by default the current one.
     """

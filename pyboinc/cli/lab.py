@@ -1,305 +1,186 @@
 """``pyboinc lab``: serves and administers a lab, which runs its users' jobs on office computers.
 
-Without administrative flags, the command runs the lab's server.  With them, it makes the change and
-exits.
-
-A lab has three kinds of secret.  Computers attach with the *office password*, each invited person
-submits jobs with a personal key, and the *administrator's key* gives access to the status page.
-With ``--project``, the lab passes its jobs on to a BOINC project, called a *real project* here.
+Each action is a subcommand, and :mod:`pyboinc.cli.lab_actions` carries it out.
 """
 
 from __future__ import annotations
 
-import asyncio
-import os
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import click
 
 from pyboinc.backends.served import check_installed
-from pyboinc.cli.lab_versions import update_versions, update_versions_or_warn
-from pyboinc.cli.options import DIRECTORY, FILE, NEW_DIRECTORY, ParsedBy, echo
-from pyboinc.config import readers
-from pyboinc.errors import PyboincError
-from pyboinc.lab.access_keys import OFFICE, AccessKeys
-from pyboinc.messages.formatting import pluralize, shell_quote
+from pyboinc.cli import lab_actions, lab_flags
+from pyboinc.cli.help_sections import EVERYDAY, SectionedCommand
+from pyboinc.cli.lab_options import directory_argument, older_than_option, server_options
+from pyboinc.cli.lab_versions import update_versions
+from pyboinc.cli.options import NEW_DIRECTORY, repair_dashes
 from pyboinc.messages.log import say
-from pyboinc.os_support import disk
 
-if TYPE_CHECKING:
-    from pyboinc.lab.administration import Action
-
-# The values that click passes for an option or a flag that is not on the command line.
-_NOT_GIVEN = (None, False)
+_SERVER_SECTIONS = {EVERYDAY: ("serve", "hours", "while_in_use")}
 
 
-def _parse_hours(text: str) -> tuple[int, int]:
-    first, _, last = text.partition("-")
-    if not (first.isdecimal() and last.isdecimal() and int(first) < 24 and int(last) <= 24):
-        raise ValueError("is not a range of hours; write 19-7 for the night")
-    return int(first), int(last)
+class _LabGroup(click.Group):
+    """The subcommands.  A command line without one has the superseded form ``lab DIR --FLAG``."""
+
+    superseded = lab_flags.command
+
+    def list_commands(self, ctx: click.Context) -> list[str]:
+        return list(self.commands)  # in the order of their definition
+
+    def make_context(
+        self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any
+    ) -> click.Context:
+        words = repair_dashes(self.superseded, args)
+        if not words or words[0] in ("-h", "--help") or self._has_subcommand(words):
+            return super().make_context(info_name, args, parent, **extra)
+        if words[0] in self.commands and not Path(words[0]).exists():
+            say(
+                f"pyboinc: {words[0]} is taken for the lab's directory; if you meant the command, "
+                f"run: pyboinc lab {words[0]} DIR"
+            )
+        return self.superseded.make_context(info_name, words, parent, **extra)
+
+    def _has_subcommand(self, words: list[str]) -> bool:
+        """Whether the first word is a subcommand, rather than a directory of the same name."""
+        if words[0] not in self.commands:
+            return False
+        try:
+            parser = self.superseded.make_parser(click.Context(self.superseded))
+            given, surplus, _ = parser.parse_args(list(words))
+        except click.UsageError:
+            return True
+        return bool(surplus) or given.get("help") is True
+
+    def resolve_command(
+        self, ctx: click.Context, args: list[str]
+    ) -> tuple[str | None, click.Command | None, list[str]]:
+        name, subcommand, words = super().resolve_command(ctx, args)
+        return name, subcommand, repair_dashes(subcommand, words) if subcommand else words
 
 
-@click.command(short_help="Share office computers among the members of a lab.")
-@click.argument("directory", metavar="DIR", type=NEW_DIRECTORY)
-@click.option("--status", is_flag=True, help="List the people, programs and computers.")
-@click.option("--cancel", metavar="PROGRAM", help="Cancel the unfinished jobs of PROGRAM.")
-@click.option("--delete", metavar="PROGRAM", help="Delete a finished PROGRAM, with its results.")
-@click.option("--remove", metavar="COMPUTER", help="Stop using COMPUTER.")
-@click.option("--readmit", metavar="COMPUTER", help="Use a removed COMPUTER again.")
-@click.option("--clean", is_flag=True, help="Delete what is old, except unfetched results.")
-@click.option(
-    "--older-than",
-    metavar="DAYS",
-    type=click.FloatRange(min=0),
-    help="With --clean: what has not been used for DAYS is old (default: 30).",
+@click.group(cls=_LabGroup, short_help="Share office computers among the members of a lab.")
+def command() -> None:
+    """Share office computers among the members of a lab.
+
+    Begin with `pyboinc lab serve DIR`, on a computer that stays on.  DIR is the lab's directory.
+    The other commands take effect at once, whether or not the lab is running.
+    """
+    check_installed()  # raises if the optional packages for a lab are missing
+
+
+@command.command(
+    cls=SectionedCommand, sections=_SERVER_SECTIONS, short_help="Serve the lab until ^C."
 )
-@click.option("--backup", metavar="DEST", type=NEW_DIRECTORY, help="Copy the lab to DEST.")
-@click.option("--systemd", is_flag=True, help="Write a systemd unit that serves with these flags.")
-@click.option(
-    "--invite",
-    metavar="NAME",
-    help="Print the command with which NAME joins the lab. Members must trust each other.",
-)
-@click.option("--withdraw", metavar="NAME", help="Revoke the keys of NAME, and cancel their jobs.")
-@click.option("--show-keys", is_flag=True, help="Print the office password and your key.")
-@click.option("--new-office-password", is_flag=True, help="Replace the office password.")
-@click.option("--new-admin-key", is_flag=True, help="Replace the administrator's key.")
-@click.option(
-    "--with",
-    "packages",
-    multiple=True,
-    metavar="PACKAGE",
-    help="Give PACKAGE (scipy==1.15) to jobs that bring none; may be repeated.",
-)
-@click.option(
-    "--serve",
-    metavar="HOST:PORT",
-    type=ParsedBy(readers.address),
-    help="The address to listen on.",
-)
-@click.option(
-    "--public-url",
-    metavar="URL",
-    type=ParsedBy(readers.url),
-    help="The lab's address, if it is behind a proxy.",
-)
-@click.option("--tls-certificate", type=FILE, help="Serve HTTPS with this certificate.")
-@click.option("--tls-key", type=FILE, help="The certificate's private key, if it is separate.")
-@click.option(
-    "--hours",
-    metavar="FROM-TO",
-    type=ParsedBy(_parse_hours),
-    help="Use computers only between these hours, as in 19-7.",
-)
-@click.option("--while-in-use", is_flag=True, help="Use computers even while somebody is at them.")
-@click.option(
-    "--project",
-    metavar="DIR",
-    type=DIRECTORY,
-    help="Send the jobs to the real BOINC project in this directory.",
-)
-@click.option("--batch-user", metavar="USER", help="With --project: the account for the batches.")
-@click.option("--signing-key", type=FILE, help="With --project: the key that signs jobs' code.")
-def command(
-    directory: Path,
-    older_than: float | None,
-    backup: Path | None,
-    systemd: bool,
-    invite: str | None,
-    withdraw: str | None,
-    show_keys: bool,
-    new_office_password: bool,
-    new_admin_key: bool,
-    packages: Sequence[str],
-    **flags: Any,
-) -> None:
+@directory_argument
+@server_options
+def serve(directory: Path, **flags: Any) -> None:
     """Serve a lab from the directory DIR until ^C, on a computer that stays on.
 
     Office computers are attached to it once, for all future programs.  Invited people send their
     jobs there with --lab, and may close their laptops meanwhile.
-
-    The flags from --status to --with do not serve.  They take effect at once, whether or not the
-    lab is running.
     """
-    check_installed()  # raises if the optional packages that these imports need are missing
-    from pyboinc.lab.administration import Action
-    from pyboinc.lab.backup import back_up
-    from pyboinc.lab.lab_server import Lab, LabOptions
-    from pyboinc.lab.lab_urls import url_of
-
-    directory = directory.absolute()
-    is_about_keys = show_keys or new_office_password or new_admin_key
-    # Take the flags that are actions, such as --cancel, out of *flags*.  The server's flags remain.
-    actions = {action: value for action in Action if (value := flags.pop(action)) not in _NOT_GIVEN}
-    if older_than is not None and Action.CLEAN not in actions:
-        raise click.UsageError("--older-than has no effect without --clean")
-    is_about_people = invite is not None or withdraw is not None
-    if is_about_people or packages or is_about_keys or actions or backup:
-        if systemd or any(flags.values()):
-            raise click.UsageError(
-                "--invite, --status, --with and the other flags that administer a lab do not start "
-                "the lab; give the server's flags in a separate command"
-            )
-    elif systemd:
-        _write_systemd_unit(directory, flags)
-    else:
-        lab = Lab(directory, LabOptions(**flags))
-        if flags["project"] is None:  # a real project has its own app versions
-            update_versions_or_warn(directory)
-        _print_instructions(directory, lab.url, lab.keys)
-        asyncio.run(lab.serve())
-    if backup:
-        url_of(directory)  # raises unless it is a lab
-        back_up(directory, backup.absolute())
-        echo(f"The lab is copied to {backup}. To restore it, serve that directory.")
-    for action, value in actions.items():
-        _perform_action(directory, action, older_than if action is Action.CLEAN else value)
-    if withdraw is not None:
-        _withdraw(directory, withdraw)
-    if is_about_keys:
-        url = url_of(directory)
-        keys = AccessKeys(directory)
-        if new_office_password:
-            keys.replace_office_password()
-            echo("The old office password is revoked; attach every computer again.")
-        if new_office_password or show_keys:
-            _print_office_password(url, keys)
-        if new_admin_key:
-            keys.replace_administrator_key()
-            echo("The old administrator's key is revoked.")
-        if new_admin_key or show_keys:
-            _print_administrator_key(url, keys)
-    if invite is not None:
-        url = url_of(directory)
-        key = AccessKeys(directory).invite(invite)
-        echo(
-            "Jobs on a computer all run as one user, so members can read and change each other's "
-            "work there. Invite only people whom the others trust.",
-            err=True,  # scripts read the command from stdout
-        )
-        echo(f"Ask {invite} to run this once:\n    {shell_quote('pyboinc', 'join', url, key)}")
-    if packages:
-        update_versions(directory, packages)
+    lab_actions.serve(directory, flags)
 
 
-def _perform_action(lab: Path, action: Action, target: object) -> None:
-    """Carry out an administrative *action* in the directory *lab*, and print the result.
-
-    *target* is the value of the action's flag, such as the program (a user's batch) to cancel.  For
-    ``--clean`` it is the value of ``--older-than``, and None selects the default number of days.
-    """
-    from pyboinc.jobdir.paths import JobPaths
-    from pyboinc.lab import commands
-    from pyboinc.lab.administration import DEFAULT_DAYS, Action
-    from pyboinc.lab.lab_urls import url_of
-
-    url_of(lab)  # raises unless it is a lab
-    echo(commands.perform(lab, action, str(DEFAULT_DAYS if target is None else target)))
-    # A stopped lab only gets a request file in the batch's directory, on which it acts at its next
-    # start.
-    if action is Action.CANCEL and not commands.is_running(lab):
-        for path in lab.glob("people/*/*"):
-            if JobPaths(path).lab.cancellation.exists():
-                _cancel_at_real_project(path)
+@command.command(short_help="Print the command with which a person joins.")
+@directory_argument
+@click.argument("name")
+def invite(directory: Path, name: str) -> None:
+    """Print the command with which NAME joins the lab.  Members must trust each other."""
+    lab_actions.invite(directory, name)
 
 
-def _write_systemd_unit(lab: Path, flags: Mapping[str, Any]) -> None:
-    """Write a systemd unit that serves the lab with *flags*, and print how to install it."""
-    from pyboinc.lab.systemd_unit import write_unit
-    from pyboinc.server.web.certificate import certificate_files
-
-    certificate_files(flags["tls_certificate"], flags["tls_key"])  # raises if one is missing
-    words = []
-    for name, value in flags.items():
-        flag = f"--{name.replace('_', '-')}"
-        if value is True:
-            words.append(flag)
-        elif isinstance(value, tuple):  # --hours
-            words.append(f"{flag}={value[0]}-{value[1]}")
-        elif value:
-            words.append(f"{flag}={value.absolute() if isinstance(value, Path) else value}")
-    disk.make_private_directory(lab)
-    unit = write_unit(lab, words)
-    # A lab prints its secrets at its first start.  Mark them as shown, so that the service does not
-    # print them into the system log.  Skip that unless we own the lab's directory: the service runs
-    # as its owner, who could not read a file of secrets that another user has created.
-    if lab.stat().st_uid == os.geteuid():
-        AccessKeys(lab).mark_shown()
-    echo(f"Wrote {unit}. To run the lab as the owner of its directory, now and at every boot:")
-    echo(f"    {shell_quote('sudo', 'cp', unit, '/etc/systemd/system/')}")
-    echo(f"    sudo systemctl daemon-reload && sudo systemctl enable --now {unit.name}")
-    echo("Then, to see the office password and your key:")
-    echo(f"    {shell_quote('pyboinc', 'lab', lab, '--show-keys')}")
+@command.command()
+@directory_argument
+def status(directory: Path) -> None:
+    """List the people, programs and computers."""
+    lab_actions.perform(directory, "status")
 
 
-def _print_instructions(directory: Path, url: str, keys: AccessKeys) -> None:
-    """Print how to use the lab.
-
-    The secrets are printed only the first time, because this output often ends up in a log.
-    """
-    lab_command = shell_quote("pyboinc", "lab", directory)
-    echo(f"The lab is at {url}")
-    if keys.is_new:
-        _print_office_password(url, keys)
-        _print_administrator_key(url, keys)
-        keys.mark_shown()
-    echo(f"For each person who sends jobs, run once:\n    {lab_command} --invite NAME")
-    echo(f"To see the office password and your key again, run:\n    {lab_command} --show-keys")
-    if keys.has_weak_office_password:
-        say(
-            "pyboinc: the office password is short enough to be guessed; replace it with: "
-            f"{lab_command} --new-office-password"
-        )
+@command.command()
+@directory_argument
+@click.argument("program")
+def cancel(directory: Path, program: str) -> None:
+    """Cancel the unfinished jobs of PROGRAM."""
+    lab_actions.perform(directory, "cancel", program)
 
 
-def _print_office_password(url: str, keys: AccessKeys) -> None:
-    attach = shell_quote("boinccmd", "--acct_mgr", "attach", url, OFFICE, keys.office_password)
-    echo(f"On each office computer, install BOINC and run once:\n    {attach}")
-    echo("  or enter that URL, name and password in BOINC Manager: Tools, Use account manager.")
+@command.command()
+@directory_argument
+@click.argument("program")
+def delete(directory: Path, program: str) -> None:
+    """Delete a finished PROGRAM, with its results."""
+    lab_actions.perform(directory, "delete", program)
 
 
-def _print_administrator_key(url: str, keys: AccessKeys) -> None:
-    echo(f"To see who is doing what, open {url} and enter your key: {keys.administrator_key}")
+@command.command()
+@directory_argument
+@click.argument("computer")
+def remove(directory: Path, computer: str) -> None:
+    """Stop using COMPUTER."""
+    lab_actions.perform(directory, "remove", computer)
 
 
-def _withdraw(lab: Path, person: str) -> None:
-    """Revoke the keys of *person*, and cancel their unfinished jobs."""
-    from pyboinc.lab.withdrawal import withdraw  # needs the optional packages
-
-    pending = withdraw(lab, person)  # the directories of the batches that are not cancelled yet
-    echo(f"The keys of {person} are revoked.")
-    for path in pending:
-        _cancel_at_real_project(path)
-    if pending:
-        echo(
-            f"The lab is stopped or busy.  When it resumes the jobs of {person}, it cancels them "
-            "and tells the computers to abort them."
-        )
-    else:
-        echo(f"The unfinished jobs of {person} are cancelled.")
-    echo(
-        f"Jobs on a computer all run as one user, so those of {person} could read its keys and "
-        f"leave programs behind. If you no longer trust {person}, reinstall BOINC on every "
-        "computer with an empty data directory, and attach it with a new password from:\n"
-        f"    {shell_quote('pyboinc', 'lab', lab, '--new-office-password')}"
-    )
+@command.command()
+@directory_argument
+@click.argument("computer")
+def readmit(directory: Path, computer: str) -> None:
+    """Use a removed COMPUTER again."""
+    lab_actions.perform(directory, "readmit", computer)
 
 
-def _cancel_at_real_project(path: Path) -> None:
-    """Cancel the batch in *path* if it runs on a BOINC project.
+@command.command()
+@directory_argument
+@click.argument("name")
+def withdraw(directory: Path, name: str) -> None:
+    """Revoke the keys of NAME, and cancel their jobs."""
+    lab_actions.withdraw(directory, name)
 
-    Such a project would keep running the jobs even while the lab is stopped.
-    """
-    from pyboinc.cli.stored_batch import StoredBatch, open_to_change  # only needed here
 
-    try:
-        if StoredBatch(path).record.backend == "boinc":
-            with open_to_change(path) as batch:
-                batch.backend.begin_batch(batch.record.token)
-                cancelled = pluralize(batch.backend.cancel(), "job was", "jobs were")
-            echo(f"{cancelled} cancelled at the BOINC project.")
-    except PyboincError as error:
-        say(f"pyboinc: the jobs in {path} are not cancelled yet: {error}")
+@command.command()
+@directory_argument
+@click.option("--new-office-password", is_flag=True, help="Replace the office password.")
+@click.option("--new-admin-key", is_flag=True, help="Replace the administrator's key.")
+def keys(directory: Path, new_office_password: bool, new_admin_key: bool) -> None:
+    """Print or replace the office password and your key."""
+    shows_all = not (new_office_password or new_admin_key)
+    lab_actions.manage_keys(directory, shows_all, new_office_password, new_admin_key)
+
+
+@command.command("add-packages", short_help="Give packages to jobs that bring none.")
+@directory_argument
+@click.argument("packages", metavar="PACKAGE...", nargs=-1, required=True)
+# An older master that lacks several packages advises to name the further ones in this way.
+@click.option("--with", "further", multiple=True, hidden=True, help="A further package.")
+def add_packages(directory: Path, packages: Sequence[str], further: Sequence[str]) -> None:
+    """Give each PACKAGE, such as scipy==1.15, to jobs that bring none."""
+    update_versions(directory, [*packages, *further])
+
+
+@command.command()
+@directory_argument
+@older_than_option
+def clean(directory: Path, older_than: float | None) -> None:
+    """Delete what is old, except unfetched results."""
+    lab_actions.perform(directory, "clean", older_than)
+
+
+@command.command()
+@directory_argument
+@click.argument("destination", metavar="DEST", type=NEW_DIRECTORY)
+def backup(directory: Path, destination: Path) -> None:
+    """Copy the lab to DEST."""
+    lab_actions.back_up(directory, destination)
+
+
+@command.command(
+    cls=SectionedCommand, sections=_SERVER_SECTIONS, short_help="Write a systemd unit for the lab."
+)
+@directory_argument
+@server_options
+def systemd(directory: Path, **flags: Any) -> None:
+    """Write a systemd unit that serves the lab with these flags."""
+    lab_actions.write_systemd_unit(directory, flags)

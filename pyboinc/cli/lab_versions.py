@@ -1,7 +1,7 @@
 """Keeps a lab's app versions up to date, for ``pyboinc lab``.
 
-That is done whenever the lab starts, and when ``--with`` adds a package.  A platform whose Python
-cannot be downloaded is skipped, and tried again at the lab's next start.
+That is done whenever the lab starts, and when ``add-packages`` adds a package.  A platform whose
+Python cannot be downloaded is skipped, and tried again at the lab's next start.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ def _choose_archive(
     """Return the archive to run, and a phrase that says which version of the slave it holds.
 
     The current files are used if they are unchanged, if the user accepted the changes with
-    ``--accept-changes``, or if *current* is set.  Otherwise the job's original archive is used.
+    ``--trust-old-results``, or if *current* is set.  Otherwise the job's original archive is used.
     """
     try:
         packer = SlavePacker(batch.path, job.slave, batch.record.include, batch.record.outputs)

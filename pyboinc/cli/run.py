@@ -8,12 +8,16 @@ from typing import Any
 import click
 
 from pyboinc import config
+from pyboinc.cli.help_sections import EVERYDAY, SectionedCommand
 from pyboinc.cli.options import ANY_PATH, settings_options
+from pyboinc.config.table import EVERYDAY_SETTINGS
 from pyboinc.master.program_runner import run
 
 
 @click.command(
-    short_help="Run a master program.",
+    cls=SectionedCommand,
+    sections={EVERYDAY: EVERYDAY_SETTINGS},
+    short_help="Run a program, with settings from flags.",
     context_settings={"allow_interspersed_args": False},
     params=[*settings_options()],
 )

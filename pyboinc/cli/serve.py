@@ -9,6 +9,7 @@ import click
 
 from pyboinc import config
 from pyboinc.backends.served import check_installed
+from pyboinc.cli.help_sections import EVERYDAY, SectionedCommand
 from pyboinc.cli.options import ANY_PATH, settings_options
 from pyboinc.config.table import BY_NAME
 from pyboinc.errors import ConfigurationError
@@ -21,6 +22,8 @@ _GENERAL_SETTINGS = ("quiet", "verbose", "accept_copy", "backend")
 
 
 @click.command(
+    cls=SectionedCommand,
+    sections={EVERYDAY: ("serve", "boinc_clients", "workers", "public_url", "fresh", "quiet")},
     short_help="Serve a project for real BOINC clients.",
     context_settings={"allow_interspersed_args": False},
     params=[*settings_options()],

@@ -1,4 +1,4 @@
-"""``pyboinc simulate`` without a program: plans a batch, and prints how long it will take.
+"""Plans a batch for ``pyboinc plan``, and prints how long it will take.
 
 The simulator does the work; this module parses the flags.  A *plan* describes the jobs, hosts and
 policies to simulate, and a *run* simulates one plan with one seed.  ``--sweep`` makes several

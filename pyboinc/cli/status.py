@@ -25,6 +25,7 @@ from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.progress import Display
 from pyboinc.messages.formatting import excerpt_line, pluralize, span_text
 from pyboinc.os_support import disk
+from pyboinc.reuse.fingerprint import recorded_fingerprint
 
 _LONG_JOB_SECONDS = 60.0
 """The longest-running job is mentioned once it has run this long."""
@@ -94,6 +95,7 @@ class BatchStatus:
             "finished": self.finished,
             "fraction_done": min(1.0, self.progress / max(1, self.jobs.total)),
             "jobs": {**jobs, "handled": self.handled},
+            "uses_old_calls": _uses_old_calls(batch),
             "retries": self.jobs.retries,
             "backups": self.jobs.backups,
             "measurements": self.measurements.as_data(),
@@ -166,6 +168,11 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
         errors = f"pyboinc errors{batch.directory_suffix}"
         lines.append(f"  these are jobs, which may hold several calls; calls that raised: {errors}")
         lines.append(f"  {_describe_cache(batch)}")
+    if _uses_old_calls(batch):
+        lines.append(
+            "  these jobs have inputs that the program no longer makes; to run the current ones, "
+            "add --run-new-calls"
+        )
     if status.running and not status.finished:
         lines += _progress_lines(status, batch, now)
     lines += [f"  {line}" for line in status.measurements.describe()]
@@ -173,6 +180,11 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
         files = pluralize(status.quarantined, "file was", "files were")
         lines.append(f"  {files} refused: see .pyboinc/quarantine")
     return "\n".join(lines + [f"  {advice}" for advice in _advice(status, batch)])
+
+
+def _uses_old_calls(batch: StoredBatch) -> bool:
+    fingerprint = recorded_fingerprint(batch.directory)
+    return fingerprint is not None and fingerprint.is_accepted
 
 
 def _describe_cache(batch: StoredBatch) -> str:

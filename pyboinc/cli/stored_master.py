@@ -150,9 +150,9 @@ class StoredMaster:
         except PyboincError as error:
             changes = []
             explanation = f"but first: {error}"
-        # Without `accept_changes`, which keeps the cached results, a master whose archive has
+        # Without `trust_old_results`, which keeps the cached results, a master whose archive has
         # changed would ask what to do.
         if changes or "include" in settings:  # including more files changes the archive too
-            settings["accept_changes"] = True
+            settings["trust_old_results"] = True
         command = with_settings(self.command, settings)
         return f"{command}\n  ({explanation})" if explanation else command

@@ -67,6 +67,12 @@ _DEFAULT_ORIGIN = "default"
 
 _PREFIX = "PYBOINC_"
 
+_SUCCESSORS = {
+    "keep_results": ("run_new_calls",),
+    "accept_changes": ("trust_old_results", "use_old_calls"),
+}
+"""The settings that each superseded one switches on."""
+
 # For suggesting a correction: maps what a user may write after PYBOINC_ to the variable that is
 # meant.  For example, both project_dir (the setting) and DIR map to PYBOINC_DIR.
 _VARIABLES_BY_ENDING = {
@@ -144,6 +150,9 @@ class Settings:
     allow_credentials: tuple[str, ...]
     reuse: str
     fresh: bool
+    run_new_calls: bool
+    use_old_calls: bool
+    trust_old_results: bool
     keep_results: bool
     accept_changes: bool
     accept_copy: bool
@@ -240,6 +249,10 @@ def load(
                 raise ConfigurationError(message) from None
             origins[name] = given.origin
     values["backend"], origins["backend"] = _choose_backend(values, origins)
+    for old_name, names in _SUCCESSORS.items():
+        for name in names if values[old_name] else ():
+            values[name] = True
+            origins[name] = origins[old_name]
     check_probabilities(values["fault"], values["failure_rate"])
     return Settings(
         **values,

@@ -19,7 +19,7 @@ Later, the settings are read from the :func:`original_arguments`.  If the progra
 flags too, PyBOINC also reads it, except in these cases:
 
 * the program uses a pool, the flag takes a value, and the program's parser was seen to define it;
-* the flag has no value, or a value that is invalid for the setting;
+* the flag has no value, or a value that is invalid or far too small for the setting;
 * the setting is already set, by an argument of ``pyboinc_master`` or a flag of ``pyboinc run``; or
 * the setting leaves its flag to any program that defines it (``yields_to_program``), as
   ``--verbose`` does.
@@ -39,7 +39,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.config.program_flags import ProgramFlags, observed_flags, scan_program_flags
 from pyboinc.config.readers import format_list_item, format_value
-from pyboinc.config.table import BY_FLAG, BY_NAME, SETTINGS, GivenValue, Setting
+from pyboinc.config.table import BY_FLAG, BY_NAME, EVERYDAY_SETTINGS, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.introspection.user_code import is_users_file, main_file
 from pyboinc.parsing.characters import plain_characters, unquoted
@@ -306,6 +306,8 @@ def _check_shared_flag(
         )
     except ValueError as error:
         return False, f"{conflict}: PyBOINC ignores {given_flag.text!r}, which {error}"
+    if isinstance(value, int | float) and value < given_flag.setting.least_plausible:
+        return False, f"{conflict}: PyBOINC ignores {given_flag.text!r}, which is too small for it"
     advice = f"to give each its own value, use pyboinc run {flag} ... {program} {flag} ..."
     return True, f"{conflict}: PyBOINC has read {given_flag.text!r}; {advice}"
 
@@ -350,17 +352,27 @@ def asks_for_help(argv: Sequence[str]) -> bool:
 
 def usage(program: str) -> str:
     """Return the help text of the master *program*."""
-    from textwrap import wrap  # rarely needed
-
     name = os.path.basename(program) or "app_master.py"
     lines = [
         f"Usage: python {name} [FLAGS] [ARGUMENTS]",
         "",
         f"{name} runs its jobs with PyBOINC, which reads these flags.  All other arguments are",
         "the program's own.",
-        "",
     ]
-    for setting in SETTINGS:
+    others = [
+        each for each in SETTINGS if not (each.name in EVERYDAY_SETTINGS or each.is_superseded)
+    ]
+    lines += ["", "Everyday flags:", *_help_lines(BY_NAME[name] for name in EVERYDAY_SETTINGS)]
+    lines += ["", "Other flags:", *_help_lines(others)]
+    footer = "pyboinc config shows the current settings, and pyboinc --help lists all commands."
+    return "\n".join([*lines, "", footer])
+
+
+def _help_lines(settings: Iterable[Setting]) -> list[str]:
+    from textwrap import wrap  # rarely needed
+
+    lines = []
+    for setting in settings:
         flag = f"  {setting.flag} {setting.metavar}".rstrip()
         text = f"{setting.help[0].upper()}{setting.help[1:]}."
         if not setting.is_flag:
@@ -368,5 +380,4 @@ def usage(program: str) -> str:
         first_line, *more_lines = wrap(text, _HELP_WIDTH - _HELP_INDENT)
         lines.append(f"{flag:{_HELP_INDENT - 1}} {first_line}")
         lines += [" " * _HELP_INDENT + line for line in more_lines]
-    footer = "pyboinc config shows the current settings, and pyboinc --help lists all commands."
-    return "\n".join([*lines, "", footer])
+    return lines

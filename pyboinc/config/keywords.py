@@ -57,6 +57,9 @@ class SettingKeywords(LimitKeywords, total=False):
     allow_credentials: Iterable[PurePath | str] | PurePath | None
     reuse: str | None
     fresh: bool | str | None
+    run_new_calls: bool | str | None
+    use_old_calls: bool | str | None
+    trust_old_results: bool | str | None
     keep_results: bool | str | None
     accept_changes: bool | str | None
     accept_copy: bool | str | None  # resume the batch although the job directory is a copy

@@ -9,6 +9,7 @@ jobs on this computer.
 
 from __future__ import annotations
 
+import math
 import os
 from dataclasses import dataclass
 from types import MappingProxyType
@@ -41,6 +42,10 @@ class Setting:
     yields_to_program: bool = False
     #: Describes the default in words, for cases where the bare value would not be helpful.
     default_text: str = ""
+    #: Whether newer settings say the same, so that help texts leave this one out.
+    is_superseded: bool = False
+    #: If the user's program defines the same flag, a smaller value is meant only for the program.
+    least_plausible: float = -math.inf
 
     @property
     def flag(self) -> str:
@@ -251,10 +256,15 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     _limit("quorum", "N", "how many outputs of a job are compared; a majority must agree"),
     _limit("max_errors", "N", "how many instances of a job may fail before the job itself fails"),
-    _limit("delay_bound", "SECONDS", "how long a host has to finish and report an instance"),
+    _limit(
+        "delay_bound",
+        "SECONDS",
+        "how long a host has to finish and report an instance",
+        least_plausible=1,
+    ),
     _limit("priority", "N", "jobs with a higher priority are sent first"),
-    _limit("memory", "BYTES", "how much memory an instance may use"),
-    _limit("disk", "BYTES", "how much disk space an instance may use"),
+    _limit("memory", "BYTES", "how much memory an instance may use", least_plausible=1e6),
+    _limit("disk", "BYTES", "how much disk space an instance may use", least_plausible=1e6),
     _limit("fpops", "N", "the estimated number of floating-point operations of an instance"),
     _limit("cores", "N", "how many cores a host reserves for an instance", yields_to_program=True),
     Setting(
@@ -271,6 +281,7 @@ SETTINGS: tuple[Setting, ...] = (
         readers.whole_number(1, 2**40, quantities.BYTES),
         default=64_000_000,
         help="the largest output that is accepted, in bytes, including its files",
+        least_plausible=1e3,
         metavar="BYTES",
     ),
     Setting(
@@ -321,14 +332,26 @@ SETTINGS: tuple[Setting, ...] = (
     ),
     _switch("fresh", "set the jobs of earlier runs aside and start over", in_file=False),
     _switch(
-        "keep_results",
-        "if the program's jobs have changed, run the new ones and keep the old results",
+        "run_new_calls",
+        "if the master now makes other calls, run those, and keep the old results in the cache",
         in_file=False,
     ),
     _switch(
-        "accept_changes",
-        "keep the cached results although the slave has changed",
+        "use_old_calls",
+        "if the master now makes other calls, ignore those, and continue with the recorded ones",
         in_file=False,
+    ),
+    _switch(
+        "trust_old_results",
+        "keep using the cached results although the slave has changed",
+        in_file=False,
+    ),
+    _switch("keep_results", "the same as run_new_calls", in_file=False, is_superseded=True),
+    _switch(
+        "accept_changes",
+        "the same as both trust_old_results and use_old_calls",
+        in_file=False,
+        is_superseded=True,
     ),
     _switch(
         "accept_copy",
@@ -342,6 +365,9 @@ SETTINGS: tuple[Setting, ...] = (
         "verbose", "show on stderr what each process does, and log each job", yields_to_program=True
     ),
 )
+
+EVERYDAY_SETTINGS = ("fresh", "workers", "lab", "boinc_clients", "failure_rate", "quorum", "quiet")
+"""Help texts show these before the others."""
 
 BY_NAME: dict[str, Setting] = {setting.name: setting for setting in SETTINGS}
 BY_FLAG: dict[str, Setting] = {setting.flag: setting for setting in SETTINGS}

@@ -97,7 +97,7 @@ class RunRecord:
     #: maps an archive to the newer one that runs its jobs instead; when the user reverts an edit,
     #: the entry is removed, so no cycle forms
     replacements: dict[Digest, Digest] = field(default_factory=dict)
-    #: groups of archives that may use each other's results, as after --accept-changes
+    #: groups of archives that may use each other's results, as after --trust-old-results
     equivalent_archives: list[list[Digest]] = field(default_factory=list)
     # The archives whose first jobs all failed; see master/first_jobs.py.
     failing_archives: list[Digest] = field(default_factory=list)

@@ -3,8 +3,8 @@
 The server runs on a computer that stays on and keeps its state in a directory, DIR.  Office
 computers run BOINC clients.  Masters submit batches of jobs over HTTP.  For example::
 
-    pyboinc lab /srv/lab --serve 0.0.0.0:8080     # the administrator starts the lab
-    pyboinc lab /srv/lab --invite ann             # prints a `pyboinc join` command for Ann
+    pyboinc lab serve /srv/lab                    # the administrator starts the lab
+    pyboinc lab invite /srv/lab ann               # prints a `pyboinc join` command for Ann
     python app_master.py --lab                    # Ann submits jobs, once she has joined
 
 The lab's pages and messages call a batch a *program*, and a host a *computer*.  The modules are:

@@ -100,7 +100,9 @@ class Administration:
             names = shorten_list([batch.program.name for batch in matches], 5)
             raise ConfigurationError(f"{name!r} could be {names}; give one of those")
         if not matches:
-            raise ConfigurationError(f"the lab has no program {name!r}; --status lists them")
+            raise ConfigurationError(
+                f"the lab has no program {name!r}; pyboinc lab status lists them"
+            )
         return matches[0]
 
     async def _cancel(self, batch: LabBatch, person: str) -> str:
@@ -154,7 +156,9 @@ class Administration:
             names = shorten_list([host.name for host in matches], 5)
             raise ConfigurationError(f"{name!r} could be {names}; give one of those")
         if not matches:
-            raise ConfigurationError(f"the lab has no computer {name!r}; --status lists them")
+            raise ConfigurationError(
+                f"the lab has no computer {name!r}; pyboinc lab status lists them"
+            )
         return matches[0]
 
     def _set_removed(self, name: str, is_removed: bool) -> str:

@@ -260,7 +260,7 @@ class BatchManager:
         batch.note_if_finished()
         batch.problem = ""
         self._log_if_resumed(batch)
-        # Cancel the jobs of a person who is no longer invited.  `pyboinc lab --withdraw` writes the
+        # Cancel the jobs of a person who is no longer invited.  `pyboinc lab withdraw` writes the
         # same request file, but misses jobs that were being submitted at that moment.
         if batch.counts.total and not batch.is_finished and not self._is_invited(batch.person):
             disk.publish(batch.directory.paths.lab.cancellation, b"")

@@ -1,4 +1,4 @@
-"""Runs an administrator's command, such as ``pyboinc lab DIR --cancel``, on a lab.
+"""Runs an administrator's command, such as ``pyboinc lab cancel``, on a lab.
 
 If the lab is running, the command is sent to it over HTTP, just as the lab's page does.  That works
 even if the disk is full.  If the lab is stopped, this process opens its files, and holds a lock

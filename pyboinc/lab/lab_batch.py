@@ -159,7 +159,7 @@ class LabBatch:
         """Cancel the batch if a file in its directory asks for that; the file says who asked."""
         request = self.directory.paths.lab.cancellation
         if request.exists():
-            self._cancel(backend, request.read_text() or "the administrator's --withdraw")
+            self._cancel(backend, request.read_text() or "the administrator's pyboinc lab withdraw")
             disk.remove(request)
 
     def cancel(self, person: str) -> int:

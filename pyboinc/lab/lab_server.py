@@ -144,7 +144,7 @@ class Lab:
         self._project_routes = ProjectRoutes(
             hosting, self._batches, self._scheduler, self._urls, self._page.viewer
         )
-        add_package_command = shell_quote("pyboinc", "lab", path, "--with")
+        add_package_command = shell_quote("pyboinc", "lab", "add-packages", path)
         self._packages = ProgramPackages(path, self._project, add_package_command)
         self._api = MasterApi(
             self.keys, self._batches, self._packages, self._transfers, self._wrong_passwords

@@ -98,5 +98,5 @@ class Monitor:
             say(
                 f"pyboinc: job {task.sequence} of {batch} has run for {span_text(task.seconds)} on "
                 f"{task.computer}; if it is stuck, cancel the program: "
-                f"{shell_quote('pyboinc', 'lab', self._path, '--cancel', batch.id)}"
+                f"{shell_quote('pyboinc', 'lab', 'cancel', self._path, batch.id)}"
             )

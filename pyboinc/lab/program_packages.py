@@ -27,7 +27,7 @@ If a release has several wheels for a platform, its computers get the one that r
 systems.  A computer that is too old even for that gets no jobs (:mod:`.system_versions`).
 
 *Bundled* packages are those that the administrator has built into the app versions, with ``pyboinc
-lab --with``.
+lab add-packages``.
 """
 
 from __future__ import annotations

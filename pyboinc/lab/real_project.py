@@ -1,6 +1,6 @@
 """Sends a lab's jobs to a full BOINC server, for labs that have outgrown one computer.
 
-The administrator names that server, the *real project*, with ``pyboinc lab --project``.  Nothing
+The administrator names that server, the *real project*, with the flag ``--project``.  Nothing
 changes for the lab's directory or its users' programs.  The lab tells the BOINC clients to work for
 the real project instead of its built-in one, and they switch automatically.
 
@@ -87,7 +87,7 @@ class RealProject:
         """
         record = directory.run_record
         # Store the project and the comparison rule in the run record.  The project's validator
-        # reads them there, and so does `pyboinc lab --withdraw` while the lab is stopped.
+        # reads them there, and so does `pyboinc lab withdraw` while the lab is stopped.
         rule = "" if comparison == OWN_FUNCTION else comparison
         project = {"project_dir": str(self.directory), LAB_COMPARISON: rule}
         if record.project != project:
@@ -222,5 +222,5 @@ def _warn_of_full_key(user_id: int, url: str) -> None:
         f"pyboinc: computers are already attached to account {user_id} at {url}. If an earlier "
         "version of a lab attached them, they keep the account's full key, which reads outputs and "
         'aborts batches. Replace the key in that case, and attach them again: see "Replace an '
-        'account key" in docs/volunteers.md'
+        'account key" in the manual: pyboinc docs volunteers'
     )

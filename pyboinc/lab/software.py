@@ -61,7 +61,7 @@ class PackagePlan:
     archive, by its digest, *deferred* what has not been fetched for it, and *systems* the oldest
     version of each platform that can run those wheels.  A batch from an earlier release has no
     plan; its jobs get the lab's own Python, and the packages that the administrator added with
-    ``--with``.
+    ``lab add-packages``.
     """
 
     app: str = APP

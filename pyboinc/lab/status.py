@@ -1,4 +1,4 @@
-"""A snapshot of a lab's people, programs and computers, for its page and for ``--status``.
+"""A snapshot of a lab's people, programs and computers, for its page and for ``lab status``.
 
 A *program* is one user's batch, and a *task* is an instance that a computer holds.  A batch is
 *open* while the lab runs a backend for it, and *retired* once the lab has closed it for being idle.

@@ -1,4 +1,4 @@
-"""Formats a lab's status (:class:`LabStatus`) as text, for ``pyboinc lab --status``.
+"""Formats a lab's status (:class:`LabStatus`) as text, for ``pyboinc lab status``.
 
 The dashboard uses the same table cells and phrases.  A *program* is one user's batch.  A person is
 *withdrawn* once the administrator has revoked their invitation.

@@ -42,7 +42,7 @@ def write_unit(lab: Path, flags: Sequence[str]) -> Path:
     user = str(lab.stat().st_uid)
     with suppress(KeyError):
         user = pwd.getpwuid(int(user)).pw_name
-    command = [sys.executable, "-m", "pyboinc", "lab", str(lab), *flags]
+    command = [sys.executable, "-m", "pyboinc", "lab", "serve", str(lab), *flags]
     text = _UNIT.format(
         mounts=_quote(str(lab)),
         user=user,

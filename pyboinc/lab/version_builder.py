@@ -1,7 +1,7 @@
 """Builds a lab's app versions: a Python for each platform, and PyBOINC's slave half.
 
 The BOINC app ``pyboinc`` has the Python version that the lab itself runs on, and the packages that
-the administrator has added with ``--with``.  Any other Python version, such as 3.12, is in a
+the administrator has added with ``add-packages``.  Any other Python version, such as 3.12, is in a
 separate app like ``pyboinc_py312``, which is built when a program first needs it.
 """
 

@@ -98,7 +98,7 @@ class WheelStore:
         return self._directory / wheel_name(check_digest(digest))
 
     def _touch(self, digest: str) -> bool:
-        """Return whether a wheel exists, and mark it as used for ``pyboinc lab --clean``."""
+        """Return whether a wheel exists, and mark it as used for ``pyboinc lab clean``."""
         with suppress(FileNotFoundError):
             os.utime(self._path_of(digest))
             return True

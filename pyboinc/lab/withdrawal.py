@@ -1,6 +1,6 @@
 """Revokes a person's keys and has their jobs cancelled, from outside the lab's process.
 
-``pyboinc lab --withdraw`` uses this module.  The request to cancel is a file in each batch's
+``pyboinc lab withdraw`` uses this module.  The request to cancel is a file in each batch's
 directory.  If the lab is stopped, it finds the file when it starts, even if the person has been
 invited again meanwhile.  :class:`LabBatch` cancels the jobs and removes the file.
 """

@@ -6,7 +6,7 @@ separately, because between phases the program may write a file that the next ph
 
 ``SLAVE_CASES`` in :mod:`pyboinc.reuse.decisions` then decides what happens.  The unfinished jobs
 switch to the current version if there are no outputs yet, or if the user passes
-``--accept-changes``.  Otherwise the master stops, and lists the user's choices.
+``--trust-old-results``.  Otherwise the master stops, and lists the user's choices.
 
 A project that keeps running without the master may finish more jobs with the old version before it
 is told to switch.  So unless the user accepts the change, those jobs are also marked for a rerun.
@@ -119,10 +119,10 @@ def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[s
 
 
 def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
-    flags = {"accept_changes": True}
+    flags = {"trust_old_results": True}
     effect = "keep the existing results; the changed slave does the remaining jobs"
     if inputs_may_differ:
-        flags["keep_results"] = True
+        flags["run_new_calls"] = True
         effect = "keep the results of unchanged inputs; the changed slave does all other jobs"
     choices = []
     if failed := sum(outcome.kind == ERROR for outcome in outcomes_in_use(directory)):

@@ -42,7 +42,7 @@ def advice_after_failures(
     # Including another file counts as changing the slave, so the master would stop and ask.  In a
     # notebook (where *command* is RUN_CELL_AGAIN) it makes new jobs instead of asking.
     if "include" in settings and command != RUN_CELL_AGAIN:
-        settings["accept_changes"] = True
+        settings["trust_old_results"] = True
     return f"To run them, first: {rerun}\nand then: {with_settings(command, settings)}"
 
 

@@ -78,7 +78,7 @@ def notes_on_hosts(
             f"{requirement}, but may come from {', '.join(systems)}, whose floating-point results "
             "differ. If outputs have floats, add compare = pyboinc.close_to() to app_types.py, "
             "or let the project send all instances of a job to hosts of one kind "
-            "(docs/validation.md)"
+            "(see: pyboinc docs validation)"
         )
     else:
         yield (

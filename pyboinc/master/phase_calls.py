@@ -53,7 +53,7 @@ class PhaseCalls:
         self._record_calls = record_calls
         self._variables = ProgramVariables(batch.directory)
         self._is_accepted = False
-        """Whether ``--accept-changes`` kept outdated calls; phase 1 sets it for all phases."""
+        """Whether ``--use-old-calls`` kept outdated calls; phase 1 sets it for all phases."""
 
     def make_or_reuse(self, make_calls: MakeCalls) -> None:
         """Run *make_calls* for the current phase, unless its recorded calls are still valid."""
@@ -83,7 +83,8 @@ class PhaseCalls:
         comparison = RunComparison(self._directory, self._fingerprinter, self._batch.settings)
         case = decide(PROGRAM_CASES, comparison.program_facts)
         if case.message:
-            self._batch.show_notes(comparison.format_message(case.message))
+            message = comparison.format_message(case.message)
+            self._batch.display.note(message, even_if_quiet=case.uses_old_calls)
         if case.decision is Decision.SKIP_MAKE_CALLS:
             self._is_accepted = comparison.program_facts.has_accepted_before
             self._reuse_recorded_calls(make_calls)
@@ -102,7 +103,9 @@ class PhaseCalls:
             if case.decision is Decision.ASK:
                 choices = comparison.describe_choices()
                 raise CheckpointMismatch(comparison.format_message(case.message, choices))
-            self._batch.show_notes(comparison.format_message(case.message))
+            if case.message:
+                message = comparison.format_message(case.message)
+                self._batch.display.note(message, even_if_quiet=case.uses_old_calls)
             if case.decision is Decision.TAKE_NEW:
                 record = self._directory.run_record
                 # The lists of slaves and of modules to preload are refilled from the new calls.

@@ -151,12 +151,13 @@ class Display:
             pause = REFRESH_SECONDS if bar else SECONDS_BETWEEN_LINES
             self._next_step_at = self._elapsed() + pause
 
-    def note(self, text: str) -> None:
+    def note(self, text: str, even_if_quiet: bool = False) -> None:
         """Write a permanent line, unless the display is quiet."""
         # --verbose prints the log on stderr.  It skips entries marked as "said", so that this line
         # does not appear twice.
-        log.info("says: %s", text, extra={"said": not self._quiet})
-        if not self._quiet:
+        is_shown = even_if_quiet or not self._quiet
+        log.info("says: %s", text, extra={"said": is_shown})
+        if is_shown:
             with self._silent_after_errors():
                 self._write_line(printable(text))
 

@@ -43,7 +43,7 @@ _JOBS_REDONE = "jobs are being redone, so the calls that followed from their res
 
 _MISSED_EVENTS = (
     "pyboinc: the program's folder is too large or too busy to watch completely, so a change to a "
-    "file that only C code or a subprocess reads may go unnoticed; after one, pass --keep-results"
+    "file that only C code or a subprocess reads may go unnoticed; after one, pass --run-new-calls"
 )
 
 _LATER_PHASE = "which phase of the program it is"
@@ -100,7 +100,7 @@ class Fingerprinter:
     def store(self, edition: int, is_accepted: bool, skipped_make_calls: bool) -> None:
         """Put the fingerprint of *edition* into the run record, which the caller must save.
 
-        *is_accepted* is true if ``--accept-changes`` has kept outdated calls.  If this run
+        *is_accepted* is true if ``--use-old-calls`` has kept outdated calls.  If this run
         *skipped_make_calls*, it has not read all the dependencies, so their list is taken from the
         recorded fingerprint.
         """
@@ -149,8 +149,8 @@ class RunComparison:
         self._program_changes = self._find_program_changes()
         self._initial_random_states = random_states()
         self.program_facts = ProgramFacts(
-            asks_for_new_calls=settings.keep_results,
-            asks_for_recorded_calls=settings.accept_changes and not self._other_program_exists(),
+            asks_for_new_calls=settings.run_new_calls,
+            asks_for_recorded_calls=settings.use_old_calls and not self._other_program_exists(),
             has_accepted_before=self._recorded.is_accepted,
             program_changed=bool(self._program_changes),
             slave_changed=bool(self._slave_changes),
@@ -288,7 +288,7 @@ class RunComparison:
         command = master_command(self._directory, self._program)
         other = self._other_program_name()
         choices = (
-            f"  {with_settings(command, {'keep_results': True})}\n"
+            f"  {with_settings(command, {'run_new_calls': True})}\n"
             "      run the new calls, and keep the earlier results for a run that needs them\n"
             f"  {command_for_new_batch(command, self._directory.run_record)}\n"
             "      run the new calls, and set the earlier results aside"
@@ -300,7 +300,7 @@ class RunComparison:
             )
         alternative = "give this program a directory of its own" if other else "run it as before"
         return (
-            f"{choices}\n  {command} --accept-changes\n"
-            "      continue with the recorded calls\n"
+            f"{choices}\n  {command} --use-old-calls\n"
+            "      ignore the new calls, and continue with the recorded ones\n"
             f"  or {alternative}: the earlier results are all there"
         )

@@ -58,6 +58,8 @@ class DecisionRule(Generic[Facts]):
     *when*, and no row."""
     message: str = ""
     """The message for the user, if any.  The module that gathers the facts fills in its fields."""
+    uses_old_calls: bool = False
+    """Whether the run has inputs that the program no longer makes.  It says so even if quiet."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -66,7 +68,7 @@ class SlaveFacts:
 
     is_notebook: bool
     accepts_changes: bool
-    """The user passed ``--accept-changes``."""
+    """The user passed ``--trust-old-results``."""
     changed_since_outcomes: bool
     """A slave's code or files changed after it produced outputs or failures."""
     has_outputs: bool
@@ -79,7 +81,7 @@ SLAVE_CASES: tuple[DecisionRule[SlaveFacts], ...] = (
         name="slave in a notebook",
         applies=lambda facts: facts.is_notebook and not facts.accepts_changes,
         decision=Decision.TREAT_AS_NEW,
-        when="runs from a notebook or prompt, without `accept_changes=True`",
+        when="runs from a notebook or prompt, without `trust_old_results=True`",
         then="creates new jobs if it has changed",
     ),
     DecisionRule(
@@ -95,7 +97,7 @@ SLAVE_CASES: tuple[DecisionRule[SlaveFacts], ...] = (
         name="changed slave accepted",
         applies=lambda facts: facts.accepts_changes,
         decision=Decision.USE_SLAVE,
-        when="has changed, and you pass `--accept-changes`",
+        when="has changed, and you pass `--trust-old-results`",
         then="keeps the cached results permanently",
         message="keeping {results} from before the slave changed; to redo them: {fresh_command}",
     ),
@@ -124,11 +126,11 @@ class ProgramFacts:
     """Facts known before ``make_calls`` is called, gathered by ``master/run_comparison.py``."""
 
     asks_for_new_calls: bool
-    """The user passed ``--keep-results``: run the new calls, but keep the old results on disk."""
+    """The user passed ``--run-new-calls``: run the new calls, but keep the old results on disk."""
     asks_for_recorded_calls: bool
-    """The user passed ``--accept-changes``: keep the recorded calls despite the changes."""
+    """The user passed ``--use-old-calls``: keep the recorded calls despite the changes."""
     has_accepted_before: bool
-    """An earlier run kept the recorded calls because of ``--accept-changes``."""
+    """An earlier run kept the recorded calls because of ``--use-old-calls``."""
     program_changed: bool
     """The code, arguments or data changed; handlers and code after the phase don't count."""
     slave_changed: bool
@@ -165,7 +167,7 @@ PROGRAM_CASES: tuple[DecisionRule[ProgramFacts], ...] = (
         name="new calls are wanted",
         applies=lambda facts: facts.asks_for_new_calls,
         decision=Decision.CALL_MAKE_CALLS,
-        when="is run with `--keep-results`",
+        when="is run with `--run-new-calls`",
     ),
     DecisionRule(
         name="something changed",
@@ -194,10 +196,11 @@ PROGRAM_CASES: tuple[DecisionRule[ProgramFacts], ...] = (
         name="recorded calls were accepted",
         applies=lambda facts: facts.has_accepted_before,
         decision=Decision.SKIP_MAKE_CALLS,
-        when="is unchanged since `--accept-changes`",
+        when="is unchanged since `--use-old-calls`",
         then="keeps the recorded calls and reminds you",
-        message="continuing with the calls that you chose with --accept-changes, although "
-        "make_calls now makes different ones; to run those, add --keep-results",
+        uses_old_calls=True,
+        message="continuing with the calls that you chose with --use-old-calls, although "
+        "make_calls now makes different ones; to run those, add --run-new-calls",
     ),
     DecisionRule(
         name="nothing changed",
@@ -273,7 +276,10 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
         ),
         decision=Decision.KEEP_RECORDED,
         when="is unchanged, but has random or time-dependent inputs",
-        then="keeps the recorded calls",
+        then="keeps the recorded calls and reminds you",
+        uses_old_calls=True,
+        message="continuing with the recorded calls, although the unchanged make_calls now makes "
+        "different ones; to run those, add --run-new-calls",
     ),
     # Two rows for calls that were recorded without a fingerprint, so that changes are unknown.
     DecisionRule(
@@ -290,6 +296,7 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
             facts.lacks_fingerprint and not (facts.program_changed or facts.asks_for_new_calls)
         ),
         decision=Decision.KEEP_RECORDED,
+        uses_old_calls=True,
         message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
         "now makes different ones; to run those: {fresh_command}",
     ),
@@ -310,7 +317,7 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
             facts.reuses_some_result or facts.may_switch_silently or facts.asks_for_new_calls
         ),
         decision=Decision.TAKE_NEW,
-        when="matches some results, has none yet, or is run with `--keep-results`",
+        when="matches some results, has none yet, or is run with `--run-new-calls`",
         then="reuses what matches and submits the rest",
         message=_COUNTS_MESSAGE,
     ),
@@ -318,10 +325,11 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
         name="recorded calls are wanted",
         applies=lambda facts: facts.asks_for_recorded_calls,
         decision=Decision.KEEP_RECORDED,
-        when="matches no result, and you pass `--accept-changes`",
+        when="matches no result, and you pass `--use-old-calls`",
         then="keeps the recorded calls and variables from now on",
+        uses_old_calls=True,
         message="{changes}: continuing with the recorded calls, as requested; to run the current "
-        "ones, add --keep-results",
+        "ones, add --run-new-calls",
     ),
     DecisionRule(
         name="no result fits",

@@ -74,7 +74,7 @@ class Fingerprint:
     incomparable_sources: list[str] = field(default_factory=list)
     """Servers, pipes and other sources whose changes :meth:`changes` cannot detect."""
     is_accepted: bool = False
-    """Whether ``--accept-changes`` kept these calls although the program now makes others."""
+    """Whether ``--use-old-calls`` kept these calls although the program now makes others."""
 
     def to_json(self) -> dict[str, Any]:
         data = {_JSON_KEYS.get(name, name): value for name, value in asdict(self).items()}

@@ -13,5 +13,5 @@ Each way of running a program uses more of these::
 
     python app_master.py            # batch, emulated
     pyboinc serve app_master.py     # all five
-    pyboinc lab DIR                 # batch, scheduler and web, with pyboinc.lab on top
+    pyboinc lab serve DIR           # batch, scheduler and web, with pyboinc.lab on top
 """

@@ -3,7 +3,7 @@
 The command either tests a program or predicts how long a batch takes::
 
     pyboinc simulate app_master.py
-    pyboinc simulate --jobs 10000 --hosts 200
+    pyboinc plan --jobs 10000 --hosts 200
 
 The subpackage ``checks`` tests programs.  It uses ``campaign`` to run the program many times,
 ``probes`` to run single jobs and ``answers`` to compare runs.  The subpackage ``plan`` makes the

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import signal
 import stat
 import subprocess
@@ -14,7 +15,6 @@ from cli_apps import MASTER, make_app, python, run_cli, run_process, running_mas
 
 from pyboinc import config
 from pyboinc.cli import init
-from pyboinc.config.table import SETTINGS
 
 # init
 
@@ -82,23 +82,25 @@ def test_init_reports_file_in_place_of_directory(tmp_path: Path) -> None:
     assert "cannot make the directory" in result.stderr
 
 
-def test_settings_template_lists_all_settings_and_sets_none(tmp_path: Path) -> None:
+def test_settings_template_is_short_and_sets_nothing(tmp_path: Path) -> None:
     text = init.settings_file()
     (tmp_path / config.FILE_NAME).write_text(text)
     assert {row.origin for row in config.load(tmp_path, environ={}).describe()} == {"default"}
-    for setting in SETTINGS:
-        assert (f"\n# {setting.name} = " in text) == setting.in_file
+    assert len(text.splitlines()) <= 12
     assert max(map(len, text.splitlines())) <= 95
 
 
-@pytest.mark.parametrize(
-    "setting", [setting for setting in SETTINGS if setting.in_file], ids=lambda s: s.name
-)
-def test_each_commented_setting_can_be_switched_on(setting: object, tmp_path: Path) -> None:
-    name = getattr(setting, "name", "")
+@pytest.mark.parametrize("name", re.findall(r"^# (\w+) = ", init.settings_file(), re.MULTILINE))
+def test_each_commented_setting_can_be_switched_on(name: str, tmp_path: Path) -> None:
     text = init.settings_file().replace(f"# {name} = ", f"{name} = ")
     (tmp_path / config.FILE_NAME).write_text(text)
     assert config.load(tmp_path, environ={}).origin(name) == config.FILE_NAME
+
+
+def test_init_writes_a_pool_that_prints_the_answer(tmp_path: Path) -> None:
+    assert "squares.py" in run_cli("init", "--pool", tmp_path).stdout
+    assert sorted(os.listdir(tmp_path)) == [".gitignore", "pyboinc.toml", "squares.py"]
+    assert python("squares.py", cwd=tmp_path).stdout == f"{init.EXPECTED_ANSWER}\n"
 
 
 # run

@@ -84,7 +84,9 @@ def test_the_wheel_holds_every_file_of_the_package(wheel: zipfile.ZipFile) -> No
         for path in package.rglob("*")
         if path.is_file() and path.suffix != ".pyc"
     }
-    assert shipped == source_files
+    manual = {name for name in shipped if name.startswith("pyboinc_manual/")}
+    assert shipped - manual == source_files
+    assert "pyboinc_manual/index.md" in manual
     assert "pyboinc/py.typed" in shipped
 
 

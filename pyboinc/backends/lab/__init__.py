@@ -280,7 +280,9 @@ class LabBackend(Backend):
             if missing:
                 packages = packages_of(missing)
                 names = sorted({packages.get(module, UNKNOWN_PACKAGE) for module in missing})
-                command = f"{session['add_package']} {' --with '.join(map(shell_quote, names))}"
+                # The command takes its packages either as arguments, or each after a flag.
+                separator = " --with " if session["add_package"].endswith("--with") else " "
+                command = f"{session['add_package']} {separator.join(map(shell_quote, names))}"
                 raise ConfigurationError(
                     f"{description} imports {', '.join(missing)}, which the lab's computers don't "
                     f"have; its administrator must run: {command}{session.get('after_adding', '')}"

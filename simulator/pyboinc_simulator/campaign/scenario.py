@@ -207,6 +207,6 @@ def _parse_event(phrase: str) -> Event:
     forms = [kind.value.format(job="N", number="K", name="NAME") for kind in Kind]
     nearest = get_close_matches(phrase, forms, n=1, cutoff=0)[0]
     raise ConfigurationError(
-        f'"{phrase}" is not an event of a scenario; did you mean "{nearest}"? docs/simulate.md '
-        "lists them all"
+        f'"{phrase}" is not an event of a scenario; did you mean "{nearest}"? '
+        "`pyboinc docs simulate` lists them all"
     )

@@ -165,6 +165,7 @@ def describe_setting(setting: Any) -> dict[str, Any]:
 def describe_verb(verb: str) -> list[dict[str, Any]]:
     """Return the parameters of a command: how they are written, and whether a value follows."""
     command = import_module(f"pyboinc.cli.{verb}").command
+    command = getattr(command, "superseded", command)  # the form of `lab` without a subcommand
     return [
         {
             "names": [*parameter.opts, *parameter.secondary_opts],
