@@ -47,12 +47,14 @@ class _LabGroup(click.Group):
         """Whether the first word is a subcommand, rather than a directory of the same name."""
         if words[0] not in self.commands:
             return False
+        if not {"-h", "--help"}.isdisjoint(words):
+            return True
         try:
             parser = self.superseded.make_parser(click.Context(self.superseded))
-            given, surplus, _ = parser.parse_args(list(words))
+            _, surplus, _ = parser.parse_args(list(words))
         except click.UsageError:
             return True
-        return bool(surplus) or given.get("help") is True
+        return bool(surplus)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

@@ -25,7 +25,7 @@ from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.progress import Display
 from pyboinc.messages.formatting import excerpt_line, pluralize, span_text
 from pyboinc.os_support import disk
-from pyboinc.reuse.fingerprint import recorded_fingerprint
+from pyboinc.reuse.fingerprint import Fingerprint
 
 _LONG_JOB_SECONDS = 60.0
 """The longest-running job is mentioned once it has run this long."""
@@ -183,8 +183,8 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
 
 
 def _uses_old_calls(batch: StoredBatch) -> bool:
-    fingerprint = recorded_fingerprint(batch.directory)
-    return fingerprint is not None and fingerprint.is_accepted
+    stored = batch.record.origins.get(str(batch.journal.edition))
+    return stored is not None and Fingerprint.from_json(stored).is_accepted
 
 
 def _describe_cache(batch: StoredBatch) -> str:

@@ -28,7 +28,7 @@ def url_of(path: Path) -> str:
     except FileNotFoundError:
         raise ConfigurationError(
             f"the lab in {path} has no address yet; first start it: "
-            f"{shell_quote('pyboinc', 'lab', path)} --serve HOST:PORT"
+            f"{shell_quote('pyboinc', 'lab', 'serve', path)} --serve HOST:PORT"
         ) from None
 
 

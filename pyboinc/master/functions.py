@@ -2,19 +2,22 @@
 
 from __future__ import annotations
 
+import atexit
 import os
 import sys
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import closing
 from pathlib import Path, PurePath
-from typing import Any, Unpack
+from typing import Any, Never, Unpack
 
 from pyboinc.backends import Failure
 from pyboinc.config.keywords import LimitKeywords, SettingKeywords
 from pyboinc.errors import ConfigurationError, JobsFailed
+from pyboinc.introspection.user_code import main_file
 from pyboinc.master.caller import Caller, absolute_path, find_caller
 from pyboinc.master.calls import current_calls
 from pyboinc.master.exits import explaining_disk_errors, show_errors_briefly
+from pyboinc.master.forgotten_master import warn_of_forgotten_master
 from pyboinc.master.master import Master
 from pyboinc.master.outcome_handling import Handler, check_functions
 from pyboinc.reuse.listener import LISTENER
@@ -24,11 +27,13 @@ from pyboinc.validation.slave_modules import check_master_may_start
 _masters: dict[Path, Master] = {}
 """The master of each job directory, kept between calls of pyboinc_master."""
 
+atexit.register(warn_of_forgotten_master, main_file())  # at exit, Python has forgotten the file
+
 
 def pyboinc_call(
     slave: str,
     input: Any,
-    *,
+    *surplus: Never,
     include: Iterable[PurePath | str] | PurePath | None = None,
     **limits: Unpack[LimitKeywords],
 ) -> int:
@@ -50,6 +55,11 @@ def pyboinc_call(
             for number in range(100):
                 pyboinc_call("app_slave.py", Input(number), quorum=2)
     """
+    if surplus:
+        raise TypeError(
+            f"pyboinc_call takes one input, not {1 + len(surplus)}; put them into a tuple or a "
+            f"dataclass, as in pyboinc_call({slave!r}, (a, b))"
+        )
     calls = current_calls()
     if calls is None:
         show_errors_briefly()
@@ -94,6 +104,7 @@ def pyboinc_master(
         outputs = []
         pyboinc_master(make_calls, outputs.append)
     """
+    atexit.unregister(warn_of_forgotten_master)
     # This raises if a slave is importing the master program.
     check_master_may_start()
     # Stop recording file reads: what PyBOINC itself reads is not a dependency of the program.

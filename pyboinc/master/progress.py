@@ -21,7 +21,7 @@ from pyboinc.backends.pace import BatchProgress, RateEstimator, counts_text, per
 from pyboinc.config import Settings
 from pyboinc.config.limits import format_size
 from pyboinc.credentials import redact
-from pyboinc.messages.formatting import excerpt_line, printable, span_text
+from pyboinc.messages.formatting import excerpt_line, pluralize, printable, span_text
 from pyboinc.messages.log import log, silence_stderr
 
 if TYPE_CHECKING:
@@ -288,7 +288,7 @@ def _bar_details(state: BatchProgress) -> list[tuple[str, str]]:
         (f"{counts.failed:,} failed", "bold red" if counts.failed else ""),
         (f"{counts.running:,} running", "cyan"),
         (f"{counts.queued:,} queued", ""),
-        (f"{counts.retries:,} retries", "yellow" if counts.retries else ""),
-        *([(f"{counts.backups:,} backups", "")] if counts.backups else []),
+        (pluralize(counts.retries, "retry", "retries"), "yellow" if counts.retries else ""),
+        *([(pluralize(counts.backups, "backup"), "")] if counts.backups else []),
         (rate_text(state.rate), ""),
     ]

@@ -71,10 +71,8 @@ def _advice_on_module(name: str) -> str | None:
     if name in getattr(sys, "stdlib_module_names", ()):  # since Python 3.10
         return f"Python has no {name} on this host ({NAME}): do without it"
     return (
-        "a slave has only the modules of the job directory and those installed on its computer, "
-        "or in a lab the packages that your own code imports: "
-        f"if {name} is your own file, put it beside the slave; if it is from a package, whose name "
-        "may differ, pip installs that locally, and pyboinc build --with brings it to volunteers"
+        "put your own module beside the slave, or pip install its package; "
+        "pyboinc build --with brings it to volunteers"
     )
 
 

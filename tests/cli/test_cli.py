@@ -108,7 +108,7 @@ def test_program_arguments_are_passed_unchanged(tmp_path: Path) -> None:
     ("words", "hint"),
     [
         (["stauts"], "did you mean status?"),
-        (["qqq"], "choose from init, run, serve, lab"),
+        (["qqq"], "choose from init, run, docs, simulate"),
         (["My App.py"], "to run a program: pyboinc run 'My App.py'"),
         (["--nonsense"], "--nonsense"),
         (["status", "--jsn"], "--json"),

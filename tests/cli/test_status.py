@@ -92,6 +92,7 @@ def test_status_as_json_has_the_documented_keys(finished_app: Path) -> None:
         "fraction_done": 1.0,
         "elapsed": None,
         "quarantined": 0,
+        "uses_old_calls": False,
         "longest_running": None,
         "trickle": None,
     }

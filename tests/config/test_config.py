@@ -70,6 +70,9 @@ VALUES: dict[str, st.SearchStrategy[Any]] = {
     "allow_credentials": st.lists(st.sampled_from(["fit.py", "TOKEN"]), min_size=1).map(tuple),
     "reuse": st.sampled_from(["verify", "trust", "resume"]),
     "fresh": st.booleans(),
+    "run_new_calls": st.booleans(),
+    "use_old_calls": st.booleans(),
+    "trust_old_results": st.booleans(),
     "keep_results": st.booleans(),
     "accept_changes": st.booleans(),
     "accept_copy": st.booleans(),
@@ -381,9 +384,9 @@ def test_the_help_names_every_flag() -> None:
     text = config.usage("/srv/app_master.py")
 
     assert text.startswith("Usage: python app_master.py [FLAGS]")
-    assert [line.split()[0] for line in text.splitlines() if line.startswith("  --")] == [
-        setting.flag for setting in SETTINGS
-    ]
+    flags = [line.split()[0] for line in text.splitlines() if line.startswith("  --")]
+    assert flags[0] == "--fresh", "the everyday flags come first"
+    assert sorted(flags) == sorted(each.flag for each in SETTINGS if not each.is_superseded)
     assert "  --hosts N               How many hosts are emulated. Default: 20." in text
     assert max(map(len, text.splitlines())) <= 100
 

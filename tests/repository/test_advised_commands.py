@@ -82,3 +82,13 @@ def test_commands_in_messages_can_be_parsed() -> None:
 )
 def test_faulty_command_is_found(message: str) -> None:
     assert list(find_faults(message)) != []
+
+
+@pytest.mark.unmeasured
+def test_messages_name_only_pages_that_an_installed_user_has() -> None:
+    paths = [*(ROOT / "pyboinc").rglob("*.py"), *(ROOT / "simulator").rglob("*.py")]
+    paths = [path for path in paths if "docs" in path.read_text()]
+    messages = "\n".join(text for path in paths for text in messages_in(path))
+    assert re.findall(r"docs/\w+\.md", messages) == []
+    pages = set(re.findall(r"pyboinc docs ([a-z_]+)", messages))
+    assert pages <= {page.stem for page in ROOT.glob("docs/*.md")}

@@ -116,6 +116,7 @@ class Dispatcher:
         self._shortest_delay_bound = math.inf  # of the jobs that hosts have had
         self._last_sent_at = jobs.now()
         self._has_warned_of_missing_host = False
+        self._has_warned_of_suspension = False
         for host in self._registry.all_hosts():
             # Treat the host as if it had just made a request, since it could make none while no
             # server was running.
@@ -133,6 +134,8 @@ class Dispatcher:
         now = self._jobs.now()
         activity = self._update_tasks(host)
         activity.observe_uptime(request.uptime, now)
+        if activity.suspended_since < math.inf and activity.tasks:
+            self._warn_if_all_are_suspended(host)
         activity.cores = min(request.usable_cpus, _MAX_COUNTED_CORES)
         activity.wants_work = request.work_seconds > 0
         activity.is_starved = False
@@ -162,6 +165,18 @@ class Dispatcher:
                 self._stragglers.take_back(job, result)
                 self._held_results.remove(result)
                 del activity.tasks[result.name]
+
+    def _warn_if_all_are_suspended(self, host: Host) -> None:
+        """Tell the user, once, why the jobs that count as running make no progress."""
+        if self._has_warned_of_suspension or self._options.workers:
+            return
+        if not any(other.is_working(self._jobs.now()) for other in self._hosts.values()):
+            self._has_warned_of_suspension = True
+            self._jobs.first_errors.note(
+                NOTE,
+                f"BOINC has suspended computing on {host.name}, as it does while a computer is "
+                "busy or in use, and no other host is working; see the computing preferences there",
+            )
 
     def record_time(self, result: Result, elapsed: float) -> None:
         """Add a task's core seconds to the total, for at most the time since it was sent."""

@@ -290,6 +290,12 @@ class _HostTable:
 
 
 def _find_preset(name: str) -> HostGroup:
+    if name in presets.AVAILABILITY and name not in presets.HOSTS:
+        raise ConfigurationError(
+            f"{name!r} says when hosts are on, but not how fast they are; write a TOML file with "
+            f'[[hosts]], count = 20, preset = "reference" and availability = "{name}", and give '
+            "that to --hosts (see: pyboinc docs plans)"
+        )
     if name not in presets.HOSTS:
         raise ConfigurationError(
             f"there is no preset of hosts {name!r}; {suggest_name(name, presets.HOSTS)}"

@@ -19,14 +19,15 @@ after its last stop, or after a given period.
 Files from spreadsheets may have semicolons, decimal commas, titles above the header and empty rows.
 Two things would be misread, and are refused: a row of totals, and dates such as 01/02/2024 if no
 other date in the file shows whether the day or the month comes first.  Suspicious host names only
-cause a warning: two names that differ only in case, or a name like "total" in a row whose numbers
-are not a total.
+cause a warning: two names that differ only in case, spaces or a stray punctuation mark, or a name
+like "total" in a row whose numbers are not a total.
 """
 
 from __future__ import annotations
 
 import csv
 import re
+import string
 import unicodedata
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
@@ -161,13 +162,16 @@ def _check_host_names(rows: list[_UpTime]) -> None:
             group_start = len(host_rows)
             text = f"{row.host!r} is taken for a host; delete the line if it sums up other rows"
             warnings.setdefault("summary", f"{row.where}: {text}")
-        spelling = spellings.setdefault(row.host.casefold(), row.host)
+        simplified = "".join(row.host.casefold().split()).strip(string.punctuation)
+        spelling = spellings.setdefault(simplified or row.host, row.host)
         if spelling != row.host:
+            is_case = spelling.casefold() == row.host.casefold()
+            kind = "case" if is_case else "spaces or punctuation"
             text = (
-                f"the host names {row.host!r} and {spelling!r} differ only in case, and count as"
+                f"the host names {row.host!r} and {spelling!r} differ only in {kind}, and count as"
                 " two hosts; spell them alike if they are one"
             )
-            warnings.setdefault("case", f"{row.where}: {text}")
+            warnings.setdefault(kind, f"{row.where}: {text}")
     for text in warnings.values():
         _warn_once(text)
 

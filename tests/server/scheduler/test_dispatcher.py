@@ -474,3 +474,16 @@ def test_counts_message_keeps_the_list_that_earlier_releases_read() -> None:
     assert Counts.from_message({"counts": message["counts"]}) == Counts(9, 1, 2, 3, 3, 1)
     assert counts_text(counts, 6).endswith("1 retry, 2 backups")
     assert BatchProgress(counts, 6, rate=3.0, elapsed=1.0).time_left == 6.0
+
+
+def test_user_is_told_once_if_the_only_hosts_are_suspended(cluster: Cluster) -> None:
+    notes = []
+    cluster.bench.jobs.first_errors.note = lambda name, text: notes.append(text)
+    first, second = cluster.start(4, 1, 1)
+    cluster.run(STEP)
+    first.is_suspended = True
+    cluster.run(20)
+    assert notes == []
+    second.is_suspended = True
+    cluster.run(20)
+    assert ["BOINC has suspended computing" in note for note in notes] == [True]

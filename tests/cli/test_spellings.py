@@ -1,0 +1,170 @@
+"""Tests that the command line does not mislead, and that its superseded spellings keep working."""
+
+import inspect
+import json
+import subprocess
+import sys
+
+import pytest
+from cli_apps import run_cli
+from masters import Workdir
+
+import pyboinc
+from pyboinc import cli, config
+from pyboinc.cli import lab_actions
+
+SMALL_PLAN = "--jobs=3", "--hosts=3", "--seeds=1", "--processes=1"
+
+
+def test_plan_and_simulate_without_a_program_give_the_same_plan():
+    planned = run_cli("plan", "--json", *SMALL_PLAN)
+    assert planned.exit_code == 0
+    assert "no program" not in planned.stderr
+    assert run_cli("simulate", "--json", *SMALL_PLAN).stdout == planned.stdout
+
+
+def test_simulate_without_a_program_says_so_first_and_last():
+    first, *_, last = run_cli("simulate", *SMALL_PLAN).output.splitlines()
+    assert "no program is tested" in first
+    assert "no program was tested" in last
+
+
+def test_office_hours_are_explained_not_to_be_a_preset_of_hosts():
+    assert 'availability = "office"' in run_cli("plan", "--hosts=office:20").stderr
+
+
+@pytest.mark.parametrize(
+    ("command", "superseded"),
+    [("simulate", "--jobs"), ("run", "--accept-changes"), ("run", "--keep-results")],
+)
+def test_help_has_everyday_options_first_and_no_superseded_ones(command, superseded):
+    text = run_cli(command, "--help").stdout
+    assert text.index("Everyday options:") < text.index("Other options:")
+    assert superseded not in text
+
+
+def test_help_lists_each_command_under_its_task():
+    sections = run_cli("--help").stdout.split("\n\n")
+    for task, names in cli.COMMANDS_BY_TASK.items():
+        (section,) = (text for text in sections if text.startswith(f"{task}:"))
+        assert tuple(line.split()[0] for line in section.splitlines()[1:]) == names
+
+
+@pytest.fixture
+def actions(monkeypatch, tmp_path):
+    """Replace the actions of a lab, and return the list of those that are asked for."""
+    asked = []
+    for name in [
+        "serve",
+        "invite",
+        "perform",
+        "withdraw",
+        "manage_keys",
+        "back_up",
+        "write_systemd_unit",
+    ]:
+        monkeypatch.setattr(lab_actions, name, lambda *args, name=name: asked.append((name, args)))
+    monkeypatch.chdir(tmp_path)
+    return asked
+
+
+@pytest.mark.parametrize(
+    ("subcommand", "superseded"),
+    [
+        ("serve d --hours 19-7", "d --hours 19-7"),
+        ("serve -hours 19-7 d", "--hours 19-7 d"),
+        ("systemd d --while-in-use", "d --systemd --while-in-use"),
+        ("invite d ada", "d --invite ada"),
+        ("withdraw d ada", "d --withdraw ada"),
+        ("cancel d ada/fit", "d --cancel ada/fit"),
+        ("delete d ada/fit", "d --delete ada/fit"),
+        ("remove d pc1", "d --remove pc1"),
+        ("readmit d pc1", "d --readmit pc1"),
+        ("clean d --older-than 2", "d --clean --older-than 2"),
+        ("backup d copy", "d --backup copy"),
+        ("keys d", "d --show-keys"),
+        ("keys d --new-admin-key", "d --new-admin-key"),
+        ("invite backup ada", "backup --invite ada"),  # a lab in a directory named like a command
+    ],
+)
+def test_subcommand_of_a_lab_does_what_its_flag_does(actions, subcommand, superseded):
+    for words in (subcommand, superseded):
+        assert run_cli("lab", *words.split()).exit_code == 0
+    assert len(actions) == 2
+    assert actions[0] == actions[1]
+
+
+def test_subcommand_without_a_directory_is_pointed_out(actions):
+    assert "run: pyboinc lab status DIR" in run_cli("lab", "status").stderr
+
+
+def test_subcommand_has_its_own_help():
+    assert "lab serve [OPTIONS] DIR" in run_cli("lab", "serve", "--help").stdout
+
+
+@pytest.mark.parametrize(
+    ("flag", "settings"),
+    [
+        ("--keep-results", {"run_new_calls"}),
+        ("--accept-changes", {"trust_old_results", "use_old_calls"}),
+    ],
+)
+def test_superseded_choice_switches_its_successors_on(tmp_path, flag, settings):
+    loaded = config.load(tmp_path, argv=[flag], environ={})
+    names = "run_new_calls", "trust_old_results", "use_old_calls"
+    assert {name for name in names if getattr(loaded, name)} == settings
+
+
+MASTER = """
+from pyboinc import pyboinc_call, pyboinc_master
+
+pyboinc_master(lambda: pyboinc_call("app_slave.py", {}), print)
+"""
+SLAVE = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
+
+
+def test_old_inputs_are_used_only_on_request_and_always_with_a_reminder(tmp_path):
+    Workdir(tmp_path, {"app_master.py": MASTER.format(600), "app_slave.py": SLAVE}).run()
+    workdir = Workdir(tmp_path, {"app_master.py": MASTER.format(60)})
+    assert workdir.run("--trust-old-results").code == 4
+    for flags in (["--use-old-calls"], []):
+        run = workdir.run("--quiet", *flags)
+        assert run.stdout == "600\n"
+        assert "add --run-new-calls" in run.stderr
+    assert "inputs that the program no longer makes" in run_cli("status", tmp_path).stdout
+    assert workdir.run("--run-new-calls").stdout == "60\n"
+    assert not json.loads(run_cli("status", "--json", tmp_path).stdout)["uses_old_calls"]
+
+
+def test_value_that_is_too_small_for_a_setting_is_only_the_programs(tmp_path):
+    parser = "import argparse\np = argparse.ArgumentParser()\np.add_argument('--memory')\n"
+    master = parser + MASTER.format("memory").replace("\n\n", "\nmemory = p.parse_args().memory\n")
+    run = Workdir(tmp_path, {"app_master.py": master, "app_slave.py": SLAVE}).run("--memory", "0.9")
+    assert run.stdout == "0.9\n"
+    assert "PyBOINC ignores '0.9', which is too small for it" in run.stderr
+
+
+@pytest.mark.parametrize(
+    ("ending", "is_warned"), [("", True), ("if False: pyboinc_master(make_calls, print)", False)]
+)
+def test_master_that_forgets_to_start_is_told(tmp_path, ending, is_warned):
+    (tmp_path / "fit.py").write_text(f"from pyboinc import pyboinc_call, pyboinc_master\n{ending}")
+    run = subprocess.run(
+        [sys.executable, "fit.py"], cwd=tmp_path, capture_output=True, text=True, check=True
+    )
+    assert ("fit.py has ended without running a job" in run.stderr) is is_warned
+
+
+def test_call_with_several_inputs_is_told_to_combine_them():
+    with pytest.raises(TypeError, match="takes one input, not 2; put them into a tuple"):
+        pyboinc.pyboinc_call("app_slave.py", 1, 2)
+
+
+def test_signature_of_a_pool_names_its_parameters():
+    assert "max_workers" in inspect.signature(pyboinc.Executor).parameters
+
+
+def test_docs_lists_and_shows_the_pages():
+    assert "exit_codes" in run_cli("docs").stdout
+    assert run_cli("docs", "docs/exit_codes.md").stdout.startswith("# Exit codes")
+    assert "exit_codes" in run_cli("docs", "exit_code").stderr
