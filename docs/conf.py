@@ -8,6 +8,7 @@ import click
 from docutils import nodes
 from sphinx import addnodes
 from sphinx.application import Sphinx
+from sphinx.util.logging import getLogger
 
 import pyboinc
 from pyboinc.cli import main
@@ -35,32 +36,40 @@ html_copy_source = False
 html_search_scorer = str(DOCS / "search_scorer.js")
 
 
-def link_to_repository(app: Sphinx, doctree: nodes.document) -> None:
-    """Make links that leave docs/ work on the site.
+PAGE_FOR_FILE = {"README.md": "index", "CHANGELOG.md": "changelog", "examples": "gallery"}
+"""The page that stands for each file or directory of the repository."""
 
-    MyST offers other files as downloads, but takes a Markdown file for a page and refuses a
-    directory.  Here the former becomes a download too, and the latter stands for its README.
+
+def replace_links_to_repository(app: Sphinx, doctree: nodes.document) -> None:
+    """Point links that leave docs/ to a page of the site, or else reduce them to their text.
+
+    MyST would offer such files as downloads.
     """
     page = Path(doctree["source"])
-    for link in list(doctree.findall(addnodes.pending_xref)):
-        if link["reftype"] != "myst":
+    link_types = addnodes.pending_xref, addnodes.download_reference
+    for link in list(doctree.findall(lambda node: isinstance(node, link_types))):
+        if link.get("reftype") != "myst":
             continue
-        if link["refdomain"] == "doc":
+        if link.get("refdomain") == "doc":
             target = DOCS / f"{link['reftarget']}.md"
         else:
             target = page.parent / link["reftarget"].partition("#")[0]
         target = target.resolve()
         if target.is_relative_to(DOCS) or not target.exists():
             continue  # Sphinx resolves the link, or reports it
-        if target.is_dir():
-            target /= "README.md"
-        if target.exists():
-            from_docs = f"/../{target.relative_to(DOCS.parent)}"
-            download = addnodes.download_reference("", reftarget=from_docs, refdoc=link["refdoc"])
-            download += link.children
-            link.replace_self(download)
+        if other_page := PAGE_FOR_FILE.get(target.relative_to(DOCS.parent).parts[0]):
+            reference = addnodes.pending_xref(
+                "", *link.children, refdomain="std", reftype="doc", reftarget=f"/{other_page}"
+            )
+            reference.attributes.update(refdoc=link["refdoc"], refexplicit=True, refwarn=True)
+            link.replace_self(reference)
         else:
             link.replace_self(link.children)
+
+
+def refuse_downloads(app: Sphinx, doctree: nodes.document) -> None:
+    for link in doctree.findall(addnodes.download_reference):
+        getLogger(__name__).warning("%s would be a download", link["reftarget"], location=link)
 
 
 def escape_wildcards(app: Sphinx, context: object, lines: list[str]) -> None:
@@ -77,6 +86,8 @@ def name_commands() -> None:
 
 def setup(app: Sphinx) -> None:
     name_commands()
-    app.connect("doctree-read", link_to_repository, priority=400)  # before downloads are collected
+    # Sphinx collects the downloads at priority 500.
+    app.connect("doctree-read", replace_links_to_repository, priority=400)
+    app.connect("doctree-read", refuse_downloads, priority=410)
     app.connect("sphinx-click-process-description", escape_wildcards)
     app.connect("sphinx-click-process-options", escape_wildcards)

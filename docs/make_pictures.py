@@ -64,12 +64,10 @@ def live_page(browser: webdriver.Chrome, directory: Path) -> None:
 
 
 def plan_report(browser: webdriver.Chrome, directory: Path) -> None:
-    """The top of the report that ``pyboinc simulate --report`` writes."""
+    """The top of the report that ``pyboinc plan --report`` writes."""
     report = directory / "plan.html"
     flags = ["--jobs", "2000", "--hosts", "200", "--quorum", "2", "--seeds", "3"]
-    subprocess.run(
-        [*PYBOINC, "simulate", *flags, "--report", report.name], cwd=directory, check=True
-    )
+    subprocess.run([*PYBOINC, "plan", *flags, "--report", report.name], cwd=directory, check=True)
     browser.get(report.as_uri())
     save(browser, "plan-report", height=1160)
 

@@ -36,4 +36,6 @@ def _find_pages() -> dict[str, Path]:
     # A wheel has a copy of the pages.  An editable install uses those of the checkout.
     manual = root / "pyboinc_manual" if (root / "pyboinc_manual").is_dir() else root / "docs"
     paths = [*sorted(manual.glob("*.md")), *sorted(manual.glob("*/*.md"))]
+    # These pages include files of the repository, and are complete only on the site.
+    paths = [path for path in paths if path.stem not in ("changelog", "gallery")]
     return {path.relative_to(manual).with_suffix("").as_posix(): path for path in paths}

@@ -283,7 +283,7 @@ def _refuse_copy_in_lab(path: Path) -> None:
         program = f"{path.parent.name}/{path.name[:8]}"
         raise DirectoryBusy(
             f"{path} is the lab's copy of a program, and the lab is running it; to cancel it, run: "
-            f"{shell_quote('pyboinc', 'lab', lab, '--cancel', program)}"
+            f"{shell_quote('pyboinc', 'lab', 'cancel', lab, program)}"
         ) from None
 
 

@@ -14,6 +14,7 @@ import inspect
 import os
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from itertools import chain
 from typing import Any
 from zipfile import ZipFile
 
@@ -145,10 +146,14 @@ class OutcomeHandling:
 
     def _warn_of_missed_files(self, file: OutcomeFile, job: Job) -> None:
         """Warn if a job with files of its own has searched for files that it did not get."""
-        digest = self._directory.spool.call(file.sequence).bundle
-        listed = self._directory.archives.listed_files(digest)
-        if self._has_warned_of_missed_files or not any(each.is_of_call for each in listed.large):
+        # Looking a job up would flush the spool, so do that only if some job has files of its own.
+        digests = chain.from_iterable(self._directory.spool.archives.values())
+        if self._has_warned_of_missed_files or not any(map(self._has_call_files, digests)):
             return
+        digest = self._directory.spool.call(file.sequence).bundle
+        if not self._has_call_files(digest):
+            return
+        listed = self._directory.archives.listed_files(digest)
         patterns = FileReport.read(stderr_of_success(job.attempts)).searched
         if not patterns:
             return
@@ -169,6 +174,9 @@ class OutcomeHandling:
                 f"{excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN))}, so its result may be "
                 "wrong; name all the files that a call needs in its include"
             )
+
+    def _has_call_files(self, digest: str) -> bool:
+        return any(file.is_of_call for file in self._directory.archives.listed_files(digest).large)
 
     def _call_handler(self, file: OutcomeFile, outcome: Any) -> None:
         calls = self.batch.calls

@@ -259,7 +259,7 @@ def test_rerun_failed_uses_fixed_slave(app: Path) -> None:
     assert result.exit_code == 0
     assert result.stdout == (
         "1 job will be done again.  Now run: "
-        f"(cd {path_from_here(app)} && python app_master.py --accept-changes)\n"
+        f"(cd {path_from_here(app)} && python app_master.py --trust-old-results)\n"
         "  (app_slave.py changed)\n"
     )
     assert (app / ".pyboinc" / "previous" / "1" / "1_3.error").exists()

@@ -687,7 +687,7 @@ def test_suggested_command_quotes_program_name_with_spaces(half_done: Workdir) -
     slave = half_done / "app_slave.py"
     slave.write_text(slave.read_text().replace("** 2", "** 3"))
     run = half_done.run(command=(sys.executable, "my master.py", "--workers=1"))
-    assert_stops(run, 4, "python 'my master.py' --accept-changes")
+    assert_stops(run, 4, "python 'my master.py' --trust-old-results")
 
 
 def test_fresh_with_quiet_prints_no_notes(half_done: Workdir) -> None:

@@ -126,7 +126,7 @@ def test_changed_arguments_compute_only_new_calls(tmp_path: Path) -> None:
 def test_keep_results_caches_alternating_input_sets(tmp_path: Path) -> None:
     study = Study(tmp_path, "range(int(os.environ['FIRST']), int(os.environ['FIRST']) + 2)")
     assert study.run_and_collect(FIRST="1")[:2] == (squares([1, 2]), [1, 2])
-    assert "--keep-results\n" in study.run_and_collect(FIRST="5")[2]
+    assert "--run-new-calls\n" in study.run_and_collect(FIRST="5")[2]
     assert study.run_and_collect("--keep-results", FIRST="5")[:2] == (squares([5, 6]), [5, 6])
     assert study.run_and_collect(FIRST="1")[:2] == (squares([1, 2]), [])
     assert study.run_and_collect(FIRST="5")[:2] == (squares([5, 6]), [])
@@ -611,7 +611,7 @@ def test_fixing_slave_without_results_needs_no_confirmation(tmp_path: Path) -> N
     assert (answer, computed) == ("squares 0 1 4", [0, 1, 2])
     assert "app_slave.py changed: no job has succeeded yet, so all are tried again" in stderr
     slave.write_text(study.slave.replace("** 2", "** 3"))
-    assert "--accept-changes" in study.run_and_collect()[2]
+    assert "--use-old-calls" in study.run_and_collect()[2]
 
 
 @pytest.mark.slow
@@ -799,7 +799,7 @@ def test_pyboinc_flags_are_hidden_from_program_parser(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", {"app_master.py": PARSING})
     assert workdir.run("0", "--workers=1").stdout == "0 1 4\n"
     prompted = workdir.run("5", "--workers", "1")
-    assert prompted.code == 4 and "python app_master.py 5 --accept-changes" in prompted.stderr
+    assert prompted.code == 4 and "python app_master.py 5 --trust-old-results" in prompted.stderr
     accepted = workdir.run("5", "--accept-changes")
     assert accepted.stdout == "0 1 4\n"
     assert "its arguments changed: continuing with the recorded calls" in accepted.stderr

@@ -74,7 +74,7 @@ def test_command_says_that_jobs_are_not_isolated(flag: str, tmp_path: Path) -> N
         _, command = result.stdout.splitlines()
         assert AccessKeys(tmp_path).owner_of(command.split()[-1]) == KeyOwner("ann")
     else:
-        assert result.stdout.endswith(f"pyboinc lab {tmp_path} --new-office-password\n")
+        assert result.stdout.endswith(f"pyboinc lab keys {tmp_path} --new-office-password\n")
 
 
 @pytest.mark.parametrize("flag", ["--invite", "--withdraw", "--cancel", "--delete", "--remove"])

@@ -67,7 +67,7 @@ def test_abandoned_programs_are_cancelled_by_form_and_by_command(tmp_path: Path)
             kill(master)
         ann, bob = re.findall("^[a-z]+/[0-9a-f]{8}", administer(lab, "--status"), re.MULTILINE)
         (copy,) = (lab.workdir / "people/bob").iterdir()  # the lab's copy of his job directory
-        assert run_cli("cancel", copy).output.endswith(f" --cancel {bob}\n")
+        assert run_cli("cancel", copy).output.endswith(f"lab cancel {lab.workdir.path} {bob}\n")
         assert run_cli("lab", lab.workdir.path, "--remove", "nobody").exit_code == 2
 
         token = form_token(lab, keys["ann"], f"cancel={ann}")

@@ -261,7 +261,7 @@ def test_endless_job_is_shown_and_logged_once(bench: LabBench, log_file: Path) -
         bench.wait(30.0)
     assert bench.status().programs[0].longest == (0, "pc1#1", pytest.approx(3750))
     (line,) = (line for line in log_file.read_text().splitlines() if "has run for" in line)
-    assert line.endswith(f"--cancel {batch.id}")
+    assert "pyboinc lab cancel " in line and line.endswith(f" {batch.id}")
 
 
 def test_end_of_a_program_is_logged_once(bench: LabBench, log_file: Path) -> None:

@@ -286,7 +286,7 @@ def test_changed_program_stops_master(project: Project, directory: Path) -> None
     assert cause == ("the slave has changed since its results were computed: app_slave.py changed")
     program = path_from_here(Path(scripted_program.__file__))
     assert advice == (
-        f"  python {program} --accept-changes\n"
+        f"  python {program} --trust-old-results\n"
         "      keep the existing results; the changed slave does the remaining jobs\n"
         f"  python {program} --fresh\n"
         "      set all results aside; the changed slave does every job\n"
@@ -381,11 +381,11 @@ def test_two_masters_in_directory_share_only_common_calls(
     )
     assert expected in message and "\n  python three.py --fresh\n" in message
     # With that flag, three.py would get the results of the calls that two.py has made.
-    assert "--accept-changes" not in message
+    assert "--use-old-calls" not in message
     with pytest.raises(CheckpointMismatch, match="put three.py, and its slave"):
         run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore, accept_changes=True)
     (directory / "two.py").unlink()
-    with pytest.raises(CheckpointMismatch, match="  python three.py --accept-changes\n"):
+    with pytest.raises(CheckpointMismatch, match="  python three.py --use-old-calls\n"):
         run(directory, lambda: pyboinc_call("app_slave.py", 9), ignore)
 
 

@@ -138,7 +138,7 @@ def test_changed_slave_requires_confirmation(tmp_path: Path) -> None:
 
     refused = finish(workdir.start(command=command))
     assert refused.code == 4
-    assert "  the master's command, with --accept-changes\n" in refused.stderr
+    assert "  the master's command, with --trust-old-results\n" in refused.stderr
     rerun = run_process("rerun", "--job", "0", cwd=workdir.path).stdout
     advice = "Now run: the master's command, with --accept-changes\n  (app_slave.py changed)\n"
     assert rerun.endswith(advice)

@@ -206,7 +206,7 @@ def test_later_phase_job_reruns_with_current_slave(tmp_path: Path) -> None:
     assert workdir.run().stdout == "[10, 110]\n"
     (workdir / "app_slave.py").write_text(MULTIPLYING_SLAVE.replace("FACTOR", "1000"))
     rerun = workdir.run(command=(sys.executable, "-m", "pyboinc", "rerun", "1"))
-    assert "--accept-changes" in rerun.stdout, rerun
+    assert "--trust-old-results" in rerun.stdout, rerun
     assert workdir.run("--accept-changes").stdout == "[10, 11000]\n"
     assert workdir.run().stdout == "[10, 11000]\n"
 

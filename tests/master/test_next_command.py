@@ -74,7 +74,7 @@ def test_advice_fixes_file_missing_in_some_jobs(tmp_path: Path) -> None:
     output = run_command(workdir, "python app_master.py")[1]
     advice = re.search(r"first: (.*)\nand then: (.*)", output)
     assert advice, output
-    assert advice[2] == "python app_master.py --include 'my table' --accept-changes"
+    assert advice[2] == "python app_master.py --include 'my table' --trust-old-results"
     assert advice[0] in run_command(workdir, "pyboinc errors")[1]
     assert f"Now run: {advice[2]}\n" in run_command(workdir, advice[1])[1]
     code, output = run_command(workdir, advice[2])
@@ -143,7 +143,7 @@ def test_advice_suggests_highest_limit_and_existing_files(tmp_path: Path) -> Non
     settings = suggested_settings(failures, JobDirectory(tmp_path))
     assert settings == {"memory": "20GB", "disk": "2GB", "include": ["b.csv"]}
     command = with_settings("python m.py", {"include": ["a b", "c"], "accept_changes": True})
-    assert command == "python m.py --include 'a b' --include c --accept-changes"
+    assert command == "python m.py --include 'a b' --include c --trust-old-results"
     assert (
         with_settings(RUN_CELL_AGAIN, {"memory": "1GB"}) == f"{RUN_CELL_AGAIN}, with memory='1GB'"
     )
@@ -300,7 +300,9 @@ def test_advice_locates_program_outside_job_directory(tmp_path: Path, kind: str)
     assert run_command(parent, "python study.py")[0] == 0
     if kind == "master":
         (run / "app_slave.py").write_text(slave + "print()\n")
-        assert "  python study.py --accept-changes\n" in run_command(parent, "python study.py")[1]
+        assert (
+            "  python study.py --trust-old-results\n" in run_command(parent, "python study.py")[1]
+        )
         (run / "app_slave.py").write_text(slave)
     parent = Workdir(parent.path.rename(tmp_path / "second"), {})
     run = Workdir(parent / "run", {})
@@ -388,7 +390,7 @@ def test_copied_command_repeats_arguments_and_directory(tmp_path: Path, kind: st
     if kind == "master":
         refused = parent.run(command=[sys.executable, "job/app_master.py", *ARGUMENTS])
         assert (refused.code, "swordfish" in refused.stderr) == (4, True)
-        assert "--accept-changes -- --fresh" in command[1]
+        assert "--trust-old-results -- --fresh" in command[1]
     else:
         assert run_command(elsewhere, "pyboinc replay 0 'my work/job'")[0] == 0
 

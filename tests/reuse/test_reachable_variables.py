@@ -544,7 +544,7 @@ def test_accepted_change_keeps_variables_of_recorded_calls(tmp_path: Path) -> No
     text = (workdir / "app_master.py").read_text()
     (workdir / "app_master.py").write_text(text.replace("range(3)", "range(1 + 2)"))
     stopped = workdir.run()
-    assert (stopped.code, "--accept-changes" in stopped.stderr) == (4, True), stopped
+    assert (stopped.code, "--use-old-calls" in stopped.stderr) == (4, True), stopped
     for flags in (["--accept-changes"], []):
         again = workdir.run(*flags)
         assert (again.code, again.stdout) == (0, first.stdout), again

@@ -75,7 +75,7 @@ def test_secrets_are_printed_once_or_on_request(lab: LabSite) -> None:
     for secret in (lab.password, lab.key):
         assert len(secret) == 32
         assert [secret in text for text in (first, second, requested)] == [True, False, True]
-    assert "--show-keys" in second
+    assert "pyboinc lab keys" in second
 
 
 def test_lab_with_a_short_password_opens_and_warns(tmp_path: Path) -> None:

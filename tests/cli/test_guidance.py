@@ -125,14 +125,15 @@ SLAVE = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input())\n"
 
 def test_old_inputs_are_used_only_on_request_and_always_with_a_reminder(tmp_path):
     Workdir(tmp_path, {"app_master.py": MASTER.format(600), "app_slave.py": SLAVE}).run()
-    workdir = Workdir(tmp_path, {"app_master.py": MASTER.format(60)})
+    workdir = Workdir(tmp_path, {"app_master.py": MASTER.format(60), "app_slave.py": SLAVE})
     assert workdir.run("--trust-old-results").code == 4
     for flags in (["--use-old-calls"], []):
         run = workdir.run("--quiet", *flags)
         assert run.stdout == "600\n"
         assert "add --run-new-calls" in run.stderr
     assert "inputs that the program no longer makes" in run_cli("status", tmp_path).stdout
-    assert workdir.run("--run-new-calls").stdout == "60\n"
+    run = workdir.run("--run-new-calls")
+    assert run.stdout == "60\n", run.stderr
     assert not json.loads(run_cli("status", "--json", tmp_path).stdout)["uses_old_calls"]
 
 
