@@ -35,12 +35,14 @@ def asteroids(directory: Path) -> None:
     run("asteroid_search", directory, "make_exposures.py", "app_master.py")
     finds = sorted(directory.glob("finds/*.pgm"))
     for number, path in enumerate(finds, start=1):
-        row, column = map(int, path.stem.split("_"))
+        picture = plt.imread(path)
+        row, column = divmod(int(picture.argmax()), picture.shape[1])
         plt.subplot(1, len(finds), number)
-        plt.imshow(plt.imread(path), cmap="gray")
+        plt.imshow(picture, cmap="gray")
         plt.plot(column, row, "o", markersize=20, fillstyle="none", color="orange")
-        plt.axis((column - 40, column + 40, row + 40, row - 40))
-        plt.title(f"Asteroid at ({row}, {column})")
+        plt.axis((column - 30, column + 30, row + 30, row - 30))
+        plt.axis("off")
+        plt.title(f"Asteroid at ({path.stem.replace('_', ', ')})")
 
 
 def evolution(directory: Path) -> None:
