@@ -218,7 +218,7 @@ def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
         context = command.make_context(name, [*flags, *places])
         sources = {
             spelling: context.get_parameter_source(item.name)
-            for item in command.params
+            for item in context.command.params
             for spelling in (*item.opts, *item.secondary_opts)
         }
         wanted = [spelling for item in parameters for spelling in item["names"]]

@@ -151,8 +151,8 @@ def test_systemd_unit_starts_the_lab_with_the_given_flags(
     )
     (unit,) = tmp_path.glob("*/pyboinc-lab.service")
     command = shlex.split(re.search("^ExecStart=(.*)", unit.read_text(), re.MULTILINE)[1])
-    assert command[3:5] == ["lab", f'{tmp_path}/a "5%%" $$lab']
-    assert set(command[5:]) == {*flags, f"--project={tmp_path}"}
+    assert command[3:6] == ["lab", "serve", f'{tmp_path}/a "5%%" $$lab']
+    assert set(command[6:]) == {*flags, f"--project={tmp_path}"}
 
 
 @pytest.mark.parametrize(

@@ -347,7 +347,7 @@ def test_bad_trace_line_is_reported_with_location(tmp_path: Path, text: str, mes
     ("rows", "message"),
     [
         ("aB3x,1,5\nAb3x,3,4\nAB3X,3,4", "line 3: the host names 'Ab3x' and 'aB3x' differ only"),
-        ("alpha,1,5\nalpha.,6,9", "line 3: the host names 'alpha.' and 'alpha' differ only"),
+        ("alpha,1,5\nalpha.,6,9\nb,0,9", "line 3: the host names 'alpha.' and 'alpha' differ only"),
         ("a,0,9\nb,0,9\nmean,0,9", "line 4: 'mean' is taken for a host"),
         (
             "a,1700000000,1700030000\nb,1700001000,1700040000\nmean,1700002000,1700050000",
