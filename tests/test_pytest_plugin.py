@@ -131,7 +131,7 @@ def test_pytest_discovers_plugin() -> None:
 @pytest.mark.slow
 @pytest.mark.unmeasured
 def test_examples_in_the_manual_pass(tmp_path: Path) -> None:
-    text = (ROOT / "docs" / "pytest.md").read_text("utf-8")
+    text = (ROOT / "docs" / "pytest_plugin.md").read_text("utf-8")
     blocks = re.findall(r"```python\n(?:# (\w+\.py)\n)?(.*?)```", text, re.DOTALL)
     for name, code in blocks:
         with (tmp_path / (name or "test_app.py")).open("a") as file:

@@ -1,8 +1,9 @@
 """The examples in the manual work: each page's files are written and its commands are run.
 
-A ``python`` block that begins with the comment ``# NAME`` is the file NAME.  A ``console`` block is
-a *session*: its lines with ``$`` are typed, and the others are the expected output, apart from
-details that vary.  Unlike in ``test_readme.py``, the sessions of a page share one directory.
+A ``python`` block that begins with the comment ``# NAME`` is the file NAME, and so is a ``toml``
+block.  A ``console`` block is a *session*: its lines with ``$`` are typed, and the others are the
+expected output, apart from details that vary.
+Unlike in ``test_readme.py``, the sessions of a page share one directory.
 A page asks to be tested with a comment such as ``<!-- tested: 2 sessions in squares -->``.
 ``PYTHONPATH=tests/support python tests/e2e/test_pages.py [PAGE...]`` writes the current output into
 the pages.
@@ -31,7 +32,7 @@ from pyboinc_simulator.probes.probe import Trait
 from source import ROOT
 
 from pyboinc.cli import init
-from pyboinc.cli.simulate import PROGRAM_FLAGS
+from pyboinc.cli.simulator_options import PROGRAM_FLAGS
 from pyboinc.config.table import BY_NAME
 
 pytestmark = pytest.mark.unmeasured
@@ -65,7 +66,7 @@ def sessions(page: str, workdir: Path, *, real_clients: bool = False) -> Iterato
     if page in START_FROM_INIT:
         write_example(job)
     for language, content in blocks((ROOT / page).read_text()):
-        if language == "python" and (name := name_of(content)):
+        if language in ("python", "toml") and (name := name_of(content)):
             (job / name).parent.mkdir(exist_ok=True)
             (job / name).write_text(content)
         elif language == "console" and (real_clients or "--boinc-clients" not in content):
@@ -173,6 +174,8 @@ if __name__ == "__main__":
         with tempfile.TemporaryDirectory() as directory:
             ran = list(sessions(page, Path(directory), real_clients=True))
         text = (ROOT / page).read_text()
+        updated = ""
         for shown, actual in ran:
-            text = text.replace(shown, actual, 1)
-        (ROOT / page).write_text(text)
+            before, _, text = text.partition(f"```console\n{shown}```")
+            updated += f"{before}```console\n{actual}```"
+        (ROOT / page).write_text(updated + text)

@@ -21,6 +21,7 @@ VARIES = [
     (r"(Linux|Darwin) \w+|macOS [\w.]+", "PLATFORM"),
     (r"Python 3\.\d+\.\d+", "PYTHON"),
     (r"\d+ retries", "N retries"),
+    (r"(passed|failed) in [\d.]+s.*", r"\1 in TIME"),
 ]
 """Patterns for output that varies between runs, each with its replacement."""
 
@@ -34,8 +35,8 @@ def blocks(text: str) -> list[tuple[str, str]]:
 
 
 def name_of(content: str) -> str:
-    """Return the file name in a code block's leading ``# NAME.py`` comment, or ""."""
-    named = re.match(r"# ([\w./]+\.py)(:.*)?\n", content)
+    """Return the file name in a code block's leading ``# NAME`` comment, or ""."""
+    named = re.match(r"# ([\w./]+\.(?:py|toml))(:.*)?\n", content)
     return named[1] if named else ""
 
 

@@ -1,7 +1,7 @@
 """The HTML report on a simulated batch, its charts, and the command that produces it.
 
 A *plan* is the batch and hosts being simulated, and a *sweep* compares several plans.  The last
-tests check the examples in docs/planning.md.
+tests check the examples in docs/plans.md.
 
 ``--hosts reference:5`` means five hosts of the preset "reference".  In the output of ``--json``,
 each of the "points" is one plan, and "results" counts instances.
@@ -13,7 +13,7 @@ import io
 import json
 import math
 import re
-from dataclasses import replace
+from dataclasses import fields, replace
 from html import escape
 from html.parser import HTMLParser
 from pathlib import Path
@@ -30,13 +30,14 @@ from pyboinc_simulator.plan.report import render_report
 from pyboinc_simulator.plan.simulation import Progress, simulate
 from pyboinc_simulator.plan.this_computer import measure_gflops
 from pyboinc_simulator.volunteers import presets
+from pyboinc_simulator.world.policies import Policies
 from source import ROOT
 
 from pyboinc import cli
 from pyboinc.cli import progress_bar, simulate_batch
 from pyboinc.cli.simulate import BATCH_FLAGS
 
-DOCUMENT = ROOT / "docs" / "planning.md"
+DOCUMENT = ROOT / "docs" / "plans.md"
 PLAN = Plan(("seti-2016-all:20",), jobs=60, quorum=2, days=60)
 SECTIONS = ["Throughput", "Jobs by state", "Time to finish", "Wasted computing", "Some hosts"]
 
@@ -474,16 +475,17 @@ def test_terminal_shows_progress_bar(monkeypatch: pytest.MonkeyPatch) -> None:
 # ---------------------------------------------------------------- the document
 
 
-def test_docs_list_every_preset_and_flag() -> None:
+def test_docs_list_every_preset_flag_and_policy() -> None:
     text = DOCUMENT.read_text("utf-8")
     for name in (*presets.HOSTS, *presets.AVAILABILITY):
         assert f"| `{name}` |" in text
     for flag in BATCH_FLAGS:
         assert f"{flag.opts[0]} " in text
+    assert [policy.name for policy in fields(Policies) if f"`{policy.name}`" not in text] == []
 
 
 EXAMPLE_PATTERN = re.compile(
-    r"(?<=```console\n)\$ (pyboinc simulate --[^\n]*)\n(.*?)(?=```)", re.DOTALL
+    r"(?<=```console\n)\$ (pyboinc plan --[^\n]*)\n(.*?)(?=```)", re.DOTALL
 )
 
 
@@ -502,7 +504,7 @@ def test_documented_examples_match_output() -> None:
 
 
 def _output_of(command: str) -> str:
-    return str(run_simulate(*command.split()[2:]).output)
+    return str(CliRunner().invoke(cli.main, [*command.split()[1:], "--processes", "1"]).output)
 
 
 def _without_numbers(text: str) -> list[str]:
@@ -513,7 +515,8 @@ def _without_numbers(text: str) -> list[str]:
 
 def test_documented_hosts_file_is_valid(tmp_path: Path) -> None:
     text = DOCUMENT.read_text("utf-8")
-    office, file = re.findall(r"```toml\n(.*?)```", text, re.DOTALL)
+    guide = DOCUMENT.with_name("planning.md").read_text("utf-8")
+    office, file = re.findall(r"```toml\n(.*?)```", guide + text, re.DOTALL)
     (tmp_path / "office.toml").write_text(office)
     assert Plan((str(tmp_path / "office.toml"),)).scheduler_name == "served"
     (trace,) = re.findall(r"```text\n(host,start,stop\n.*?)```", text, re.DOTALL)
