@@ -1,7 +1,8 @@
-"""Follows the guides to ``pyboinc serve`` and to a lab, with a real server and a real BOINC client.
+"""Follows the guides to ``pyboinc serve`` and to a lab, with a real server.
 
 The pages show an address on a network, and placeholders for keys.  Here the server listens on
-127.0.0.1 and a free port, and a placeholder stands for the value that was last printed in its place.
+127.0.0.1 and a free port, and a placeholder stands for the value that was last printed there.
+Sessions that need a real BOINC client take minutes, so only the sweep runs them.
 ``PYTHONPATH=tests/support python tests/system/test_server_pages.py [PAGE...]`` writes the current
 output into the pages.
 """
@@ -24,7 +25,6 @@ from pathlib import Path
 import other_processes
 import pytest
 import pythons
-from boinc_lab import BOINC
 from clients import until
 from computers import TIMEOUT
 from doc_sessions import blocks, environment_with_tools, masked, name_of, run_session, shortened
@@ -32,16 +32,25 @@ from source import ROOT
 
 from pyboinc.server.serve.client_supervisor import Client
 
-pytestmark = [pytest.mark.slow, *BOINC]
+pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
+
+Pages = dict[str, tuple[str, int]]
+"""Pages that are followed in this order, each with its reader and its number of sessions."""
 
 SERVE = {"serve.md": ("ada", 5)}
 LAB = {"lab.md": ("ada", 4), "lab_members.md": ("ann", 4), "lab_administration.md": ("ada", 9)}
-"""Pages that are followed in this order, each with its reader and its number of sessions."""
+
+_NEEDS_CLIENT = re.compile(
+    r"^\$ (boinccmd|python .* --(lab|fresh)|pyboinc (lab )?(status|cancel|remove|readmit))"
+)
 
 _LISTENS_AT = "0.0.0.0:8080"
 _REACHED_AT = "192.168.1.20:8080"
 
-_LAST_WORDS = {"$ pyboinc serve ": "jobs wait for such clients", "$ pyboinc lab serve ": "    pyboinc lab keys"}
+_LAST_WORDS = {
+    "$ pyboinc serve ": "jobs wait for such clients",
+    "$ pyboinc lab serve ": "    pyboinc lab keys",
+}
 """The commands that start a server, each with a part of the last line that it prints at first."""
 
 _PLACEHOLDERS = {
@@ -56,12 +65,21 @@ _PLACEHOLDERS = {
 _MORE_MASKS = [
     (r"process \d+", "process N"),
     (r"[\d.,]+ \w?B free", "SIZE free"),
+    (r"\d+ of \d+ handled: \d+ done", "N of N handled: N done"),  # a pool chooses its jobs' sizes
+    (r"finished +\d+ done", "finished N done"),
+    (r"^(ann +0 +0) .*", r"\1 TIME"),
+    (r"(just now|\d+ \w+ ago) .* no job", "CONTACT SYSTEM no job"),
     (r" +", " "),
 ]
 """Patterns for varying text that ``doc_sessions.masked`` leaves, each with its replacement."""
 
-_ABOUT_THIS_PYTHON = re.compile(r"pyboinc: a client that runs as another user.*\n")
-"""Matches a line that depends on where Python is installed."""
+_ABOUT_THIS_TEST = re.compile(
+    r"pyboinc: a client that runs as another user.*\n|; its local preferences override .*"
+)
+"""Matches remarks on where the test's Python is installed, and on its client's preferences."""
+
+_AT_REST = re.compile(r".*#\d+ +idle +0 of .*no job is waiting.*", re.DOTALL)
+"""Matches the status of a lab whose computer has asked for work, and has nothing left to do."""
 
 _CLIENT_FILES = {
     "cc_config.xml": """<cc_config><options>
@@ -107,8 +125,8 @@ class Office:
             pythons.mirror(self._root / "mirror")
         elif "$ boinccmd " in session:
             self._start_client()
-        elif "$ pyboinc lab status " in session:
-            until(lambda: re.search(r"#\d+ +idle +0 of", self._shell(session, reader)))
+        elif "$ pyboinc lab status " in session:  # repeated until the client has reported
+            return self._as_shown(until(lambda: _AT_REST.match(self._shell(session, reader)))[0])
         last_words = [words for start, words in _LAST_WORDS.items() if session.startswith(start)]
         if last_words:
             printed = self._start_server(session, reader, *last_words)
@@ -140,7 +158,7 @@ class Office:
                 text = text.replace(found[0], placeholder)
         text = text.replace(f"--serve {self._address}", f"--serve {_LISTENS_AT}")
         text = text.replace(self._address, _REACHED_AT).replace(str(self._root), "/home")
-        return _ABOUT_THIS_PYTHON.sub("", text)
+        return _ABOUT_THIS_TEST.sub("", text)
 
     def _shell(self, session: str, reader: str) -> str:
         typed = self._as_typed(session)
@@ -199,19 +217,17 @@ def _stop_server(server: subprocess.Popen[str]) -> None:
         assert other_processes.ends_within(pid, TIMEOUT)
 
 
-def sessions(
-    pages: dict[str, tuple[str, int]], root: Path, *, own_clients: bool
-) -> Iterator[tuple[str, str, str]]:
+def sessions(pages: Pages, root: Path, *, real_clients: bool) -> Iterator[tuple[str, str, str]]:
     """Follow *pages*; yield each session's page, its text there, and its text as it ran.
 
-    The session with ``--boinc-clients`` is left out unless *own_clients* is true.
+    The sessions that need a BOINC client are left out unless *real_clients* is true.
     """
     with closing(Office(root)) as office:
         for page, (reader, _) in pages.items():
             for language, content in blocks((ROOT / "docs" / page).read_text()):
                 if language == "python":
                     (office.directory_of(reader) / name_of(content)).write_text(content)
-                elif language == "console" and (own_clients or "--boinc-clients" not in content):
+                elif language == "console" and (real_clients or not _NEEDS_CLIENT.match(content)):
                     yield page, content, abridged(office.run(content, reader), content)
 
 
@@ -233,33 +249,32 @@ def normalize(output: str) -> list[str]:
     return lines
 
 
-def check(pages: dict[str, tuple[str, int]], root: Path, *, own_clients: bool = False) -> int:
+def check(pages: Pages, root: Path, *, real_clients: bool = False) -> int:
     """Assert that each session prints what its page shows; return how many were left out."""
-    ran = list(sessions(pages, root, own_clients=own_clients))
+    ran = list(sessions(pages, root, real_clients=real_clients))
     for page, shown, actual in ran:
         difference = list(difflib.unified_diff(normalize(shown), normalize(actual), page, "run"))
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
     return sum(count for _, count in pages.values()) - len(ran)
 
 
-def test_serve_guide_prints_what_it_shows(on_disk: Path) -> None:
-    assert check(SERVE, on_disk) == 1
+@pytest.mark.parametrize(("pages", "left_out"), [(SERVE, 3), (LAB, 9)], ids=["serve", "lab"])
+def test_guides_print_what_they_show(pages: Pages, left_out: int, on_disk: Path) -> None:
+    assert check(pages, on_disk) == left_out
 
 
 @pytest.mark.sweep
-def test_serve_guide_works_with_clients_that_pyboinc_starts(on_disk: Path) -> None:
-    assert check(SERVE, on_disk, own_clients=True) == 0
-
-
-def test_lab_guides_print_what_they_show(on_disk: Path) -> None:
-    assert check(LAB, on_disk) == 0
+@pytest.mark.xdist_group("boinc")
+@pytest.mark.parametrize("pages", [SERVE, LAB], ids=["serve", "lab"])
+def test_guides_work_on_real_clients(pages: Pages, on_disk: Path) -> None:
+    assert check(pages, on_disk, real_clients=True) == 0
 
 
 if __name__ == "__main__":
     chosen = {Path(name).name for name in sys.argv[1:]} or {*SERVE, *LAB}
     for guides in (each for each in (SERVE, LAB) if chosen & each.keys()):
         with tempfile.TemporaryDirectory() as directory:
-            results = list(sessions(guides, Path(directory), own_clients=True))
+            results = list(sessions(guides, Path(directory), real_clients=True))
         for name, before, after in results:
             path = ROOT / "docs" / name
             path.write_text(path.read_text().replace(before, after, 1))

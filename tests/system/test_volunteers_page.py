@@ -1,8 +1,8 @@
-"""Runs the commands in docs/volunteers.md against a fake BOINC project, and checks their output.
+"""Runs the commands in the guides to a BOINC project against a fake one, and checks their output.
 
 The fake has a real database, and programs, daemons and volunteers that behave like BOINC's.
 ``PYTHONPATH=tests/support python tests/system/test_volunteers_page.py`` writes the current output
-into the page.
+into the pages.
 """
 
 from __future__ import annotations
@@ -25,13 +25,15 @@ from source import ROOT
 
 pytestmark = pytest.mark.unmeasured
 
-PAGE = ROOT / "docs" / "volunteers.md"
+PAGES = {"volunteers.md": 4, "public_project.md": 7}
+"""Each page, with its number of ``console`` code blocks."""
+
 HOME = "/home/ada"
 PROJECT_PATH = "/home/boincadm/projects/test"
 """The project's directory as the page shows it."""
 
-SESSIONS = 5
-"""The number of ``console`` code blocks in the page."""
+_ATTACH = r"--project_attach http://127\.0\.0\.1:\d+/test/ \d+_[0-9a-f]{32}"
+"""Matches the fake project's address and a weak account key, for which a page has placeholders."""
 
 _MORE_MASKS = [
     (r"\b[0-9a-f]{16,64}\b", "DIGEST"),
@@ -68,6 +70,7 @@ def sessions(text: str, home: Path) -> Iterator[tuple[str, str]]:
             if language == "console":
                 printed = run_session(content.replace(PROJECT_PATH, str(root)), home, environment)
                 printed = printed.replace(str(root), PROJECT_PATH).replace(str(home), HOME)
+                printed = re.sub(_ATTACH, "--project_attach http://example.org/test/ KEY", printed)
                 yield content, shortened(printed, content)
 
 
@@ -79,20 +82,22 @@ def normalize(output: str) -> list[str]:
     return lines
 
 
-def test_documented_steps_print_what_is_shown(on_disk: Path) -> None:
+@pytest.mark.parametrize("page", PAGES)
+def test_documented_steps_print_what_is_shown(page: str, on_disk: Path) -> None:
     mariadb.require()
     count = 0
-    for shown, actual in sessions(PAGE.read_text(), on_disk):
-        difference = list(difflib.unified_diff(normalize(shown), normalize(actual), "page", "run"))
+    for shown, actual in sessions((ROOT / "docs" / page).read_text(), on_disk):
+        difference = list(difflib.unified_diff(normalize(shown), normalize(actual), page, "run"))
         assert not difference, "\n".join([*difference, "", "It printed:", actual])
         count += 1
-    assert count == SESSIONS
+    assert count == PAGES[page]
 
 
 if __name__ == "__main__":
-    with tempfile.TemporaryDirectory() as directory:
-        text = PAGE.read_text()
-        for shown, actual in sessions(text, Path(directory)):
-            sys.stderr.write(actual)
-            text = text.replace(shown, actual, 1)
-        PAGE.write_text(text)
+    for path in (ROOT / "docs" / page for page in PAGES):
+        with tempfile.TemporaryDirectory() as directory:
+            text = path.read_text()
+            for shown, actual in sessions(text, Path(directory)):
+                sys.stderr.write(actual)
+                text = text.replace(shown, actual, 1)
+            path.write_text(text)
