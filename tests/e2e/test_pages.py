@@ -3,6 +3,7 @@
 A ``python`` block that begins with the comment ``# NAME`` is the file NAME.  A ``console`` block is
 a *session*: its lines with ``$`` are typed, and the others are the expected output, apart from
 details that vary.  Unlike in ``test_readme.py``, the sessions of a page share one directory.
+A ``diff`` block that begins with ``# NAME`` edits that file.
 A page asks to be tested with a comment such as ``<!-- tested: 2 sessions in squares -->``.
 ``PYTHONPATH=tests/support python tests/e2e/test_pages.py [PAGE...]`` writes the current output into
 the pages.
@@ -22,7 +23,15 @@ from xml.etree import ElementTree
 
 import mac
 import pytest
-from doc_sessions import blocks, environment_with_tools, masked, name_of, run_session, shortened
+from doc_sessions import (
+    blocks,
+    environment_with_tools,
+    masked,
+    name_of,
+    patched,
+    run_session,
+    shortened,
+)
 from pyboinc_simulator.answers.compare import Answer
 from pyboinc_simulator.campaign.scenario import Kind
 from pyboinc_simulator.checks.read_options import read_options
@@ -68,6 +77,8 @@ def sessions(page: str, workdir: Path, *, real_clients: bool = False) -> Iterato
         if language == "python" and (name := name_of(content)):
             (job / name).parent.mkdir(exist_ok=True)
             (job / name).write_text(content)
+        elif language == "diff" and (name := name_of(content)):
+            (job / name).write_text(patched((job / name).read_text(), content))
         elif language == "console" and (real_clients or "--boinc-clients" not in content):
             printed = run_session(content, job, environment).replace(str(workdir), "/home/ada")
             yield content, shortened(printed, content)
@@ -124,6 +135,13 @@ def test_tutorial_works_on_a_mac(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 @pytest.mark.sweep
 def test_tutorial_works_on_real_clients(tmp_path: Path) -> None:
     assert check_page(TUTORIAL, tmp_path, real_clients=True) == 6
+
+
+@pytest.mark.sweep
+@pytest.mark.parametrize("name", ["quickstart", "output_files", "large_inputs"])
+def test_guide_works_on_a_real_client(name: str, tmp_path: Path) -> None:
+    page = f"docs/{name}.md"
+    assert check_page(page, tmp_path, real_clients=True) > PAGES[page][1]
 
 
 @pytest.mark.slow

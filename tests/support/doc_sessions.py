@@ -15,12 +15,13 @@ from measuring import unmeasured
 VARIES = [
     (r"seed(=|:? )\d+", "seed N"),
     (r"\bresume: \d+ of", "resume: N of"),
-    (r"in \d+(\.\d+)? s$|in \d+(:\d\d)+$", "in TIME"),
+    (r"in \d+(\.\d+)? s$|in \d+(:\d\d)+$|in \d+ min( \d+ s)?$", "in TIME"),
     (r"host-\d+(, host-\d+)*( and \d+ more)?", "HOSTS"),
     (r"(/[\w.-]+)+/squares", "squares"),
     (r"(Linux|Darwin) \w+|macOS [\w.]+", "PLATFORM"),
     (r"Python 3\.\d+\.\d+", "PYTHON"),
-    (r"\d+ retries", "N retries"),
+    (r"\d+ retr(ies|y)", "N retries"),
+    (r"up to \d[\w. ]* old", "up to AGE old"),
 ]
 """Patterns for output that varies between runs, each with its replacement."""
 
@@ -37,6 +38,14 @@ def name_of(content: str) -> str:
     """Return the file name in a code block's leading ``# NAME.py`` comment, or ""."""
     named = re.match(r"# ([\w./]+\.py)(:.*)?\n", content)
     return named[1] if named else ""
+
+
+def patched(text: str, diff: str) -> str:
+    """Return *text* with the edit that a ``diff`` block shows below its ``# NAME.py`` comment."""
+    lines = diff.splitlines(keepends=True)[1:]
+    old, new = ("".join(line[1:] for line in lines if line[0] != sign) for sign in "+-")
+    assert text.count(old) == 1, f"the file must have these lines exactly once:\n{old}"
+    return text.replace(old, new)
 
 
 def masked(output: str) -> list[str]:
