@@ -21,7 +21,7 @@ from pyboinc.backends.pace import BatchProgress, RateEstimator, counts_text, per
 from pyboinc.config import Settings
 from pyboinc.config.limits import format_size
 from pyboinc.credentials import redact
-from pyboinc.messages.formatting import excerpt_line, printable, span_text
+from pyboinc.messages.formatting import excerpt_line, pluralize, printable, span_text
 from pyboinc.messages.log import log, silence_stderr
 
 if TYPE_CHECKING:
@@ -151,12 +151,13 @@ class Display:
             pause = REFRESH_SECONDS if bar else SECONDS_BETWEEN_LINES
             self._next_step_at = self._elapsed() + pause
 
-    def note(self, text: str) -> None:
+    def note(self, text: str, even_if_quiet: bool = False) -> None:
         """Write a permanent line, unless the display is quiet."""
         # --verbose prints the log on stderr.  It skips entries marked as "said", so that this line
         # does not appear twice.
-        log.info("says: %s", text, extra={"said": not self._quiet})
-        if not self._quiet:
+        is_shown = even_if_quiet or not self._quiet
+        log.info("says: %s", text, extra={"said": is_shown})
+        if is_shown:
             with self._silent_after_errors():
                 self._write_line(printable(text))
 
@@ -287,7 +288,7 @@ def _bar_details(state: BatchProgress) -> list[tuple[str, str]]:
         (f"{counts.failed:,} failed", "bold red" if counts.failed else ""),
         (f"{counts.running:,} running", "cyan"),
         (f"{counts.queued:,} queued", ""),
-        (f"{counts.retries:,} retries", "yellow" if counts.retries else ""),
-        *([(f"{counts.backups:,} backups", "")] if counts.backups else []),
+        (pluralize(counts.retries, "retry", "retries"), "yellow" if counts.retries else ""),
+        *([(pluralize(counts.backups, "backup"), "")] if counts.backups else []),
         (rate_text(state.rate), ""),
     ]
