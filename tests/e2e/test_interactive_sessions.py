@@ -11,7 +11,9 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from doc_sessions import blocks, environment_with_tools, masked, name_of, run_session
 from masters import HOOKS, Workdir
+from source import ROOT
 from variants import sweep_only
 
 pytestmark = [pytest.mark.slow, pytest.mark.unmeasured]
@@ -200,3 +202,41 @@ def test_rerun_tells_session_user_to_run_cell_again(tmp_path: Path) -> None:
     session.close()
     printed = workdir.run(command=[sys.executable, "-m", "pyboinc", "rerun", "0"]).stdout
     assert "1 job will be done again.  Now run the cell again\n" in printed
+
+
+def test_cells_print_what_the_notebook_guide_shows(tmp_path: Path) -> None:
+    """A ``python`` block without a file name is a cell, and a ``text`` block is its output.
+
+    The page leaves out some progress reports, so the reports that it shows are only looked for.
+    """
+    environment = environment_with_tools(tmp_path)
+    job = tmp_path / "pendulum"
+    (job / "study").mkdir(parents=True)
+    before, after = (ROOT / "docs/notebooks.md").read_text().split("<!-- the kernel restarts -->")
+    first_cell = blocks(before)[0]
+
+    for kernel in (blocks(before), [first_cell, *blocks(after)]):
+        cells, shown = [], []
+        for language, content in kernel:
+            if name := name_of(content):
+                (job / name).write_text(content)
+            elif language == "console":
+                run_session(content, job, environment)
+            elif language == "python":
+                cells.append(content)
+            else:
+                shown += masked(content)
+        ran = subprocess.run(
+            [sys.executable, "-q", "-i"],
+            input="\n".join([*cells, ""]),
+            cwd=job,
+            env=environment,
+            capture_output=True,
+            text=True,
+            timeout=300,
+            check=True,
+        )
+        reports = [line for line in shown if line.startswith("pyboinc")]
+        assert masked(ran.stdout) == [line for line in shown if line not in reports], ran.stderr
+        said = "\n".join(masked(ran.stderr))
+        assert [line for line in reports if line not in said] == [], ran.stderr

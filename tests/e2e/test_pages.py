@@ -190,7 +190,8 @@ if __name__ == "__main__":
     for page in sys.argv[1:] or [*PAGES, TUTORIAL]:
         with tempfile.TemporaryDirectory() as directory:
             ran = list(sessions(page, Path(directory), real_clients=True))
-        text = (ROOT / page).read_text()
-        for shown, actual in ran:
-            text = text.replace(shown, actual, 1)
-        (ROOT / page).write_text(text)
+        done, rest = "", (ROOT / page).read_text()
+        for shown, actual in ran:  # in order, because two sessions may show the same
+            before, _, rest = rest.partition(f"```console\n{shown}```")
+            done += f"{before}```console\n{actual}```"
+        (ROOT / page).write_text(done + rest)
