@@ -45,6 +45,20 @@ def test_each_page_is_in_the_index() -> None:
     assert sorted(["index", *listed]) == sorted(pages)
 
 
+def guides() -> list[str]:
+    """Return the names of the how-to guides, which are between the start and the reference."""
+    index = (ROOT / "docs/index.md").read_text()
+    listed = index[index.index(":caption: Write") : index.index(":caption: Reference")]
+    return re.findall(r"^\w+$", listed, re.MULTILINE)
+
+
+@pytest.mark.parametrize("name", guides())
+def test_guide_has_a_code_block_for_every_hundred_words(name: str) -> None:
+    page = (ROOT / f"docs/{name}.md").read_text()
+    prose, block_count = re.subn(r"^```.*?^```$", "", page, flags=re.DOTALL | re.MULTILINE)
+    assert len(prose.split()) <= 100 * block_count
+
+
 def test_api_reference_has_every_public_name() -> None:
     documented = re.findall(r"\.\. auto\w+:: pyboinc\.(\w+)\n", (ROOT / "docs/api.md").read_text())
     assert set(MODULE_BY_NAME) - set(documented) == set()
