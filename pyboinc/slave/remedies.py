@@ -71,7 +71,7 @@ def _advice_on_module(name: str) -> str | None:
     if name in getattr(sys, "stdlib_module_names", ()):  # since Python 3.10
         return f"Python has no {name} on this host ({NAME}): do without it"
     return (
-        f"if {name} is your own file, put it beside the slave; if not, install its package: "
+        f"if {name} is your own file, put it beside the slave; if not, install its package; "
         "pyboinc build --with brings it to volunteers"
     )
 
