@@ -33,6 +33,8 @@ html_theme = "furo"
 html_title = f"PyBOINC {release}"
 html_show_copyright = False
 html_copy_source = False
+html_static_path = ["site.css"]
+html_css_files = ["site.css"]
 html_search_scorer = str(DOCS / "search_scorer.js")
 
 
