@@ -12,6 +12,13 @@ from pyboinc.cli.options import echo
 from pyboinc.errors import ConfigurationError
 from pyboinc.parsing.spelling import suggest_name
 
+_ONLY_ON_SITE = {
+    "api": "run help(pyboinc) in Python",
+    "changelog": "read CHANGELOG.md in the repository",
+    "gallery": "see the directory examples in the repository",
+}
+"""The pages that Sphinx generates from other files, each with what to do instead."""
+
 _NOT_FOR_READERS = re.compile(r"^<!--.*-->\n", re.MULTILINE)
 
 
@@ -26,6 +33,8 @@ def command(page: str | None) -> None:
             echo(f"{name:28}{title}")
         return
     name = page.removeprefix("docs/").removesuffix(".md")  # as links in the pages spell it
+    if name in _ONLY_ON_SITE:
+        raise ConfigurationError(f"{name} is only on the site (make docs); {_ONLY_ON_SITE[name]}")
     if name not in pages:
         raise ConfigurationError(f"the manual has no page {page!r}; {suggest_name(name, pages)}")
     click.echo_via_pager(_NOT_FOR_READERS.sub("", pages[name].read_text("utf-8")))
@@ -36,6 +45,5 @@ def _find_pages() -> dict[str, Path]:
     # A wheel has a copy of the pages.  An editable install uses those of the checkout.
     manual = root / "pyboinc_manual" if (root / "pyboinc_manual").is_dir() else root / "docs"
     paths = [*sorted(manual.glob("*.md")), *sorted(manual.glob("*/*.md"))]
-    # These pages include files of the repository, and are complete only on the site.
-    paths = [path for path in paths if path.stem not in ("changelog", "gallery")]
+    paths = [path for path in paths if path.stem not in _ONLY_ON_SITE]
     return {path.relative_to(manual).with_suffix("").as_posix(): path for path in paths}

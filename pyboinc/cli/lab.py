@@ -5,6 +5,7 @@ Each action is a subcommand, and :mod:`pyboinc.cli.lab_actions` carries it out.
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -34,27 +35,32 @@ class _LabGroup(click.Group):
         self, info_name: str | None, args: list[str], parent: Any = None, **extra: Any
     ) -> click.Context:
         words = repair_dashes(self.superseded, args)
-        if not words or words[0] in ("-h", "--help") or self._has_subcommand(words):
-            return super().make_context(info_name, args, parent, **extra)
-        if words[0] in self.commands and not Path(words[0]).exists():
-            say(
-                f"pyboinc: {words[0]} is taken for the lab's directory; if you meant the command, "
-                f"run: pyboinc lab {words[0]} DIR"
-            )
+        wants_help = not {"-h", "--help"}.isdisjoint(words)
+        if words and words[0] in self.commands:
+            if wants_help or self._is_subcommand(words):
+                return super().make_context(info_name, args, parent, **extra)
+        elif wants_help or not words:
+            return super().make_context(info_name, ["--help"] if words else [], parent, **extra)
         return self.superseded.make_context(info_name, words, parent, **extra)
 
-    def _has_subcommand(self, words: list[str]) -> bool:
+    def _is_subcommand(self, words: list[str]) -> bool:
         """Whether the first word is a subcommand, rather than a directory of the same name."""
-        if words[0] not in self.commands:
-            return False
-        if not {"-h", "--help"}.isdisjoint(words):
-            return True
         try:
             parser = self.superseded.make_parser(click.Context(self.superseded))
             _, surplus, _ = parser.parse_args(list(words))
         except click.UsageError:
             return True
-        return bool(surplus)
+        if surplus:
+            return True
+        if Path(words[0]).is_dir():
+            return False
+        # A person has forgotten DIR, but a script may well create a lab called "backup".
+        if not sys.stdin.isatty():
+            say(
+                f"pyboinc: {words[0]} is taken for the lab's directory; if you meant the command, "
+                f"run: pyboinc lab {words[0]} DIR"
+            )
+        return sys.stdin.isatty()
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

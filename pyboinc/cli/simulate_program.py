@@ -150,4 +150,4 @@ def _print_plan_command(report: CheckReport) -> None:
         flags.append(f"--quorum={quorum}")
     if (cores := max(call.limits.cores for call in calls)) > 1:
         flags.append(f"--cores={cores}")
-    echo(f"To estimate how long these jobs take: {shell_quote('pyboinc', 'simulate', *flags)}")
+    echo(f"To estimate how long these jobs take: {shell_quote('pyboinc', 'plan', *flags)}")

@@ -20,7 +20,7 @@ from pyboinc.backends.pace import counts_text, percent_text, rate_text, recent_r
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.config.limits import format_size
-from pyboinc.jobdir import cleaning, locks
+from pyboinc.jobdir import cleaning, locks, old_calls
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
 from pyboinc.master.progress import Display
 from pyboinc.messages.formatting import excerpt_line, pluralize, span_text
@@ -183,6 +183,8 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
 
 
 def _uses_old_calls(batch: StoredBatch) -> bool:
+    if old_calls.are_marked(batch.directory.paths, batch.record.token, batch.journal.edition):
+        return True
     stored = batch.record.origins.get(str(batch.journal.edition))
     return stored is not None and Fingerprint.from_json(stored).is_accepted
 

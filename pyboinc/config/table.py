@@ -359,7 +359,7 @@ SETTINGS: tuple[Setting, ...] = (
         in_file=False,
     ),
     # Messages.
-    _switch("quiet", "print only errors"),
+    _switch("quiet", "print only errors and important warnings"),
     _switch("no_progress", "show no progress"),
     _switch(
         "verbose", "show on stderr what each process does, and log each job", yields_to_program=True

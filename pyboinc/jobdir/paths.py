@@ -54,6 +54,8 @@ class JobPaths:
         self.output_files = state / "outputs"
         #: the log of the files that a pool's calls have returned
         self.returned_files = state / "returned"
+        #: names the batch and edition whose calls the last run used although it makes others
+        self.old_calls = state / "old_calls"
         #: files that the master refused, each with its reason
         self.quarantine = state / "quarantine"
         #: batches and outcomes that ``--fresh`` and ``pyboinc rerun`` have set aside

@@ -101,7 +101,7 @@ class Administration:
             raise ConfigurationError(f"{name!r} could be {names}; give one of those")
         if not matches:
             raise ConfigurationError(
-                f"the lab has no program {name!r}; pyboinc lab status lists them"
+                f"the lab has no program {name!r}; pyboinc lab status DIR lists them"
             )
         return matches[0]
 
@@ -157,7 +157,7 @@ class Administration:
             raise ConfigurationError(f"{name!r} could be {names}; give one of those")
         if not matches:
             raise ConfigurationError(
-                f"the lab has no computer {name!r}; pyboinc lab status lists them"
+                f"the lab has no computer {name!r}; pyboinc lab status DIR lists them"
             )
         return matches[0]
 

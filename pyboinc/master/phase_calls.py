@@ -21,6 +21,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
 from pyboinc.errors import CheckpointMismatch
+from pyboinc.jobdir import old_calls
 from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.program_variables import ProgramVariables
@@ -121,6 +122,9 @@ class PhaseCalls:
                 self._batch.show_notes(*self._variables.revert(tracker))
             if reason := comparison.why_later_calls_are_outdated:
                 self._discard_later_calls(reason, tracker=None)
+        directory = self._directory
+        token = directory.run_record.token
+        old_calls.mark(directory.paths, token, directory.journal.edition, case.uses_old_calls)
 
     def _confirm_recorded_calls(self, tracker: MaybeTracker, why_outdated: str | None) -> None:
         """Continue after ``make_calls`` has made the same calls as before.

@@ -2,6 +2,7 @@
 
 import inspect
 import json
+import os
 import subprocess
 import sys
 
@@ -98,7 +99,29 @@ def test_subcommand_without_a_directory_is_pointed_out(actions):
     assert "run: pyboinc lab status DIR" in run_cli("lab", "status").stderr
 
 
+def test_subcommand_without_a_directory_is_refused_at_a_terminal(tmp_path):
+    controller, terminal = os.openpty()
+    command = [sys.executable, "-m", "pyboinc", "lab", "status"]
+    run = subprocess.run(
+        command, cwd=tmp_path, stdin=terminal, capture_output=True, text=True, check=False
+    )
+    os.close(controller)
+    os.close(terminal)
+    assert "Missing argument 'DIR'" in run.stderr
+    assert os.listdir(tmp_path) == []
+
+
+def test_status_tells_of_old_inputs_that_came_from_another_program(tmp_path):
+    master = "import subprocess" + MASTER.format("subprocess.getoutput('echo $$')")
+    workdir = Workdir(tmp_path, {"app_master.py": master, "app_slave.py": SLAVE})
+    assert workdir.run().stdout == workdir.run("--use-old-calls").stdout
+    assert json.loads(run_cli("status", "--json", tmp_path).stdout)["uses_old_calls"]
+    workdir.run("--run-new-calls")
+    assert not json.loads(run_cli("status", "--json", tmp_path).stdout)["uses_old_calls"]
+
+
 def test_subcommand_has_its_own_help():
+    assert "--invite" not in run_cli("lab", "some_directory", "--help").stdout
     assert "lab serve [OPTIONS] DIR" in run_cli("lab", "serve", "--help").stdout
 
 
@@ -149,7 +172,9 @@ def test_value_that_is_too_small_for_a_setting_is_only_the_programs(tmp_path):
     ("ending", "is_warned"), [("", True), ("if False: pyboinc_master(make_calls, print)", False)]
 )
 def test_master_that_forgets_to_start_is_told(tmp_path, ending, is_warned):
-    (tmp_path / "fit.py").write_text(f"from pyboinc import pyboinc_call, pyboinc_master\n{ending}")
+    (tmp_path / "fit.py").write_text(
+        f"from pyboinc import *\nmake_calls = lambda: pyboinc_call('a.py', 1)\n{ending}"
+    )
     run = subprocess.run(
         [sys.executable, "fit.py"], cwd=tmp_path, capture_output=True, text=True, check=True
     )

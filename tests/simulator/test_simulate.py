@@ -99,7 +99,7 @@ def test_robust_program_keeps_answer_under_faults(workdir: Workdir) -> None:
 def test_last_line_gives_the_command_that_plans_the_jobs(workdir: Workdir) -> None:
     printed = simulate(workdir, "--fpops=1.44e14", "--seed=7", "--quorum=2").stdout
     assert "days" not in printed
-    command = "pyboinc simulate --jobs=6 --job-gflop=144000 --hosts=20 --quorum=2"
+    command = "pyboinc plan --jobs=6 --job-gflop=144000 --hosts=20 --quorum=2"
     assert printed.splitlines()[-1] == f"To estimate how long these jobs take: {command}"
 
 
