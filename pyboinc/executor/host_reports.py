@@ -16,7 +16,7 @@ from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.executor.archive_for_volunteers import Needs, matches_outputs, output_roots
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.messages.formatting import excerpt_line, shorten_list
+from pyboinc.messages.formatting import Alert, excerpt_line, shorten_list
 from pyboinc.os_support import disk
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import warning_in
@@ -106,7 +106,9 @@ class HostReports:
         return self._not_given_yet(texts)
 
     def _not_given_yet(self, warnings: dict[str, str]) -> list[str]:
-        new = [text for kind, text in warnings.items() if kind not in self._kinds_given]
+        new: list[str] = [
+            Alert(warnings[kind]) for kind in warnings if kind not in self._kinds_given
+        ]
         self._kinds_given.update(warnings)
         return new
 

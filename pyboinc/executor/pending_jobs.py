@@ -52,7 +52,7 @@ from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
-from pyboinc.messages.formatting import pluralize
+from pyboinc.messages.formatting import Alert, pluralize
 from pyboinc.os_support import disk
 from pyboinc.reuse.program_reads import PROGRAM_READS
 
@@ -181,9 +181,11 @@ class PendingJobs:
         if path and queue not in self._queues_with_repeated_update:
             self._queues_with_repeated_update.add(queue)
             self._batch.warn_once(
-                f"{queue.name}() is recomputed, but {os.path.relpath(path)} still has the changes "
-                "of the last run, because the call that wrote it first is cached: results may be "
-                "wrong; run once with PYBOINC_FRESH=1"
+                Alert(
+                    f"{queue.name}() is recomputed, but {os.path.relpath(path)} still has the "
+                    "changes of the last run, because the call that wrote it first is cached: "
+                    "results may be wrong; run once with PYBOINC_FRESH=1"
+                )
             )
 
     def _try_to_reuse(self, queue: CallQueue, call: PoolCall) -> bool:

@@ -31,7 +31,7 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.output_files import has_content, write_copy
-from pyboinc.messages.formatting import Remark
+from pyboinc.messages.formatting import Alert, Remark
 from pyboinc.os_support import disk
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
@@ -177,8 +177,10 @@ class ReturnedFiles:
         kept = f"is kept as {copy}, as are any others like it"
         if is_collision:
             self._warn(
-                f"two calls have returned {name}: the file of {queue.name}() has replaced the "
-                f"earlier one, which {kept}; give each call its own file name"
+                Alert(
+                    f"two calls have returned {name}: the file of {queue.name}() has replaced the "
+                    f"earlier one, which {kept}; give each call its own file name"
+                )
             )
         else:
             self._warn(
@@ -192,8 +194,10 @@ class ReturnedFiles:
         if queue.name not in self._warned_of_equal_files:
             self._warned_of_equal_files.add(queue.name)
             self._warn(
-                f"two calls have returned {name}, with the same content: if {queue.name}() appends "
-                "to it, it has only one call's part; give each call its own file name"
+                Alert(
+                    f"two calls have returned {name}, with the same content: if {queue.name}() "
+                    "appends to it, it has only one call's part; give each call its own file name"
+                )
             )
 
     def _record(self, path: Path, digest: str) -> None:

@@ -27,7 +27,8 @@ def url_of(path: Path) -> str:
         return (path / "url").read_text().strip()
     except FileNotFoundError:
         raise ConfigurationError(
-            f"the lab in {path} has no address yet; first start it: "
+            f"{path} is no lab, or the lab has no address yet; check the name, or start "
+            "a lab there: "
             f"{shell_quote('pyboinc', 'lab', 'serve', path)} --serve HOST:PORT"
         ) from None
 

@@ -39,7 +39,7 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.master.slave_archives import SlaveArchives
-from pyboinc.messages.formatting import pluralize, shorten_list
+from pyboinc.messages.formatting import Alert, pluralize, shorten_list
 from pyboinc.reuse.decisions import SLAVE_CASES, Decision, SlaveFacts, decide
 from pyboinc.reuse.fingerprint import (
     files_written_by_program,
@@ -101,11 +101,12 @@ def update_slaves(
         # Store the new hashes of the data files that slaves read outside their archives.  This
         # comes last, because afterwards find_changed_reads() no longer reports those files.
         record_changed_reads(directory, accept)
-    return case.message.format(
+    note = case.message.format(
         changes=changes_text,
         results=pluralize(output_count, "result"),
         fresh_command=command_for_new_batch(command, directory.run_record),
     )
+    return Alert(note) if accept else note
 
 
 def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[str]:

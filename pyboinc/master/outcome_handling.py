@@ -27,7 +27,7 @@ from pyboinc.jobdir.compact import HandledOutcome
 from pyboinc.jobdir.output_files import files_of_job
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.doubled_results import DoubledResultsCheck
-from pyboinc.messages.formatting import excerpt_line, pluralize, shorten_list
+from pyboinc.messages.formatting import Alert, excerpt_line, pluralize, shorten_list
 from pyboinc.reuse.handler_log import HandlerRecorder
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import warning_in
@@ -142,7 +142,8 @@ class OutcomeHandling:
             archives.has_warned_of_files_left = True
             index = self._directory.program.call_of(file.sequence)
             # Not `warn_once`: the simulator looks at every job itself.
-            batch.show_note_once(f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}")
+            text = f"job {index} {excerpt_line(warning, _MAX_WARNING_CHARACTERS)}"
+            batch.show_note_once(Alert(text) if archives.outputs else text)
 
     def _warn_of_missed_files(self, file: OutcomeFile, job: Job) -> None:
         """Warn if a job with files of its own has searched for files that it did not get."""
@@ -170,9 +171,11 @@ class OutcomeHandling:
             self._has_warned_of_missed_files = True
             index = self._directory.program.call_of(file.sequence)
             self.batch.warn_once(
-                f"job {index} has searched for files, but did not get "
-                f"{excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN))}, so its result may be "
-                "wrong; name all the files that a call needs in its include"
+                Alert(
+                    f"job {index} has searched for files, but did not get "
+                    f"{excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN))}, so its result may be "
+                    "wrong; name all the files that a call needs in its include"
+                )
             )
 
     def _has_call_files(self, digest: str) -> bool:

@@ -26,6 +26,7 @@ from pyboinc.jobdir.compact import CallJobMap
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.program_variables import ProgramVariables
 from pyboinc.master.run_comparison import HANDLERS_CHANGED, Fingerprinter, RunComparison
+from pyboinc.messages.formatting import Alert
 from pyboinc.reuse.decisions import CALL_CASES, PROGRAM_CASES, Decision, decide
 from pyboinc.reuse.random_states import record_initial_random_states
 from pyboinc.reuse.reachable_variables import belongs_to_user
@@ -85,7 +86,7 @@ class PhaseCalls:
         case = decide(PROGRAM_CASES, comparison.program_facts)
         if case.message:
             message = comparison.format_message(case.message)
-            self._batch.display.note(message, even_if_quiet=case.uses_old_calls)
+            self._batch.show_notes(Alert(message) if case.uses_old_calls else message)
         if case.decision is Decision.SKIP_MAKE_CALLS:
             self._is_accepted = comparison.program_facts.has_accepted_before
             self._reuse_recorded_calls(make_calls)
@@ -106,7 +107,7 @@ class PhaseCalls:
                 raise CheckpointMismatch(comparison.format_message(case.message, choices))
             if case.message:
                 message = comparison.format_message(case.message)
-                self._batch.display.note(message, even_if_quiet=case.uses_old_calls)
+                self._batch.show_notes(Alert(message) if case.uses_old_calls else message)
             if case.decision is Decision.TAKE_NEW:
                 record = self._directory.run_record
                 # The lists of slaves and of modules to preload are refilled from the new calls.

@@ -21,7 +21,7 @@ from pyboinc.backends.pace import BatchProgress, RateEstimator, counts_text, per
 from pyboinc.config import Settings
 from pyboinc.config.limits import format_size
 from pyboinc.credentials import redact
-from pyboinc.messages.formatting import excerpt_line, pluralize, printable, span_text
+from pyboinc.messages.formatting import Alert, excerpt_line, pluralize, printable, span_text
 from pyboinc.messages.log import log, silence_stderr
 
 if TYPE_CHECKING:
@@ -151,11 +151,11 @@ class Display:
             pause = REFRESH_SECONDS if bar else SECONDS_BETWEEN_LINES
             self._next_step_at = self._elapsed() + pause
 
-    def note(self, text: str, even_if_quiet: bool = False) -> None:
-        """Write a permanent line, unless the display is quiet."""
+    def note(self, text: str) -> None:
+        """Write a permanent line, unless the display is quiet and *text* is no ``Alert``."""
         # --verbose prints the log on stderr.  It skips entries marked as "said", so that this line
         # does not appear twice.
-        is_shown = even_if_quiet or not self._quiet
+        is_shown = isinstance(text, Alert) or not self._quiet
         log.info("says: %s", text, extra={"said": is_shown})
         if is_shown:
             with self._silent_after_errors():

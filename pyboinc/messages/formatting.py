@@ -25,6 +25,12 @@ _ALLOWED_BLANKS = (
 _UNUSUAL_CHARACTER_PATTERN = re.compile(r"[^ -~\n\t]")
 
 
+class Alert(str):
+    """A warning that results may be wrong or lost, which even a quiet run shows."""
+
+    __slots__ = ()
+
+
 class Remark(str):
     """A message about the user's program that is only informational.
 

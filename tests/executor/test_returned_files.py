@@ -431,7 +431,7 @@ def script_with_odd_call(path, statement):
 def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statement, message):
     workdir = script_with_odd_call(tmp_path, statement)
     for _ in ("computed", "cached"):
-        assert run(workdir, "fit.py").stderr.count(message) == 1
+        assert run(workdir, "fit.py", "--quiet").stderr.count(message) == 1
 
 
 @pytest.mark.slow
