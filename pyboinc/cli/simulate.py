@@ -67,7 +67,8 @@ def command(program: Path | None, arguments: tuple[str, ...], **flags: Any) -> N
     It runs in a copy of its directory, once without faults, and then on hosts that reorder results,
     fail, interrupt jobs and differ from your computer.  Time is simulated: weeks pass in seconds.
     Each finding comes with its evidence and a command that repeats it.  The exit code is 1 if there
-    is an error.  ARGUMENTS after `--` are passed on to the program.
+    is an error.  ARGUMENTS after `--` are passed on to the program.  Without PROGRAM, a flag such
+    as --failure-rate selects app_master.py; with neither, nothing is tested (see `pyboinc plan`).
 
     The checks are baseline, limits, order, master-restart, checkpoint, determinism, failed-job,
     validation, portability, shared-host, timing, and faults (those that you ask for).  A step is

@@ -129,6 +129,8 @@ class ProgramFacts:
     """The user passed ``--run-new-calls``: run the new calls, but keep the old results on disk."""
     asks_for_recorded_calls: bool
     """The user passed ``--use-old-calls``: keep the recorded calls despite the changes."""
+    prefers_matching_calls: bool = False
+    """That request came as ``--accept-changes``, which yields to new calls that have results."""
     has_accepted_before: bool
     """An earlier run kept the recorded calls because of ``--use-old-calls``."""
     program_changed: bool
@@ -239,6 +241,10 @@ class CallFacts(ProgramFacts):
 
 
 _COUNTS_MESSAGE = "{changes}: {earlier:,} of {total:,} calls were made before, {new_jobs}"
+_OLD_CALLS_MESSAGE = (
+    "{changes}: continuing with the recorded calls, as requested; to run the current ones, add "
+    "--run-new-calls"
+)
 
 CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
     DecisionRule(
@@ -300,6 +306,20 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
         message="continuing with the calls that an earlier PyBOINC recorded, although make_calls "
         "now makes different ones; to run those: {fresh_command}",
     ),
+    DecisionRule(
+        name="old calls are wanted",
+        applies=lambda facts: (
+            facts.asks_for_recorded_calls
+            and facts.program_changed
+            and not (facts.makes_same_calls or facts.asks_for_new_calls)
+            and not facts.prefers_matching_calls
+        ),
+        decision=Decision.KEEP_RECORDED,
+        when="has changed its calls, and you pass `--use-old-calls`",
+        then="keeps the recorded calls and variables from now on",
+        uses_old_calls=True,
+        message=_OLD_CALLS_MESSAGE,
+    ),
     # The rest: take the new calls unless that would leave all existing results unused.
     DecisionRule(
         name="fewer calls",
@@ -328,8 +348,7 @@ CALL_CASES: tuple[DecisionRule[CallFacts], ...] = (
         when="matches no result, and you pass `--use-old-calls`",
         then="keeps the recorded calls and variables from now on",
         uses_old_calls=True,
-        message="{changes}: continuing with the recorded calls, as requested; to run the current "
-        "ones, add --run-new-calls",
+        message=_OLD_CALLS_MESSAGE,
     ),
     DecisionRule(
         name="no result fits",

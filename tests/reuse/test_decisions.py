@@ -85,6 +85,12 @@ def run_again(*flags: str) -> Step:
     return lambda workdir: workdir.run(*flags)
 
 
+def write_master(numbers: str) -> Step:
+    """Return a step that writes a master for the *numbers*, without running it."""
+    source = PROGRAM.format(numbers=numbers, top="", end="")
+    return lambda workdir: (workdir / "app_master.py").write_text(source)
+
+
 def write_slave(text: str) -> Step:
     """Return a step that replaces the slave's source with *text*."""
     return lambda workdir: (workdir / "app_slave.py").write_text(text)
@@ -137,6 +143,11 @@ STEPS: dict[str, list[Step]] = {
             "[draw()]", f"{LIST_SAVED_ANSWERS}; draw = random.Random().random", SAVE_AND_KILL
         ),
         run_again(),
+    ],
+    "old calls are wanted": [
+        run_program(FOUR),
+        write_master("range(5)"),
+        run_again("--use-old-calls"),
     ],
     "fewer calls": [run_program(FOUR), run_program("range(2)")],
     "some results fit, or none has to": [run_program(FOUR), run_program("range(5)")],
