@@ -35,7 +35,7 @@ from source import ROOT
 
 from pyboinc import cli
 from pyboinc.cli import progress_bar, simulate_batch
-from pyboinc.cli.simulate import BATCH_FLAGS
+from pyboinc.cli.simulator_options import BATCH_FLAGS
 
 DOCUMENT = ROOT / "docs" / "plans.md"
 PLAN = Plan(("seti-2016-all:20",), jobs=60, quorum=2, days=60)
@@ -445,7 +445,7 @@ def test_slow_hosts_are_noted() -> None:
 
 
 def test_a_missing_package_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("pyboinc.cli.simulate.find_spec", lambda name: None)
+    monkeypatch.setattr("pyboinc.cli.simulator_options.find_spec", lambda name: None)
     result = run_simulate("--hosts", 5)
     assert result.exit_code == 2
     assert "python -m pip install numpy" in result.stderr
