@@ -42,7 +42,6 @@ from pyboinc.config.readers import format_list_item, format_value
 from pyboinc.config.table import BY_FLAG, BY_NAME, EVERYDAY_SETTINGS, SETTINGS, GivenValue, Setting
 from pyboinc.errors import ConfigurationError
 from pyboinc.introspection.user_code import is_users_file, main_file
-from pyboinc.messages.formatting import Alert
 from pyboinc.parsing.characters import plain_characters, unquoted
 from pyboinc.parsing.spelling import find_misspelt, find_respelt
 
@@ -333,7 +332,7 @@ def _notes_on_typos(argv: Sequence[str], program: ProgramFlags) -> Iterator[str]
                     f"{written} is not a flag of PyBOINC or of {program.name}; did you mean "
                     f"{intended}? To pass it to the program, put it after --"
                 )
-            yield Alert(f"PyBOINC leaves {written} to the program; did you mean {intended}?")
+            yield f"PyBOINC leaves {written} to the program; did you mean {intended}?"
 
 
 def asks_for_help(argv: Sequence[str]) -> bool:

@@ -160,9 +160,9 @@ def test_old_inputs_are_used_only_on_request_and_always_with_a_reminder(tmp_path
     assert not json.loads(run_cli("status", "--json", tmp_path).stdout)["uses_old_calls"]
 
 
-def test_quiet_run_tells_of_a_mistyped_flag_and_of_an_old_slaves_results(tmp_path):
+def test_quiet_run_tells_of_an_old_slaves_results(tmp_path):
     workdir = Workdir(tmp_path, {"app_master.py": MASTER.format(1), "app_slave.py": SLAVE})
-    assert "did you mean --fresh?" in workdir.run("--quiet", "--frsh").stderr
+    workdir.run()
     (workdir / "app_slave.py").write_text(f"{SLAVE}edited = True\n")
     run = workdir.run("--quiet", "--trust-old-results")
     assert "keeping 1 result from before the slave changed" in run.stderr
