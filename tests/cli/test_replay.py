@@ -414,7 +414,7 @@ def test_suggested_command_accounts_for_changed_slave(tmp_path: Path) -> None:
     again = run_process("rerun", "7", cwd=app).stdout
     status = run_process("status", cwd=app).stdout
     cancelled = run_process("cancel", cwd=app).stdout
-    command = "python app_master.py --accept-changes\n  (app_slave.py changed)\n"
+    command = "python app_master.py --trust-old-results\n  (app_slave.py changed)\n"
     assert again.endswith(f"  Now run: {command}")
     assert status.endswith(f"  to resume:    {command}")
     assert f"To see what was done: {command}" in cancelled

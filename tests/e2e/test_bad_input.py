@@ -636,7 +636,7 @@ def test_changed_slave_on_resume_lists_files_and_options(half_done: Workdir) -> 
         (half_done / name).write_text((half_done / name).read_text() + "\nMENDED = True\n")
     run = half_done.run()
     assert_stops(run, 4, "app_slave.py changed", "app_types.py changed")
-    for choice in ("--accept-changes", "--fresh", "put the files back"):
+    for choice in ("--trust-old-results", "--fresh", "put the files back"):
         assert choice in run.stderr
     assert_finishes(half_done, "--accept-changes")
     assert half_done.run().code == 0

@@ -174,7 +174,7 @@ def test_accept_changes_uses_new_data_and_reports_kept_results(tmp_path: Path) -
     refused = workdir.run()
     assert (refused.code, "Inputs may differ too: numbers.csv changed" in refused.stderr) == (4, 1)
     (suggested_command,) = (
-        line for line in refused.stderr.splitlines() if "--accept-changes" in line
+        line for line in refused.stderr.splitlines() if "--trust-old-results" in line
     )
     run = workdir.run(*suggested_command.split()[2:])
     assert run.stdout == "1309\n", run
