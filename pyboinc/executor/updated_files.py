@@ -4,7 +4,8 @@ Such a file no longer is as the first call left it.  If that call were reused an
 recomputed, the later one would apply its change a second time.  So after a finished run, the first
 call is recomputed, and with it the updates.  A resumed run reuses both, and notices a repeated one.
 
-A file that several calls of the first function write is shared, like a database, and is left out.
+A file is left out as shared, like a database, if the first function appends to it or writes it in
+several calls.
 """
 
 from __future__ import annotations
@@ -12,16 +13,24 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
+from enum import Enum, auto
 from functools import cached_property
 from itertools import groupby
 from typing import NamedTuple
 
-from pyboinc.executor.call_reads import dependency_of
+from pyboinc.executor.call_reads import APPENDED_MARK, dependency_of
 from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.private_files.own_files import Change
 from pyboinc.slave.files_left import is_log_file
 
 Call = tuple[int, int]
 """The sequence of a call's job, and its position in that job."""
+
+
+class WriteKind(Enum):
+    REPLACE = auto()  # known not to have looked at the old content
+    UPDATE = auto()  # may have done so
+    APPEND = auto()
 
 
 class FileWrite(NamedTuple):
@@ -31,8 +40,7 @@ class FileWrite(NamedTuple):
     call: Call
     function: str
     key: bytes
-    may_be_update: bool
-    """False if the call is known to have replaced the file without looking at it."""
+    kind: WriteKind
 
 
 class _Chain(NamedTuple):
@@ -43,19 +51,28 @@ class _Chain(NamedTuple):
     is_latest: bool
 
 
-def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, bool]:
-    """Return the files that a local call wrote, each with whether that may have been an update.
+def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, WriteKind]:
+    """Return the files that a local call wrote, each with how it did so.
 
     *roots* are the directories that have private files, beginning with the job directory.
     """
-    real = (dependency_of(name).subject for name in output.real_writes(position))
-    paths = {os.path.join(roots[0], name): True for name in real}
+    paths = {}
+    for name, state in output.real_writes(position).items():
+        kind = WriteKind.APPEND if state.startswith(APPENDED_MARK) else WriteKind.UPDATE
+        paths[os.path.join(roots[0], dependency_of(name).subject)] = kind
     for change in output.private_writes(position):
         is_log = change.is_append and is_log_file(change.name)
         if change.kind == "file" and change.root < len(roots) and not is_log:
-            is_update = change.is_append or change.basis in ("read", "unobserved")
-            paths[os.path.join(roots[change.root], change.name)] = is_update
+            paths[os.path.join(roots[change.root], change.name)] = _kind_of(change)
     return paths
+
+
+def _kind_of(change: Change) -> WriteKind:
+    # With a digest of the old content, it may be a rewrite that only looks like an append.
+    if change.is_append and not change.base_digest:
+        return WriteKind.APPEND
+    is_update = change.is_append or change.basis in ("read", "unobserved")
+    return WriteKind.UPDATE if is_update else WriteKind.REPLACE
 
 
 class UpdatedFiles:
@@ -91,10 +108,11 @@ class UpdatedFiles:
                     self._stale_updates[path] = set(chain.updates)
             self._stale_updates.get(path, set()).discard(call)
 
-    def record_computed(self, paths: dict[str, bool]) -> str | None:
+    def record_computed(self, paths: dict[str, WriteKind]) -> str | None:
         """Note the *paths* of a new call; return one that it has updated a second time, if any."""
         self._rewritten.update(paths)
-        return next((path for path in paths if paths[path] and self._stale_updates.get(path)), None)
+        updated = (path for path, kind in paths.items() if kind is not WriteKind.REPLACE)
+        return next(filter(self._stale_updates.get, updated), None)
 
 
 def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
@@ -105,10 +123,13 @@ def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
     ):
         stage = list(group)
         if is_first_stage:
-            if len({write.key for write in stage}) > 1:
+            has_appended = any(write.kind is WriteKind.APPEND for write in stage)
+            if has_appended or len({write.key for write in stage}) > 1:
                 return []
             first = frozenset(write.call for write in stage)
             chains = [chain._replace(is_latest=False) for chain in chains]
-        elif updates := frozenset(write.call for write in stage if write.may_be_update):
+        elif updates := frozenset(
+            write.call for write in stage if write.kind is not WriteKind.REPLACE
+        ):
             chains.append(_Chain(first, updates, is_latest=True))
     return chains

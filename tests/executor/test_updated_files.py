@@ -7,7 +7,7 @@ from masters import Workdir
 
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.private_files.own_files import Change
-from pyboinc.executor.updated_files import FileWrite, UpdatedFiles, paths_written
+from pyboinc.executor.updated_files import FileWrite, UpdatedFiles, WriteKind, paths_written
 
 PIPELINE = """
 import os
@@ -63,9 +63,26 @@ def test_resumed_pipeline_is_reused_and_warns_only_if_a_change_is_repeated(tmp_p
 @pytest.mark.parametrize(
     ("writes", "is_found"),
     [
-        pytest.param([("f", b"1", True), ("g", b"2", True)], True, id="pipeline"),
-        pytest.param([("f", b"1", True), ("g", b"2", False)], False, id="scratch file"),
-        pytest.param([("f", b"1", True), ("f", b"2", True), ("g", b"3", True)], False, id="shared"),
+        pytest.param(
+            [("f", b"1", WriteKind.UPDATE), ("g", b"2", WriteKind.UPDATE)], True, id="pipeline"
+        ),
+        pytest.param(
+            [("f", b"1", WriteKind.UPDATE), ("g", b"2", WriteKind.REPLACE)],
+            False,
+            id="scratch file",
+        ),
+        pytest.param(
+            [
+                ("f", b"1", WriteKind.UPDATE),
+                ("f", b"2", WriteKind.UPDATE),
+                ("g", b"3", WriteKind.UPDATE),
+            ],
+            False,
+            id="shared",
+        ),
+        pytest.param(
+            [("f", b"1", WriteKind.APPEND), ("g", b"2", WriteKind.APPEND)], False, id="appended"
+        ),
     ],
 )
 def test_only_a_change_to_one_calls_file_is_an_update(writes, is_found):
