@@ -67,12 +67,6 @@ _DEFAULT_ORIGIN = "default"
 
 _PREFIX = "PYBOINC_"
 
-_SUCCESSORS = {
-    "keep_results": ("run_new_calls",),
-    "accept_changes": ("trust_old_results", "use_old_calls"),
-}
-"""The settings that each superseded one switches on."""
-
 # For suggesting a correction: maps what a user may write after PYBOINC_ to the variable that is
 # meant.  For example, both project_dir (the setting) and DIR map to PYBOINC_DIR.
 _VARIABLES_BY_ENDING = {
@@ -176,6 +170,20 @@ class Settings:
         """The default limits of a job, which ``pyboinc_call`` can override."""
         return Limits(**{name: getattr(self, name) for name in LIMIT_READERS})
 
+    # The choices after an edit, each in its current or its superseded spelling.
+
+    @property
+    def wants_new_calls(self) -> bool:
+        return self.run_new_calls or self.keep_results
+
+    @property
+    def wants_old_calls(self) -> bool:
+        return self.use_old_calls or self.accept_changes
+
+    @property
+    def wants_old_results(self) -> bool:
+        return self.trust_old_results or self.accept_changes
+
     @property
     def progress(self) -> bool:
         return not (self.quiet or self.no_progress)
@@ -249,10 +257,6 @@ def load(
                 raise ConfigurationError(message) from None
             origins[name] = given.origin
     values["backend"], origins["backend"] = _choose_backend(values, origins)
-    for old_name, names in _SUCCESSORS.items():
-        for name in names if values[old_name] else ():
-            values[name] = True
-            origins[name] = origins[old_name]
     check_probabilities(values["fault"], values["failure_rate"])
     return Settings(
         **values,

@@ -224,7 +224,7 @@ class BatchOpener:
         archives.outputs = tuple(record.outputs)
         self.calls.classes.add(record.modules)
         if not self.for_executor:
-            accept = settings.trust_old_results
+            accept = settings.wants_old_results
             if note := update_slaves(directory, archives, accept, self.program, phase=1):
                 self.display.note(note)
         if record.directory != str(directory.path):

@@ -128,13 +128,13 @@ def test_subcommand_has_its_own_help():
 @pytest.mark.parametrize(
     ("flag", "settings"),
     [
-        ("--keep-results", {"run_new_calls"}),
-        ("--accept-changes", {"trust_old_results", "use_old_calls"}),
+        ("--keep-results", {"wants_new_calls"}),
+        ("--accept-changes", {"wants_old_results", "wants_old_calls"}),
     ],
 )
 def test_superseded_choice_switches_its_successors_on(tmp_path, flag, settings):
     loaded = config.load(tmp_path, argv=[flag], environ={})
-    names = "run_new_calls", "trust_old_results", "use_old_calls"
+    names = "wants_new_calls", "wants_old_results", "wants_old_calls"
     assert {name for name in names if getattr(loaded, name)} == settings
 
 

@@ -799,7 +799,7 @@ def test_pyboinc_flags_are_hidden_from_program_parser(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path / "job", {"app_master.py": PARSING})
     assert workdir.run("0", "--workers=1").stdout == "0 1 4\n"
     prompted = workdir.run("5", "--workers", "1")
-    assert prompted.code == 4 and "python app_master.py 5 --trust-old-results" in prompted.stderr
+    assert prompted.code == 4 and "python app_master.py 5 --use-old-calls" in prompted.stderr
     accepted = workdir.run("5", "--accept-changes")
     assert accepted.stdout == "0 1 4\n"
     assert "its arguments changed: continuing with the recorded calls" in accepted.stderr
