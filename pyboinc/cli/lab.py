@@ -5,7 +5,6 @@ Each action is a subcommand, and :mod:`pyboinc.cli.lab_actions` carries it out.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
@@ -50,17 +49,13 @@ class _LabGroup(click.Group):
             _, surplus, _ = parser.parse_args(list(words))
         except click.UsageError:
             return True
-        if surplus:
-            return True
-        if Path(words[0]).is_dir():
-            return False
-        # A person has forgotten DIR, but a script may well create a lab called "backup".
-        if not sys.stdin.isatty():
+        # The user may have forgotten DIR, but a script may well create a lab called "backup".
+        if not surplus and not Path(words[0]).is_dir():
             say(
                 f"pyboinc: {words[0]} is taken for the lab's directory; if you meant the command, "
                 f"run: pyboinc lab {words[0]} DIR"
             )
-        return sys.stdin.isatty()
+        return bool(surplus)
 
     def resolve_command(
         self, ctx: click.Context, args: list[str]

@@ -2,7 +2,6 @@
 
 import inspect
 import json
-import os
 import subprocess
 import sys
 
@@ -97,18 +96,6 @@ def test_subcommand_of_a_lab_does_what_its_flag_does(actions, subcommand, supers
 
 def test_subcommand_without_a_directory_is_pointed_out(actions):
     assert "run: pyboinc lab status DIR" in run_cli("lab", "status").stderr
-
-
-def test_subcommand_without_a_directory_is_refused_at_a_terminal(tmp_path):
-    controller, terminal = os.openpty()
-    command = [sys.executable, "-m", "pyboinc", "lab", "status"]
-    run = subprocess.run(
-        command, cwd=tmp_path, stdin=terminal, capture_output=True, text=True, check=False
-    )
-    os.close(controller)
-    os.close(terminal)
-    assert "Missing argument 'DIR'" in run.stderr
-    assert os.listdir(tmp_path) == []
 
 
 def test_status_tells_of_old_inputs_that_came_from_another_program(tmp_path):

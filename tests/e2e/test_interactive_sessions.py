@@ -216,7 +216,8 @@ def test_cells_print_what_the_notebook_guide_shows(tmp_path: Path) -> None:
     first_cell = blocks(before)[0]
 
     for kernel in (blocks(before), [first_cell, *blocks(after)]):
-        cells, shown = [], []
+        cells = []
+        shown = []
         for language, content in kernel:
             if name := name_of(content):
                 (job / name).write_text(content)
