@@ -92,6 +92,11 @@ def require_inside(root: Path, path: Path) -> None:
 def read_inside(root: Path, path: Path) -> bytes:
     """Return the content of a file in *root*; raise if it is a link to a file elsewhere."""
     require_inside(root, path)
+    return read_to_send(path)
+
+
+def read_to_send(path: Path) -> bytes:
+    """Like :func:`content_to_send`, but raise ``ConfigurationError`` if the file is unreadable."""
     try:
         return content_to_send(path)
     except OSError as error:

@@ -26,7 +26,6 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from pyboinc import system
-from pyboinc.analysis.include_patterns import IncludedFiles
 from pyboinc.analysis.job_files import ArchiveTooLarge
 from pyboinc.archive.bundle import Bundle
 from pyboinc.config import Settings
@@ -43,19 +42,23 @@ from pyboinc.executor.call_reads import (
     inputs_to_send,
     split_writes,
     state_of,
+    without_command_directories,
 )
 from pyboinc.executor.earlier_results import StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.host_reports import HostReports
+from pyboinc.executor.include_matches import IncludeMatches
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.output_directories import OutputDirectories
+from pyboinc.executor.output_directories import OutputDirectories, next_moment
 from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.executor.trial_files import FileDifferences
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.jobdir.spool import SpooledCall as SpooledJob
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.messages.formatting import Alert, Remark, shorten_list
@@ -69,6 +72,9 @@ from pyboinc.slave.calls.portable_paths import relative_name
 
 _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
+
+_MAX_ADDED_BYTES = 1 << 20
+"""New files go with each job up to this total, since a new archive costs a trial and a download."""
 
 _MAX_SAMPLE_SIZE = 32
 _MAX_REPEATS = 8
@@ -96,6 +102,10 @@ class ArchiveBuilder:
     @cached_property
     def reports(self) -> HostReports:
         return HostReports(self.function)
+
+    @cached_property
+    def _included(self) -> IncludeMatches:
+        return IncludeMatches(self.function.program, self.settings)
 
     @property
     def _is_for_lab(self) -> bool:
@@ -224,7 +234,7 @@ class ArchiveBuilder:
             ", which would not be sent; pass each call the paths of its files, or name the files "
             "of all calls with include=[...]"
         )
-        path = os.path.join(self.function.program.job_directory, unsent[0])
+        path = self._path_of(unsent[0])
         if matches_outputs(path, packing.output_roots(self.function), self.settings.outputs):
             advice += "; if the calls only overwrite an earlier run's files, delete those instead"
         return f"{problem}\nA possible cause: {advice}" if problem else advice
@@ -330,8 +340,80 @@ class ArchiveBuilder:
             or (state_of(name, directory) != state and not Path(directory, name).is_file())
             for name, state in archive.needs.reads.items()
         )
-        included = set(map(self.function.program.recorded_name, map(str, self._paths_in_include())))
-        return has_new_listing or not included.issubset(archive.needs.included_files)
+        return has_new_listing or not {*self._included.search()} <= {*archive.needs.included_files}
+
+    def follow_files(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> bool:
+        """Let the jobs of *archive* have the included files that the program has added since.
+
+        Return False if *calls* need a new archive instead.
+        """
+        submitted_at = max(call.submitted_at for call in calls)
+        if submitted_at < archive.checked_at:
+            return True
+        moment = next_moment()
+        try:
+            included = self._included.for_call(submitted_at)
+        except ConfigurationError:
+            return False  # building an archive reports that
+        added = {
+            name
+            for name in included - archive.files - self.function.program.sources.keys()
+            if self._path_of(name) not in self._written_by_trials
+            and self._path_of(name) not in RETURNED_PATHS  # see `lacks_returned_files`
+        }
+        if self._has_removed_file(archive) or (added and not self._can_add(archive, added)):
+            return False
+        archive.added_files = added
+        archive.checked_at = moment
+        return True
+
+    def _has_removed_file(self, archive: VolunteerArchive) -> bool:
+        # An argument of earlier calls is no concern of later ones, unless it is included too.
+        arguments = self.function.encoder.use_counts
+        paths = {name: self._path_of(name) for name in archive.files}
+        return any(
+            path not in arguments or name in archive.needs.included_files
+            for name, path in paths.items()
+            if not os.path.isfile(path) and path not in self._written_by_trials
+        )
+
+    def _can_add(self, archive: VolunteerArchive, names: set[str]) -> bool:
+        paths = [Path(self._path_of(name)) for name in names]
+        # Only an archive records which files are executable, and what the first call's searches
+        # have found.  A later run could not reuse results whose archive has outdated searches.
+        searches = {
+            name: state
+            for name, state in without_command_directories(archive.needs.reads).items()
+            if name not in archive.files
+        }
+        return (
+            sum(map(disk.size_of, paths)) <= _MAX_ADDED_BYTES
+            and not any(os.access(path, os.X_OK) for path in paths)
+            and not first_change(searches, self.function.program.job_directory, {})
+        )
+
+    def has_new_included_files(self, job: SpooledJob, needs: Needs, call: VolunteerCall) -> bool:
+        """Whether *call* would now get included files that its earlier *job* did not."""
+        try:
+            included = self._included.for_call(call.submitted_at)
+        except ConfigurationError:
+            return False  # building an archive reports that
+        roots = packing.output_roots(self.function)
+        has_lacked = self.reports.may_have_lacked_files(job.bundle)
+
+        def is_new_input(path: str) -> bool:
+            if not matches_outputs(path, roots, self.settings.outputs):
+                # A first `include` is usually for calls that have failed, and affects no others.
+                return has_lacked or bool(needs.included_files)
+            # Cached results arrive early, so an older job may have run beside this one.
+            return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
+                has_lacked or RETURNED_PATHS.first_job_of(path) > job.sequence
+            )
+
+        return any(is_new_input(self._path_of(name)) for name in included - needs.reads.keys())
+
+    def _path_of(self, name: str) -> str:
+        return os.path.join(self.function.program.job_directory, name)
 
     def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> PreparedJob:
         """Return the stored archive and the input of a job.  Unlike a trial, it may stop early."""
@@ -378,8 +460,7 @@ class ArchiveBuilder:
         outputs = list(self.settings.outputs)
         roots = packing.output_roots(self.function)
         for name in trial_files.overwritten_unread(self.function, local.output):
-            path = os.path.join(self.function.program.job_directory, name)
-            if matches_outputs(path, roots, outputs):
+            if matches_outputs(self._path_of(name), roots, outputs):
                 reads.pop(name, None)
         named_reads = (path for name, path in named_files.items() if name in reads)
         needs = Needs(
@@ -432,23 +513,8 @@ class ArchiveBuilder:
         return sorted(relative_name(path, job_directory) for path in existing)
 
     def _included_files(self, needs: Needs) -> list[str]:
-        paths = self._paths_in_include()
-        paths += self.function.late_files(needs.reads) if self._is_for_lab else []
-        return [self.function.program.recorded_name(str(path)) for path in paths]
-
-    def _paths_in_include(self) -> list[Path]:
-        program = self.function.program
-        root = Path(program.script).parent if program.script else Path(program.working_directory)
-        return [*IncludedFiles(root, self.settings.include, self.settings.outputs).files]
-
-    def included_inputs(self) -> set[str]:
-        """Return the names of the files that the setting ``include`` matches, except outputs."""
-        roots = packing.output_roots(self.function)
-        return {
-            self.function.program.recorded_name(path)
-            for path in map(str, self._paths_in_include())
-            if not matches_outputs(path, roots, self.settings.outputs)
-        }
+        late = self.function.late_files(needs.reads) if self._is_for_lab else []
+        return [*self._included.search(), *map(self.function.program.recorded_name, map(str, late))]
 
     def _named_variables(self) -> list[str]:
         return packing.variables_matching(self.settings.send_env)
@@ -462,6 +528,7 @@ class ArchiveBuilder:
         # thread may add more during the packing.  Read it first, so that the archive has at least
         # these.
         revision = self.function.definitions_revision
+        moment = next_moment()
         included = self._included_files(needs)
         variables = self._named_variables()
         names = [*needs.reads, *included, *map(DependencyKind.VARIABLE.name_of, variables)]
@@ -470,14 +537,11 @@ class ArchiveBuilder:
         needs = replace(needs, reads=current, included_files=included, named_variables=variables)
         self.store.guard.check(packing.find_credentials(self.function, needs))
         bundle = packing.pack_bundle(self.function, needs, shared_values, self._destination)
-        return VolunteerArchive(self.function, revision, needs, bundle)
+        return VolunteerArchive(self.function, revision, needs, bundle, checked_at=moment)
 
     def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
         trial = self.launcher.run_in_fork([call.local_call for call in calls])
-        self._written_by_trials.update(
-            os.path.join(self.function.program.job_directory, name)
-            for name in trial_files.real_writes(trial.output)
-        )
+        self._written_by_trials.update(map(self._path_of, trial_files.real_writes(trial.output)))
         if self.settings.backend != "simulated":  # a simulation must not depend on real time
             self.call_time.record(max(1, len(trial.output.results)), trial.seconds)
         return trial

@@ -35,7 +35,7 @@ from pyboinc.analysis.job_files import (
     MAX_ARCHIVE_BYTES,
     check_size,
     choose_large_files,
-    content_to_send,
+    read_to_send,
     size_of,
 )
 from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
@@ -138,6 +138,14 @@ class VolunteerArchive:
     bundle: Bundle
     returned_count: int = 0
     """How many files calls had returned when it was last found to lack none of them."""
+    checked_at: int = 0
+    """The moment at which its files were last compared with the user's; see ``next_moment``."""
+    added_files: set[str] = field(default_factory=set)
+    """The included files that are newer than the archive, and therefore go with each job."""
+
+    def __post_init__(self) -> None:
+        directory = self.function.program.job_directory
+        self.files = {name for name in self.needs.reads if os.path.isfile(Path(directory, name))}
 
     def can_serve(self, shared_values: Set[str]) -> bool:
         """Whether the archive contains the named *shared_values* and all current definitions."""
@@ -199,12 +207,12 @@ class VolunteerArchive:
         return set(map(self.function.program.recorded_name, sent)) - self.needs.reads.keys()
 
     def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, Path]:
-        """Return the files that *calls* name, plus any that changed since the archive was built."""
+        """Return the files that *calls* name, and those that are newer than the archive."""
         archived = self.needs.reads
         directory = self.function.program.job_directory
         changed = {name for name, state in archived.items() if state_of(name, directory) != state}
         paths = {}
-        for name in changed | self.named_files(calls):
+        for name in changed | self.added_files | self.named_files(calls):
             path = Path(directory, name)
             if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
                 paths[relative_name(str(path), directory)] = path
@@ -226,7 +234,7 @@ def _split_files(paths: Mapping[str, Path], other_bytes: int, limit: int) -> _Fi
     """Read those of the *paths* that are not sent apart to stay within *limit* bytes."""
     sizes = {name: size_of(path) for name, path in paths.items()}
     large = {name: paths[name] for name in choose_large_files(sizes, other_bytes, limit)}
-    small = {name: content_to_send(path) for name, path in paths.items() if name not in large}
+    small = {name: read_to_send(path) for name, path in paths.items() if name not in large}
     return _FilesToSend(small, large)
 
 

@@ -6,7 +6,7 @@ For volunteers, the archive holds the program's code and data.  Building and tes
 slow, so it is used for many jobs, even in later runs.  A new one is built only when calls refer to
 a function or class that the archive lacks, or when several calls have the same large argument and
 the archive lacks it.  Such an argument is called a *shared value*.  It is sent once in the archive,
-instead of in the input of every job.
+instead of in the input of every job.  Changes to the user's files may need a new archive too.
 """
 
 from __future__ import annotations
@@ -15,7 +15,6 @@ import os
 from collections import deque
 from collections.abc import Iterable, Sequence, Set
 from dataclasses import replace
-from functools import cached_property
 from itertools import count
 from operator import attrgetter
 from typing import cast
@@ -33,6 +32,8 @@ from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
 from pyboinc.executor.result_matcher import ResultMatcher
 from pyboinc.jobdir.archive_store import ListedFiles
+from pyboinc.jobdir.spool import SpooledCall as SpooledJob
+from pyboinc.messages.formatting import Alert
 
 _MAX_BYTES_FOR_LATER_JOBS = MAX_ARCHIVE_BYTES // 4
 """How many bytes of an archive may be large arguments that only future jobs will need."""
@@ -109,8 +110,8 @@ class CallQueue:
         """Whether the arguments of a call that goes to another computer name the file *path*."""
         return False
 
-    def has_new_included_files(self, archive: str, needs: Needs) -> bool:
-        """Whether ``include`` now matches more files than a host's job with *needs* was sent."""
+    def has_new_included_files(self, job: SpooledJob, needs: Needs, call: PoolCall) -> bool:
+        """Whether ``include`` gives *call* more files than a host's *job* with *needs* had."""
         return False  # for local calls, those files count towards the version of the function
 
     def earlier_warnings(self, archive: str) -> list[str]:
@@ -173,6 +174,7 @@ class VolunteerCallQueue(CallQueue):
         ]
         self._archives: list[VolunteerArchive] = []
         self._build_error: ConfigurationError | None = None
+        self._follows_files = True
 
     def input_size(self, call: PoolCall) -> int:
         """Also count the files that the call's arguments name, if those may be sent with it."""
@@ -186,11 +188,8 @@ class VolunteerCallQueue(CallQueue):
     def is_named_by_calls(self, path: str) -> bool:
         return path in self._builder.function.encoder.use_counts
 
-    def has_new_included_files(self, archive: str, needs: Needs) -> bool:
-        # A first `include` is usually for calls that have failed, and changes no other result.
-        reports = self._builder.reports
-        may_matter = bool(needs.included_files) or reports.may_have_lacked_files(archive)
-        return may_matter and not self._included_inputs <= set(needs.included_files)
+    def has_new_included_files(self, job: SpooledJob, needs: Needs, call: PoolCall) -> bool:
+        return self._builder.has_new_included_files(job, needs, cast(VolunteerCall, call))
 
     def earlier_warnings(self, archive: str) -> list[str]:
         return self._builder.reports.stored(archive)
@@ -200,13 +199,6 @@ class VolunteerCallQueue(CallQueue):
     ) -> list[str]:
         job_calls = cast("Sequence[VolunteerCall]", calls)
         return self._builder.reports.of_job(archive, needs, job_calls, stderr)
-
-    @cached_property
-    def _included_inputs(self) -> set[str]:
-        try:
-            return self._builder.included_inputs()
-        except ConfigurationError:
-            return set()  # building an archive reports that
 
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""
@@ -230,16 +222,41 @@ class VolunteerCallQueue(CallQueue):
         self._archives = [archive for archive in self._archives if not lacks_files(archive, calls)]
         for archive in self._archives:
             if archive.can_serve(needed.keys()):
-                return archive
+                return self._with_current_files(archive, needed, calls)
         try:
-            archive = self._reload_archive(needed.keys()) or self._builder.build(
-                needed | self._shared_values(self._waiting_calls, _MAX_BYTES_FOR_LATER_JOBS),
-                calls[0],
-                self._waiting_calls,
-            )
+            return self._add_archive(needed, calls)
         except ConfigurationError as error:
             self._build_error = error
             raise
+
+    def _with_current_files(
+        self, archive: VolunteerArchive, needed: dict[str, bytes], calls: Sequence[VolunteerCall]
+    ) -> VolunteerArchive:
+        """Return *archive*, or its replacement if the program has added or removed files."""
+        if not self._follows_files or self._builder.follow_files(archive, calls):
+            return archive
+        try:
+            replacement = self._add_archive(needed, calls)
+        except ConfigurationError as error:
+            # The calls may not need those files, in which case the program is correct.
+            self._follows_files = False
+            warning = Alert(
+                f"the program has added or removed files, but hosts keep the earlier files of "
+                f"{self.name}(), so its results may be wrong: {error}"
+            )
+            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, warning))
+            return archive
+        self._archives.remove(archive)
+        return replacement
+
+    def _add_archive(
+        self, needed: dict[str, bytes], calls: Sequence[VolunteerCall]
+    ) -> VolunteerArchive:
+        archive = self._reload_archive(needed.keys()) or self._builder.build(
+            needed | self._shared_values(self._waiting_calls, _MAX_BYTES_FOR_LATER_JOBS),
+            calls[0],
+            self._waiting_calls,
+        )
         archive.returned_count = max(call.returned_before for call in calls)
         self._builder.store.archives.add_function(archive.bundle)
         archive.bundle = replace(archive.bundle, data=b"")  # it is on disk now: free the memory

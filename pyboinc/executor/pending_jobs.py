@@ -33,6 +33,7 @@ from typing import Any, TextIO
 from pyboinc.backends import Failure, Job, failure_to_bytes
 from pyboinc.backends.attempts import NO_REPLY, stderr_of_success
 from pyboinc.executor import effects
+from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.call_queue import CallQueue
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
@@ -99,7 +100,7 @@ class PendingJobs:
             writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
         )
         self._returned_files = ReturnedFiles(directory, batch.warn_once)
-        self._has_right_files: dict[tuple[CallQueue, str], bool] = {}  # by queue and archive
+        self._has_right_files: dict[int, bool] = {}  # by job, until new calls arrive
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._call_logs = CallLogs(directory.state)
         self._jobs: dict[int, _PendingJob] = {}
@@ -166,6 +167,7 @@ class PendingJobs:
         calls = queue.new_calls
         queue.new_calls = []
         if calls and self.earlier.job_count:
+            self._has_right_files.clear()
             queue.matcher.begin_check(calls)
             calls = [call for call in calls if not self._try_to_reuse(queue, call)]
             self._report_stale_results(queue)
@@ -212,16 +214,24 @@ class PendingJobs:
     def _claim(self, queue: CallQueue, call: PoolCall) -> EarlierCall | None:
         """Claim an earlier call that has the result of *call*, and had the right files."""
         while earlier := queue.matcher.claim(call, self._failed_jobs):
-            archive = self._directory.spool.call(earlier.sequence).bundle
-            if (queue, archive) not in self._has_right_files:
-                self._has_right_files[queue, archive] = self._check_files(queue, earlier.sequence)
-            if self._has_right_files[queue, archive]:
+            sequence = earlier.sequence
+            if sequence not in self._has_right_files:
+                self._has_right_files[sequence] = self._check_files(queue, sequence, call)
+            if self._has_right_files[sequence]:
                 return earlier
         return None
 
-    def _check_files(self, queue: CallQueue, sequence: int) -> bool:
-        """Return whether a host's job got and returned the files that the settings now name."""
+    def _needs_of(self, sequence: int) -> Needs | None:
+        """Return what a host's job was sent with, counting included files outside its archive."""
         needs = self._returned_files.needs_of(sequence)
+        if needs is None or not self._batch.settings.include:
+            return needs
+        attached = self.earlier.hash_attached_files(self._directory.spool.call(sequence))
+        return replace(needs, reads=needs.reads | attached)
+
+    def _check_files(self, queue: CallQueue, sequence: int, call: PoolCall) -> bool:
+        """Return whether a host's job got and returned the files that the settings now name."""
+        needs = self._needs_of(sequence)
         if needs is None:
             return True
         if not set(self._batch.settings.outputs) <= set(needs.outputs):
@@ -230,13 +240,13 @@ class PendingJobs:
                 "files on their hosts are recomputed"
             )
             return False
-        archive = self._directory.spool.call(sequence).bundle
-        if queue.has_new_included_files(archive, needs):
+        job = self._directory.spool.call(sequence)
+        if queue.has_new_included_files(job, needs, call):
             self._batch.show_note_once(
                 f"the setting include matches new files: calls of {queue.name}() are recomputed"
             )
             return False
-        for warning in queue.earlier_warnings(archive):
+        for warning in queue.earlier_warnings(job.bundle):
             self._batch.warn_once(warning)
         return True
 
@@ -346,7 +356,7 @@ class PendingJobs:
 
     def _warn_of_files_on_host(self, sequence: int, details: Job) -> None:
         job = self._jobs[sequence]
-        needs = None if job.queue.jobs_need_copy else self._returned_files.needs_of(sequence)
+        needs = None if job.queue.jobs_need_copy else self._needs_of(sequence)
         if needs is None:
             return
         archive = self._directory.spool.call(sequence).bundle

@@ -153,7 +153,7 @@ class ReturnedFiles:
             elif str(path) in RETURNED_PATHS:
                 self._report_equal_files(queue, name)
             sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
-            RETURNED_PATHS.add(str(path))
+            RETURNED_PATHS.add(str(path), sequence)
             self._digests.set(str(path), sha256(content).hexdigest())
 
     def _keep(self, path: Path) -> Path:

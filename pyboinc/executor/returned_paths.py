@@ -17,6 +17,7 @@ class ReturnedPaths:
     def __init__(self) -> None:
         self._order: list[str] = []
         self._first_positions: dict[str, int] = {}
+        self._first_jobs: dict[str, int] = {}
 
     def __len__(self) -> int:
         return len(self._order)
@@ -27,9 +28,14 @@ class ReturnedPaths:
     def __contains__(self, path: str) -> bool:
         return path in self._first_positions
 
-    def add(self, path: str) -> None:
+    def add(self, path: str, sequence: int) -> None:
+        self._first_jobs.setdefault(path, sequence)
         self._first_positions.setdefault(path, len(self._order))
         self._order.append(path)
+
+    def first_job_of(self, path: str) -> int:
+        """Return the sequence of the job that was the first in this run to return *path*."""
+        return self._first_jobs[path]
 
     def is_among_first(self, count: int, path: str) -> bool:
         return self._first_positions.get(path, count) < count
@@ -46,6 +52,7 @@ class ReturnedPaths:
     def clear(self) -> None:
         self._order.clear()
         self._first_positions.clear()
+        self._first_jobs.clear()
 
 
 RETURNED_PATHS = ReturnedPaths()

@@ -489,9 +489,9 @@ def test_following_the_advice_recomputes_the_call_that_lacked_files(tmp_path):
 
 
 def test_files_that_are_returned_again_do_not_crowd_out_others():
-    RETURNED_PATHS.add("gain.txt")
+    RETURNED_PATHS.add("gain.txt", 0)
     for number in range(5_000):
-        RETURNED_PATHS.add(f"{number % 500}.txt")
+        RETURNED_PATHS.add(f"{number % 500}.txt", number)
     assert "gain.txt" in RETURNED_PATHS.latest_of_first(len(RETURNED_PATHS))
 
 
