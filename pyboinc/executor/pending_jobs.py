@@ -100,7 +100,7 @@ class PendingJobs:
             writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
         )
         self._returned_files = ReturnedFiles(directory, batch.warn_once)
-        self._has_right_files: dict[int, bool] = {}  # by job, until new calls arrive
+        self._problems_with_files: dict[int, str | None] = {}  # by job, until new calls arrive
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._call_logs = CallLogs(directory.state)
         self._jobs: dict[int, _PendingJob] = {}
@@ -167,7 +167,7 @@ class PendingJobs:
         calls = queue.new_calls
         queue.new_calls = []
         if calls and self.earlier.job_count:
-            self._has_right_files.clear()
+            self._problems_with_files.clear()
             queue.matcher.begin_check(calls)
             calls = [call for call in calls if not self._try_to_reuse(queue, call)]
             self._report_stale_results(queue)
@@ -213,12 +213,16 @@ class PendingJobs:
 
     def _claim(self, queue: CallQueue, call: PoolCall) -> EarlierCall | None:
         """Claim an earlier call that has the result of *call*, and had the right files."""
+        problem = None
         while earlier := queue.matcher.claim(call, self._failed_jobs):
             sequence = earlier.sequence
-            if sequence not in self._has_right_files:
-                self._has_right_files[sequence] = self._check_files(queue, sequence, call)
-            if self._has_right_files[sequence]:
+            if sequence not in self._problems_with_files:
+                self._problems_with_files[sequence] = self._check_files(queue, sequence, call)
+            problem = self._problems_with_files[sequence]
+            if problem is None:
                 return earlier
+        if problem:
+            self._batch.show_note_once(problem)
         return None
 
     def _needs_of(self, sequence: int) -> Needs | None:
@@ -229,26 +233,22 @@ class PendingJobs:
         attached = self.earlier.hash_attached_files(self._directory.spool.call(sequence))
         return replace(needs, reads=needs.reads | attached)
 
-    def _check_files(self, queue: CallQueue, sequence: int, call: PoolCall) -> bool:
-        """Return whether a host's job got and returned the files that the settings now name."""
+    def _check_files(self, queue: CallQueue, sequence: int, call: PoolCall) -> str | None:
+        """Return a note unless a host's job got and returned the files that the settings now name."""
         needs = self._needs_of(sequence)
         if needs is None:
-            return True
+            return None
         if not set(self._batch.settings.outputs) <= set(needs.outputs):
-            self._batch.show_note_once(
+            return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
                 "files on their hosts are recomputed"
             )
-            return False
         job = self._directory.spool.call(sequence)
         if queue.has_new_included_files(job, needs, call):
-            self._batch.show_note_once(
-                f"the setting include matches new files: calls of {queue.name}() are recomputed"
-            )
-            return False
+            return f"the setting include matches new files: calls of {queue.name}() are recomputed"
         for warning in queue.earlier_warnings(job.bundle):
             self._batch.warn_once(warning)
-        return True
+        return None
 
     def _use_earlier_job(self, sequence: int, is_finished: bool) -> None:
         self._used_jobs.add(sequence)
