@@ -27,6 +27,7 @@ from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
 from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_for_volunteers import VolunteerCall
 from pyboinc.executor.function_snapshot import FunctionSnapshot
+from pyboinc.executor.host_reports import stored_warnings
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
@@ -55,6 +56,7 @@ class CallQueue:
         self.name = function.name
         self.working_directory = function.working_directory
         self._local_archive = function.local_archive
+        self._state_directory = function.state_directory
         self._parts_directory = f"{function.state_directory}/parts"
         self.new_calls: list[PoolCall] = []
         """Calls that have not been looked up in the *earlier* results yet."""
@@ -116,7 +118,10 @@ class CallQueue:
 
     def earlier_warnings(self, archive: str) -> list[str]:
         """Return what earlier runs have found out about the files of *archive*'s jobs on hosts."""
-        return []
+        return [
+            Alert(f"{warning}; this run reuses those results, unless you set PYBOINC_FRESH=1")
+            for warning in stored_warnings(self._state_directory, archive).values()
+        ]
 
     def warnings_of_job(
         self, archive: str, needs: Needs, calls: Sequence[PoolCall], stderr: str

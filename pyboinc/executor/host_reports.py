@@ -37,11 +37,7 @@ class HostReports:
 
     def stored(self, archive: str) -> list[str]:
         """Return the warnings of earlier runs about the jobs of *archive*."""
-        warnings = {}
-        for kind in ("left", "removed", "extended", "lacked", "unobserved"):
-            with suppress(FileNotFoundError):
-                warnings[kind] = self._path_of(kind, archive).read_text("utf-8")
-        return self._not_given_yet(warnings)
+        return self._not_given_yet(stored_warnings(self._function.state_directory, archive))
 
     def may_have_lacked_files(self, archive: str) -> bool:
         return any(self._path_of(kind, archive).exists() for kind in ("lacked", "unobserved"))
@@ -156,7 +152,20 @@ class HostReports:
         return new
 
     def _path_of(self, kind: str, archive: str) -> Path:
-        return Path(self._function.state_directory, "parts", f"{kind}-{archive}")
+        return _path_of_warning(self._function.state_directory, kind, archive)
+
+
+def stored_warnings(state_directory: str, archive: str) -> dict[str, str]:
+    """Return the warnings about the jobs of *archive*, by kind."""
+    warnings = {}
+    for kind in ("left", "removed", "extended", "lacked", "unobserved"):
+        with suppress(FileNotFoundError):
+            warnings[kind] = _path_of_warning(state_directory, kind, archive).read_text("utf-8")
+    return warnings
+
+
+def _path_of_warning(state_directory: str, kind: str, archive: str) -> Path:
+    return Path(state_directory, "parts", f"{kind}-{archive}")
 
 
 def _pattern_of_similar_files(name: str) -> str:

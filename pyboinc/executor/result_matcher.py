@@ -18,6 +18,7 @@ check too.  If it fails, they are rejected for good.
 from __future__ import annotations
 
 import json
+import os
 import time
 from collections import deque
 from collections.abc import Container
@@ -27,6 +28,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from pyboinc.executor import effects
+from pyboinc.executor.checked_files import CheckedFiles
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.function_snapshot import FunctionSnapshot, changed_dependencies
 from pyboinc.executor.job_output import JobOutput
@@ -69,8 +71,8 @@ class SpotCheck:
     call: PoolCall
     version_digest: str
     expected_result: Any
-    expected_files: dict[str, bytes]
-    """The digests of the files that the call wrote in the earlier run."""
+    expected_files: CheckedFiles
+    """The files that the call wrote in the earlier run."""
     assurance: _Assurance
     began_at: float = field(default_factory=time.time)
     postponed: list[PoolCall] = field(default_factory=list)
@@ -133,7 +135,7 @@ class ResultMatcher:
             call,
             self.earlier.summary(earlier).version_digest,
             output.result_or_error(earlier.position),
-            output.file_digests(earlier.position),
+            self._files_of(output, earlier.position),
             self._assurance_of(earlier),
         )
         # A chunk of its own keeps other calls out of its job, whose private files are discarded.
@@ -207,8 +209,11 @@ class ResultMatcher:
             # Private files may hold a date, so only an edit justifies comparing them.  The call had
             # left the real files alone, unless a release that did not record removals ran it.
             return not output.real_writes(position) and output.effect(position) != effects.REMOVAL
-        # Files that only the earlier call wrote are ignored: this time they already existed.
-        return output.file_digests(position).items() <= check.expected_files.items()
+        return self._files_of(output, position).agree_with(check.expected_files)
+
+    def _files_of(self, output: JobOutput, position: int) -> CheckedFiles:
+        job_directory = os.path.dirname(self.function.state_directory)
+        return CheckedFiles.of(output, position, self.function.working_directory, job_directory)
 
     @property
     def is_verifying(self) -> bool:

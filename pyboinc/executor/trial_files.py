@@ -72,8 +72,7 @@ def _digest_of(change: Change) -> str | None:
         # A rewrite that begins like the old content also looks like an append, but has a digest of
         # that content.  A true append differs from whatever a host writes without the file.
         return None if change.base_digest else "appended"
-    content = change.content_or_digest()
-    return content if isinstance(content, str) else content_hash(content).hexdigest()
+    return change.content_digest()
 
 
 def removed_locally(function: FunctionForVolunteers, output: JobOutput) -> list[str]:

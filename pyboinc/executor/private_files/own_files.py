@@ -102,6 +102,10 @@ class Change(NamedTuple):
         path = self.content_path
         return os.path.basename(path).partition("-")[0] if path else self.content
 
+    def content_digest(self) -> str:
+        content = self.content_or_digest()
+        return content if isinstance(content, str) else content_hash(content).hexdigest()
+
 
 class ChangeCollector:
     """Reads one job's changes from the upper layers, and moves large content to *scratch*.
