@@ -9,10 +9,11 @@ from __future__ import annotations
 import os
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY, LargeFile, listed_in
+from pyboinc.slave.large_files import CHUNK_BYTES, LARGE_FILES_DIRECTORY, LargeFile, listed_in
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
+    from collections.abc import Iterator
     from typing import BinaryIO
     from zipfile import ZipInfo
 
@@ -44,6 +45,11 @@ def read_bytes(path: str) -> bytes:
         return file.readall()
 
 
+def chunks_of(path: str) -> Iterator[bytes]:
+    with open(path, "rb") as file:
+        yield from iter(lambda: file.read(CHUNK_BYTES), b"")
+
+
 def write_bytes(path: str, data: bytes) -> None:
     with open(path, "wb") as file:
         file.write(data)
@@ -55,10 +61,13 @@ def write_atomically(path: str, data: bytes) -> None:
     os.replace(path + ".tmp", path)
 
 
-def copy_or_link(source: str, target: str, marks_copy: bool = False) -> None:
+def copy_or_link(
+    source: str, target: str, marks_copy: bool = False, is_output: bool = False
+) -> None:
     """Copy a small *source* to *target*, or link a large one, unless *target* exists.
 
     With *marks_copy*, :func:`is_unchanged` can tell later whether the job has written to a copy.
+    A file of any size is copied if it *is_output* too, because the job may update it.
     """
     if os.path.exists(target):
         return
@@ -67,10 +76,11 @@ def copy_or_link(source: str, target: str, marks_copy: bool = False) -> None:
     try:
         os.makedirs(os.path.dirname(target), exist_ok=True)
         _discard(temporary)  # left over if an earlier slave was killed at this point
-        if status.st_size > _MAX_COPY_BYTES:
+        if status.st_size > _MAX_COPY_BYTES and not is_output:
             _link(source, temporary)
         else:
-            write_bytes(temporary, read_bytes(source))
+            with open(temporary, "wb") as copy:
+                copy.writelines(chunks_of(source))
             os.chmod(temporary, status.st_mode | 0o200)
         if marks_copy and not os.path.islink(temporary):
             mark_as_unchanged(temporary)

@@ -8,20 +8,25 @@ from __future__ import annotations
 
 import os
 import stat
+import time
 from contextlib import suppress
 from fnmatch import fnmatchcase
 from itertools import zip_longest
 
 from pyboinc.codec.output_files import MAX_FILES, check_names, header
 from pyboinc.errors import RejectedResult, SlaveError
-from pyboinc.slave.files import is_unchanged, read_bytes
+from pyboinc.slave.files import chunks_of, is_unchanged, read_bytes
 from pyboinc.slave.files_left import stamps_of_files, walk_files
-from pyboinc.slave.large_files import CHUNK_BYTES
 from pyboinc.system.descriptors import writable_descriptors
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
     from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+
+_COARSEST_CLOCK_SECONDS = 2
+
+_found_as_given: set[tuple[str, int, int]] = set()
+"""Saves a pool's job from reading the same files again after each of its calls."""
 
 
 def is_declared(name: str, patterns: Iterable[str]) -> bool:
@@ -93,11 +98,24 @@ def _is_as_given(path: str, original: str | bytes) -> bool:
     if not is_unchanged(path):
         return False
     # All given files have one date, which a rename or shutil.copy2() carries over.
+    status = os.stat(path)
+    version = path, status.st_ino, status.st_ctime_ns
+    if version in _found_as_given:
+        return True
+    # On Windows, st_ctime is the time of creation.
+    shows_next_change = os.name != "nt" and status.st_ctime < time.time() - _COARSEST_CLOCK_SECONDS
+    is_as_given = _has_content_of(path, original)
+    if is_as_given and shows_next_change:
+        _found_as_given.add(version)
+    return is_as_given
+
+
+def _has_content_of(path: str, original: str | bytes) -> bool:
     if isinstance(original, bytes):
         return read_bytes(path) == original
     if os.path.samefile(path, original):
         return True
-    return all(ours == its for ours, its in zip_longest(_chunks_of(path), _chunks_of(original)))
+    return all(ours == its for ours, its in zip_longest(chunks_of(path), chunks_of(original)))
 
 
 def require_none_beside_slave(
@@ -163,7 +181,7 @@ class OutputWithFiles:
         yield self._header
         yield self._value
         for path in self._paths.values():
-            yield from _chunks_of(path)
+            yield from chunks_of(path)
 
 
 def _size_and_checksum(path: str) -> tuple[int, int]:
@@ -171,12 +189,7 @@ def _size_and_checksum(path: str) -> tuple[int, int]:
 
     size = 0
     checksum = 0
-    for chunk in _chunks_of(path):
+    for chunk in chunks_of(path):
         size += len(chunk)
         checksum = crc32(chunk, checksum)
     return size, checksum
-
-
-def _chunks_of(path: str) -> Iterator[bytes]:
-    with open(path, "rb") as file:
-        yield from iter(lambda: file.read(CHUNK_BYTES), b"")

@@ -289,12 +289,14 @@ def place_data(program: SlaveProgram, directory: str) -> dict[str, str]:
     """Put the data files of *program* into *directory*, the working directory of a slave.
 
     For the slave ``a/b/s.py``, the file ``a/b/x`` is also placed as ``b/x`` and ``x``.  Existing
-    files are kept.  Small files are copied, and the slave may modify them; larger ones are links to
-    read-only files that jobs share.  Raises ``OSError`` if the disk is full.
+    files are kept.  Small files and the archive's files that match ``outputs`` are copied, and the
+    slave may modify them; the others are links to read-only files that jobs share.  Raises
+    ``OSError`` if the disk is full.
 
     Return the paths of the files in *directory*, each with that of its original.
     """
     program.check_large_files()
+    large = {os.path.normpath(file.name) for file in program.large_files}
     placed: dict[str, str] = {}
     slave_directories = program.slave.split("/")[:-1]
     for depth in range(len(slave_directories) + 1):
@@ -304,9 +306,20 @@ def place_data(program: SlaveProgram, directory: str) -> dict[str, str]:
             if not relative.startswith(os.pardir + os.sep):
                 source = os.path.join(program.directory, name)
                 target = os.path.join(directory, relative)
-                copy_or_link(source, target, marks_copy=bool(program.outputs))
+                is_output = os.path.normpath(name) not in large and _matches(
+                    relative, program.outputs
+                )
+                copy_or_link(source, target, bool(program.outputs), is_output)
                 placed.setdefault(target, source)
     return placed
+
+
+def _matches(name: str, outputs: Sequence[str]) -> bool:
+    if not outputs:  # most slaves need not wait for the import
+        return False
+    from pyboinc.slave.output_files import is_declared
+
+    return is_declared(name.replace(os.sep, "/"), outputs)
 
 
 def compile_file(path: str) -> CodeType:

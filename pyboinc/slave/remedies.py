@@ -64,6 +64,8 @@ def remedy(
     sent_files = program_directory + os.sep
     if isinstance(error, PermissionError) and str(error.filename).startswith(sent_files):
         return "files sent with a slave are read-only: write into the current directory instead"
+    if isinstance(error, PermissionError) and os.path.islink(str(error.filename)):
+        return "a sent file of this size is read-only: write another file, or remove it first"
     return None
 
 

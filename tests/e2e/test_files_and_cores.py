@@ -398,3 +398,12 @@ def test_sent_file_is_returned_if_another_replaces_it_with_the_same_date(tmp_pat
     for name, text in {"new.txt": "new", "best.txt": "old", "same.txt": "old"}.items():
         (workdir / name).write_text(text)
     assert output_of(workdir) == "[(0, None, {'best.txt': 'new'})]\n"
+
+
+def test_each_job_can_update_its_own_copy_of_a_sent_file_of_several_megabytes(tmp_path):
+    body = "os.truncate('state', os.path.getsize('state') // 1_000_000)"
+    workdir = program(
+        tmp_path, f"import os; {body}", "include=['state'], outputs=['state']", calls=2
+    )
+    (workdir / "state").write_text("x" * 2_000_000)
+    assert output_of(workdir) == "[(0, None, {'state': 'xx'}), (1, None, {'state': 'xx'})]\n"

@@ -725,3 +725,15 @@ def test_template_is_copied_over_the_copies_of_earlier_runs(tmp_path):
         (workdir / "template/in.txt").write_text(text)
         run(workdir, "fit.py", PYBOINC_FRESH="1")
         assert [path.read_text() for path in tmp_path.glob("runs/*/in.txt")] == [text] * 3
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_restart_file_of_several_megabytes_is_updated_in_each_round(tmp_path):
+    body = "with open('state/a', 'ab') as file: file.write(bytes(2_000_000))"
+    workdir = script(tmp_path, body, "include=['state'], outputs=['state/']", "[0]")
+    (workdir / "state").mkdir()
+    with open(workdir / "fit.py", "a") as file:
+        file.write("        pool.submit(call, 1).result(); pool.submit(call, 2).result()\n")
+    run(workdir, "fit.py")
+    assert (workdir / "state/a").stat().st_size == 6_000_000

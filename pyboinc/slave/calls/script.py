@@ -26,10 +26,12 @@ from typing import Any
 from pyboinc import codec
 from pyboinc.errors import NoMasterHere
 from pyboinc.slave.files import copy_or_link, read_bytes
+from pyboinc.slave.large_files import listed_in
 from pyboinc.slave.masters_file import compiled_statements
 from pyboinc.slave.program import compile_file
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
+from .call_files import matches_outputs
 from .portable_paths import absolute_path, encode_path, relative_name
 
 
@@ -88,11 +90,15 @@ class ImportedProgram:
 
     def _copy_files(self) -> None:
         source = os.path.join(self.archive, FILES_DIRECTORY)
+        large = {file.name for file in listed_in(self.archive)}
+        roots = self.output_roots
         for directory, _, names in os.walk(source):
             for name in names:
                 path = os.path.join(directory, name)
                 copy = os.path.join(self.root, os.path.relpath(path, source))
-                copy_or_link(path, copy, marks_copy=bool(self.outputs))
+                is_large = relative_name(path, self.archive) in large
+                is_output = not is_large and matches_outputs(copy, roots, self.outputs)
+                copy_or_link(path, copy, bool(self.outputs), is_output)
                 self.given_files[copy] = path
                 if relative_name(path, source) in self.manifest["executable"]:
                     os.chmod(copy, 0o755)
