@@ -148,6 +148,7 @@ class OutcomeHandling:
         calls = self.batch.calls
         index = self._directory.program.call_of(file.sequence)
         assert index is not None
+        calls_before = calls.position
         try:
             with calls.recording(), self.recorder.recording():
                 if file.kind != OUTPUT:
@@ -164,6 +165,8 @@ class OutcomeHandling:
             if not isinstance(error, PyboincError | KeyboardInterrupt):
                 error.add_note(self._note_on_error(file, index))
             raise
+        if calls.position > calls_before:
+            self.batch.show_notes(calls.archives.check_late_changes(calls.position))
         # Only a resumed master can have appended a result to a file twice.
         if self._directory.run_record.restarts:
             self.doubled_results.check_appended_files()

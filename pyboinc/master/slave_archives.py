@@ -23,6 +23,7 @@ from pyboinc.archive.credential_guard import CredentialGuard, CredentialSearch, 
 from pyboinc.config.readers import file_names
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
+from pyboinc.master.late_changes import LateChanges
 from pyboinc.reuse.package_versions import installed_versions
 from pyboinc.reuse.recorder import Recorder
 from pyboinc.slave.files_left import warning_in
@@ -67,6 +68,7 @@ class SlaveArchives:
         self._functions: dict[str, Bundle] = {}
         self._warnings: list[str] = []
         self._input_modules: dict[str, None] = {}  # an ordered set
+        self._late_changes = LateChanges(directory.path)
 
     def pack(self, slave: str, call_files: Collection[str] = ()) -> Bundle:
         """Return the archive of *slave*, packing and storing it on first use.
@@ -112,6 +114,7 @@ class SlaveArchives:
         """
         paths = _call_files(self._directory.path.resolve(), include)
         archive = self.pack(slave, paths)
+        self._late_changes.call_files.update(paths)
         if recorder is not None:
             for path in paths.values():
                 recorder.on_call_file(str(path))
@@ -147,6 +150,11 @@ class SlaveArchives:
         self._slaves.clear()
         self._packers.clear()
         self._checked.clear()
+        self._late_changes = LateChanges(self._directory.path)
+
+    def check_late_changes(self, call_count: int) -> str | None:
+        """Return a warning if the program has written a slave's files after they were packed."""
+        return self._late_changes.check(self.of_slaves(), self.include, call_count)
 
     def take_warnings(self) -> list[str]:
         """Return the warnings from packing since the last call, without duplicates."""
