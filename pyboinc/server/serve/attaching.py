@@ -8,13 +8,15 @@ keep running if the project's server process is killed and restarted.
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 from contextlib import suppress
 from pathlib import Path
 from shutil import which
 from stat import S_IXOTH
-from typing import Any, NamedTuple
+from typing import IO, Any, NamedTuple
+from weakref import WeakSet
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir.paths import JobPaths
@@ -23,6 +25,17 @@ from pyboinc.worker import processes
 
 _HIDDEN_FROM_SERVICES = {Path("/home"), Path("/root"), Path("/run/user")}
 """Directories that systemd's ``ProtectHome`` hides from services."""
+
+_supervisor_pipes: WeakSet[IO[bytes]] = WeakSet()
+
+
+def _close_pipes_after_fork() -> None:
+    """A supervisor runs until its pipe is closed everywhere, so a fork must not keep it open."""
+    for pipe in _supervisor_pipes:
+        pipe.close()
+
+
+os.register_at_fork(after_in_child=_close_pipes_after_fork)
 
 
 class ProjectAccess(NamedTuple):
@@ -73,6 +86,7 @@ class ManagedClients:
             "pyboinc.server.serve.client_supervisor",
             stdin=subprocess.PIPE,
             stdout=subprocess.DEVNULL,
+            bufsize=0,  # a fork would flush its copy of a buffer
         )
         settings = {
             "directory": str(self._directory),
@@ -81,9 +95,9 @@ class ManagedClients:
             "keys": access.client_keys,
         }
         assert self._supervisor.stdin is not None
+        _supervisor_pipes.add(self._supervisor.stdin)
         with suppress(BrokenPipeError):  # a supervisor that died at once has printed the reason
             self._supervisor.stdin.write(json.dumps(settings).encode() + b"\n")
-            self._supervisor.stdin.flush()
 
     def stop(self) -> None:
         """Stop the clients by closing the pipe to their supervisor, and wait for it to exit."""

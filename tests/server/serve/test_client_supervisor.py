@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import subprocess
 import sys
 import time
@@ -122,3 +123,27 @@ def test_keys_and_passwords_are_visible_only_to_owner(tmp_path: Path) -> None:
     assert supervisor.stdin is not None
     supervisor.stdin.close()
     assert supervisor.wait(TIMEOUT) == 0
+
+
+FORKING_MASTER = """
+import os
+from pathlib import Path
+from pyboinc.server.serve.attaching import ManagedClients, ProjectAccess
+
+clients = ManagedClients(Path.cwd(), 1)
+clients.attach(ProjectAccess("", "", "http://127.0.0.1:1/pyboinc_0/", ["0" * 32]))
+reader, writer = os.pipe()
+if os.fork() == 0:  # it lives as long as the master, like a pool's program copy
+    os.close(writer)
+    os.read(reader, 1)
+    os._exit(0)
+clients.stop()
+"""
+
+
+@pytest.mark.slow
+def test_clients_stop_although_the_master_has_forked(tmp_path):
+    write_fake_client(tmp_path)
+    environ = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    command = [sys.executable, "-c", FORKING_MASTER]
+    assert subprocess.call(command, cwd=tmp_path, env=environ, timeout=TIMEOUT) == 0
