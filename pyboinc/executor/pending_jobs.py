@@ -27,6 +27,7 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cache, partial
 from pathlib import Path
 from typing import Any, TextIO
 
@@ -35,6 +36,7 @@ from pyboinc.backends.attempts import NO_REPLY, stderr_of_success
 from pyboinc.executor import effects
 from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.call_queue import CallQueue
+from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.finished_calls import CallLogReader, CallLogs
@@ -230,11 +232,14 @@ class PendingJobs:
         needs = self._returned_files.needs_of(sequence)
         if needs is None or not self._batch.settings.include:
             return needs
-        attached = self.earlier.hash_attached_files(self._directory.spool.call(sequence))
-        return replace(needs, reads=needs.reads | attached)
+        return replace(needs, reads=self._sent_with(sequence))
+
+    def _sent_with(self, sequence: int) -> Reads:
+        needs = self._returned_files.needs_of(sequence) or Needs()
+        return needs.reads | self.earlier.hash_attached_files(self._directory.spool.call(sequence))
 
     def _check_files(self, queue: CallQueue, sequence: int, call: PoolCall) -> str | None:
-        """Return a note unless a host's job got and returned the files that the settings now name."""
+        """Return a note unless a host's job got and returned the files that are now named."""
         needs = self._needs_of(sequence)
         if needs is None:
             return None
@@ -380,10 +385,11 @@ class PendingJobs:
         has_files = output.file_changes and not is_made_again
         if has_files and not self._apply_files(sequence, job, output):
             return
+        sent = cache(partial(self._sent_with, sequence)) if output.returned_files else dict
         for position, call in job.calls.items():
             if position < len(output.results):
                 if not call.is_spot_check and (files := output.returned_files.get(position)):
-                    self._returned_files.put_in_place(sequence, job.queue, files)
+                    self._returned_files.put_in_place(sequence, job.queue, files, sent)
                 self._deliver_result(job.queue, call, output, position)
             # The job ended before it reached this call, so the call's next job must be smaller.
             else:

@@ -23,6 +23,7 @@ from pyboinc.analysis.send_policy import is_program, is_pyboinc_file
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.call_queue import CallQueue
+from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.earlier_results import read_archive
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -132,15 +133,24 @@ class ReturnedFiles:
         """Keep lasting copies of the files that a job replaces, since it meant to extend them."""
         self._jobs_that_extend.add(sequence)
 
-    def put_in_place(self, sequence: int, queue: CallQueue, files: Sequence[ReturnedFile]) -> None:
-        """Write the checked *files* of one call of the job *sequence*."""
+    def put_in_place(
+        self,
+        sequence: int,
+        queue: CallQueue,
+        files: Sequence[ReturnedFile],
+        sent: Callable[[], Reads] = dict,
+    ) -> None:
+        """Write the checked *files* of one call of the job *sequence*.
+
+        *sent* returns the digests of the files that the job has got.
+        """
         roots = self._roots_of(sequence, queue)
         for root, name, content in files:
             path = Path(roots[root], name)
             if obstacle := _obstacle_to(path, name):
                 self._report(queue, name, self._move_aside(obstacle), is_collision=True)
+            is_collision = str(path) in RETURNED_PATHS and not self._was_sent(path, sent())
             if not has_content(path, content):
-                is_collision = str(path) in RETURNED_PATHS
                 if path.exists() and (is_collision or not self._was_returned(path)):
                     self._report(queue, name, self._keep(path), is_collision)
                 elif path.exists() and sequence in self._jobs_that_extend:
@@ -150,11 +160,16 @@ class ReturnedFiles:
                 for entry in takewhile(lambda each: not each.exists(), [path, *path.parents]):
                     self._creators.set(str(entry), str(sequence))
                 write_copy(path, content)
-            elif str(path) in RETURNED_PATHS:
+            elif is_collision:
                 self._report_equal_files(queue, name)
             sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
             RETURNED_PATHS.add(str(path), sequence)
             self._digests.set(str(path), sha256(content).hexdigest())
+
+    def _was_sent(self, path: Path, sent: Reads) -> bool:
+        """Whether a job has got the latest version of *path* that any call has returned."""
+        name = str(path).removeprefix(os.path.join(self._directory.path, ""))
+        return sent.get(name) == self._digests.get(str(path))
 
     def _keep(self, path: Path) -> Path:
         """Copy the file *path*, which is about to be replaced, and return the copy's path."""
@@ -193,7 +208,8 @@ class ReturnedFiles:
             self._warn(
                 Alert(
                     f"two calls have returned {name}: the file of {queue.name}() has replaced the "
-                    f"earlier one, which {kept}; give each call its own file name"
+                    f"earlier one, which {kept}; give each call its own file name or, if a later "
+                    "round is to continue it, name it with include=[...] and set PYBOINC_FRESH=1"
                 )
             )
         else:
