@@ -8,7 +8,7 @@ from pyboinc.slave.large_files import LargeFile
 
 def disk_with_large_files(disk: float, large_bytes: float) -> float:
     """Return the limit ``disk`` of a job, raised by the space that its large files need."""
-    # Where a task can't have symbolic links, the client counts its large files twice.
+    # The client counts each hard link.  A task has one, or two if it can't have symbolic links.
     return min(disk + 2 * large_bytes, MAX_DISK)
 
 

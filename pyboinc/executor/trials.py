@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, NamedTuple
 
 from pyboinc import codec
@@ -28,10 +28,12 @@ from pyboinc.executor.call_encoder import LoadedClassRegistry
 from pyboinc.executor.dependency_hashes import PACKAGE_SEPARATOR, read_dependency_hashes
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.job_output import JobOutput, Unpack
+from pyboinc.executor.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local_runner import MAX_TRIAL_SECONDS
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
 from pyboinc.executor.replaced_functions import ImportListing, read_import_listing
 from pyboinc.messages.formatting import excerpt, shorten_list
+from pyboinc.os_support import disk
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
 from pyboinc.slave.calls import results_budget
@@ -167,13 +169,22 @@ class TrialLauncher:
     def run_in_sandbox(self, archive: Bundle, job_input: bytes) -> Trial:
         return self._run(archive, job_input, self.settings.memory, is_sandboxed=True)
 
+    def _directory_for(self, archive: Bundle) -> TemporaryDirectory[str]:
+        parent = None
+        # As on a host, large files must be hard links, which cannot lead to another file system.
+        state = Path(self.function.state_directory)
+        if archive.large and state.stat().st_dev != os.stat(gettempdir()).st_dev:
+            parent = state / SCRATCH_DIRECTORY  # the next run removes what a kill leaves there
+            disk.make_directory(parent)
+        return TemporaryDirectory(prefix="pyboinc-try-", dir=parent, ignore_cleanup_errors=True)
+
     def _run(self, archive: Bundle, job_input: bytes, memory: float, is_sandboxed: bool) -> Trial:
         sandbox = ["pyboinc.executor.trial_sandbox", *simulation_hooks.trial_modules]
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
         variables = simulation_hooks.trial_variables
         with (
-            TemporaryDirectory(prefix="pyboinc-try-", ignore_cleanup_errors=True) as temporary,
+            self._directory_for(archive) as temporary,
             closing(Worker(isolation, preload, variables=variables)) as worker,
         ):
             directory = os.path.realpath(temporary)  # as the job's own getcwd() will name it

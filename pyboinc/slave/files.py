@@ -9,7 +9,13 @@ from __future__ import annotations
 import os
 
 from pyboinc.errors import ConfigurationError
-from pyboinc.slave.large_files import CHUNK_BYTES, LARGE_FILES_DIRECTORY, LargeFile, listed_in
+from pyboinc.slave.large_files import (
+    CHUNK_BYTES,
+    LARGE_FILES_DIRECTORY,
+    STORED_NAME_PREFIX,
+    LargeFile,
+    listed_in,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
@@ -77,6 +83,8 @@ def copy_or_link(
         os.makedirs(os.path.dirname(target), exist_ok=True)
         _discard(temporary)  # left over if an earlier slave was killed at this point
         if status.st_size > _MAX_COPY_BYTES and not is_output:
+            if _make_hard_link_if_stored(source, target):
+                return
             _link(source, temporary)
         else:
             with open(temporary, "wb") as copy:
@@ -87,6 +95,22 @@ def copy_or_link(
         os.replace(temporary, target)
     except (FileExistsError, NotADirectoryError):
         pass  # the slave created a file in the place of a parent directory
+
+
+def _make_hard_link_if_stored(source: str, target: str) -> bool:
+    """If *source* is a symbolic link to a stored large file, try to make *target* a hard link.
+
+    ``Path.resolve()`` then keeps the name that the user knows, rather than the stored one.
+    """
+    try:
+        stored = os.readlink(source)
+        is_stored = os.path.basename(stored).startswith(STORED_NAME_PREFIX)
+        if not (is_stored and is_unchanged(stored)):  # without that mark, it would look written
+            return False
+        os.link(stored, target)
+    except OSError:  # no link, another file system, or a file of another user
+        return False
+    return True
 
 
 def _link(source: str, target: str) -> None:

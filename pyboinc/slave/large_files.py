@@ -107,6 +107,10 @@ def mark_as_verified(path: str) -> None:
         return  # a client's downloads belong to another user on macOS, so each job hashes them
 
 
+def is_hard_link_to_stored_file(status: os.stat_result) -> bool:
+    return status.st_nlink > 1 and status.st_mtime == _VERIFIED_TIME
+
+
 def is_intact(path: str, digest: str, size: int) -> bool:
     """Return whether the file *path* exists with this content.  It is hashed at most once."""
     try:

@@ -306,10 +306,12 @@ def place_data(program: SlaveProgram, directory: str) -> dict[str, str]:
             if not relative.startswith(os.pardir + os.sep):
                 source = os.path.join(program.directory, name)
                 target = os.path.join(directory, relative)
-                is_output = os.path.normpath(name) not in large and _matches(
-                    relative, program.outputs
-                )
-                copy_or_link(source, target, bool(program.outputs), is_output)
+                is_large = os.path.normpath(name) in large
+                is_output = not is_large and _matches(relative, program.outputs)
+                # A client counts each hard link towards the job's disk, so there is only one.
+                first = os.path.join(directory, name)
+                origin = first if is_large and os.path.exists(first) else source
+                copy_or_link(origin, target, bool(program.outputs), is_output)
                 placed.setdefault(target, source)
     return placed
 

@@ -64,9 +64,13 @@ def remedy(
     sent_files = program_directory + os.sep
     if isinstance(error, PermissionError) and str(error.filename).startswith(sent_files):
         return "files sent with a slave are read-only: write into the current directory instead"
-    if isinstance(error, PermissionError) and os.path.islink(str(error.filename)):
+    if isinstance(error, PermissionError) and _is_shared(str(error.filename)):
         return "a sent file of this size is read-only: write another file, or remove it first"
     return None
+
+
+def _is_shared(path: str) -> bool:
+    return os.path.isfile(path) and (os.path.islink(path) or os.stat(path).st_nlink > 1)
 
 
 def without_advice(message: str) -> str:

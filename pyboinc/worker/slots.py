@@ -17,6 +17,7 @@ import time
 
 from pyboinc.errors import PyboincError
 from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT, OUTPUT_TOO_BIG
+from pyboinc.slave.large_files import is_hard_link_to_stored_file
 
 STDERR = "stderr.txt"
 
@@ -181,9 +182,10 @@ def _remove(path: str) -> None:
 
 def _blocks_of(entry: os.DirEntry[str]) -> int:
     try:
-        return entry.stat(follow_symlinks=False).st_blocks
+        status = entry.stat(follow_symlinks=False)
     except FileNotFoundError:
         return 0
+    return 0 if is_hard_link_to_stored_file(status) else status.st_blocks
 
 
 def read_printed(slot: str) -> bytes:

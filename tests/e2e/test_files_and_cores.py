@@ -407,3 +407,11 @@ def test_each_job_can_update_its_own_copy_of_a_sent_file_of_several_megabytes(tm
     )
     (workdir / "state").write_text("x" * 2_000_000)
     assert output_of(workdir) == "[(0, None, {'state': 'xx'}), (1, None, {'state': 'xx'})]\n"
+
+
+@pytest.mark.slow
+def test_large_file_resolves_to_its_own_name_and_takes_none_of_the_jobs_disk(tmp_path):
+    body = "result = os.path.relpath(Path(f'{number}.bin').resolve())"
+    workdir = program(tmp_path, body, "disk='1MB'", "include=['0.bin']", calls=1)
+    (workdir / "0.bin").write_text("x" * 3_000_000)
+    assert output_of(workdir) == "[(0, '0.bin', {})]\n"

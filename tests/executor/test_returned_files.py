@@ -735,5 +735,23 @@ def test_restart_file_of_several_megabytes_is_updated_in_each_round(tmp_path):
     (workdir / "state").mkdir()
     with open(workdir / "fit.py", "a") as file:
         file.write("        pool.submit(call, 1).result(); pool.submit(call, 2).result()\n")
-    run(workdir, "fit.py")
+    assert "two calls have returned" not in run(workdir, "fit.py").stderr
     assert (workdir / "state/a").stat().st_size == 6_000_000
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_later_round_that_replaces_a_file_without_having_got_it_is_told_of_include(tmp_path):
+    workdir = script(tmp_path, "os.system(f'echo {argument} >> a.txt')", "outputs=['a.txt']", "[0]")
+    with open(workdir / "fit.py", "a") as file:
+        file.write("        pool.submit(call, 1).result()\n")
+    assert "a later round is to continue it, name it with include" in run(workdir, "fit.py").stderr
+
+
+@pytest.mark.slow
+def test_large_argument_resolves_to_its_own_name(tmp_path):
+    body = "return os.path.relpath(Path(argument).resolve()), open(argument).read(1)"
+    workdir = script(tmp_path, body, arguments="['scan.bin']")
+    (workdir / "scan.bin").write_text("x")
+    os.truncate(workdir / "scan.bin", 70_000_000)
+    assert run(workdir, "fit.py").stdout == "[('scan.bin', 'x')]\n"
