@@ -22,6 +22,7 @@ from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.config.limits import format_size
 from pyboinc.jobdir import cleaning, locks, old_calls
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN
+from pyboinc.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master.progress import Display
 from pyboinc.messages.formatting import excerpt_line, pluralize, span_text
 from pyboinc.os_support import disk
@@ -96,6 +97,7 @@ class BatchStatus:
             "fraction_done": min(1.0, self.progress / max(1, self.jobs.total)),
             "jobs": {**jobs, "handled": self.handled},
             "uses_old_calls": _uses_old_calls(batch),
+            "has_wrong_outputs": has_wrong_outputs(batch.directory),
             "retries": self.jobs.retries,
             "backups": self.jobs.backups,
             "measurements": self.measurements.as_data(),
@@ -173,6 +175,8 @@ def describe(status: BatchStatus, batch: StoredBatch, now: float) -> str:
             "  these jobs have inputs that the program no longer makes; to run the current ones, "
             "add --run-new-calls"
         )
+    if has_wrong_outputs(batch.directory):
+        lines.append(f"  {WRONG_OUTPUTS_ALERT}")
     if status.running and not status.finished:
         lines += _progress_lines(status, batch, now)
     lines += [f"  {line}" for line in status.measurements.describe()]

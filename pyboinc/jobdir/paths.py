@@ -62,6 +62,8 @@ class JobPaths:
         self.searches = state / "searches"
         #: names the batch and edition whose calls the last run used although it makes others
         self.old_calls = state / "old_calls"
+        #: the log of the outputs that the injected fault ``wrong`` has altered
+        self.wrong_outputs = state / "wrong_outputs"
         #: files that the master refused, each with its reason
         self.quarantine = state / "quarantine"
         #: batches and outcomes that ``--fresh`` and ``pyboinc rerun`` have set aside

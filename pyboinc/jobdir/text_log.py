@@ -30,6 +30,10 @@ class TextLog:
         """Return the last text for *key*; "" if there is none."""
         return self._texts.get(key, "")
 
+    def items(self) -> list[tuple[str, str]]:
+        """Return each key with its last text."""
+        return list(self._texts.items())
+
     def set(self, key: str, text: str) -> None:
         if self.get(key) != text:
             self._texts[key] = text

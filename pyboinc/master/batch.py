@@ -36,6 +36,7 @@ from pyboinc.backends.finding import find_backend
 from pyboinc.errors import Interrupted
 from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning, locks
 from pyboinc.jobdir.compact import JobSet
+from pyboinc.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master import master_faults
 from pyboinc.master.batch_opening import BatchOpener, save_record_and_switch_archives
 from pyboinc.master.caller import Caller
@@ -61,6 +62,9 @@ _runs_with_fresh: dict[Path, object] = {}
 The value is the ``Caller.run_token`` that identifies the run.  Later masters in the same run resume
 that batch instead of discarding it again.
 """
+
+_runs_aware_of_wrong_outputs: dict[Path, object] = {}
+"""Likewise, the run that needs no further warning about the fault ``wrong``."""
 
 OutcomeHandler = Callable[[OutcomeFile, Any], object]
 
@@ -191,6 +195,7 @@ class MasterBatch:
         self._backend = opener.resume_or_start(fresh)
         if fresh:
             _runs_with_fresh[directory.path] = run
+        self._warn_of_wrong_outputs()
         record = directory.run_record
         master_faults.install(settings.fault_plan(record.seed), record.restarts)
         self.uncalled = UncalledJobs(directory, self.backend)
@@ -200,6 +205,15 @@ class MasterBatch:
         )
         self.outcomes = OutcomeLoader(self._submitter, self.calls.classes, self.show_notes)
         self.outcomes.forget_removed_failures()
+
+    def _warn_of_wrong_outputs(self) -> None:
+        """Warn of results that a fault has altered: once, however many pools the run has."""
+        path = self.directory.path
+        run = self.caller.run_token
+        is_aware = _runs_aware_of_wrong_outputs.get(path) is run
+        if not is_aware and has_wrong_outputs(self.directory):
+            _runs_aware_of_wrong_outputs[path] = run
+            self.show_notes(WRONG_OUTPUTS_ALERT)
 
     def reopen(self) -> None:
         """Lock the directory again for a later phase.

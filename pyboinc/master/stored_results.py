@@ -14,6 +14,7 @@ from pyboinc.codec.output_files import split
 from pyboinc.errors import ConfigurationError, RejectedResult
 from pyboinc.jobdir import ERROR, OUTPUT, JobDirectory, read_outcome
 from pyboinc.jobdir.output_files import OutputFiles, files_of_job, require_declared
+from pyboinc.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import say
 from pyboinc.slave import MAX_OUTPUT
@@ -57,6 +58,8 @@ def load_results(directory: str | os.PathLike[str] = ".") -> Iterator[StoredResu
                 f"{path} has the results of a pool, which only its script can load; run the "
                 "script again, which reuses them"
             )
+    if has_wrong_outputs(job_directory):
+        say(f"pyboinc: {path}: {WRONG_OUTPUTS_ALERT}")
     return _read_results(job_directory)
 
 

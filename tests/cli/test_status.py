@@ -93,6 +93,7 @@ def test_status_as_json_has_the_documented_keys(finished_app: Path) -> None:
         "elapsed": None,
         "quarantined": 0,
         "uses_old_calls": False,
+        "has_wrong_outputs": False,
         "longest_running": None,
         "trickle": None,
     }

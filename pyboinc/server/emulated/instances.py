@@ -21,6 +21,7 @@ from pyboinc.faults import FaultKind, FaultPlan, parse_faults
 from pyboinc.faults.distributions import Latency
 from pyboinc.jobdir import check_archive
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import log
 from pyboinc.os_support import disk, rmtree
@@ -58,8 +59,9 @@ class InstanceRunner:
         # *rounds* (rounds.py), so that a run is reproducible.  That is impossible with real
         # clients, which report at any time.
         in_rounds = not (self._faults.is_fault_free or self._serves_clients)
-        self._reporter = Reporter(jobs, timers, self._faults, in_rounds)
         paths = JobPaths(Path(options.directory))
+        wrong_outputs = TextLog(paths.wrong_outputs)
+        self._reporter = Reporter(jobs, timers, self._faults, in_rounds, wrong_outputs)
         self._slots_directory = str(paths.server.slots)
         self._archives_directory = str(paths.archives)
         self._checked_archives: set[str] = set()

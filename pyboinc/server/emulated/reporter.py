@@ -28,6 +28,7 @@ from pyboinc.backends.causes import cause_of_end, last_line
 from pyboinc.errors import RejectedResult
 from pyboinc.faults import FaultKind, FaultPlan
 from pyboinc.faults.garbage import make_garbage
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.os_support import disk
 from pyboinc.project import ClientState, Output, Report
 from pyboinc.server.batch import trickles
@@ -57,15 +58,22 @@ class Reporter:
     """Acts as the emulated hosts once their instances have ended.
 
     *timers* runs the delayed reports.  With *in_rounds*, reports take effect in a fixed order.
+    *wrong_outputs* gets the digests of altered outputs (:mod:`pyboinc.jobdir.wrong_outputs`).
     """
 
     def __init__(
-        self, jobs: BatchJobs, timers: sched.scheduler, faults: FaultPlan, in_rounds: bool
+        self,
+        jobs: BatchJobs,
+        timers: sched.scheduler,
+        faults: FaultPlan,
+        in_rounds: bool,
+        wrong_outputs: TextLog,
     ) -> None:
         self._jobs = jobs
         self._rounds = Rounds(jobs) if in_rounds else None
         self._timers = timers
         self._faults = faults
+        self._wrong_outputs = wrong_outputs
         self._report_count = 0
         self._outage_until = 0.0
 
@@ -162,6 +170,8 @@ class Reporter:
         if FaultKind.LOST_UPLOAD in faults:
             return Report.success(instance, None)
         digest = self._jobs.upload(started.request.slot, started.request.name)
+        if digest and FaultKind.WRONG in faults:
+            self._wrong_outputs.set(started.request.name, digest.hex())
         return self._success_report(started, digest)
 
     def _upload_garbage(self, started: StartedInstance) -> Report:
