@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -196,6 +196,10 @@ class Settings:
     def given(self, names: Iterable[str]) -> dict[str, Any]:
         """Return the values of those settings in *names* that were set explicitly."""
         return {name: getattr(self, name) for name in names if self.origin(name) != _DEFAULT_ORIGIN}
+
+    def with_values(self, values: Mapping[str, Any], origin: str) -> Settings:
+        """Return a copy with the already parsed *values*, which come from *origin*."""
+        return replace(self, **values, _origins={**self._origins, **dict.fromkeys(values, origin)})
 
     @property
     def is_served(self) -> bool:

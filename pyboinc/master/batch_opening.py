@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, closing
+from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -33,12 +34,13 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.master.progress import Display
+from pyboinc.master.remembered_settings import merge_settings, restore_settings
 from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import say
 from pyboinc.reuse.slave_lookups import SlaveLookups
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class BatchOpener:
     """Locks *directory*, and starts or resumes its batch.
 
@@ -53,6 +55,8 @@ class BatchOpener:
     display: Display
     program: Path | None
     for_executor: bool
+    earlier_record: RunRecord | None = None
+    """The record of a resumed batch, as it was before this run."""
 
     def resume_or_start(self, fresh: bool) -> Backend:
         """Lock the directory, start or resume its batch, and return the backend.
@@ -85,6 +89,8 @@ class BatchOpener:
             has_jobs = directory.record is not None and len(directory.spool) > 0
             if has_jobs:
                 self._refuse_other_backend_or_copy()
+                self.earlier_record = deepcopy(directory.run_record)
+                on_error.callback(restore_settings, directory, self.earlier_record)
                 self._update_record_and_slaves()
             else:
                 self._start_batch()
@@ -232,37 +238,14 @@ class BatchOpener:
         record.directory = str(directory.path)
         record.directory_inode = copies.inode_of(directory.state)
         record.program = relative_program_name(self.program, directory.path) or record.program
-        if settings.seed is not None:
-            record.seed = settings.seed
         record.restarts += 1
         archives.preload_for_earlier_inputs(record.preload)
         record.preload = archives.preload() or record.preload
 
     def _merge_settings_into(self, record: RunRecord) -> None:
         settings = self.settings
-        record.limits = {**record.limits, **settings.given(settings.limits.asdict())}
-
-        # The commands that PyBOINC suggests to the user repeat the limits as flags, except for
-        # those that the program itself passes as keyword arguments.
-        names = (*record.limits, "max_output")
-        record.limits_in_program = [name for name in names if settings.origin(name) == "argument"]
-
-        # The limit on outputs never shrinks, or earlier outputs could no longer be loaded.
-        max_output = settings.given(["max_output"]).get("max_output", 0)
-        record.max_output = max(max_output, record.max_output) or settings.max_output
-
-        project = settings.given(["project_dir", "app"])
-        if "project_dir" in project:
-            project["project_dir"] = os.path.abspath(project["project_dir"])
-        record.project = {**record.project, **project}
+        merge_settings(record, settings, self.for_executor)
         record.serve_settings = self._serving_flags() if settings.is_served else {}
-
-        # Files passed to one Executor are not meant for other scripts that share the directory.
-        is_executors_own = self.for_executor and settings.origin("include") == "argument"
-        if settings.include and not is_executors_own:
-            record.include = list(settings.include)
-        if settings.origin("outputs") != "default" and not self.for_executor:
-            record.outputs = list(settings.outputs)
 
     def _serving_flags(self) -> dict[str, str]:
         """Return the settings for serving BOINC clients that were typed as flags, as text."""

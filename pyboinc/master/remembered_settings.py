@@ -1,0 +1,86 @@
+"""Combines the settings of a run with those that its batch remembers from earlier runs.
+
+They are kept in the run record.  A resumed batch keeps each one that the run does not give.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+from dataclasses import replace
+from typing import Any
+
+from pyboinc.config import Settings
+from pyboinc.config.limits import LIMIT_READERS
+from pyboinc.errors import PyboincError
+from pyboinc.jobdir import JobDirectory, RunRecord
+
+_OWN_FIELDS = ("seed", "max_output", "include", "outputs")  # each is also the name of a setting
+_RECORD_FIELDS = (*_OWN_FIELDS, "limits", "limits_in_program", "project", "serve_settings")
+_PROJECT_SETTINGS = ("project_dir", "app")
+
+REMEMBERED_SETTINGS = (*_OWN_FIELDS, *LIMIT_READERS, *_PROJECT_SETTINGS)
+
+
+def merge_settings(record: RunRecord, settings: Settings, for_executor: bool = False) -> None:
+    """Update *record* with those of the *settings* that were given explicitly."""
+    if settings.seed is not None:
+        record.seed = settings.seed
+    record.limits = {**record.limits, **settings.given(settings.limits.asdict())}
+
+    # The commands that PyBOINC suggests to the user repeat the limits as flags, except for
+    # those that the program itself passes as keyword arguments.
+    names = (*record.limits, "max_output")
+    record.limits_in_program = [name for name in names if settings.origin(name) == "argument"]
+
+    # The limit on outputs never shrinks, or earlier outputs could no longer be loaded.
+    max_output = settings.given(["max_output"]).get("max_output", 0)
+    record.max_output = max(max_output, record.max_output) or settings.max_output
+
+    record.project = {**record.project, **_project(settings)}
+
+    # Files passed to one Executor are not meant for other scripts that share the directory.
+    is_executors_own = for_executor and settings.origin("include") == "argument"
+    if settings.include and not is_executors_own:
+        record.include = list(settings.include)
+    if settings.origin("outputs") != "default" and not for_executor:
+        record.outputs = list(settings.outputs)
+
+
+def _project(settings: Settings) -> dict[str, str]:
+    project = settings.given(_PROJECT_SETTINGS)
+    if "project_dir" in project:
+        project["project_dir"] = os.path.abspath(project["project_dir"])
+    return project
+
+
+def settings_in_force(settings: Settings, record: RunRecord) -> Settings:
+    """Return *settings* as they would apply to a run that resumes the batch of *record*."""
+    merged = replace(record)
+    merge_settings(merged, settings)
+    own = {name: getattr(settings, name) for name in REMEMBERED_SETTINGS} | _project(settings)
+    remembered = {name: value for name, value in _values(merged).items() if value != own[name]}
+    arguments = {name: _values(record)[name] for name in record.limits_in_program}
+    settings = settings.with_values(remembered, "remembered from an earlier run")
+    return settings.with_values(arguments, "argument in the last run")
+
+
+def _values(record: RunRecord) -> dict[str, Any]:
+    return {
+        **record.limits,
+        **{name: record.project[name] for name in _PROJECT_SETTINGS if name in record.project},
+        "seed": record.seed,
+        "max_output": record.max_output,
+        "include": tuple(record.include),
+        "outputs": tuple(record.outputs),
+    }
+
+
+def restore_settings(directory: JobDirectory, earlier: RunRecord) -> None:
+    """Put the settings of the *earlier* record back into the saved one, after a refused run."""
+    with suppress(PyboincError):  # do not mask the refusal
+        directory.load()  # the record in memory may have other changes, which must not be saved
+        saved = directory.run_record
+        restored = replace(saved, **{name: getattr(earlier, name) for name in _RECORD_FIELDS})
+        if restored != saved:
+            directory.save(restored)
