@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import say
 from pyboinc.worker import processes
 
@@ -46,8 +47,9 @@ class ProjectAccess(NamedTuple):
 class ManagedClients:
     """The *count* BOINC clients that PyBOINC runs for the job *directory*."""
 
-    def __init__(self, directory: Path, count: int) -> None:
+    def __init__(self, directory: Path, count: int, is_quiet: bool) -> None:
         self._directory = JobPaths(directory).server.clients
+        self._is_quiet = is_quiet
         self._program = (which("boinc") or which("boinc_client")) if count else None
         if count and self._program is None:
             raise ConfigurationError(
@@ -65,6 +67,9 @@ class ManagedClients:
         """Start the clients, or restart them if they are attached to another address."""
         if self._program is None or (self.are_running and access == self._access):
             return
+        if self._access is None and not self._is_quiet:
+            clients = pluralize(len(access.client_keys), "real BOINC client")
+            say(f"pyboinc: starting {clients} on this computer")
         self.stop()
         self._access = access
         self._supervisor = processes.start_python(

@@ -77,7 +77,7 @@ class SharedServer:
         options = ServerOptions.for_batch(JobDirectory(path, read_only=True), settings)
         self._options = replace(ServedOptions.extend(options, settings), is_open=True)
         self._discovery = ServerDiscovery(path)
-        self._clients = ManagedClients(path, settings.boinc_clients)
+        self._clients = ManagedClients(path, settings.boinc_clients, settings.quiet)
         self._announcer = AddressAnnouncer(path, settings.quiet)
         self._is_stopping = False
         self._project: _ProjectProcess | None = None
