@@ -12,7 +12,7 @@ MASTER = """
 from pyboinc import pyboinc_call, pyboinc_master
 
 pyboinc_master(lambda: pyboinc_call("app_slave.py", 10), print, priority=3)
-pyboinc_master(lambda: pyboinc_call("second.py", 20), print, priority=3)
+pyboinc_master(lambda: pyboinc_call("second.py", 20), print)
 """
 SLAVE = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input() + 10)\n"
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 
 KNOWN_FILE_PATTERNS = (
     r"\.gitignore|lock|idle|made|log(\.1)?|run\.json|spool|journal|changed_by_handlers",
-    r"invocation|random_at_start|read_by_slaves(/.*)?",
+    r"invocation|random_at_start|wrong_outputs|read_by_slaves(/.*)?",
     r"create_work|large_files\.json|previous(/.*)?|quarantine(/.*)?",
     r"variables(/[0-9a-f]{64})?",
     r"bundles(/[0-9a-f]{64}\.(zip|signed|imports)|/[0-9a-f]{64}(/.*)?)?",
