@@ -20,7 +20,9 @@ import os
 import re
 import sys
 import time
+from collections.abc import Callable
 from contextlib import suppress
+from importlib import import_module
 from types import ModuleType
 from typing import Any, NoReturn
 
@@ -112,6 +114,25 @@ class _WithoutUnixNames(ModuleType):
         vars(self)[name] = value
         setattr(self._module, name, value)
 
+    def __reduce__(self) -> tuple[Any, ...]:
+        # cloudpickle, which joblib uses, pickles a module by name only if its type is ModuleType.
+        return import_module, (self.__name__,)
+
+
+class _Replacement:
+    """Calls *function* in place of the one called *name*, and is pickled by that name."""
+
+    def __init__(self, name: str, function: Callable[..., Any]) -> None:
+        self.__module__, _, self.__name__ = name.rpartition(".")
+        self.__qualname__ = self.__name__
+        self._function = function
+
+    def __call__(self, *arguments: Any, **keywords: Any) -> Any:
+        return self._function(*arguments, **keywords)
+
+    def __reduce__(self) -> str:
+        return self.__name__
+
 
 class _WindowsHost:
     """Replaces functions of this process by ones that behave as on Windows."""
@@ -130,8 +151,8 @@ class _WindowsHost:
         self._observer.add_hook(("open", "os.mkdir", "os.rename", "os.remove"), self._on_event)
         builtins.__import__ = self._import
         builtins.open = io.open = self._open
-        os.rename = self._rename
-        time.strftime = self._strftime
+        os.rename = _Replacement("os.rename", self._rename)
+        time.strftime = _Replacement("time.strftime", self._strftime)
 
     def refuse_missing(self, subject: str, error: Exception) -> NoReturn:
         """Record that the job uses *subject*, which Windows lacks, and raise *error*."""

@@ -129,3 +129,22 @@ def test_slave_fixture_resumes_a_slave_with_libraries(tmp_path: Path, pyboinc_sl
     ).with_name("app_slave.py")
     run = pyboinc_slave(slave, 1)
     assert (run.output, run.resume(after=1).output) == (3, 4)
+
+
+@pytest.mark.unmeasured
+@pytest.mark.parametrize(
+    ("imports", "expression"),
+    [
+        ("import os, time, numpy as np", "int(np.sqrt(4)), os.curdir, time.gmtime(0)[0]"),
+        ("from time import strftime\nfrom os import rename", "strftime('x'), callable(rename)"),
+        ("from numpy.random import randint", "randint(1)"),
+    ],
+    ids=["modules", "functions", "randint"],
+)
+def test_joblib_may_send_what_the_imitation_of_windows_replaces(
+    imports: str, expression: str, tmp_path: Path
+) -> None:
+    call = f"joblib.delayed(lambda: ({expression}))()"
+    slave = f"import joblib\n{imports}\noutput = joblib.Parallel(2)([{call}])"
+    report = simulate(write_program(tmp_path, make_program(slave)), "--select=portability")
+    assert (report["checks"][0]["status"], report["findings"]) == ("ok", []), report
