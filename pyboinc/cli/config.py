@@ -9,12 +9,30 @@ import click
 
 from pyboinc import config
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
+from pyboinc.config.table import BY_NAME
 from pyboinc.errors import PyboincError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.master.remembered_settings import settings_in_force
 
 
-@click.command(short_help="Show every setting and where it comes from.")
+class _ConfigCommand(click.Command):
+    """A click command that answers ``config NAME VALUE`` with the way to change a setting."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        names = [word.partition("=")[0].lstrip("-").replace("-", "_") for word in args]
+        try:
+            return super().parse_args(ctx, args)
+        except click.UsageError as error:
+            name = next((name for name in names if name in BY_NAME), None)
+            if name is None:
+                raise
+            ctx.fail(
+                f"{error.format_message()}\nThis command only shows the settings; to change one, "
+                f"write `{name} = VALUE` in {config.FILE_NAME}."
+            )
+
+
+@click.command(cls=_ConfigCommand, short_help="Show every setting and where it comes from.")
 @directory_argument
 @json_flag
 def command(directory: Path, as_json: bool) -> None:

@@ -24,6 +24,7 @@ _EVERYDAY = "jobs", "job_minutes", "hosts", "quorum", "like", "sweep", "report"
     sections={EVERYDAY: _EVERYDAY},
     short_help="Estimate how long a batch will take.",
     params=[*BATCH_FLAGS, *_COMMON_FLAGS],
+    context_settings={"allow_extra_args": True},  # to refuse them with advice
 )
 @json_flag
 def command(**flags: Any) -> None:
@@ -35,6 +36,11 @@ def command(**flags: Any) -> None:
       pyboinc plan --jobs 1000 --job-minutes 15 --hosts 200
       pyboinc plan --like my_app --sweep quorum=1,2
     """
+    if words := click.get_current_context().args:
+        raise click.UsageError(
+            f"unexpected argument {words[0]!r}; to plan the jobs of a program, run it first, and "
+            "then name its directory: pyboinc plan --like DIR"
+        )
     check_installed()
     from pyboinc.cli.simulate_batch import plan_batch
 

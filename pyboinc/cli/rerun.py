@@ -18,7 +18,22 @@ from pyboinc.jobdir.paths import JobPaths
 from pyboinc.messages.formatting import pluralize
 
 
-@click.command(short_help="Run jobs again.")
+class _RerunCommand(click.Command):
+    """A click command that answers ``--all`` with the way to run every job again."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            if error.option_name not in ("--all", "--fresh"):
+                raise
+            ctx.fail(
+                f"rerun has no option {error.option_name}; to run every job again, start the "
+                "program with --fresh"
+            )
+
+
+@click.command(cls=_RerunCommand, short_help="Run jobs again.")
 # The argument "directory" receives all words: the jobs, and then optionally the directory.  Its
 # name is part of a released interface, and must stay.
 @click.argument("directory", metavar="[JOB]... [DIR]", nargs=-1)

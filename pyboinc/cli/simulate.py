@@ -38,11 +38,12 @@ def _hidden(option: click.Option) -> click.Option:
 
 
 class _SimulateCommand(SectionedCommand):
-    """A click command that explains an unknown option."""
+    """A click command that explains an unknown option, and takes no argument for the program."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        after_dashes = tuple(args[args.index("--") + 1 :]) if "--" in args else ()
         try:
-            return super().parse_args(ctx, args)
+            remaining = super().parse_args(ctx, args)
         except click.NoSuchOption as error:
             if error.option_name in BY_FLAG:  # the flags of PyBOINC's settings
                 ctx.fail(
@@ -50,6 +51,15 @@ class _SimulateCommand(SectionedCommand):
                     "describe the volunteers, use --hosts."
                 )
             ctx.fail(f"{error.format_message()} The program's own flags go after --.")
+        # click takes the first word for the program, even if it comes after "--".
+        has_taken_one = len(after_dashes) > len(ctx.params["arguments"] or ())
+        if has_taken_one and not _may_be_program(after_dashes[0]):
+            ctx.params.update(program=Path("app_master.py"), arguments=after_dashes)
+        return remaining
+
+
+def _may_be_program(word: str) -> bool:
+    return os.path.exists(word) or (word.endswith(".py") and not word.startswith("-"))
 
 
 @click.command(

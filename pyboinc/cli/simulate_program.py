@@ -140,7 +140,7 @@ def _print_plan_command(report: CheckReport) -> None:
     calls = report.baseline.calls
     settings = report.options.settings
     has_sizes = settings.given(["fpops"]) or all(call.has_size for call in calls)
-    if not (calls and report.verdicts and has_sizes):
+    if not (calls and has_sizes):
         return
     # Three significant digits, because the flag refuses a number such as 1.234 as ambiguous.
     gflop = float(f"{fmean(call.limits.fpops for call in calls) / 1e9:.3g}")

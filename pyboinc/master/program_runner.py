@@ -23,6 +23,7 @@ from pyboinc.analysis.job_files import spelt_as_on_disk
 from pyboinc.analysis.program_modules import package_name_of
 from pyboinc.analysis.syntax import parse
 from pyboinc.errors import ConfigurationError
+from pyboinc.messages.formatting import shorten_list
 from pyboinc.parsing.spelling import nearest
 
 _LAUNCHER_FILES = (__file__, str(importlib.__file__), "<frozen importlib")
@@ -92,6 +93,9 @@ def read_source(path: Path) -> bytes:
         names += [program.parent.name for program in path.parent.glob("*/app_master.py")]
         if nearest_name := nearest(path.name, names):
             suggestion = f"did you mean {nearest_name}?"
+        elif names:
+            listed = shorten_list(sorted(names), 3, ", ")
+            suggestion = f"name yours ({listed}), or create one with: pyboinc init DIR"
         else:
             suggestion = "create one with: pyboinc init DIR"
         raise ConfigurationError(f"there is no program {path}; {suggestion}") from None

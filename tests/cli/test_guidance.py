@@ -189,3 +189,30 @@ def test_docs_lists_and_shows_the_pages():
     assert "exit_codes" in run_cli("docs").stdout
     assert run_cli("docs", "docs/exit_codes.md").stdout.startswith("# Exit codes")
     assert "exit_codes" in run_cli("docs", "exit_code").stderr
+
+
+@pytest.mark.parametrize(
+    ("words", "advice"),
+    [
+        ("simulate --failure-rate .2", "name yours (squares.py)"),
+        ("simulate --select faults -- 2", "there is no program app_master.py"),
+        ("simulate --select faults -- --size 2", "there is no program app_master.py"),
+        ("simulate --select faults -- square.py", "did you mean squares.py?"),
+        ("plan squares.py", "pyboinc plan --like"),
+        ("rerun --all", "--fresh"),
+        ("config workers 2", "pyboinc.toml"),
+        ("config max-errors=2", "pyboinc.toml"),
+    ],
+)
+def test_wrong_guess_is_answered_with_the_right_way(tmp_path, monkeypatch, words, advice):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "squares.py").touch()
+    result = run_cli(*words.split())
+    assert result.exit_code == 2
+    assert advice in result.stderr
+
+
+def test_directory_may_have_the_name_of_a_setting(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "app").mkdir()
+    assert run_cli("config", "app").exit_code == 0

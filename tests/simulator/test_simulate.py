@@ -103,6 +103,32 @@ def test_last_line_gives_the_command_that_plans_the_jobs(workdir: Workdir) -> No
     assert printed.splitlines()[-1] == f"To estimate how long these jobs take: {command}"
 
 
+def test_plan_command_does_not_need_the_check_faults(workdir: Workdir) -> None:
+    result = run_cli("simulate", workdir.path, "--select=order", "--fpops=1e14", "--processes=1")
+    assert "pyboinc plan --jobs=6" in result.stdout.splitlines()[-1]
+
+
+@pytest.mark.parametrize(
+    ("words", "arguments"),
+    [
+        ("--select faults -- 2", ("2",)),
+        ("-- --size 2", ("--size", "2")),
+        ("-- --model=a.py", ("--model=a.py",)),
+        ("-- app_master.py", ()),
+        ("-- . 2", ("2",)),
+        ("app_master.py -- 2 -- 3", ("2", "--", "3")),
+    ],
+)
+def test_words_after_two_dashes_are_arguments_unless_they_name_a_program(
+    workdir: Workdir, monkeypatch: pytest.MonkeyPatch, words: str, arguments: tuple[str, ...]
+) -> None:
+    checked = []
+    monkeypatch.chdir(workdir.path)
+    monkeypatch.setattr(simulate_program, "check_program", lambda *args: checked.append(args[:2]))
+    run_cli("simulate", *words.split())
+    assert checked == [(Path("app_master.py"), arguments)]
+
+
 @pytest.mark.slow
 def test_program_reads_data_from_parent_directory(tmp_path: Path) -> None:
     """A program in scripts/ reads ../data.  What it writes there must go to a copy."""
