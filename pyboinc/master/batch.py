@@ -33,9 +33,10 @@ from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
-from pyboinc.errors import Interrupted
-from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning, locks
+from pyboinc.errors import CheckpointMismatch, ConfigurationError, Interrupted
+from pyboinc.jobdir import JobDirectory, OutcomeFile, RunRecord, cleaning, locks
 from pyboinc.jobdir.compact import JobSet
+from pyboinc.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master import master_faults
 from pyboinc.master.batch_opening import BatchOpener, save_record_and_switch_archives
 from pyboinc.master.caller import Caller
@@ -45,6 +46,7 @@ from pyboinc.master.exits import Interrupts
 from pyboinc.master.next_command import master_command
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
+from pyboinc.master.remembered_settings import restore_settings
 from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
@@ -61,6 +63,9 @@ _runs_with_fresh: dict[Path, object] = {}
 The value is the ``Caller.run_token`` that identifies the run.  Later masters in the same run resume
 that batch instead of discarding it again.
 """
+
+_runs_aware_of_wrong_outputs: dict[Path, object] = {}
+"""Likewise, the run that needs no further warning about the fault ``wrong``."""
 
 OutcomeHandler = Callable[[OutcomeFile, Any], object]
 
@@ -125,6 +130,7 @@ class MasterBatch:
         self.must_stop = False
         """Whether to stop soon, as after ^C.  Another thread may set this flag."""
         self._backend: Backend | None = None
+        self._earlier_record: RunRecord | None = None  # set once a resumed batch is open
         self._owner = owner
         self._notes_shown: set[str] = set()
 
@@ -156,6 +162,11 @@ class MasterBatch:
                 yield
             except KeyboardInterrupt:
                 raise self.interruption_error() from None
+            except (CheckpointMismatch, ConfigurationError):
+                # A refused run changes no remembered setting, unless jobs have got them already.
+                if self._earlier_record is not None and not self._submitter.has_submitted:
+                    restore_settings(self.directory, self._earlier_record)
+                raise
             finally:
                 error = sys.exc_info()[1]
                 self.display.close()
@@ -191,6 +202,7 @@ class MasterBatch:
         self._backend = opener.resume_or_start(fresh)
         if fresh:
             _runs_with_fresh[directory.path] = run
+        self._warn_of_wrong_outputs()
         record = directory.run_record
         master_faults.install(settings.fault_plan(record.seed), record.restarts)
         self.uncalled = UncalledJobs(directory, self.backend)
@@ -198,8 +210,18 @@ class MasterBatch:
         self._submitter = Submitter(
             directory, self.backend, self.uncalled, self._show_jobs_made, estimator
         )
+        self._earlier_record = opener.earlier_record
         self.outcomes = OutcomeLoader(self._submitter, self.calls.classes, self.show_notes)
         self.outcomes.forget_removed_failures()
+
+    def _warn_of_wrong_outputs(self) -> None:
+        """Warn of results that a fault has altered: once, however many pools the run has."""
+        path = self.directory.path
+        run = self.caller.run_token
+        is_aware = _runs_aware_of_wrong_outputs.get(path) is run
+        if not is_aware and has_wrong_outputs(self.directory):
+            _runs_aware_of_wrong_outputs[path] = run
+            self.show_notes(WRONG_OUTPUTS_ALERT)
 
     def reopen(self) -> None:
         """Lock the directory again for a later phase.
