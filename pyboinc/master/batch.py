@@ -33,8 +33,8 @@ from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
-from pyboinc.errors import CheckpointMismatch, ConfigurationError, Interrupted
-from pyboinc.jobdir import JobDirectory, OutcomeFile, RunRecord, cleaning, locks
+from pyboinc.errors import Interrupted
+from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning, locks
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
 from pyboinc.master import master_faults
@@ -46,7 +46,6 @@ from pyboinc.master.exits import Interrupts
 from pyboinc.master.next_command import master_command
 from pyboinc.master.outcome_loader import OutcomeLoader
 from pyboinc.master.progress import Display
-from pyboinc.master.remembered_settings import restore_settings
 from pyboinc.master.size_estimate import SizeEstimator
 from pyboinc.master.submitter import Submitter
 from pyboinc.master.uncalled import UncalledJobs
@@ -130,7 +129,6 @@ class MasterBatch:
         self.must_stop = False
         """Whether to stop soon, as after ^C.  Another thread may set this flag."""
         self._backend: Backend | None = None
-        self._earlier_record: RunRecord | None = None  # set once a resumed batch is open
         self._owner = owner
         self._notes_shown: set[str] = set()
 
@@ -162,11 +160,6 @@ class MasterBatch:
                 yield
             except KeyboardInterrupt:
                 raise self.interruption_error() from None
-            except (CheckpointMismatch, ConfigurationError):
-                # A refused run changes no remembered setting, unless jobs have got them already.
-                if self._earlier_record is not None and not self._submitter.has_submitted:
-                    restore_settings(self.directory, self._earlier_record)
-                raise
             finally:
                 error = sys.exc_info()[1]
                 self.display.close()
@@ -210,7 +203,6 @@ class MasterBatch:
         self._submitter = Submitter(
             directory, self.backend, self.uncalled, self._show_jobs_made, estimator
         )
-        self._earlier_record = opener.earlier_record
         self.outcomes = OutcomeLoader(self._submitter, self.calls.classes, self.show_notes)
         self.outcomes.forget_removed_failures()
 

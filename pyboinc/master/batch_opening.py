@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import os
 from contextlib import ExitStack, closing
-from copy import deepcopy
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -34,13 +33,13 @@ from pyboinc.master.next_command import (
     with_settings,
 )
 from pyboinc.master.progress import Display
-from pyboinc.master.remembered_settings import merge_settings, restore_settings
+from pyboinc.master.remembered_settings import merge_settings
 from pyboinc.messages.formatting import pluralize
 from pyboinc.messages.log import say
 from pyboinc.reuse.slave_lookups import SlaveLookups
 
 
-@dataclass(slots=True)
+@dataclass(frozen=True, slots=True)
 class BatchOpener:
     """Locks *directory*, and starts or resumes its batch.
 
@@ -55,8 +54,6 @@ class BatchOpener:
     display: Display
     program: Path | None
     for_executor: bool
-    earlier_record: RunRecord | None = None
-    """The record of a resumed batch, as it was before this run."""
 
     def resume_or_start(self, fresh: bool) -> Backend:
         """Lock the directory, start or resume its batch, and return the backend.
@@ -89,8 +86,6 @@ class BatchOpener:
             has_jobs = directory.record is not None and len(directory.spool) > 0
             if has_jobs:
                 self._refuse_other_backend_or_copy()
-                self.earlier_record = deepcopy(directory.run_record)
-                on_error.callback(restore_settings, directory, self.earlier_record)
                 self._update_record_and_slaves()
             else:
                 self._start_batch()

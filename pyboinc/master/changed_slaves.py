@@ -83,10 +83,12 @@ def update_slaves(
     command = master_command(directory, program)
     changes_text = join_changes(changes)
     if case.decision is Decision.ASK:
+        # Save this run's limits, so that the user's next command need not repeat them.
+        directory.save(directory.run_record)
         input_changes = _find_input_changes(directory, program) if phase == 1 else []
         if input_changes:
             changes_text += f". Inputs may differ too: {join_changes(input_changes)}"
-        choices = _describe_choices(directory, program, inputs_may_differ=bool(input_changes))
+        choices = _describe_choices(directory, command, inputs_may_differ=bool(input_changes))
         raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
     if case.decision is Decision.RETRY_FAILED:
         _withdraw_failed_jobs(directory)
@@ -117,11 +119,7 @@ def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[s
     return recorded.changes(current)
 
 
-def _describe_choices(
-    directory: JobDirectory, program: Path | None, inputs_may_differ: bool
-) -> str:
-    command = master_command(directory, program)
-    resuming = master_command(directory, program, is_refused=True)
+def _describe_choices(directory: JobDirectory, command: str, inputs_may_differ: bool) -> str:
     flags = {"trust_old_results": True}
     effect = "keep the existing results; the changed slave does the remaining jobs"
     if inputs_may_differ:
@@ -135,7 +133,7 @@ def _describe_choices(
             "      it prints the command to run next",
         ]
     choices += [
-        f"  {with_settings(resuming, flags)}",
+        f"  {with_settings(command, flags)}",
         f"      {effect}",
         f"  {command_for_new_batch(command, directory.run_record)}",
         "      set all results aside; the changed slave does every job",

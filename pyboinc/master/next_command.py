@@ -31,7 +31,6 @@ from pyboinc.master.caller import (
     relative_program_name,
 )
 from pyboinc.master.program_runner import needs_public_names
-from pyboinc.master.remembered_settings import REMEMBERED_SETTINGS
 from pyboinc.messages.formatting import shell_quote
 from pyboinc.messages.log import replace_in_log
 
@@ -111,13 +110,8 @@ def save_invocation(directory: JobDirectory, program: Path | None) -> None:
     write_invocation(directory.state, invocation)
 
 
-def master_command(
-    directory: JobDirectory, program: Path | None = None, is_refused: bool = False
-) -> str:
-    """Return the command that runs the master of this directory again.
-
-    If this run *is_refused*, the batch does not remember its flags, so the command repeats them.
-    """
+def master_command(directory: JobDirectory, program: Path | None = None) -> str:
+    """Return the command that runs the master of this directory again."""
     recorded = directory.record.program if directory.record is not None else ""
     name = relative_program_name(program, directory.path) or recorded
     if not name:
@@ -129,11 +123,13 @@ def master_command(
     if not is_running_program(name):  # this process is a test runner, for example
         return Command(words_to_run(file, package=""))
     package = sys.modules["__main__"].__package__ or ""
-    return Command(words_to_run(file, package), program_arguments(), _flags_to_repeat(is_refused))
+    return Command(
+        words_to_run(file, package), program_arguments(), _location_flags_on_command_line()
+    )
 
 
-def _flags_to_repeat(is_refused: bool) -> list[str]:
-    """Return the flags of this run that the next one needs; see :func:`master_command`."""
+def _location_flags_on_command_line() -> list[str]:
+    """Return the flags of this run that say where jobs run; see :data:`_LOCATION_SETTINGS`."""
     # Flags may have been given to `pyboinc run` or to the program.
     words = [*flags_of_run, *original_arguments()]
     given_flags = split_argv(words, not_ours=scan_program_flags().flags).flags
@@ -144,7 +140,7 @@ def _flags_to_repeat(is_refused: bool) -> list[str]:
     return [
         setting.flag if setting.is_flag else f"{setting.flag}={text}"
         for setting, text in given_flags
-        if setting.name in names or (is_refused and setting.name in REMEMBERED_SETTINGS)
+        if setting.name in names
     ]
 
 

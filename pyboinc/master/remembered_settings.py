@@ -6,20 +6,17 @@ They are kept in the run record.  A resumed batch keeps each one that the run do
 from __future__ import annotations
 
 import os
-from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from pyboinc.config import Settings
 from pyboinc.config.limits import LIMIT_READERS
-from pyboinc.errors import PyboincError
-from pyboinc.jobdir import JobDirectory, RunRecord
+from pyboinc.jobdir import RunRecord
 
 _OWN_FIELDS = ("seed", "max_output", "include", "outputs")  # each is also the name of a setting
-_RECORD_FIELDS = (*_OWN_FIELDS, "limits", "limits_in_program", "project", "serve_settings")
 _PROJECT_SETTINGS = ("project_dir", "app")
 
-REMEMBERED_SETTINGS = (*_OWN_FIELDS, *LIMIT_READERS, *_PROJECT_SETTINGS)
+_REMEMBERED_SETTINGS = (*_OWN_FIELDS, *LIMIT_READERS, *_PROJECT_SETTINGS)
 
 
 def merge_settings(record: RunRecord, settings: Settings, for_executor: bool = False) -> None:
@@ -58,7 +55,7 @@ def settings_in_force(settings: Settings, record: RunRecord) -> Settings:
     """Return *settings* as they would apply to a run that resumes the batch of *record*."""
     merged = replace(record)
     merge_settings(merged, settings)
-    own = {name: getattr(settings, name) for name in REMEMBERED_SETTINGS} | _project(settings)
+    own = {name: getattr(settings, name) for name in _REMEMBERED_SETTINGS} | _project(settings)
     remembered = {name: value for name, value in _values(merged).items() if value != own[name]}
     arguments = {name: _values(record)[name] for name in record.limits_in_program}
     settings = settings.with_values(remembered, "remembered from an earlier run")
@@ -74,13 +71,3 @@ def _values(record: RunRecord) -> dict[str, Any]:
         "include": tuple(record.include),
         "outputs": tuple(record.outputs),
     }
-
-
-def restore_settings(directory: JobDirectory, earlier: RunRecord) -> None:
-    """Put the settings of the *earlier* record back into the saved one, after a refused run."""
-    with suppress(PyboincError):  # do not mask the refusal
-        directory.load()  # the record in memory may have other changes, which must not be saved
-        saved = directory.run_record
-        restored = replace(saved, **{name: getattr(earlier, name) for name in _RECORD_FIELDS})
-        if restored != saved:
-            directory.save(restored)

@@ -287,10 +287,9 @@ class RunComparison:
         """Return the user's options when no earlier result matches the new calls."""
         assert self._program is not None, "no case asks the user of a notebook"
         command = master_command(self._directory, self._program)
-        resuming = master_command(self._directory, self._program, is_refused=True)
         other = self._other_program_name()
         choices = (
-            f"  {with_settings(resuming, {'run_new_calls': True})}\n"
+            f"  {with_settings(command, {'run_new_calls': True})}\n"
             "      run the new calls, and keep the earlier results for a run that needs them\n"
             f"  {command_for_new_batch(command, self._directory.run_record)}\n"
             "      run the new calls, and set the earlier results aside"
@@ -302,7 +301,7 @@ class RunComparison:
             )
         alternative = "give this program a directory of its own" if other else "run it as before"
         return (
-            f"{choices}\n  {with_settings(resuming, {'use_old_calls': True})}\n"
+            f"{choices}\n  {command} --use-old-calls\n"
             "      ignore the new calls, and continue with the recorded ones\n"
             f"  or {alternative}: the earlier results are all there"
         )

@@ -36,8 +36,6 @@ class Submitter:
     """Estimates the jobs' run time; None unless they go to other computers."""
     is_deferred: bool = False
     """Whether submitting was skipped, so that the backend may not know the jobs."""
-    has_submitted: bool = False
-    """Whether the backend has accepted jobs in this run."""
     _job_count: int = 0  # submitted or deferred so far
 
     def defer(self) -> None:
@@ -69,7 +67,6 @@ class Submitter:
         for first in range(0, max(self._job_count, 1), JOBS_PER_SUBMIT):
             end = min(first + JOBS_PER_SUBMIT, self._job_count)
             self.backend.submit(first, end)
-            self.has_submitted = True
             if self._job_count > JOBS_PER_SUBMIT:
                 self.show_progress(end, self._job_count)
         # Reruns must wait until here: a backend may use an old slave until submit() returns.
@@ -105,7 +102,6 @@ class Submitter:
         self.backend.begin_batch(self.directory.run_record.token)
         if self.is_deferred:  # the backend may have purged its jobs; submitting recreates them
             self.backend.submit(0, len(self.directory.spool))
-            self.has_submitted = True
             self.is_deferred = False
         self.backend.reissue(jobs, unless_there=True)
         self.backend.start()

@@ -329,12 +329,13 @@ def test_changed_data_file_restarts_unfinished_jobs(
     assert reissued == [1]
 
 
-def test_limits_are_not_recorded_by_a_refused_run(project: Project, directory: Path) -> None:
+def test_limits_are_recorded_despite_checkpoint_mismatch(project: Project, directory: Path) -> None:
+    """The command that the error suggests then need not repeat the limits."""
     run(directory, two_calls, ignore)
     (directory / "app_slave.py").write_text("import pyboinc, json\n")
     with pytest.raises(CheckpointMismatch):
         run(directory, two_calls, ignore, memory=3e9)
-    assert load_record(directory).limits["memory"] == 500e6
+    assert load_record(directory).limits["memory"] == 3e9
 
 
 @pytest.mark.slow

@@ -1,7 +1,6 @@
 """Tests which settings a batch remembers, and that ``pyboinc config`` shows them."""
 
 import json
-import shlex
 
 import pytest
 from cli_apps import run_cli
@@ -12,14 +11,13 @@ MASTER = """
 from pyboinc import pyboinc_call, pyboinc_master
 
 pyboinc_master(lambda: pyboinc_call("app_slave.py", 10), print, priority=3)
-pyboinc_master(lambda: pyboinc_call("second.py", 20), print)
 """
 SLAVE = "from pyboinc import *\npyboinc_return_output(pyboinc_get_input() + 10)\n"
 
 
 @pytest.fixture
 def workdir(tmp_path):
-    files = {"app_master.py": MASTER, "app_slave.py": SLAVE, "second.py": SLAVE, "data.txt": ""}
+    files = {"app_master.py": MASTER, "app_slave.py": SLAVE, "data.txt": ""}
     workdir = Workdir(tmp_path, files)
     assert workdir.run("--memory=2GB", "--seed=7", "--include=data.txt").code == 0
     return workdir
@@ -53,28 +51,3 @@ def test_config_works_with_a_damaged_batch(workdir):
     result = run_cli("config", workdir.path)
     assert result.exit_code == 0
     assert "remembered settings are not shown" in result.stderr
-
-
-@pytest.mark.parametrize("edited", ["app_slave.py", "second.py", "app_master.py"])
-def test_refused_run_changes_no_setting_but_its_advice_repeats_them(workdir, edited):
-    before = shown(workdir)
-    (workdir / edited).write_text((workdir / edited).read_text().replace("10", "11"))
-    refused = workdir.run("--memory=3GB", "--seed=8", "--max-output=200MB")
-    assert refused.code == 4
-    assert shown(workdir) == before
-
-    advice = next(line for line in refused.stderr.splitlines() if line.startswith("  python "))
-    assert workdir.run(*shlex.split(advice)[2:]).code == 0
-    assert shown(workdir)["memory"] == ("3000000000", REMEMBERED)
-
-
-def test_refused_include_is_not_remembered(workdir):
-    (workdir / "other.txt").touch()
-    assert workdir.run("--include=other.txt").code == 4
-    assert workdir.run().code == 0
-
-
-def test_limit_that_the_backend_refuses_is_not_remembered(workdir):
-    (workdir / "app_master.py").write_text(MASTER.replace("10", "11"))
-    assert workdir.run("--run-new-calls", "--quorum=3", "--hosts=2").code == 2
-    assert shown(workdir)["quorum"] == ("1", "default")
