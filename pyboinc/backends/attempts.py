@@ -34,6 +34,7 @@ WITHDRAWN = "withdrawn"
 
 IN_PROGRESS = "in progress"
 SUCCESS = "success"
+OUTVOTED = "outvoted"
 NO_REPLY = "no reply"
 CLIENT_ERROR = "client error"
 VALIDATE_ERROR = "validate error"

@@ -18,6 +18,7 @@ import click
 
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends import Attempt, Failure
+from pyboinc.backends.attempts import OUTVOTED
 from pyboinc.cli.options import directory_argument, echo, echo_json, json_flag
 from pyboinc.cli.stored_batch import StoredBatch, open_to_read
 from pyboinc.introspection.user_code import is_users_file
@@ -189,3 +190,7 @@ def _paragraphs(batch: StoredBatch, errors: BatchErrors) -> Iterator[str]:
         yield from causes(errors.retried)
     elif errors.retried is not None:
         yield "No finished job needed a retry after an error."
+    survived = [*errors.under_way, *(errors.retried or ())]
+    if any(attempt.outcome == OUTVOTED for failure in survived for attempt in failure.attempts):
+        # BOINC's database has one state for both.
+        yield "An output also counts as outvoted if its job was run again, as by pyboinc rerun."

@@ -30,11 +30,12 @@ from pyboinc.master.next_command import (
     directory_suffix,
     master_command,
     save_invocation,
+    settings_to_repeat,
     with_settings,
 )
 from pyboinc.master.progress import Display
 from pyboinc.master.remembered_settings import merge_settings
-from pyboinc.messages.formatting import pluralize
+from pyboinc.messages.formatting import Alert, pluralize
 from pyboinc.messages.log import say
 from pyboinc.reuse.slave_lookups import SlaveLookups
 
@@ -75,6 +76,7 @@ class BatchOpener:
             self._abandon_batch()
         elif must_discard:
             self._check_settings()
+            self._warn_of_dropped_settings()
             self._abandon_batch()
         with ExitStack() as on_error:
             backend = on_error.enter_context(closing(open_backend(directory, settings)))
@@ -86,6 +88,7 @@ class BatchOpener:
             has_jobs = directory.record is not None and len(directory.spool) > 0
             if has_jobs:
                 self._refuse_other_backend_or_copy()
+                self._warn_if_quorum_is_raised()
                 self._update_record_and_slaves()
             else:
                 self._start_batch()
@@ -113,10 +116,30 @@ class BatchOpener:
         if explicit_origins and 0 < len(self.directory.program) <= len(
             self.directory.journal.handled
         ):
-            self.display.note(
-                f"{explicit_origins[0]} has no effect on the jobs that earlier runs have finished; "
-                "add --fresh to run them again"
+            self._warn_of_finished_jobs(explicit_origins[0])
+
+    def _warn_if_quorum_is_raised(self) -> None:
+        earlier = self.directory.run_record.limits.get("quorum", 1)
+        if self.settings.limits.quorum > earlier and self.directory.journal.handled:
+            self._warn_of_finished_jobs("the higher quorum")
+
+    def _warn_of_finished_jobs(self, setting: str) -> None:
+        self.display.note(
+            f"{setting} has no effect on the jobs that earlier runs have finished; "
+            "add --fresh to run them again"
+        )
+
+    def _warn_of_dropped_settings(self) -> None:
+        """Name what the existing batch remembers, but a fresh one would not get."""
+        record = self.directory.record
+        remembered = settings_to_repeat(record) if record else {}
+        if dropped := [name for name in remembered if self.settings.origin(name) == "default"]:
+            text = (
+                f"a fresh batch does not keep the earlier values of {', '.join(dropped)}; give "
+                "them again, or put them into pyboinc.toml"
             )
+            # Without its quorum, the batch would accept wrong outputs unnoticed.
+            self.display.note(Alert(text) if "quorum" in dropped else text)
 
     def _load_for_fresh_start(self) -> bool:
         """Load what is readable of the existing batch; return whether there is one to discard."""

@@ -189,6 +189,11 @@ def with_settings(command: str, settings: Mapping[str, object]) -> str:
 
 def command_for_new_batch(command: str, record: RunRecord) -> str:
     """Return the command that starts a new batch with the limits and files in *record*."""
+    return with_settings(command, {**settings_to_repeat(record), "fresh": True})
+
+
+def settings_to_repeat(record: RunRecord) -> dict[str, object]:
+    """Return the limits and files in *record* that a new batch has only if it is given them."""
     defaults = Limits().asdict()
     settings: dict[str, object] = {
         name: format_value(value)
@@ -203,4 +208,4 @@ def command_for_new_batch(command: str, record: RunRecord) -> str:
         settings["include"] = record.include
     if record.outputs:
         settings["outputs"] = record.outputs
-    return with_settings(command, {**settings, "fresh": True})
+    return settings

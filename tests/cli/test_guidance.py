@@ -216,3 +216,12 @@ def test_directory_may_have_the_name_of_a_setting(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     (tmp_path / "app").mkdir()
     assert run_cli("config", "app").exit_code == 0
+
+
+@pytest.mark.slow
+def test_errors_explains_that_an_output_which_was_rerun_counts_as_outvoted(tmp_path):
+    workdir = Workdir(tmp_path)
+    workdir.run()
+    run_cli("rerun", "0", tmp_path)
+    workdir.run()
+    assert "pyboinc rerun" in run_cli("errors", "--all", tmp_path).stdout.splitlines()[-1]

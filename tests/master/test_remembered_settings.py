@@ -51,3 +51,18 @@ def test_config_works_with_a_damaged_batch(workdir):
     result = run_cli("config", workdir.path)
     assert result.exit_code == 0
     assert "remembered settings are not shown" in result.stderr
+
+
+def test_fresh_start_names_the_settings_that_it_drops(workdir):
+    ran = workdir.run("--fresh", "--include=data.txt", "--quorum=2")
+    assert "does not keep the earlier values of memory;" in ran.stderr
+    assert (
+        "does not keep the earlier values of quorum;"
+        in workdir.run("--fresh", "--quiet", "--include=data.txt").stderr
+    )
+    assert "does not keep" not in workdir.run("--fresh", "--include=data.txt").stderr
+
+
+def test_raised_quorum_is_said_not_to_check_finished_jobs(workdir):
+    assert "higher quorum has no effect on the jobs" in workdir.run("--quorum=2").stderr
+    assert "has no effect" not in workdir.run("--quorum=2").stderr
