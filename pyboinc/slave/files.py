@@ -13,6 +13,7 @@ from pyboinc.slave.large_files import (
     CHUNK_BYTES,
     LARGE_FILES_DIRECTORY,
     STORED_NAME_PREFIX,
+    UNCHANGED_TIME,
     LargeFile,
     listed_in,
 )
@@ -41,7 +42,6 @@ READ_BY_SLAVES = "read_by_slaves"
 
 _MAX_COPY_BYTES = 1 << 20
 
-_UNCHANGED_TIME = 946_684_800  # 1 January 2000
 # Unpacked files stay writable on Windows, which could not delete them otherwise.
 _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
 
@@ -128,12 +128,12 @@ def _link(source: str, target: str) -> None:
 
 def mark_as_unchanged(path: str) -> None:
     """Give a file a modification time that no write can give it."""
-    os.utime(path, (_UNCHANGED_TIME, _UNCHANGED_TIME))
+    os.utime(path, (UNCHANGED_TIME, UNCHANGED_TIME))
 
 
 def is_unchanged(path: str) -> bool:
     """Return whether a file that came with the job has not been written since it was marked."""
-    return os.path.islink(path) or os.stat(path).st_mtime == _UNCHANGED_TIME
+    return os.path.islink(path) or os.stat(path).st_mtime == UNCHANGED_TIME
 
 
 def unpack(archive: str | BinaryIO, directory: str, large_files: str = "") -> None:

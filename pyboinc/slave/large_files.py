@@ -33,7 +33,7 @@ MAX_LARGE_FILE_BYTES = 10**12
 
 CHUNK_BYTES = 1 << 20
 
-_VERIFIED_TIME = 946_684_800  # 1 January 2000
+UNCHANGED_TIME = 946_684_800  # 1 January 2000
 
 
 class LargeFile:
@@ -102,13 +102,13 @@ def listed_in(program_directory: str) -> list[LargeFile]:
 
 def mark_as_verified(path: str) -> None:
     try:
-        os.utime(path, (_VERIFIED_TIME, _VERIFIED_TIME))
+        os.utime(path, (UNCHANGED_TIME, UNCHANGED_TIME))
     except PermissionError:
         return  # a client's downloads belong to another user on macOS, so each job hashes them
 
 
 def is_hard_link_to_stored_file(status: os.stat_result) -> bool:
-    return status.st_nlink > 1 and status.st_mtime == _VERIFIED_TIME
+    return status.st_nlink > 1 and status.st_mtime == UNCHANGED_TIME
 
 
 def is_intact(path: str, digest: str, size: int) -> bool:
@@ -119,7 +119,7 @@ def is_intact(path: str, digest: str, size: int) -> bool:
         return False
     if status.st_size != size:
         return False
-    if status.st_mtime == _VERIFIED_TIME:
+    if status.st_mtime == UNCHANGED_TIME:
         return True
 
     from hashlib import sha256

@@ -19,11 +19,13 @@ import sys
 import time
 from _thread import get_ident
 from collections import Counter
+from contextlib import suppress
 from typing import Any
 
 from pyboinc import file_events
 from pyboinc.slave import CHECKPOINT, OUTPUT
 from pyboinc.slave.files_left import files_in
+from pyboinc.slave.large_files import is_hard_link_to_stored_file
 from pyboinc_simulator.probes import variables
 from pyboinc_simulator.probes.observer import Observer
 from pyboinc_simulator.probes.probe import CLOCK_READINGS, MAX_PAUSES, SlaveStep
@@ -151,8 +153,10 @@ class Interrupter:
     def _record_unseen_writes(self) -> None:
         directory = self._observer.working_directory
         for name in files_in(directory):
-            if f"{directory}/{name}" not in self._written:
-                self._observer.record(SlaveStep.UNSEEN_WRITE, name)
+            path = f"{directory}/{name}"
+            with suppress(FileNotFoundError):  # a subprocess has just removed it
+                if path not in self._written and not is_hard_link_to_stored_file(os.lstat(path)):
+                    self._observer.record(SlaveStep.UNSEEN_WRITE, name)
 
     def _record_step_or_die(self, step: SlaveStep, subject: str, details: dict[str, str]) -> None:
         if os.getpid() != self._process:

@@ -224,7 +224,7 @@ def _new_files(directory: Path, sent: Path) -> dict[str, bytes]:
     files = {}
     for path in sorted(filter(Path.is_file, directory.rglob("*"))):
         name = os.path.relpath(path, directory)
-        if path.is_symlink() and path.resolve() == (sent / name).resolve():
+        if (sent / name).exists() and path.samefile(sent / name):
             continue  # an input, which may be too large to read
         content = path.read_bytes()
         if not (sent / name).is_file() or (sent / name).read_bytes() != content:

@@ -130,7 +130,7 @@ import os
 from pathlib import Path
 from pyboinc.server.serve.attaching import ManagedClients, ProjectAccess
 
-clients = ManagedClients(Path.cwd(), 1)
+clients = ManagedClients(Path.cwd(), 1, is_quiet=True)
 clients.attach(ProjectAccess("", "", "http://127.0.0.1:1/pyboinc_0/", ["0" * 32]))
 reader, writer = os.pipe()
 if os.fork() == 0:  # it lives as long as the master, like a pool's program copy

@@ -101,6 +101,14 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
+def test_large_input_is_not_taken_for_a_file_that_the_job_has_written(tmp_path: Path) -> None:
+    files = make_program("output = number", jobs=2, more='include=["large.bin"]')
+    program = write_program(tmp_path, files)
+    write_sparse(program.with_name("large.bin"), b"big")
+    assert "large.bin" not in str(check_of(simulate(program, "--select=checkpoint"), "checkpoint"))
+
+
+@pytest.mark.slow
 def test_pool_with_files_and_cores_has_its_local_answer(tmp_path: Path) -> None:
     end = 'print(Path("a.bin.txt").read_text(), Path("b.bin.txt").read_text())'
     program = write_program(tmp_path, {"app_master.py": POOL.replace("END", end)})
