@@ -7,9 +7,11 @@ the slave's files.
 
 from __future__ import annotations
 
+import glob
 import os
 import re
 from collections.abc import Container, Iterator, Sequence
+from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
 from unicodedata import normalize
@@ -28,6 +30,7 @@ from pyboinc.messages.formatting import printable_line, shorten_list
 from pyboinc.slave.output_files import is_declared
 
 _WILDCARD_PATTERN = re.compile(r"[*?\[]")
+_MAX_SEARCHES = 10
 
 
 class IncludedFiles:
@@ -44,7 +47,16 @@ class IncludedFiles:
         self._root = root
         self._outputs = outputs
         for pattern in patterns:
-            self._add_matches(pattern)
+            self._search(pattern)
+
+    def _search(self, pattern: str) -> None:
+        # Running jobs remove their directories, and pathlib's glob fails if it meets one of them.
+        for _ in range(_MAX_SEARCHES):
+            with suppress(FileNotFoundError):
+                return self._add_matches(pattern)
+        raise ConfigurationError(
+            f"include {pattern!r} leads through directories that keep changing; name a subdirectory"
+        )
 
     def _add_matches(self, pattern: str) -> None:
         relative_pattern = _path_from_root(self._root, pattern)
@@ -120,14 +132,59 @@ class IncludedFiles:
         return f"not sent: {shorten_list(texts, max_shown=3)}{advice}"
 
 
+class IncludeSearch:
+    """Repeats a search with the arguments of :class:`IncludedFiles`.
+
+    That class reads each file, to leave out private keys.  So it is used again only if a listing
+    shows other names.
+    """
+
+    def __init__(self, root: Path, patterns: Sequence[str], outputs: Sequence[str] = ()) -> None:
+        self._root = root
+        self._patterns = patterns
+        self._outputs = outputs
+        self._listing: set[str] | None = None
+        self._files: list[Path] = []
+
+    def files(self) -> list[Path]:
+        """Return the files to send: the same list object for as long as they stay the same."""
+        listing = {name for pattern in self._patterns for name in self._list(pattern)}
+        if self._listing is None or any(map(self._is_users, listing ^ self._listing)):
+            self._files = list(IncludedFiles(self._root, self._patterns, self._outputs).files)
+        self._listing = listing
+        return self._files
+
+    def forget(self) -> None:
+        self._listing = None
+
+    def _is_users(self, name: str) -> bool:
+        return not is_pyboinc_file(os.path.normpath(name), self._root / name)
+
+    def _list(self, pattern: str) -> Iterator[str]:
+        """Yield the names of the matching files, and perhaps of others."""
+        # Unlike pathlib, the module glob would follow links for `**`, so os.walk takes that part.
+        relative = os.path.normpath(_path_from_root(self._root, pattern).partition("**")[0])
+        prefix = os.path.join(self._root, "")
+        for spelling in _spellings(relative) | _spellings(glob.escape(relative)):
+            for match in glob.iglob(spelling, root_dir=self._root):
+                if not os.path.isdir(prefix + match):
+                    yield match
+                for directory, subdirectories, names in os.walk(prefix + match):
+                    subdirectories[:] = [name for name in subdirectories if name[0] != "."]
+                    yield from (f"{directory.removeprefix(prefix)}/{name}" for name in names)
+
+
+def _spellings(pattern: str) -> set[str]:
+    """The disk may store accents in either Unicode normal form."""
+    return {pattern, normalize("NFC", pattern), normalize("NFD", pattern)}
+
+
 def _matching_files(root: Path, pattern: str) -> Iterator[Path]:
     """Yield the files that match *pattern*, or that are in directories that match it."""
     try:
         matches = [spelt_as_on_disk(root / pattern)]
         if not matches[0].exists():
-            # The disk may store accents in either Unicode normal form.
-            spellings = {pattern, normalize("NFC", pattern), normalize("NFD", pattern)}
-            matches = [path for spelling in spellings for path in root.glob(spelling)]
+            matches = [path for spelling in _spellings(pattern) for path in root.glob(spelling)]
     except (ValueError, NotImplementedError) as error:
         raise ConfigurationError(f"include {pattern!r} is not a pattern: {error}") from None
     seen = set()

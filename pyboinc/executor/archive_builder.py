@@ -44,7 +44,7 @@ from pyboinc.executor.call_reads import (
     state_of,
     without_command_directories,
 )
-from pyboinc.executor.earlier_results import StoredArchive
+from pyboinc.executor.earlier_results import EarlierResults, StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.host_reports import HostReports
 from pyboinc.executor.include_matches import IncludeMatches
@@ -120,14 +120,16 @@ class ArchiveBuilder:
         shared_values: Mapping[str, bytes],
         first_call: VolunteerCall,
         other_calls: Sequence[VolunteerCall],
+        inherited: Needs | None = None,
     ) -> VolunteerArchive:
         """Build and test an archive; raise ``ConfigurationError`` if a trial fails.
 
         *shared_values* are large, encoded arguments that many calls use, by name.  The trials run
-        *first_call* and a sample of *other_calls*.
+        *first_call* and a sample of *other_calls*.  Later calls may have the needs of an archive
+        that this one replaces, so those are *inherited*.
         """
         try:
-            return self._build(shared_values, first_call, other_calls)
+            return self._build(shared_values, first_call, other_calls, inherited)
         except ConfigurationError as error:
             # A manager's proxy can be pickled, but its token looks like a credential, and a job
             # crashes when it loads one.  Neither error tells the user what to do.
@@ -137,7 +139,7 @@ class ArchiveBuilder:
             # if the calls fail without them.  Only a lab chooses hosts accordingly.
             if not (self._is_for_lab and self._change_contents(error)):
                 raise
-        return self.build(shared_values, first_call, other_calls)
+        return self.build(shared_values, first_call, other_calls, inherited)
 
     def _change_contents(self, error: ConfigurationError) -> bool:
         """Change what a lab gets, after *error*; return whether another attempt may succeed."""
@@ -150,13 +152,15 @@ class ArchiveBuilder:
         shared_values: Mapping[str, bytes],
         first_call: VolunteerCall,
         other_calls: Sequence[VolunteerCall],
+        inherited: Needs | None = None,
     ) -> VolunteerArchive:
         # The program may submit further functions meanwhile, which this archive need not have.
         imported_values = self.function.imported_values
         local = self._run_locally([first_call])
         if local.output.results:  # empty if the call was killed
             self.function.allow_classes_in(local.output.results[0])
-        for needs in self._candidate_needs(first_call, local):
+        for candidate in self._candidate_needs(first_call, local):
+            needs = self._combined(candidate, inherited) if inherited else candidate
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
             if not problem:
@@ -392,7 +396,9 @@ class ArchiveBuilder:
             and not first_change(searches, self.function.program.job_directory, {})
         )
 
-    def has_new_included_files(self, job: SpooledJob, needs: Needs, call: VolunteerCall) -> bool:
+    def has_new_included_files(
+        self, job: SpooledJob, needs: Needs, call: VolunteerCall, earlier: EarlierResults
+    ) -> bool:
         """Whether *call* would now get included files that its earlier *job* did not."""
         try:
             included = self._included.for_call(call.submitted_at)
@@ -401,16 +407,20 @@ class ArchiveBuilder:
         roots = packing.output_roots(self.function)
         has_lacked = self.reports.may_have_lacked_files(job.bundle)
 
-        def is_new_input(path: str) -> bool:
+        def is_new_input(name: str) -> bool:
+            path = self._path_of(name)
             if not matches_outputs(path, roots, self.settings.outputs):
                 # A first `include` is usually for calls that have failed, and affects no others.
-                return has_lacked or bool(needs.included_files)
+                return has_lacked or (
+                    bool(needs.included_files)
+                    and not earlier.was_for_other_calls(name, job, self.function.version)
+                )
             # Cached results arrive early, so an older job may have run beside this one.
             return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
                 has_lacked or RETURNED_PATHS.first_job_of(path) > job.sequence
             )
 
-        return any(is_new_input(self._path_of(name)) for name in included - needs.reads.keys())
+        return any(map(is_new_input, included - needs.reads.keys()))
 
     def _path_of(self, name: str) -> str:
         return os.path.join(self.function.program.job_directory, name)
@@ -489,6 +499,25 @@ class ArchiveBuilder:
         if self.function.unsent_variables and (opened := self._open_files()):
             yield replace(needs, reads=dict.fromkeys(opened, "") | needs.reads)
 
+    def _combined(self, needs: Needs, inherited: Needs) -> Needs:
+        """Add to *needs* the *inherited* ones that still exist, except earlier calls' arguments."""
+        arguments = self.function.encoder.use_counts
+        reads = {
+            name: state
+            for name, state in inherited.reads.items()
+            if dependency_of(name).kind is DependencyKind.VARIABLE
+            or (os.path.isfile(self._path_of(name)) and self._path_of(name) not in arguments)
+        }
+        folders = {name for name in inherited.output_folders if os.path.isdir(self._path_of(name))}
+        return replace(
+            needs,
+            reads=reads | needs.reads,
+            output_folders=sorted(folders.union(needs.output_folders)),
+            sends_named_files=needs.sends_named_files or inherited.sends_named_files,
+            sends_arguments=needs.sends_arguments or inherited.sends_arguments,
+            reads_outputs=needs.reads_outputs or inherited.reads_outputs,
+        )
+
     def _open_files(self) -> list[str]:
         paths = {file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR)}
         return sorted(map(self.function.program.recorded_name, filter(may_be_data, paths)))
@@ -514,7 +543,10 @@ class ArchiveBuilder:
 
     def _included_files(self, needs: Needs) -> list[str]:
         late = self.function.late_files(needs.reads) if self._is_for_lab else []
-        return [*self._included.search(), *map(self.function.program.recorded_name, map(str, late))]
+        return [
+            *self._included.search_anew(),
+            *map(self.function.program.recorded_name, map(str, late)),
+        ]
 
     def _named_variables(self) -> list[str]:
         return packing.variables_matching(self.settings.send_env)

@@ -124,7 +124,7 @@ class PreparedJob(NamedTuple):
     input: bytes
 
 
-@dataclass
+@dataclass(eq=False)
 class VolunteerArchive:
     """A packed archive for *function*.
 
@@ -142,6 +142,8 @@ class VolunteerArchive:
     """The moment at which its files were last compared with the user's; see ``next_moment``."""
     added_files: set[str] = field(default_factory=set)
     """The included files that are newer than the archive, and therefore go with each job."""
+    inherited: Needs | None = None
+    """If it replaces other archives, the needs of the first.  Those of all would grow endlessly."""
 
     def __post_init__(self) -> None:
         directory = self.function.program.job_directory

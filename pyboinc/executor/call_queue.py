@@ -165,7 +165,7 @@ class VolunteerCallQueue(CallQueue):
     def __init__(self, builder: ArchiveBuilder, earlier: EarlierResults) -> None:
         super().__init__(builder.function, earlier)
         self._builder = builder
-        self._searches = earlier.searches
+        self._earlier = earlier
         self.call_time = builder.call_time
         self._waiting_calls = cast("Sequence[VolunteerCall]", self.waiting)
         # An archive without a manifest was made for local jobs, and lacks the program's code.
@@ -194,7 +194,9 @@ class VolunteerCallQueue(CallQueue):
         return path in self._builder.function.encoder.use_counts
 
     def has_new_included_files(self, job: SpooledJob, needs: Needs, call: PoolCall) -> bool:
-        return self._builder.has_new_included_files(job, needs, cast(VolunteerCall, call))
+        return self._builder.has_new_included_files(
+            job, needs, cast(VolunteerCall, call), self._earlier
+        )
 
     def earlier_warnings(self, archive: str) -> list[str]:
         return self._builder.reports.stored(archive)
@@ -224,12 +226,13 @@ class VolunteerCallQueue(CallQueue):
         self._builder.store.guard.check([*self._builder.function.credentials_in_calls.values()])
         needed = self._shared_values(calls, MAX_ARCHIVE_BYTES)
         lacks_files = self._builder.lacks_returned_files
-        self._archives = [archive for archive in self._archives if not lacks_files(archive, calls)]
+        outdated = [archive for archive in self._archives if lacks_files(archive, calls)]
+        self._archives = [archive for archive in self._archives if archive not in outdated]
         for archive in self._archives:
             if archive.can_serve(needed.keys()):
                 return self._with_current_files(archive, needed, calls)
         try:
-            return self._add_archive(needed, calls)
+            return self._add_archive(needed, calls, replaced=outdated[0] if outdated else None)
         except ConfigurationError as error:
             self._build_error = error
             raise
@@ -241,7 +244,7 @@ class VolunteerCallQueue(CallQueue):
         if not self._follows_files or self._builder.follow_files(archive, calls):
             return archive
         try:
-            replacement = self._add_archive(needed, calls)
+            replacement = self._add_archive(needed, calls, replaced=archive)
         except ConfigurationError as error:
             # The calls may not need those files, in which case the program is correct.
             self._follows_files = False
@@ -255,13 +258,19 @@ class VolunteerCallQueue(CallQueue):
         return replacement
 
     def _add_archive(
-        self, needed: dict[str, bytes], calls: Sequence[VolunteerCall]
+        self,
+        needed: dict[str, bytes],
+        calls: Sequence[VolunteerCall],
+        replaced: VolunteerArchive | None,
     ) -> VolunteerArchive:
+        inherited = (replaced.inherited or replaced.needs) if replaced else None
         archive = self._reload_archive(needed.keys()) or self._builder.build(
             needed | self._shared_values(self._waiting_calls, _MAX_BYTES_FOR_LATER_JOBS),
             calls[0],
             self._waiting_calls,
+            inherited,
         )
+        archive.inherited = inherited
         archive.returned_count = max(call.returned_before for call in calls)
         self._builder.store.archives.add_function(archive.bundle)
         archive.bundle = replace(archive.bundle, data=b"")  # it is on disk now: free the memory
@@ -274,7 +283,7 @@ class VolunteerCallQueue(CallQueue):
         Only the first call of this method looks at earlier archives.
         """
         # A host notices that a call misses a file only if the archive lists it.
-        stored = [] if self._searches.has_found_new_file else self._earlier_archives
+        stored = [] if self._earlier.searches.has_found_new_file else self._earlier_archives
         self._earlier_archives = []
         archive = self._builder.reload(stored[-1]) if stored else None
         return archive if archive and archive.can_serve(needed) else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Set
 from pathlib import Path
 
-from pyboinc.analysis.include_patterns import IncludedFiles
+from pyboinc.analysis.include_patterns import IncludeSearch
 from pyboinc.config import Settings
 from pyboinc.executor.function_for_volunteers import ImportedFiles
 from pyboinc.executor.output_directories import next_moment
@@ -18,24 +18,31 @@ from pyboinc.executor.output_directories import next_moment
 class IncludeMatches:
     """The included files of *program*, by the names that a call's dependencies have.
 
-    Both methods raise ``ConfigurationError`` if a pattern matches nothing, or too much.
+    The methods raise ``ConfigurationError`` if a pattern matches nothing, or too much.
     """
 
     def __init__(self, program: ImportedFiles, settings: Settings) -> None:
         self._program = program
-        self._settings = settings
         script = program.script
-        self._root = Path(script).parent if script else Path(program.working_directory)
+        root = Path(script).parent if script else Path(program.working_directory)
+        self._search = IncludeSearch(root, settings.include, settings.outputs)
+        self._paths: list[Path] = []
         self._names: dict[str, None] = {}
         self._searched_at = 0
 
     def search(self) -> list[str]:
         """Return the files that match now, in the order of the patterns."""
         moment = next_moment()
-        included = IncludedFiles(self._root, self._settings.include, self._settings.outputs)
-        self._names = {self._program.recorded_name(str(path)): None for path in included.files}
+        if (paths := self._search.files()) is not self._paths:
+            self._paths = paths
+            self._names = {self._program.recorded_name(str(path)): None for path in paths}
         self._searched_at = moment
         return list(self._names)
+
+    def search_anew(self) -> list[str]:
+        """Like :meth:`search`, but examine each file again, before it is sent."""
+        self._search.forget()
+        return self.search()
 
     def for_call(self, submitted_at: int) -> Set[str]:
         if submitted_at > self._searched_at:

@@ -385,7 +385,7 @@ class PendingJobs:
         has_files = output.file_changes and not is_made_again
         if has_files and not self._apply_files(sequence, job, output):
             return
-        sent = cache(partial(self._sent_with, sequence)) if output.returned_files else dict
+        sent = cache(partial(self._sent_with, sequence))
         for position, call in job.calls.items():
             if position < len(output.results):
                 if not call.is_spot_check and (files := output.returned_files.get(position)):

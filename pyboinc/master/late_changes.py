@@ -6,6 +6,7 @@ before each call therefore sends the first version with all of them.
 
 from __future__ import annotations
 
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from io import BytesIO
@@ -13,15 +14,16 @@ from pathlib import Path
 from zipfile import ZipFile
 
 from pyboinc.analysis.file_digests import file_digest
-from pyboinc.analysis.include_patterns import IncludedFiles
+from pyboinc.analysis.include_patterns import IncludeSearch
 from pyboinc.analysis.job_files import content_to_send
 from pyboinc.archive.bundle import Bundle
 from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import Alert, shorten_list
 from pyboinc.system.storage import file_clock_ns
 
-_FILES_PER_CALL = 10
-"""How many files are examined for each call, on average, so that handlers stay fast."""
+_FREE_SECONDS = 2.0
+_MAX_SHARE_OF_TIME = 0.05
+"""Beyond their free seconds, checks are skipped if they take more of a phase than this."""
 
 
 class LateChanges:
@@ -30,21 +32,21 @@ class LateChanges:
     def __init__(self, root: Path) -> None:
         self._root = root
         self._checked_at = file_clock_ns()
-        self._next_check = 0
+        self._began_at = time.monotonic()
+        self._seconds_used = 0.0
+        self._searches: dict[str, IncludeSearch] = {}
         self._has_warned = False
         self.call_files: set[str] = set()
         """The files that calls have named.  Each call gets those as they are at that moment."""
 
-    def check(
-        self, archives: Iterable[Bundle], include: Sequence[str], call_count: int
-    ) -> Alert | None:
-        """Return a warning if one of the *archives* is out of date after *call_count* calls."""
-        if self._has_warned or call_count < self._next_check:
+    def check(self, archives: Iterable[Bundle], include: Sequence[str]) -> Alert | None:
+        """Return a warning if one of the *archives* is out of date."""
+        start = time.monotonic()
+        allowed = _FREE_SECONDS + _MAX_SHARE_OF_TIME * (start - self._began_at)
+        if self._has_warned or self._seconds_used > allowed:
             return None
-        self._next_check = call_count
         now = file_clock_ns()
         for archive in archives:
-            self._next_check += len(archive.data_files) // _FILES_PER_CALL
             names = {*self._changed(archive), *self._added(archive, include)} - self.call_files
             if names:
                 self._has_warned = True
@@ -52,9 +54,10 @@ class LateChanges:
                     f"{shorten_list(sorted(names), max_shown=3)} changed after the first call of "
                     f"{archive.slave}, but its jobs get the files as they were then; if a job "
                     "needs a newer file, name that in pyboinc_call(..., include=[...]) and run "
-                    "with --fresh"
+                    "with --fresh; if none does, keep it out of the setting include"
                 )
         self._checked_at = now
+        self._seconds_used += time.monotonic() - start
         return None
 
     def _changed(self, archive: Bundle) -> Iterator[str]:
@@ -82,7 +85,8 @@ class LateChanges:
     def _added(self, archive: Bundle, include: Sequence[str]) -> set[str]:
         names: set[str] = set()
         for pattern in include:
+            search = self._searches.setdefault(pattern, IncludeSearch(self._root, [pattern]))
             with suppress(ConfigurationError):  # the program has removed all its files
-                paths = IncludedFiles(self._root, [pattern]).files
+                paths = search.files()
                 names.update(path.relative_to(self._root).as_posix() for path in paths)
         return names.difference(archive.members)

@@ -166,7 +166,7 @@ class OutcomeHandling:
                 error.add_note(self._note_on_error(file, index))
             raise
         if calls.position > calls_before:
-            self.batch.show_notes(calls.archives.check_late_changes(calls.position))
+            self.batch.show_notes(calls.archives.check_late_changes())
         # Only a resumed master can have appended a result to a file twice.
         if self._directory.run_record.restarts:
             self.doubled_results.check_appended_files()

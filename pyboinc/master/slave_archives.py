@@ -152,9 +152,9 @@ class SlaveArchives:
         self._checked.clear()
         self._late_changes = LateChanges(self._directory.path)
 
-    def check_late_changes(self, call_count: int) -> str | None:
+    def check_late_changes(self) -> str | None:
         """Return a warning if the program has written a slave's files after they were packed."""
-        return self._late_changes.check(self.of_slaves(), self.include, call_count)
+        return self._late_changes.check(self.of_slaves(), self.include)
 
     def take_warnings(self) -> list[str]:
         """Return the warnings from packing since the last call, without duplicates."""

@@ -108,3 +108,28 @@ def test_including_the_returned_files_that_a_stage_lacked_recomputes_it(tmp_path
     assert "lacked data/b/x" in run(workdir, "fit.py", PYBOINC_OUTPUTS="data/").stderr
     ran = run(workdir, "fit.py", PYBOINC_OUTPUTS="data/", PYBOINC_INCLUDE="data/b")
     assert (ran.stdout, "lacked" in ran.stderr) == ("1\n", False)
+
+
+@pytest.mark.linux
+def test_new_archive_keeps_the_files_that_its_own_first_call_does_not_read(tmp_path):
+    count = "len(subprocess.getoutput(f'cat data/{pattern} 2>/dev/null'))"
+    rounds = """
+write("table", 10)
+print(pool.apply(count, ["*"]))
+os.remove("data/first")
+print(pool.apply(count, ["none"]), pool.apply(count, ["table"]))
+"""
+    assert run(program(tmp_path, rounds, count), "fit.py").stdout == "11\n0 10\n"
+
+
+def test_inputs_of_later_rounds_do_not_outdate_earlier_ones_in_the_next_run(tmp_path):
+    rounds = "for name in 'abc': write(name); print(pool.apply(count, [name]))"
+    workdir = program(tmp_path, rounds, "len(Path('data', pattern).read_text())")
+    script = workdir / "fit.py"
+    script.write_text(script.read_text().replace("shutil.rmtree", "# shutil.rmtree"))
+    for _ in range(3):
+        assert run(workdir, "fit.py", PYBOINC_INCLUDE="data").stdout == "1\n1\n1\n"
+        assert len(list(tmp_path.glob("old/*"))) == 3
+
+    (workdir / "data/by hand").touch()
+    assert "matches new files" in run(workdir, "fit.py", PYBOINC_INCLUDE="data").stderr
