@@ -158,10 +158,13 @@ def _master_for(path: Path, settings: Mapping[str, Any], caller: Caller) -> Mast
         if master is not None:
             _masters.pop(path).directory.close()
         return Master(path, settings, caller, follows_executors=False)
-    if settings:
+    # A loop over phases repeats the settings of its first.
+    if others := [
+        name for name in settings if (name, settings[name]) not in master.arguments.items()
+    ]:
         raise ConfigurationError(
             "only the first pyboinc_master of a program takes settings; "
-            f"move {', '.join(sorted(settings))} there"
+            f"move {', '.join(sorted(others))} there"
         )
     if had_executors and master.directory.master_lock.has_batch_changed():
         _masters.pop(path).directory.close()

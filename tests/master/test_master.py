@@ -362,6 +362,14 @@ def test_rerun_job_of_earlier_phase_appends_its_calls(project: Project, director
     assert sorted_names(directory / "old") == [f"1_{number}.out" for number in range(7)]
 
 
+def test_later_phase_may_repeat_the_settings(project: Project, directory: Path) -> None:
+    outputs: list[object] = []
+    for _ in range(2):
+        pyboinc_master(calls(1), outputs.append, backend="scripted", directory=directory)
+    assert len(outputs) == 2
+    scripted.forget()
+
+
 def test_only_the_first_phase_takes_settings(project: Project, directory: Path) -> None:
     pyboinc_master(calls(1), lambda output: None, backend="scripted", directory=directory)
     with pytest.raises(ConfigurationError) as caught:
