@@ -14,7 +14,7 @@ TYPE_CHECKING = False  # type checkers treat it as true; this avoids importing t
 if TYPE_CHECKING:
     from collections.abc import Callable
 
-_MAX_HASHED_BYTES = 256_000_000
+MAX_HASHED_BYTES = 256_000_000
 
 
 def hash_file(path: str) -> str:
@@ -39,6 +39,6 @@ def content_key(path: str, hash_function: Callable[[str], str] = hash_file) -> s
 
 def _key_of_one_file(path: str, hash_function: Callable[[str], str]) -> str:
     status = os.stat(path)
-    if status.st_size > _MAX_HASHED_BYTES:
+    if status.st_size > MAX_HASHED_BYTES:
         return f"{status.st_size} bytes, changed at {status.st_mtime_ns}"
     return hash_function(path)

@@ -21,7 +21,7 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
-from pyboinc.analysis.content_key import content_key, hash_file
+from pyboinc.analysis.content_key import MAX_HASHED_BYTES, content_key, hash_file
 from pyboinc.os_support import disk
 from pyboinc.system.descriptors import open_descriptors
 
@@ -57,6 +57,8 @@ def file_digest(path: str) -> str:
     is_recent = age <= _RECENT_NANOSECONDS
     entry = _used.get(path) or _saved.get(path)
     if entry is None or entry[:-1] != metadata:
+        if not is_recent:
+            _flush_if_open(status)
         entry = (*metadata, _compute_digest(path, status))
     if not is_recent:
         _used[path] = entry
@@ -85,9 +87,22 @@ def file_fingerprint(path: str) -> str | None:
     try:
         if not os.path.isfile(path):
             return None  # reading a pipe or a device could consume its data, or block forever
+        if (status := os.stat(path)).st_size > MAX_HASHED_BYTES:
+            _flush_if_open(status)
         return content_key(path, file_digest)
     except OSError:
         return None
+
+
+def _flush_if_open(status: os.stat_result) -> None:
+    """Make the next write to a file change its times, before those are relied on.
+
+    A write through a memory map does so only if its page has been flushed since the last one.
+    Python's maps keep a descriptor open.
+    """
+    if (descriptor := find_open_descriptor(status)) is not None:
+        with suppress(OSError):  # a read-only file system
+            os.fsync(descriptor)
 
 
 def _compute_digest(path: str, status: os.stat_result) -> str:

@@ -170,7 +170,7 @@ def test_secrets_and_databases_get_no_digest(shared: Path) -> None:
 def test_very_large_files_are_compared_by_size_and_mtime(
     shared: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(content_key, "_MAX_HASHED_BYTES", 0)
+    monkeypatch.setattr(content_key, "MAX_HASHED_BYTES", 0)
     os.utime(shared / "data.csv", ns=(7, 7))
 
     digests = recorded_digests(pack_slave(shared, "open('SHARED/data.csv')"), shared)
