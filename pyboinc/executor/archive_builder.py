@@ -96,6 +96,7 @@ class ArchiveBuilder:
     launcher: TrialLauncher
     call_time: CallTime = field(default_factory=CallTime)
     _has_warned_of_other_bytes: bool = field(default=False, init=False)
+    _first_changed_file: str = field(default="", init=False)
     # Without private files, a trial leaves its directories behind.  Its call must not find them.
     _written_by_trials: set[str] = field(default_factory=set, init=False)
 
@@ -431,6 +432,13 @@ class ArchiveBuilder:
         job = self._prepare(archive, calls, limit)
         if job.bundle is not archive.bundle:
             self.store.archives.store(job.bundle)
+        if self.function.has_initializer and (changed := archive.changed_files()):
+            self._first_changed_file = self._first_changed_file or min(changed)
+            note = Remark(
+                f"{self._first_changed_file} has changed, and each job of {self.function.name}() "
+                "runs the initializer again; if that needs the earlier content, pass it in initargs"
+            )
+            return job._replace(bundle=replace(job.bundle, notes=(*job.bundle.notes, note)))
         return job
 
     def _prepare_trial(

@@ -208,13 +208,20 @@ class VolunteerArchive:
         sent = (path for path in paths if self.needs.sends_named_file(path, roots))
         return set(map(self.function.program.recorded_name, sent)) - self.needs.reads.keys()
 
+    def changed_files(self) -> set[str]:
+        """Return the needed files that have changed or appeared since the archive was packed."""
+        directory = self.function.program.job_directory
+        return {
+            name
+            for name, state in self.needs.reads.items()
+            if state_of(name, directory) != state and Path(directory, name).is_file()
+        }
+
     def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, Path]:
         """Return the files that *calls* name, and those that are newer than the archive."""
-        archived = self.needs.reads
         directory = self.function.program.job_directory
-        changed = {name for name, state in archived.items() if state_of(name, directory) != state}
         paths = {}
-        for name in changed | self.added_files | self.named_files(calls):
+        for name in self.changed_files() | self.added_files | self.named_files(calls):
             path = Path(directory, name)
             if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
                 paths[relative_name(str(path), directory)] = path

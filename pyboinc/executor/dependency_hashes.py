@@ -45,6 +45,8 @@ def write_dependency_hashes(function: Any, initializer: Any, directory: str) -> 
     dependencies = find_dependencies((function, initializer), function_label)
     own_package = str(getattr(function, "__module__", "")).partition(".")[0]
     hashes = dependencies.keys | hash_process_settings()
+    # A job runs the copy of PyBOINC in its archive, whose functions have other hashes.
+    hashes = {name: hashes[name] for name in hashes if ".pyboinc_" not in name}
     for (module, name), value in package_variables({*dependencies.packages, own_package}).items():
         hashes[f"{module}{PACKAGE_SEPARATOR}{name}"] = digest(text_of(value))
     # Leave out the hash of the function itself, which would not point to a cause.

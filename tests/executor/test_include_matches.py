@@ -133,3 +133,11 @@ def test_inputs_of_later_rounds_do_not_outdate_earlier_ones_in_the_next_run(tmp_
 
     (workdir / "data/by hand").touch()
     assert "matches new files" in run(workdir, "fit.py", PYBOINC_INCLUDE="data").stderr
+
+
+def test_run_says_that_the_initializer_sees_a_changed_file(tmp_path):
+    workdir = program(tmp_path, around("write('first', 2)"))
+    script = workdir / "fit.py"
+    script.write_text(script.read_text().replace("Pool()", "Pool(1, count, ['*'])"))
+    stderr = run(workdir, "fit.py", PYBOINC_INCLUDE="data").stderr
+    assert stderr.count("data/first has changed, and each job of count() runs the init") == 1

@@ -755,3 +755,13 @@ def test_large_argument_resolves_to_its_own_name(tmp_path):
     (workdir / "scan.bin").write_text("x")
     os.truncate(workdir / "scan.bin", 70_000_000)
     assert run(workdir, "fit.py").stdout == "[('scan.bin', 'x')]\n"
+
+
+@pytest.mark.slow
+def test_failed_trial_does_not_blame_a_function_of_pyboinc(tmp_path):
+    workdir = script(
+        tmp_path, "return pyboinc_cores(), os.path.basename(os.getcwd())", arguments="[0]"
+    )
+    stderr = run(workdir, "fit.py", code=2).stderr
+    assert " there" in stderr
+    assert "pyboinc_cores has another value" not in stderr
