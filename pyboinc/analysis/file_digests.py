@@ -87,11 +87,16 @@ def file_fingerprint(path: str) -> str | None:
     try:
         if not os.path.isfile(path):
             return None  # reading a pipe or a device could consume its data, or block forever
-        if (status := os.stat(path)).st_size > MAX_HASHED_BYTES:
-            _flush_if_open(status)
         return content_key(path, file_digest)
     except OSError:
         return None
+
+
+def flush_if_not_hashed(path: str) -> None:
+    """Flush an open file whose fingerprint is only its size and time; that may take long."""
+    with suppress(FileNotFoundError, NotADirectoryError):
+        if (status := os.stat(path)).st_size > MAX_HASHED_BYTES:
+            _flush_if_open(status)
 
 
 def _flush_if_open(status: os.stat_result) -> None:

@@ -147,7 +147,7 @@ class IncludeSearch:
         self._files: list[Path] = []
 
     def files(self) -> list[Path]:
-        """Return the files to send: the same list object for as long as they stay the same."""
+        """Return the files to send: the same list object while the listing is the same."""
         listing = {name for pattern in self._patterns for name in self._list(pattern)}
         if self._listing is None or any(map(self._is_users, listing ^ self._listing)):
             self._files = list(IncludedFiles(self._root, self._patterns, self._outputs).files)
@@ -171,6 +171,9 @@ class IncludeSearch:
                     yield match
                 for directory, subdirectories, names in os.walk(prefix + match):
                     subdirectories[:] = [name for name in subdirectories if name[0] != "."]
+                    paths = (os.path.join(directory, name) for name in subdirectories)
+                    if "**" in pattern and any(map(os.path.islink, paths)):
+                        self.forget()  # the rest of the pattern may lead through that link
                     yield from (f"{directory.removeprefix(prefix)}/{name}" for name in names)
 
 

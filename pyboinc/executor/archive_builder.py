@@ -96,7 +96,7 @@ class ArchiveBuilder:
     launcher: TrialLauncher
     call_time: CallTime = field(default_factory=CallTime)
     _has_warned_of_other_bytes: bool = field(default=False, init=False)
-    _first_changed_file: str = field(default="", init=False)
+    _has_told_of_initializer: bool = field(default=False, init=False)
     # Without private files, a trial leaves its directories behind.  Its call must not find them.
     _written_by_trials: set[str] = field(default_factory=set, init=False)
 
@@ -407,15 +407,18 @@ class ArchiveBuilder:
             return False  # building an archive reports that
         roots = packing.output_roots(self.function)
         has_lacked = self.reports.may_have_lacked_files(job.bundle)
+        # A resumed run continues as the last one would have.  A new run starts with the files that
+        # the last one has left, and nothing shows whether a subprocess would now find them.
+        may_find_later_files = _starts_program(needs) and job.sequence in earlier.history.finished
 
         def is_new_input(name: str) -> bool:
             path = self._path_of(name)
             if not matches_outputs(path, roots, self.settings.outputs):
                 # A first `include` is usually for calls that have failed, and affects no others.
-                return has_lacked or (
-                    bool(needs.included_files)
-                    and not earlier.was_for_other_calls(name, job, self.function.version)
-                )
+                if has_lacked or not needs.included_files:
+                    return has_lacked
+                is_later = earlier.was_for_other_calls(name, job, self.function.version)
+                return may_find_later_files or not is_later
             # Cached results arrive early, so an older job may have run beside this one.
             return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
                 has_lacked or RETURNED_PATHS.first_job_of(path) > job.sequence
@@ -432,10 +435,11 @@ class ArchiveBuilder:
         job = self._prepare(archive, calls, limit)
         if job.bundle is not archive.bundle:
             self.store.archives.store(job.bundle)
-        if self.function.has_initializer and (changed := archive.changed_files()):
-            self._first_changed_file = self._first_changed_file or min(changed)
+        may_need_note = self.function.has_initializer and not self._has_told_of_initializer
+        if may_need_note and (changed := archive.changed_files()):
+            self._has_told_of_initializer = True
             note = Remark(
-                f"{self._first_changed_file} has changed, and each job of {self.function.name}() "
+                f"{min(changed)} has changed, and each job of {self.function.name}() "
                 "runs the initializer again; if that needs the earlier content, pass it in initargs"
             )
             return job._replace(bundle=replace(job.bundle, notes=(*job.bundle.notes, note)))
@@ -508,13 +512,12 @@ class ArchiveBuilder:
             yield replace(needs, reads=dict.fromkeys(opened, "") | needs.reads)
 
     def _combined(self, needs: Needs, inherited: Needs) -> Needs:
-        """Add to *needs* the *inherited* ones that still exist, except earlier calls' arguments."""
-        arguments = self.function.encoder.use_counts
+        """Add to *needs* the *inherited* ones that still exist."""
         reads = {
             name: state
             for name, state in inherited.reads.items()
             if dependency_of(name).kind is DependencyKind.VARIABLE
-            or (os.path.isfile(self._path_of(name)) and self._path_of(name) not in arguments)
+            or os.path.isfile(self._path_of(name))
         }
         folders = {name for name in inherited.output_folders if os.path.isdir(self._path_of(name))}
         return replace(

@@ -31,6 +31,7 @@ from typing import Any, NamedTuple
 from zipfile import ZipFile
 
 from pyboinc import codec
+from pyboinc.analysis.file_digests import flush_if_not_hashed
 from pyboinc.analysis.job_files import (
     MAX_ARCHIVE_BYTES,
     check_size,
@@ -211,6 +212,8 @@ class VolunteerArchive:
     def changed_files(self) -> set[str]:
         """Return the needed files that have changed or appeared since the archive was packed."""
         directory = self.function.program.job_directory
+        for name in self.files:
+            flush_if_not_hashed(os.path.join(directory, name))
         return {
             name
             for name, state in self.needs.reads.items()

@@ -21,7 +21,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.messages.formatting import Alert, shorten_list
 from pyboinc.system.storage import file_clock_ns
 
-_FREE_SECONDS = 2.0
+_FREE_SECONDS = 0.5
 _MAX_SHARE_OF_TIME = 0.05
 """Beyond their free seconds, checks are skipped if they take more of a phase than this."""
 

@@ -35,3 +35,14 @@ def test_search_is_repeated_if_a_directory_vanishes_meanwhile(tmp_path, monkeypa
     (tmp_path / "a.csv").touch()
     monkeypatch.setattr(Path, "glob", fail_once)
     assert list(IncludedFiles(tmp_path, ["**/*.csv"]).files) == [tmp_path / "a.csv"]
+
+
+def test_new_file_behind_a_link_is_found(tmp_path):
+    for name in ("data", "real"):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "a").touch()
+    (tmp_path / "data/link").symlink_to("../real")
+    search = IncludeSearch(tmp_path, ["data/**/*"])
+    search.files()
+    (tmp_path / "real/b").touch()
+    assert tmp_path / "data/link/b" in search.files()

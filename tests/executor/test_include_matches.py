@@ -116,6 +116,7 @@ def test_new_archive_keeps_the_files_that_its_own_first_call_does_not_read(tmp_p
     rounds = """
 write("table", 10)
 print(pool.apply(count, ["*"]))
+pool.apply(count, ["none", "data/table"])
 os.remove("data/first")
 print(pool.apply(count, ["none"]), pool.apply(count, ["table"]))
 """
@@ -141,3 +142,14 @@ def test_run_says_that_the_initializer_sees_a_changed_file(tmp_path):
     script.write_text(script.read_text().replace("Pool()", "Pool(1, count, ['*'])"))
     stderr = run(workdir, "fit.py", PYBOINC_INCLUDE="data").stderr
     assert stderr.count("data/first has changed, and each job of count() runs the init") == 1
+
+
+def test_subprocess_sees_the_files_of_a_finished_run_but_not_of_a_resumed_one(tmp_path):
+    kill = "\nif not os.path.lexists('.resumed'): os._exit(9)"
+    workdir = program(tmp_path, around("write('second')") + kill, IN_SHELL)
+    script = workdir / "fit.py"
+    script.write_text(script.read_text().replace("shutil.rmtree", "# shutil.rmtree"))
+    run(workdir, "fit.py", code=9, PYBOINC_INCLUDE="data")
+    (workdir / ".resumed").touch()
+    for expected in ("1\n2\n", "2\n2\n"):
+        assert run(workdir, "fit.py", PYBOINC_INCLUDE="data").stdout == expected

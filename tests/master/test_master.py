@@ -370,6 +370,15 @@ def test_later_phase_may_repeat_the_settings(project: Project, directory: Path) 
     scripted.forget()
 
 
+def test_later_phase_is_refused_a_list_that_has_grown(project: Project, directory: Path) -> None:
+    patterns = ["*.h5"]
+    pyboinc_master(calls(1), print, backend="scripted", directory=directory, outputs=patterns)
+    patterns.append("*.png")
+    with pytest.raises(ConfigurationError, match="move outputs there"):
+        pyboinc_master(calls(1), print, directory=directory, outputs=patterns)
+    scripted.forget()
+
+
 def test_only_the_first_phase_takes_settings(project: Project, directory: Path) -> None:
     pyboinc_master(calls(1), lambda output: None, backend="scripted", directory=directory)
     with pytest.raises(ConfigurationError) as caught:
