@@ -242,6 +242,13 @@ class Backend(Protocol):
         """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""
         return
 
+    def reissue_refused(self, sequences: Sequence[int]) -> None:
+        """Run these jobs again, because the master has refused their outcomes.
+
+        Override this if ``reissue`` would deliver a stored copy of the same outcome.
+        """
+        self.reissue(sequences, unless_there=True)
+
     def set_workers(self, count: int) -> None:
         """Use *count* processes from the next phase on, if jobs run on this computer."""
         return

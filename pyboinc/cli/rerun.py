@@ -46,6 +46,8 @@ def command(directory: tuple[str, ...], failed: bool, job_flags: tuple[str, ...]
     """
     jobs = list(directory)
     path_text = jobs.pop() if jobs and not _is_job_name(Path(jobs[-1])) else "."
+    if re.fullmatch(r"[0-9]+([-,][0-9]+)+", path_text) and not Path(path_text).is_dir():
+        raise click.UsageError(f"{path_text} is not a job; list the jobs with spaces, as in 3 4 5")
     path = JOB_DIRECTORY.convert(path_text, None, click.get_current_context())
     names = [*jobs, *job_flags]
     if not failed and not names:

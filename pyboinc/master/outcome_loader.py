@@ -94,9 +94,7 @@ class OutcomeLoader:
         Redoing the job would not help: the new output would use the same class, and so might the
         input.
         """
-        journal = self._directory.journal
-        job = arrival.sequence
-        if job in journal.earlier_order or job in journal.handled.jobs:
+        if self._was_handled(arrival.sequence):
             module = unknown.module
             name = unknown.name
             raise CheckpointMismatch(
@@ -104,6 +102,10 @@ class OutcomeLoader:
                 f"renamed it, add this line to {module.replace('.', '/')}.py: {name} = NEW_NAME. "
                 "Otherwise start over with --fresh"
             )
+
+    def _was_handled(self, job: int) -> bool:
+        journal = self._directory.journal
+        return job in journal.earlier_order or job in journal.handled.jobs
 
     def forget_removed_failures(self) -> None:
         """Mark failures whose reports were deleted as unhandled, so that their jobs are retried.
@@ -154,7 +156,9 @@ class OutcomeLoader:
         directory.quarantine(reason, arrival.file, source=directory.directory_of(arrival))
         self._refusals[job] += 1
         if self._refusals[job] < MAX_REFUSALS:
-            self._submitter.reissue([job])
+            # A file that was once accepted has probably been damaged here, so a copy may do.
+            may_be_damaged = self._was_handled(job) and self._refusals[job] == 1
+            self._submitter.reissue([job], are_refused=not may_be_damaged)
             return
         text = (
             f"its output was refused {self._refusals[job]} times, the last time because: {reason}"

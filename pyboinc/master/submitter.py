@@ -97,11 +97,14 @@ class Submitter:
         if self.estimator is not None:
             self.estimator.update(first, end)
 
-    def reissue(self, jobs: Sequence[int]) -> None:
+    def reissue(self, jobs: Sequence[int], are_refused: bool = False) -> None:
         """Run the finished *jobs* again, unless their outcomes have arrived meanwhile."""
         self.backend.begin_batch(self.directory.run_record.token)
         if self.is_deferred:  # the backend may have purged its jobs; submitting recreates them
             self.backend.submit(0, len(self.directory.spool))
             self.is_deferred = False
-        self.backend.reissue(jobs, unless_there=True)
+        if are_refused:
+            self.backend.reissue_refused(jobs)
+        else:
+            self.backend.reissue(jobs, unless_there=True)
         self.backend.start()

@@ -225,3 +225,8 @@ def test_errors_explains_that_an_output_which_was_rerun_counts_as_outvoted(tmp_p
     run_cli("rerun", "0", tmp_path)
     workdir.run()
     assert "pyboinc rerun" in run_cli("errors", "--all", tmp_path).stdout.splitlines()[-1]
+
+
+@pytest.mark.parametrize("jobs", ["3-5", "3,4"])
+def test_rerun_says_how_to_list_jobs(jobs):
+    assert "list the jobs with spaces" in run_cli("rerun", jobs).stderr

@@ -457,3 +457,14 @@ def test_lab_validates_quorum_without_running_authors_code(
 def _square_with_offset(computer: int, sequence: int) -> bytes:
     """Return an output that differs between computers, but is equal modulo 100."""
     return codec.encode(sequence**2 + 100 * computer)
+
+
+@pytest.mark.slow
+def test_job_is_run_again_if_the_master_refuses_its_output(shared_lab, tmp_path):
+    workdir = make_program(tmp_path / "program", 1)
+    with open(workdir / "app_types.py", "a") as types:
+        types.write("\nverdicts = [True, False]\ndef validate(output): return verdicts.pop()\n")
+    invitation = shared_lab.invite("vera")
+    with shared_lab.office(2) as computers:
+        assert_finished(workdir, finish(start_master(workdir, invitation), 60), "The answer is 0\n")
+    assert sum(computer.done.total() for computer in computers) == 2

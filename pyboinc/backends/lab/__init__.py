@@ -304,6 +304,9 @@ class LabBackend(Backend):
         # ones.
         self._counts = Counts(retries=self._counts.retries, backups=self._counts.backups)
 
+    def reissue_refused(self, sequences: Sequence[int]) -> None:
+        self.reissue(sequences)  # with `unless_there`, the lab would send its copy again
+
     def withdraw(self, sequences: Sequence[int]) -> None:
         self._command("withdraw", list(sequences))
 
