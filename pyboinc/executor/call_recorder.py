@@ -129,6 +129,7 @@ class CallRecorder(Recorder):
         self._open_channels: dict[int, _OpenChannel] = {}  # by descriptor
         self._leftover_threads = LeftoverThreads()
         self.has_initializer_written = False
+        self._uncertain_writes: list[str] = []
         """Whether the pool's initializer wrote a file, as it would again for a spot check."""
         self._reset()
 
@@ -466,6 +467,12 @@ class CallRecorder(Recorder):
         self._reset()
         return reads, effect
 
+    def take_uncertain_writes(self) -> tuple[str, ...]:
+        """Return those of the last call's written files that another call may have written."""
+        names = tuple(self._uncertain_writes)
+        self._uncertain_writes.clear()
+        return names
+
     def _drop_reads_of_scratch_files(self) -> bool:
         """Forget the files that appeared during the call and are gone; return whether it read any.
 
@@ -597,6 +604,8 @@ class CallRecorder(Recorder):
                 self._add_read(opened)  # a host would not notice if it lacked such a file
         elif was_written or _has_changed_since(path, self._started_at):
             if may_be_data(path):
+                if path not in self._changed_paths and path not in self._watched_paths:
+                    self._uncertain_writes.append(path.removeprefix(self._root))
                 self._changed_paths[path] = None
                 if name in self._reads and self._reads[name] == state_of(name, self._root):
                     # Another program wrote this file, and the call then read it.

@@ -141,7 +141,7 @@ class CallLogReader:
             data = io.BytesIO(file.read())
             while True:
                 entry = pickle.load(data)
-                entries.append(entry if isinstance(entry, bool) else CallRecord._make(entry))
+                entries.append(entry if isinstance(entry, bool) else CallRecord(*entry))
                 self._offset = start + data.tell()
         return entries
 

@@ -304,6 +304,8 @@ class LocalRunner:
             record = CallRecord(
                 kind, value, reads, seeds, printed, logged, effect, has_initializer_written, lock
             )
+            if uncertain_writes := recorder.take_uncertain_writes():
+                record = record._replace(uncertain_writes=uncertain_writes)
             if view is not None and view.lock_warning:
                 record = record._replace(lock_warning=view.lock_warning)
             with recorder.paused():

@@ -123,6 +123,8 @@ class CallRecord(NamedTuple):
     """Why a lock of the call may not have had its effect; see ``sharing_hook.py``."""
     warnings: tuple[str, ...] = ()
     """How its process differs from a fork of the program; see ``program_import.py``."""
+    uncertain_writes: tuple[str, ...] = ()
+    """The files that count as its writes only because some C code wrote them while it ran."""
 
 
 def is_plain(value: Any) -> bool:

@@ -15,7 +15,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from enum import Enum, auto
 from functools import cached_property
-from itertools import groupby
+from itertools import groupby, pairwise
 from typing import NamedTuple
 
 from pyboinc.executor.call_reads import APPENDED_MARK, READ_AND_APPENDED_MARK, dependency_of
@@ -41,6 +41,8 @@ class FileWrite(NamedTuple):
     function: str
     key: bytes
     kind: WriteKind
+    is_certain: bool = True
+    """False if the writer may have been another call that ran at the same time."""
 
 
 class _Chain(NamedTuple):
@@ -120,6 +122,13 @@ class UpdatedFiles:
 def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
     if all(write.kind is WriteKind.APPEND for write in writes):
         return []
+    stages = [list(group) for _, group in groupby(writes, lambda write: write.function)]
+    if any(
+        _is_shared(stage, next_stage)
+        for stage, next_stage in pairwise([*stages, []])
+        if stage[0].function == writes[0].function
+    ):
+        return []
     chains: list[_Chain] = []
     first: frozenset[Call] = frozenset()
     for is_first_stage, group in groupby(
@@ -127,8 +136,6 @@ def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
     ):
         stage = list(group)
         if is_first_stage:
-            if len({write.key for write in stage}) > 1:
-                return []
             first = frozenset(write.call for write in stage)
             chains = [chain._replace(is_latest=False) for chain in chains]
         elif updates := frozenset(
@@ -136,3 +143,16 @@ def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
         ):
             chains.append(_Chain(first, updates, is_latest=True))
     return chains
+
+
+def _is_shared(stage: Sequence[FileWrite], next_stage: Iterable[FileWrite]) -> bool:
+    """Whether several calls of the first *stage* write one file.
+
+    What C code writes is recorded for every call that is running.  Such records are overruled if
+    one call of that stage, or else one of the next, is known to have the file to itself.
+    """
+    if len({write.key for write in stage}) == 1:
+        return False
+    if known := {write.key for write in stage if write.is_certain}:
+        return len(known) > 1
+    return len({write.key for write in next_stage if write.is_certain}) != 1

@@ -1,5 +1,6 @@
 """Tests pipelines in which one function changes, in place, the files that another has written."""
 
+import os
 import sys
 
 import pytest
@@ -168,3 +169,40 @@ def test_table_whose_first_writer_adds_a_header_is_no_pipeline(tmp_path, pool):
     for _ in ("computed", "cached"):
         run = workdir.run(command=[sys.executable, "fit.py"])
         assert (run.code, "in place" in run.stderr) == (0, False), run.stderr
+
+
+OVERLAPPING = """
+import ctypes, os
+from pathlib import Path
+from pyboinc import ProcessPoolExecutor
+
+def meet(number, pipe):
+    ctypes.CDLL(None).open(b"../" + pipe, os.O_WRONLY if number else os.O_RDONLY)
+
+def make(number):
+    meet(number, b"before")
+    os.close(ctypes.CDLL(None).creat(b"%d.txt" % number, 0o600))
+    meet(number, b"after")
+    return f"{number}.txt"
+
+def extend(name):
+    return Path(name).write_text(Path(name).read_text() + "x")
+
+if __name__ == "__main__":
+    with ProcessPoolExecutor(2) as pool:
+        print(list(pool.map(extend, list(pool.map(make, (0, 1), chunksize=1)))))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_files_that_c_code_writes_in_overlapping_calls_are_not_taken_for_shared(tmp_path):
+    for pipe in ("before", "after"):
+        os.mkfifo(tmp_path / pipe)
+    for text in ("x", "yy"):
+        workdir = Workdir(tmp_path / "job", {"fit.py": OVERLAPPING.replace('"x"', repr(text))})
+        run = workdir.run(command=[sys.executable, "fit.py"])
+        assert run.stdout == f"{[len(text)] * 2}\n", run.stderr
+        for pipe in ("before", "after"):  # a spot check has no other call to meet
+            (tmp_path / pipe).unlink(missing_ok=True)
+    assert "and another changes it in place" in run.stderr
