@@ -481,6 +481,7 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
         "boinc": "Hosts get each job as soon as it exists.",
     },
     "withdraw": {},
+    "reissue_refused": {},
     "wait_for_news": {
         "simulated": "Virtual time passes only in wait().",
         "boinc": "There is nothing to block on: wait() has to poll the project's database.",
@@ -623,6 +624,17 @@ def test_check_settings_raises_only_if_a_batch_would_be_refused(
             resources.callback(stop, server)
         with pytest.raises(ConfigurationError, match=message):
             harness.create_backend().check_settings()
+
+
+@covers("reissue_refused")
+def test_job_whose_output_was_refused_runs_again(create_harness: CreateHarness) -> None:
+    harness = create_harness(3)
+    backend = run_batch(harness)
+    harness.directory.quarantine("invalid", f"{harness.job_name(0)}.out")
+    backend.reissue_refused([0])
+    harness.wait_for_outcomes(1)
+    assert harness.outcomes() == {"0.out": 9}
+    assert len(attempt_outcomes(harness, 0)) == 2
 
 
 @covers("set_workers")
