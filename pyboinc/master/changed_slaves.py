@@ -19,7 +19,7 @@ A job's ``bundle`` is the digest of its archive.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Container, Set
+from collections.abc import Container, Mapping, Set
 from itertools import chain
 from pathlib import Path
 
@@ -92,8 +92,12 @@ def update_slaves(
         raise CheckpointMismatch(case.message.format(changes=changes_text, choices=choices))
     if case.decision is Decision.RETRY_FAILED:
         _withdraw_failed_jobs(directory)
+    about_new_files = ""
     if case.decision in (Decision.USE_SLAVE, Decision.RETRY_FAILED):
+        replacements = dict(directory.run_record.replacements)
         switched = _use_current_slaves(directory, packer, phase, accept, generated)
+        if not (changes or accept):
+            about_new_files = _note_on_new_files(directory, replacements, generated)
         if changes and find_changed_reads(directory):
             _restart_jobs(directory, keep_outcomes=accept)
         elif changes and not accept:
@@ -106,7 +110,29 @@ def update_slaves(
         results=pluralize(output_count, "result"),
         fresh_command=command_for_new_batch(command, directory.run_record),
     )
-    return Alert(note) if accept else note
+    return Alert(note) if accept else note or about_new_files
+
+
+def _note_on_new_files(
+    directory: JobDirectory, earlier_replacements: Mapping[str, str], generated: Container[str]
+) -> str:
+    """Name the included files that the slaves have just gained, if earlier results are kept.
+
+    Most such files are the inputs of new jobs.  But one may be a new chunk of a Zarr array, say.
+    """
+    record = directory.run_record
+    versions = SlaveVersions(directory)
+    added: set[str] = set()
+    for old, new in record.replacements.items() if record.include else ():
+        if (before := earlier_replacements.get(old, old)) != new:
+            added.update(versions.added_data_files(before, new))
+    names = [name for name in sorted(added) if not (name in generated or name.startswith("."))]
+    if not names or all(outcome.kind == ERROR for outcome in outcomes_in_use(directory)):
+        return ""
+    return (
+        f"keeping results that were computed without {shorten_list(names, 3)}; if their jobs "
+        "would now read such a file, use --fresh"
+    )
 
 
 def _find_input_changes(directory: JobDirectory, program: Path | None) -> list[str]:

@@ -104,6 +104,6 @@ class MissedFilesCheck:
         self._batch.warn_once(
             Alert(
                 f"job {index} has searched for files, but did not get {names}, so its result may "
-                "be wrong; name all the files that a call needs in its include"
+                "be wrong; name all the files that a call needs in its include, and use --fresh"
             )
         )

@@ -115,11 +115,14 @@ class SlaveVersions:
         ]
         return changes or self._newly_found_files(old, new)
 
+    def added_data_files(self, old: str, new: str) -> list[str]:
+        added = set(self._members_of(new) or ()).difference(self._members_of(old) or ())
+        return [name for name in sorted(added) if not name.endswith(".py")]
+
     @cache  # noqa: B019  # the cache stays small: there are few versions and few objects
     def _newly_found_files(self, old: str, new: str) -> list[DependencyChange]:
         """Return the data files that *new* has added, and that the code of *old* may look for."""
-        added = set(self._members_of(new) or ()).difference(self._members_of(old) or ())
-        data_files = [name for name in sorted(added) if not name.endswith(".py")]
+        data_files = self.added_data_files(old, new)
         looked_for = _optional_paths_in(self._directory.archives.read(old)) if data_files else ()
         return [
             DependencyChange(_display_name(name), "is new")

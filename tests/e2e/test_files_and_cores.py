@@ -415,3 +415,13 @@ def test_large_file_resolves_to_its_own_name_and_takes_none_of_the_jobs_disk(tmp
     workdir = program(tmp_path, body, "disk='1MB'", "include=['0.bin']", calls=1)
     (workdir / "0.bin").write_text("x" * 3_000_000)
     assert output_of(workdir) == "[(0, '0.bin', {})]\n"
+
+
+@pytest.mark.slow
+def test_run_says_once_that_results_are_kept_although_include_has_a_new_file(tmp_path):
+    workdir = program(tmp_path, "", "include=['store']")
+    (workdir / "store").mkdir()
+    for name, is_new in (("a", False), ("b", True), ("b", False)):
+        (workdir / "store" / name).touch()
+        ran = workdir.run()
+        assert (ran.code, "were computed without store/b" in ran.stderr) == (0, is_new)
