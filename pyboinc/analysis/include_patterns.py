@@ -7,6 +7,7 @@ the slave's files.
 
 from __future__ import annotations
 
+import fnmatch
 import glob
 import os
 import re
@@ -171,10 +172,16 @@ class IncludeSearch:
                     yield match
                 for directory, subdirectories, names in os.walk(prefix + match):
                     subdirectories[:] = [name for name in subdirectories if name[0] != "."]
-                    paths = (os.path.join(directory, name) for name in subdirectories)
-                    if "**" in pattern and any(map(os.path.islink, paths)):
-                        self.forget()  # the rest of the pattern may lead through that link
+                    if _may_follow_link(pattern, directory, subdirectories):
+                        self.forget()  # this listing does not show what is behind it
                     yield from (f"{directory.removeprefix(prefix)}/{name}" for name in names)
+
+
+def _may_follow_link(pattern: str, directory: str, subdirectories: Sequence[str]) -> bool:
+    """Whether a part of *pattern* after ``**`` matches a link among the *subdirectories*."""
+    parts = pattern.partition("**")[2].split("/")
+    names = (name for part in parts for name in fnmatch.filter(subdirectories, part))
+    return any(os.path.islink(os.path.join(directory, name)) for name in names)
 
 
 def _spellings(pattern: str) -> set[str]:

@@ -373,11 +373,12 @@ class ArchiveBuilder:
         return True
 
     def _has_removed_file(self, archive: VolunteerArchive) -> bool:
-        # An argument of earlier calls is no concern of later ones, unless it is included too.
+        # An argument of earlier calls is no concern of later ones, unless they get it anyway.
+        common = {*archive.needs.included_files, *(archive.inherited or Needs()).reads}
         arguments = self.function.encoder.use_counts
         paths = {name: self._path_of(name) for name in archive.files}
         return any(
-            path not in arguments or name in archive.needs.included_files
+            path not in arguments or name in common
             for name, path in paths.items()
             if not os.path.isfile(path) and path not in self._written_by_trials
         )
@@ -409,7 +410,7 @@ class ArchiveBuilder:
         has_lacked = self.reports.may_have_lacked_files(job.bundle)
         # A resumed run continues as the last one would have.  A new run starts with the files that
         # the last one has left, and nothing shows whether a subprocess would now find them.
-        may_find_later_files = _starts_program(needs) and job.sequence in earlier.history.finished
+        may_find_later_files = _starts_program(needs) and earlier.has_last_run_finished
 
         def is_new_input(name: str) -> bool:
             path = self._path_of(name)

@@ -128,8 +128,8 @@ class CallRecorder(Recorder):
         # Python reports no event if a later call uses one, so all are assumed to while it is open.
         self._open_channels: dict[int, _OpenChannel] = {}  # by descriptor
         self._leftover_threads = LeftoverThreads()
-        self.has_initializer_written = False
         self._uncertain_writes: list[str] = []
+        self.has_initializer_written = False
         """Whether the pool's initializer wrote a file, as it would again for a spot check."""
         self._reset()
 

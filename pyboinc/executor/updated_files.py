@@ -51,6 +51,8 @@ class _Chain(NamedTuple):
     first: frozenset[Call]  # several, if it was repeated
     updates: frozenset[Call]
     is_latest: bool
+    is_inferred: bool
+    """Whether several calls may have written it first.  A resumed run then repeats none of them."""
 
 
 def paths_written(output: JobOutput, position: int, roots: Sequence[str]) -> dict[str, WriteKind]:
@@ -91,14 +93,22 @@ class UpdatedFiles:
     @cached_property
     def _chains(self) -> dict[str, list[_Chain]]:
         by_path: dict[str, list[FileWrite]] = defaultdict(list)
+        paths_by_function: dict[str, set[str]] = defaultdict(set)
         for write in self._load_writes():
             by_path[write.path].append(write)
-        return {path: chains for path in by_path if (chains := _find_chains(by_path[path]))}
+            if write.is_certain:
+                paths_by_function[write.function].add(write.path)
+        per_file = {function for function, paths in paths_by_function.items() if len(paths) > 1}
+        return {
+            path: chains for path in by_path if (chains := _find_chains(by_path[path], per_file))
+        }
 
     def find_outdated(self, call: Call, paths: Iterable[str], is_finished: bool) -> str | None:
         """Return one of the *paths* that *call* has written, if the call must be recomputed."""
         for path in paths:
             for chain in self._chains.get(path, ()):
+                if chain.is_inferred and not is_finished:
+                    continue
                 if call in chain.first and (is_finished or not chain.is_latest):
                     return path
                 if call in chain.updates and (path in self._rewritten or not chain.is_latest):
@@ -119,29 +129,32 @@ class UpdatedFiles:
         return next(filter(self._stale_updates.get, updated), None)
 
 
-def _find_chains(writes: Sequence[FileWrite]) -> list[_Chain]:
+def _find_chains(writes: Sequence[FileWrite], per_file: set[str]) -> list[_Chain]:
+    """*per_file* are the functions that write several files, unlike one that sorts a table."""
     if all(write.kind is WriteKind.APPEND for write in writes):
         return []
     stages = [list(group) for _, group in groupby(writes, lambda write: write.function)]
     if any(
-        _is_shared(stage, next_stage)
+        _is_shared(stage, [write for write in next_stage if write.function in per_file])
         for stage, next_stage in pairwise([*stages, []])
         if stage[0].function == writes[0].function
     ):
         return []
     chains: list[_Chain] = []
     first: frozenset[Call] = frozenset()
+    is_inferred = False
     for is_first_stage, group in groupby(
         writes, lambda write: write.function == writes[0].function
     ):
         stage = list(group)
         if is_first_stage:
             first = frozenset(write.call for write in stage)
+            is_inferred = len({write.key for write in stage}) > 1
             chains = [chain._replace(is_latest=False) for chain in chains]
         elif updates := frozenset(
             write.call for write in stage if write.kind is not WriteKind.REPLACE
         ):
-            chains.append(_Chain(first, updates, is_latest=True))
+            chains.append(_Chain(first, updates, is_latest=True, is_inferred=is_inferred))
     return chains
 
 

@@ -206,3 +206,19 @@ def test_files_that_c_code_writes_in_overlapping_calls_are_not_taken_for_shared(
         for pipe in ("before", "after"):  # a spot check has no other call to meet
             (tmp_path / pipe).unlink(missing_ok=True)
     assert "and another changes it in place" in run.stderr
+
+
+@pytest.mark.parametrize(
+    ("paths", "is_finished", "expected"),
+    [("a", True, None), ("ab", False, None), ("ab", True, "a")],
+)
+def test_table_that_subprocesses_may_share_is_not_written_again_on_resume(
+    paths, is_finished, expected
+):
+    calls = [("simulate", False), ("simulate", False), ("sort", True)] * 2
+    writes = [
+        FileWrite(path, (number, 0), function, bytes([number]), WriteKind.UPDATE, is_certain)
+        for number, (function, is_certain) in enumerate(calls)
+        for path in paths
+    ]
+    assert UpdatedFiles(lambda: writes).find_outdated((0, 0), ["a"], is_finished) == expected
