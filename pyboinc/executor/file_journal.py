@@ -23,6 +23,9 @@ The last three kinds exist only on systems that cannot watch files; see ``unwatc
 The next run condenses these into lines ``["expect", NAME, WRITE, STATE]``: a result that stored
 WRITE is valid while the file has STATE.  Without such a line, the file must still have the state
 WRITE.  So losing the journal costs only recomputation.
+
+What C code writes is stored by all calls that were running, with the same WRITE.  Reusing one of
+them must not vouch for the others.  So a reused call logs such a WRITE with a *tag* of its own.
 """
 
 from __future__ import annotations
@@ -31,7 +34,7 @@ import fcntl
 import json
 import os
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from io import FileIO
 from pathlib import Path
@@ -214,20 +217,26 @@ class FileJournal:
             or dependency_of(name).subject not in self._outputs
         }
 
-    def with_expected_states(self, writes: Reads) -> Reads:
-        """Return one call's *writes*, with the states in which its whole run left those files."""
-        return {
-            name: self._expected.get((dependency_of(name).subject, write), write)
-            for name, write in writes.items()
-        }
+    def with_expected_states(self, writes: Reads, tags: Mapping[str, str] = {}) -> Reads:
+        """Return one call's *writes*, with the states in which its whole run left those files.
 
-    def adopt(self, writes: Reads) -> None:
+        *tags* has the call's tag for each file that another call may have written.
+        """
+        states = {}
+        for name, write in writes.items():
+            file = dependency_of(name).subject
+            of_any_call = self._expected.get((file, write), write)
+            states[name] = self._expected.get((file, tags.get(file, "") + write), of_any_call)
+        return states
+
+    def adopt(self, writes: Reads, tags: Mapping[str, str] = {}) -> None:
         """Log the *writes* of a call with a cached result, as if this run had made them."""
-        for name, state in self.with_expected_states(writes).items():
+        for name, state in self.with_expected_states(writes, tags).items():
             # Skip the states that do not identify a whole content: those of an overwritten file, a
             # directory, and a file that was only appended to.
             if state not in (ANY_STATE, EXISTS) and not state.startswith(APPENDED_MARK):
-                self.append("left", [dependency_of(name).subject], state, writes[name])
+                file = dependency_of(name).subject
+                self.append("left", [file], state, tags.get(file, "") + writes[name])
 
 
 def _parse(data: bytes) -> list[list[str]]:

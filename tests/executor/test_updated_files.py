@@ -222,3 +222,22 @@ def test_table_that_subprocesses_may_share_is_not_written_again_on_resume(
         for path in paths
     ]
     assert UpdatedFiles(lambda: writes).find_outdated((0, 0), ["a"], is_finished) == expected
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_undone_edit_restores_a_file_that_an_overlapping_call_was_credited_with(tmp_path):
+    script = OVERLAPPING.replace(
+        '    os.close(ctypes.CDLL(None).creat(b"%d.txt" % number, 0o600))',
+        '    with open(ctypes.CDLL(None).creat(b"%d.txt" % number, 0o600), "w") as file:\n'
+        '        file.write(Path(f"{number}.in").read_text())',
+    ).replace("pool.map(extend, ", "map(lambda name: Path(name).read_text(), ")
+    workdir = Workdir(tmp_path / "job", {"fit.py": script, "0.in": "a"})
+    for pipe in ("before", "after"):
+        os.mkfifo(tmp_path / pipe)
+    for text in "bcb":
+        (workdir / "1.in").write_text(text)
+        run = workdir.run(command=[sys.executable, "fit.py"])
+        assert run.stdout == f"{['a', text]}\n", run.stderr
+        for pipe in ("before", "after"):
+            (tmp_path / pipe).unlink(missing_ok=True)
