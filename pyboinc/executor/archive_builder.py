@@ -556,7 +556,7 @@ class ArchiveBuilder:
     def _included_files(self, needs: Needs) -> list[str]:
         late = self.function.late_files(needs.reads) if self._is_for_lab else []
         return [
-            *self._included.search_anew(),
+            *self._included.search_without_cache(),
             *map(self.function.program.recorded_name, map(str, late)),
         ]
 

@@ -39,7 +39,7 @@ class IncludeMatches:
         self._searched_at = moment
         return list(self._names)
 
-    def search_anew(self) -> list[str]:
+    def search_without_cache(self) -> list[str]:
         """Like :meth:`search`, but examine each file again, before it is sent."""
         self._search.forget()
         return self.search()
