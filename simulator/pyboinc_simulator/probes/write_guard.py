@@ -204,7 +204,7 @@ class WriteGuard:
 def _copy_if_linked(file: Path) -> None:
     """If *file* is a hard link shared between runs, replace it with a private copy."""
     try:
-        status = file.stat()
+        status = os.lstat(file)  # a job observes os.stat, and would take this for its own lookup
     except OSError:
         return
     if shared_identity(status):
