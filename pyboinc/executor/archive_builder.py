@@ -55,6 +55,7 @@ from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.executor.trial_files import FileDifferences
+from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.jobdir.paths import JobPaths
@@ -69,6 +70,7 @@ from pyboinc.reuse.recorder import may_be_data
 from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
 from pyboinc.slave.calls.call_files import matches_outputs
 from pyboinc.slave.calls.portable_paths import relative_name
+from pyboinc.slave.file_report import FileReport
 
 _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
@@ -171,6 +173,10 @@ class ArchiveBuilder:
         while problem and self.function.add_package_settings(trials.differing_package_settings()):
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
+        if problem:
+            report = FileReport.read(trials.remote.stderr)
+            if cause := self.reports.describe_files_lacked(archive.needs, [first_call], report):
+                problem += f"\nA possible cause: it {cause}"
         calls_within_budget = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
         sample = _sample(other_calls, calls_within_budget)
         if self.settings.outputs and not sample:  # however slow it is, see what another call reads
@@ -586,6 +592,8 @@ class ArchiveBuilder:
     def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
         trial = self.launcher.run_in_fork([call.local_call for call in calls])
         self._written_by_trials.update(map(self._path_of, trial_files.real_writes(trial.output)))
+        if self.settings.outputs:
+            TrialWrites(self.function.program.job_directory).add(self._written_by_trials)
         if self.settings.backend != "simulated":  # a simulation must not depend on real time
             self.call_time.record(max(1, len(trial.output.results)), trial.seconds)
         return trial

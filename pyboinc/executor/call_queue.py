@@ -28,6 +28,7 @@ from pyboinc.executor.earlier_results import EarlierResults
 from pyboinc.executor.function_for_volunteers import VolunteerCall
 from pyboinc.executor.function_snapshot import FunctionSnapshot
 from pyboinc.executor.host_reports import stored_warnings
+from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
@@ -124,7 +125,7 @@ class CallQueue:
         ]
 
     def warnings_of_job(
-        self, archive: str, needs: Needs, calls: Sequence[PoolCall], stderr: str
+        self, archive: str, needs: Needs, calls: Sequence[PoolCall], output: JobOutput, stderr: str
     ) -> list[str]:
         """Return what the *stderr* of a host's job shows about the files of its *calls*."""
         return []
@@ -202,10 +203,10 @@ class VolunteerCallQueue(CallQueue):
         return self._builder.reports.stored(archive)
 
     def warnings_of_job(
-        self, archive: str, needs: Needs, calls: Sequence[PoolCall], stderr: str
+        self, archive: str, needs: Needs, calls: Sequence[PoolCall], output: JobOutput, stderr: str
     ) -> list[str]:
         job_calls = cast("Sequence[VolunteerCall]", calls)
-        return self._builder.reports.of_job(archive, needs, job_calls, stderr)
+        return self._builder.reports.of_job(archive, needs, job_calls, output, stderr)
 
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the input; raise ``ConfigurationError`` if the trial fails."""

@@ -11,12 +11,15 @@ import glob
 import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 from pyboinc.analysis.missed_files import find_missed_files
 from pyboinc.executor.archive_for_volunteers import Needs, output_roots
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.messages.formatting import Alert, excerpt_line, shorten_list
 from pyboinc.os_support import disk
 from pyboinc.slave.calls.call_files import matches_outputs
@@ -70,7 +73,12 @@ class HostReports:
         return self._store(archive, {"unobserved": warning})
 
     def of_job(
-        self, archive: str, needs: Needs, calls: Sequence[VolunteerCall], stderr: str
+        self,
+        archive: str,
+        needs: Needs,
+        calls: Sequence[VolunteerCall],
+        output: JobOutput,
+        stderr: str,
     ) -> list[str]:
         """Return the new warnings about a job that has run *calls*, and written *stderr*."""
         report = FileReport.read(stderr)
@@ -81,17 +89,18 @@ class HostReports:
                 "on its host; if it should continue such files, copy them back from "
                 ".pyboinc/replaced, name them with include=[...], and run with PYBOINC_FRESH=1"
             )
+        if names := [*report.with_host_paths]:
+            warnings["paths"] = (
+                f"has written a path of its host into {shorten_list(names, _MAX_NAMES_SHOWN)}, "
+                "which leads nowhere on this computer; if you need it, write a relative path"
+            )
         is_known = "lacked" in self._kinds_given and self._path_of("lacked", archive).exists()
-        patterns = [*report.searched, *report.exact().absent]
-        if patterns and calls and not is_known:
-            lacked = self._files_lacked(needs, calls, patterns)
-            if lacked:
-                warnings["lacked"] = (
-                    "has searched for files on a host that lacked "
-                    f"{shorten_list(lacked, _MAX_NAMES_SHOWN)}, so its results may be wrong; pass "
-                    "each call the paths of its files, or give the pool "
-                    f"include=[{os.path.dirname(lacked[0]) or lacked[0]!r}]"
-                )
+        if calls and not is_known:
+            roots = output_roots(self._function)
+            files = chain.from_iterable(output.returned_files.values())
+            returned = {absolute_path(name, roots[root]) for root, name, _ in files}
+            if lacked := self.describe_files_lacked(needs, calls, report, returned):
+                warnings["lacked"] = lacked
         return self._store(archive, warnings)
 
     def _changes_not_returned(self, stderr: str, removed: Sequence[str]) -> dict[str, str]:
@@ -115,23 +124,46 @@ class HostReports:
             if matches_outputs(path, roots, needs.outputs) and os.path.isfile(path)
         ]
 
-    def _files_lacked(
-        self, needs: Needs, calls: Sequence[VolunteerCall], patterns: Iterable[str]
-    ) -> list[str]:
-        """Return the names of what matches the *patterns* here, but was not on the host."""
+    def describe_files_lacked(
+        self,
+        needs: Needs,
+        calls: Sequence[VolunteerCall],
+        report: FileReport,
+        returned: Iterable[str] = (),
+    ) -> str | None:
+        """Describe what a job's searches match here, except what it has got or has *returned*."""
+        patterns = [*report.searched, *report.exact().absent]
+        if not patterns:
+            return None
         program = self._function.program
         roots = output_roots(self._function)
         named = (path for call in calls for path in call.files)
-        sent = [path for path in named if needs.sends_named_file(path, roots)]
-        sent += [*needs.reads, *needs.output_folders]
+        on_host = [path for path in named if needs.sends_named_file(path, roots)]
+        on_host += [*needs.reads, *needs.output_folders, *returned]
         returned_before = max(call.returned_before for call in calls)
+        written_by_trials = TrialWrites(program.job_directory)
 
         def is_input(path: str) -> bool:
-            is_from_earlier_call = RETURNED_PATHS.is_among_first(returned_before, path)
-            return is_from_earlier_call or not matches_outputs(path, roots, needs.outputs)
+            if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
+                return RETURNED_PATHS.is_among_first(returned_before, path)
+            if not matches_outputs(path, roots, needs.outputs):
+                return True
+            # A widened pattern would match the outputs of any earlier run.
+            return "searched" not in report.widened and path not in written_by_trials
 
         directories = program.job_directory, program.working_directory
-        return find_missed_files(directories, patterns, sent, is_input)
+        lacked = find_missed_files(directories, patterns, on_host, is_input)
+        if not lacked:
+            return None
+        text = (
+            "has searched for files on a host that lacked "
+            f"{shorten_list(lacked, _MAX_NAMES_SHOWN)}, so its results may be wrong; pass "
+            "each call the paths of its files, or give the pool "
+            f"include=[{os.path.dirname(lacked[0]) or lacked[0]!r}]"
+        )
+        if self._existing_outputs(needs, lacked[:1]):
+            text += "; if they are only left from an earlier run, delete them before each run"
+        return text
 
     def _store(self, archive: str, warnings: dict[str, str]) -> list[str]:
         texts = {}
@@ -158,7 +190,7 @@ class HostReports:
 def stored_warnings(state_directory: str, archive: str) -> dict[str, str]:
     """Return the warnings about the jobs of *archive*, by kind."""
     warnings = {}
-    for kind in ("left", "removed", "extended", "lacked", "unobserved"):
+    for kind in ("left", "removed", "extended", "paths", "lacked", "unobserved"):
         with suppress(FileNotFoundError):
             warnings[kind] = _path_of_warning(state_directory, kind, archive).read_text("utf-8")
     return warnings

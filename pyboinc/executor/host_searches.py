@@ -2,17 +2,19 @@
 
 A job reports the names and patterns for which it has searched (``slave/file_report.py``).  Its
 archive lists the user's files as they were then.  A match that is not in that list is new.  If the
-report or the list had to be shortened, a match proves nothing, and only leads to a note.
+report or the list had to be shortened, a match proves nothing, and only leads to a note.  Nor does
+a file that matches the setting ``outputs``, since a local call may have written it.
 """
 
 from __future__ import annotations
 
 import json
 import os
-from collections.abc import Collection, Mapping
-from typing import Any
+from collections.abc import Callable, Collection, Mapping
+from typing import Any, NamedTuple
 
 from pyboinc.analysis.missed_files import find_missed_files, with_directories
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.text_log import TextLog
@@ -22,13 +24,19 @@ from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES, hash_of_name, spli
 from pyboinc.slave.file_report import FileReport
 
 
+class _NewMatches(NamedTuple):
+    inputs: set[str]
+    possible_outputs: set[str]
+
+
 class HostSearches:
     """The searches of the jobs in *directory*."""
 
     def __init__(self, directory: JobDirectory) -> None:
         self._root = str(directory.path)
         self._log = TextLog(directory.paths.searches)
-        self._new_matches: dict[tuple[str, str], list[str]] = {}  # by archive and pattern
+        self._returned = TextLog(directory.paths.returned_files)
+        self._new_matches: dict[tuple[str, str], _NewMatches] = {}  # by archive and pattern
         self._old_files: dict[bytes, set[bytes]] = {}
         self.has_found_new_file = False
         self.doubt: str | None = None
@@ -51,7 +59,9 @@ class HostSearches:
             if (archive, pattern) not in self._new_matches:
                 self._new_matches[archive, pattern] = self._search(pattern, manifest)
             is_certain = is_exact and len(self._old_hashes(manifest)) < MAX_LOCAL_FILES
-            (certain if is_certain else possible).update(self._new_matches[archive, pattern])
+            inputs, possible_outputs = self._new_matches[archive, pattern]
+            (certain if is_certain else possible).update(inputs)
+            possible.update(possible_outputs)
         if not (certain or possible):
             return None
 
@@ -61,8 +71,8 @@ class HostSearches:
             self.has_found_new_file = True
         elif self.doubt is None and possible - on_host:
             self.doubt = (
-                f"{min(possible - on_host)} is new, and there are too many files to tell whether "
-                "cached calls have looked for it; if they need it, run once with PYBOINC_FRESH=1"
+                f"{min(possible - on_host)} is new, and cached calls may have looked for it; "
+                "if they need it, run once with PYBOINC_FRESH=1"
             )
         return new_file
 
@@ -70,17 +80,24 @@ class HostSearches:
         """Examine the files again the next time, because the program may change them."""
         self._new_matches.clear()
 
-    def _search(self, pattern: str, manifest: Mapping[str, Any]) -> list[str]:
+    def _search(self, pattern: str, manifest: Mapping[str, Any]) -> _NewMatches:
         working_directory = absolute_path(manifest["working_directory"], self._root)
         roots = working_directory, absolute_path(os.path.dirname(manifest["script"]), self._root)
         outputs = manifest["needs"].get("outputs", ())
-        matches = find_missed_files(
-            (self._root, working_directory),
-            [pattern],
-            (),
-            lambda path: is_users_file(path) and not matches_outputs(path, roots, outputs),
-        )
-        return [name for name in matches if hash_of_name(name) not in self._old_hashes(manifest)]
+
+        def new_matches(counts: Callable[[str], bool]) -> set[str]:
+            names = find_missed_files((self._root, working_directory), [pattern], (), counts)
+            return {name for name in names if hash_of_name(name) not in self._old_hashes(manifest)}
+
+        def is_input(path: str) -> bool:
+            return is_users_file(path) and not matches_outputs(path, roots, outputs)
+
+        def is_unknown_output(path: str) -> bool:
+            was_returned = path in RETURNED_PATHS or self._returned.get(path)
+            return not was_returned and matches_outputs(path, roots, outputs)
+
+        possible_outputs = new_matches(is_unknown_output) if outputs else set()
+        return _NewMatches(new_matches(is_input), possible_outputs)
 
     def _old_hashes(self, manifest: Mapping[str, Any]) -> set[bytes]:
         hashes = manifest.get("local_files", b"")

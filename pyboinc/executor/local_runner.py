@@ -14,7 +14,7 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
@@ -43,6 +43,7 @@ from pyboinc.executor.program_calls import (
 from pyboinc.executor.worker_variables import WorkerVariables
 from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import is_users_module
+from pyboinc.slave.calls.call_files import matches_outputs
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_generators import GeneratorAdapter, adapt, generators_in
 from pyboinc.slave.calls.random_streams import Streams, seed_for_call, state_digest
@@ -397,9 +398,15 @@ class TrialRunner(LocalRunner):
     is_trial = True
     logs_calls = False
 
+    outputs: Sequence[str] = ()
+    """The setting of that name.  A host will change these files, so the trial must not."""
+
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
         signal.signal(signal.SIGALRM, self._interrupt)
         signal.alarm(MAX_TRIAL_SECONDS)
+        if view:
+            roots = self.writable_directories
+            view.never_share(lambda path: matches_outputs(path, roots, self.outputs))
         plain_function, _, _ = split_callable(self.function)
         write_dependency_hashes(plain_function, self.initializer, job.slot)
         return super().run_job(job, view, instance)

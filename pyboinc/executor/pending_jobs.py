@@ -344,7 +344,7 @@ class PendingJobs:
         name, _, _extension = arrival.file.rpartition(".")
         details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         # The program may change its files as soon as it has a result.
-        self._warn_of_files_on_host(sequence, details)
+        self._warn_of_files_on_host(sequence, details, outcome)
         self._deliver_output(sequence, outcome)
         self._resolve_held_back_jobs(job.queue, sequence)
         self._call_logs.remove(self._call_logs.by_sequence().get(sequence, []))
@@ -359,7 +359,7 @@ class PendingJobs:
             )
         job.queue.call_time.record_job(details, call_count)
 
-    def _warn_of_files_on_host(self, sequence: int, details: Job) -> None:
+    def _warn_of_files_on_host(self, sequence: int, details: Job, output: JobOutput) -> None:
         job = self._jobs[sequence]
         needs = None if job.queue.jobs_need_copy else self._needs_of(sequence)
         if needs is None:
@@ -371,7 +371,7 @@ class PendingJobs:
         if report.extended:
             self._returned_files.keep_files_replaced_by(sequence)
         calls = [*job.calls.values()]
-        self._batch.show_notes(*job.queue.warnings_of_job(archive, needs, calls, stderr))
+        self._batch.show_notes(*job.queue.warnings_of_job(archive, needs, calls, output, stderr))
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
         job = self._jobs.pop(sequence)

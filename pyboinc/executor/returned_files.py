@@ -27,6 +27,7 @@ from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.earlier_results import read_archive
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.output_files import has_content, write_copy
 from pyboinc.jobdir.text_log import TextLog
@@ -51,6 +52,9 @@ class ReturnedFiles:
         self._jobs_that_extend: set[int] = set()
         self._replaced = directory.paths.replaced_files
         self._read_by_calls: set[str] = set()
+        # These do not count as returned.  Otherwise, a host could replace any input or program
+        # after it has returned it unchanged.
+        self._protected: set[Path] = set()
         self._warned_of: set[tuple[str, bool]] = set()
         self._warned_of_equal_files: set[str] = set()
 
@@ -104,8 +108,16 @@ class ReturnedFiles:
                 return None
             kind = "directory" if obstacle == path else "file"
             return f"has no room because of the {kind} {obstacle.name}"
-        if not path.exists() or has_content(path, content) or self._was_returned(path):
+        reason = self._reason_to_protect(path, is_sent) if path.exists() else None
+        if reason is None or self._was_returned(path):
             return None
+        if not has_content(path, content):
+            return reason
+        if str(path) not in TrialWrites(str(self._directory.path)):
+            self._protected.add(path)
+        return None
+
+    def _reason_to_protect(self, path: Path, is_sent: bool) -> str | None:
         if is_program(path):
             return "would replace a program"
         read_by_program = PROGRAM_READS.names[ReadKind.CONTENT]
@@ -160,11 +172,13 @@ class ReturnedFiles:
                 for entry in takewhile(lambda each: not each.exists(), [path, *path.parents]):
                     self._creators.set(str(entry), str(sequence))
                 write_copy(path, content)
+                self._protected.discard(path)  # the program has removed the protected file
             elif is_collision:
                 self._report_equal_files(queue, name)
             sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
             RETURNED_PATHS.add(str(path), sequence)
-            self._digests.set(str(path), sha256(content).hexdigest())
+            if path not in self._protected:
+                self._digests.set(str(path), sha256(content).hexdigest())
 
     def _was_sent(self, path: Path, sent: Reads) -> bool:
         """Whether a job has got the latest version of *path* that any call has returned."""

@@ -17,6 +17,7 @@ from pyboinc.analysis.missed_files import find_missed_files, with_directories
 from pyboinc.backends import Job
 from pyboinc.backends.attempts import stderr_of_success
 from pyboinc.jobdir.outcomes import OutcomeFile
+from pyboinc.jobdir.output_files import files_of_job
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.batch import MasterBatch
 from pyboinc.messages.formatting import Alert, excerpt_line, shorten_list
@@ -34,7 +35,7 @@ class MissedFilesCheck:
         self._directory = batch.directory
         self._searches = TextLog(batch.directory.paths.searches)
         self._has_warned = False
-        self._matches: dict[str, set[str]] = {}  # by pattern
+        self._matches: dict[tuple[str, tuple[str, ...]], set[str]] = {}
         self._calls_at_search = 0
 
     def check_new_result(self, file: OutcomeFile, job: Job) -> None:
@@ -46,7 +47,7 @@ class MissedFilesCheck:
         if not searches or self._has_warned:
             return
         digest, patterns = json.loads(searches)
-        if missed := self._files_missed(digest, patterns):
+        if missed := self._files_missed(file, digest, patterns):
             self._warn(file, excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN)))
 
     def _describe_searches(self, file: OutcomeFile, job: Job) -> str:
@@ -65,13 +66,19 @@ class MissedFilesCheck:
             patterns.discard("*")
         # Later on, a wildcard may match the master's own results.  So it is judged only now.
         wildcards = [pattern for pattern in patterns if glob.escape(pattern) != pattern]
-        if wildcards and not self._files_missed(digest, wildcards):
+        if wildcards and not self._files_missed(file, digest, wildcards):
             patterns.difference_update(wildcards)
         return json.dumps([digest, sorted(patterns)]) if patterns else ""
 
-    def _files_missed(self, digest: str, patterns: Sequence[str]) -> list[str]:
+    def _files_missed(self, file: OutcomeFile, digest: str, patterns: Sequence[str]) -> list[str]:
         listed = self._directory.archives.listed_files(digest)
-        matches = set().union(*(self._search(pattern, listed.outputs) for pattern in patterns))
+        matches: set[str] = set()
+        for pattern in patterns:
+            with_outputs = self._search(pattern, ())
+            inputs = self._search(pattern, tuple(listed.outputs))
+            # If a job lists its own files, those here are likely to be a handler's copies.
+            counts_outputs = with_outputs != inputs and not self._has_returned(file, pattern)
+            matches |= with_outputs if counts_outputs else inputs
         path = self._directory.bundle_path(digest)
         if not (matches and is_zipfile(path)):  # a replay does not need the archive
             return []
@@ -79,7 +86,13 @@ class MissedFilesCheck:
             sent = [*archive.namelist(), *(each.name for each in listed.large)]
         return sorted(matches - with_directories([os.curdir, *sent]))
 
-    def _search(self, pattern: str, outputs: Sequence[str]) -> set[str]:
+    def _has_returned(self, file: OutcomeFile, pattern: str) -> bool:
+        """Whether the job has returned a file that matches *pattern*."""
+        paths = set(map(str, files_of_job(self._directory, file.sequence)))
+        unpacked = str(self._directory.paths.output_files / file.job_name)
+        return bool(find_missed_files([unpacked], [pattern], (), paths.__contains__))
+
+    def _search(self, pattern: str, outputs: tuple[str, ...]) -> set[str]:
         """Return the user's data files that match, as they were after the latest call was made."""
         if self._calls_at_search != len(self._directory.spool):
             self._calls_at_search = len(self._directory.spool)
@@ -89,9 +102,10 @@ class MissedFilesCheck:
         def is_input(path: str) -> bool:
             return not is_declared(os.path.relpath(path, root), outputs)
 
-        if pattern not in self._matches:
-            self._matches[pattern] = set(find_missed_files([root], [pattern], (), is_input))
-        return self._matches[pattern]
+        key = pattern, outputs
+        if key not in self._matches:
+            self._matches[key] = set(find_missed_files([root], [pattern], (), is_input))
+        return self._matches[key]
 
     def _is_observed(self, digest: str) -> bool:
         """Whether the jobs of this archive report their searches (see ``slave/runner.py``)."""

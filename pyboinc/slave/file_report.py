@@ -38,6 +38,8 @@ class FileReport(NamedTuple):
     absent: Collection[str] = ()
     #: the names of the fields whose patterns were too many, and were replaced by wider ones
     widened: Collection[str] = ()
+    #: the returned files that contain an absolute path of the host
+    with_host_paths: Collection[str] = ()
 
     def exact(self) -> FileReport:
         """Return the report without the patterns that were widened."""
@@ -52,6 +54,8 @@ class FileReport(NamedTuple):
         report = {"searched": _fitted(self.searched), "removed": sorted(self.removed)[:_MAX_NAMES]}
         if self.extended:
             report["extended"] = sorted(self.extended)[:_MAX_NAMES]
+        if self.with_host_paths:
+            report["with_host_paths"] = sorted(self.with_host_paths)[:_MAX_NAMES]
         if self.absent:
             report["absent"] = _fitted(self.absent)
         widened = [name for name in ("searched", "absent") if not _fits(getattr(self, name))]

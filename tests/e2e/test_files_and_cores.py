@@ -425,3 +425,18 @@ def test_run_says_once_that_results_are_kept_although_include_has_a_new_file(tmp
         (workdir / "store" / name).touch()
         ran = workdir.run()
         assert (ran.code, "were computed without store/b" in ran.stderr) == (0, is_new)
+
+
+@pytest.mark.parametrize(
+    ("search", "is_reported"),
+    [
+        ("os.path.exists('gain.txt')", True),
+        ("list(Path().glob('g*.txt'))", True),
+        ("list(Path().glob('*.txt'))  # lists what it has written", False),
+    ],
+)
+def test_missed_file_is_reported_even_if_it_matches_outputs(tmp_path, search, is_reported):
+    workdir = program(tmp_path, f"{WRITES_A_FILE}; {search}", "outputs=['*.txt']", calls=1)
+    (workdir / "gain.txt").write_text("2")
+    for _ in ("computed", "replayed"):
+        assert ("did not get gain.txt" in workdir.run().stderr) is is_reported

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 from hostile_outputs import NAMES
 from masters import Workdir
-from served_pools import run
+from served_pools import SERVED, run
 
 import pyboinc
 from pyboinc import codec
@@ -18,6 +18,7 @@ from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.returned_files import ReturnedFiles
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
@@ -457,6 +458,7 @@ def script_with_odd_call(path, statement):
         ("Path('extra.txt').touch()", "call() wrote extra.txt, which stays on the computer"),
         ("os.mkdir('../up'); Path('../up/a.csv').touch()", "call() wrote ../up/a.csv (outside"),
         ("shutil.rmtree('data')", "call() removes or renames data"),
+        ("Path('2.out').write_text(os.path.abspath('a'))", "a path of its host into 2.out"),
     ],
 )
 def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statement, message):
@@ -469,11 +471,21 @@ def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statem
 def test_search_that_misses_no_input_causes_no_warning(tmp_path):
     statement = (
         "import importlib.metadata as metadata; list(metadata.distributions()); "
-        "glob.glob('data/s*'); list(Path().glob('*.out'))"
+        "glob.glob('data/s*'); Path('own.out').touch(); list(Path().glob('*.out'))"
     )
     workdir = script_with_odd_call(tmp_path, statement)
-    (workdir / "earlier.out").write_text("from an earlier run")
+    (workdir / "own.out").write_text("from an earlier run")
     assert "lacked" not in run(workdir, "fit.py").stderr
+
+
+@pytest.mark.slow
+def test_search_that_misses_a_file_with_the_name_of_an_output_is_reported(tmp_path):
+    workdir = script_with_odd_call(tmp_path, "glob.glob('*.out'); Path('own.out').touch()")
+    for _ in ("computed", "cached"):
+        assert "own.out" not in run(workdir, "fit.py").stderr
+    (workdir / "gain.out").write_text("2")
+    assert "gain.out is new" in run(workdir, "fit.py").stderr
+    assert "on a host that lacked gain.out," in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr
 
 
 @pytest.mark.slow
@@ -765,3 +777,90 @@ def test_failed_trial_does_not_blame_a_function_of_pyboinc(tmp_path):
     stderr = run(workdir, "fit.py", code=2).stderr
     assert " there" in stderr
     assert "pyboinc_cores has another value" not in stderr
+
+
+@pytest.mark.parametrize("name", ["input.txt", "run.sh"])
+def test_host_cannot_replace_an_input_by_first_returning_it_unchanged(tmp_path, name):
+    (tmp_path / name).write_bytes(b"#!/bin/sh\n" if name == "run.sh" else b"input")
+    landing = Landing(tmp_path)
+    landing.receive(name, (tmp_path / name).read_bytes())
+    for each in (landing, Landing(tmp_path)):
+        with pytest.raises(RejectedResult, match="would replace"):
+            each.receive(name)
+
+
+def test_file_that_a_trial_has_left_can_be_replaced_once_a_host_has_returned_it(tmp_path):
+    landing = Landing(tmp_path)
+    path = tmp_path / "input.txt"
+    path.write_text("round 1")
+    TrialWrites(str(tmp_path)).add([str(path)])
+    landing.receive("input.txt", b"round 1")
+    landing.receive("input.txt", b"round 2")
+    assert path.read_text() == "round 2"
+
+
+UPDATES_IN_PLACE = """
+import fcntl, os, sqlite3
+from contextlib import closing
+import numpy as np
+from pyboinc import Executor
+
+def memory_map(path, step):
+    array = np.memmap(path, mode="r+" if os.path.exists(path) else "w+", shape=1)
+    if step:
+        array += step
+    return int(array[0])
+
+def database(path, step):
+    with closing(sqlite3.connect(path, isolation_level=None)) as connection:
+        connection.execute("CREATE TABLE IF NOT EXISTS steps (step)")
+        if step:
+            connection.execute("INSERT INTO steps VALUES (?)", [step])
+        return connection.execute("SELECT sum(step) FROM steps").fetchone()[0]
+
+def locked(path, step):
+    with open(path, "a+") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.write("x" * step)
+    return os.path.getsize(path)
+
+def create(path):
+    return {0}(path, 1)
+
+def read(path):
+    return {0}(path, 0)
+
+if __name__ == "__main__":
+    paths = ["a.state", "b.state", "c.state"]
+    with Executor(outputs=["*.state"]) as pool:
+        list(pool.map(create, paths))
+        list(pool.map({0}, paths, [2, 3, 4]))
+        print(list(pool.map(read, paths)), list(map(read, paths)))
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize("function", ["memory_map", "database", "locked"])
+def test_trial_does_not_update_an_output_file_in_place(tmp_path, function):
+    workdir = Workdir(tmp_path, {"fit.py": UPDATES_IN_PLACE.format(function)})
+    assert run(workdir, "fit.py").stdout == "[3, 4, 5] [3, 4, 5]\n"
+
+
+@pytest.mark.slow
+def test_trial_that_fails_for_a_listing_advises_include(tmp_path):
+    workdir = script(tmp_path, "return os.listdir('hits')", "outputs=['hits/']")
+    (workdir / "hits").mkdir()
+    (workdir / "hits/1.txt").write_text("1")
+    ran = workdir.run(command=[sys.executable, "fit.py"], environ=SERVED)
+    assert (ran.code, "include=['hits']" in ran.stderr) == (2, True)
+
+
+@pytest.mark.slow
+def test_simulation_lets_a_round_overwrite_the_files_of_the_one_before(tmp_path):
+    workdir = script(tmp_path, "Path('a.txt').write_text(argument)", "outputs=['a.txt']", "'1'")
+    with open(workdir / "fit.py", "a") as file:
+        file.write("        pool.submit(call, '2').result()\n")
+    command = [sys.executable, "-m", "pyboinc", "simulate", "fit.py", "--select=baseline"]
+    ran = workdir.run(command=command)
+    assert ran.code == 0, ran

@@ -163,6 +163,10 @@ class PrivateView:
         shared_files.open_through_links()
         sys.addaudithook(self._hook.on_audit_event)
 
+    def never_share(self, is_selected: Callable[[str], bool]) -> None:
+        """Keep the job's changes to the selected paths private, even in place or under a lock."""
+        self._hook.is_never_shared = is_selected
+
     def on_lookup(self, path: str) -> None:
         """Record that the job checks whether *path* exists; share the file if the job waits for it.
 

@@ -65,6 +65,7 @@ class SharingHook:
         """The original size of each file that was opened for appending."""
         self.lock_warning = ""
         """Why a lock may not have its usual effect, as the end of a sentence about the calls."""
+        self.is_never_shared: Callable[[str], bool] = lambda path: False
         self._logs = logs
         self._uses = uses
         self._lock_files = lock_files
@@ -130,6 +131,9 @@ class SharingHook:
         if paths.visible in self._really_removed and not os.path.lexists(paths.visible):
             return False  # only the trace of its link is left
         return os.path.lexists(paths.upper)
+
+    def _may_share(self, paths: overlays.LayerPaths) -> bool:
+        return not (self.is_private(paths) or self.is_never_shared(paths.visible))
 
     def share_removed_files(self) -> None:
         """Mark the real files that are gone as shared, so that their removal is not applied again.
@@ -210,16 +214,17 @@ class SharingHook:
         flags = event.flags
         is_private = self.is_private(paths)
         is_real = os.path.lexists(paths.lower)
-        is_in_place = not flags & (os.O_TRUNC | os.O_APPEND)
+        may_share = self._may_share(paths)
+        is_in_place = may_share and not flags & (os.O_TRUNC | os.O_APPEND)
         # Even between locks, the job must see what others wrote under theirs.  A file that it
         # overwrites then depends on none of that, and may be a scratch file.
         is_guarded = self._holds_lock() if flags & os.O_TRUNC else self.has_locked
         if is_guarded:
-            if not is_private and (is_real or event.writes) and not os.path.isdir(paths.lower):
+            if may_share and (is_real or event.writes) and not os.path.isdir(paths.lower):
                 shared_files.share(paths)
         elif is_real and not is_private and (is_in_place or not overlays.can_copy_up(paths.lower)):
             shared_files.share(paths)
-        elif self.has_locked:
+        elif self.has_locked and not self.is_never_shared(paths.visible):
             self._written_between_locks.add(paths)
         elif flags & os.O_APPEND and paths.visible not in self.append_offsets:
             if not is_real:
@@ -248,7 +253,7 @@ class SharingHook:
     def _on_connect(self, path: str) -> None:
         """Share the database or the Unix socket at *path*."""
         paths = overlays.locate(path) if path else None
-        if paths and not self.is_private(paths):
+        if paths and self._may_share(paths):
             shared_files.share(paths)
 
     def _on_lock(self, descriptor: int, *_: Any) -> None:
@@ -299,7 +304,7 @@ class SharingHook:
 
     def _must_stay_private(self, paths: overlays.LayerPaths) -> bool:
         """Whether the job has removed a file that it locks, or has already written data to it."""
-        if not os.path.lexists(paths.visible):
+        if not os.path.lexists(paths.visible) or self.is_never_shared(paths.visible):
             return True
         if not os.path.isfile(paths.upper) or shared_files.is_shared(paths):
             return False
@@ -314,7 +319,7 @@ class SharingHook:
 
     def _is_real_file(self, paths: overlays.LayerPaths) -> bool:
         """Whether the view shows the real regular file, directly or because it is shared."""
-        is_hidden = self.is_private(paths) and not shared_files.is_shared(paths)
+        is_hidden = not (self._may_share(paths) or shared_files.is_shared(paths))
         return not is_hidden and os.path.isfile(paths.lower) and not os.path.islink(paths.lower)
 
     def _on_rename(self, event: FileEvent) -> None:
@@ -334,7 +339,7 @@ class SharingHook:
         self, source: overlays.LayerPaths, target: overlays.LayerPaths
     ) -> bool:
         """Whether the file is shared, or is renamed under a lock, so that others must see it."""
-        if os.path.isdir(target.visible):
+        if os.path.isdir(target.visible) or self.is_never_shared(target.visible):
             return False
         if not self._holds_lock():
             return shared_files.is_shared(source) and self._is_real_file(source)

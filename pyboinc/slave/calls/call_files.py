@@ -9,12 +9,15 @@ on which others share its job.
 
 from __future__ import annotations
 
+import json
 import os
+from itertools import chain
 from typing import Any, Collection, Iterable, Mapping, Sequence, Tuple
 
 from pyboinc.codec.output_files import MAX_FILES
 from pyboinc.errors import EncodeError
 from pyboinc.slave.files import read_bytes
+from pyboinc.slave.files_left import is_log_file
 from pyboinc.slave.output_files import find_written, is_declared, require_closed
 
 from .portable_paths import relative_name
@@ -114,6 +117,16 @@ class CallFiles:
         self._count += len(found)
         self._bytes += size
         return True
+
+    def names_containing(self, directory: str) -> set[str]:
+        """Return the collected files that contain the path of *directory*, except logs."""
+        paths = directory, os.path.realpath(directory)
+        spellings = {os.fsencode(text) for path in paths for text in (path, json.dumps(path)[1:-1])}
+        return {
+            name
+            for _, name, content in chain.from_iterable(self.by_call.values())
+            if any(spelling in content for spelling in spellings) and not is_log_file(name)
+        }
 
     @property
     def may_outgrow(self) -> bool:

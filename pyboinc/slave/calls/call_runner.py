@@ -118,7 +118,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
             may_outgrow = files.may_outgrow or results.may_outgrow(job.max_output)
             if watch.end_call() or may_outgrow or files.has_taken_input or not is_clean:
                 break  # the submitting program puts the remaining calls into new jobs
-    unsent.report().write()
+    unsent.report()._replace(with_host_paths=files.names_containing(program.root)).write()
     report_files_left(written.names())
     return (*results.output(), files.by_call) if files.by_call else results.output()
 
