@@ -33,6 +33,7 @@ from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
 from pyboinc.executor import simulation_hooks, trial_files
 from pyboinc.executor.archive_for_volunteers import Needs, PreparedJob, VolunteerArchive
+from pyboinc.executor.archive_updates import ArchiveUpdates
 from pyboinc.executor.call_reads import (
     ARGUMENTS,
     MISSING,
@@ -42,9 +43,8 @@ from pyboinc.executor.call_reads import (
     inputs_to_send,
     split_writes,
     state_of,
-    without_command_directories,
 )
-from pyboinc.executor.earlier_results import EarlierResults, StoredArchive
+from pyboinc.executor.earlier_results import StoredArchive
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.host_reports import HostReports
 from pyboinc.executor.include_matches import IncludeMatches
@@ -53,13 +53,11 @@ from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.output_directories import OutputDirectories, next_moment
 from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
-from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.executor.trial_files import FileDifferences
 from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.jobdir.paths import JobPaths
-from pyboinc.jobdir.spool import SpooledCall as SpooledJob
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.messages.formatting import Alert, Remark, shorten_list
@@ -74,9 +72,6 @@ from pyboinc.slave.file_report import FileReport
 
 _SAMPLE_SECONDS = 2.0
 """The time budget for trying further calls after the first."""
-
-_MAX_ADDED_BYTES = 1 << 20
-"""New files go with each job up to this total, since a new archive costs a trial and a download."""
 
 _MAX_SAMPLE_SIZE = 32
 _MAX_REPEATS = 8
@@ -105,6 +100,12 @@ class ArchiveBuilder:
     @cached_property
     def reports(self) -> HostReports:
         return HostReports(self.function)
+
+    @cached_property
+    def updates(self) -> ArchiveUpdates:
+        return ArchiveUpdates(
+            self.function, self.settings, self._included, self.reports, self._written_by_trials
+        )
 
     @cached_property
     def _included(self) -> IncludeMatches:
@@ -191,7 +192,7 @@ class ArchiveBuilder:
                 problem = self._with_unsent_inputs(problem, archive, sample, sample_trials.local)
         replaced = find_replaced(imported_values, trials.remote.imports)
         if problem:
-            if _starts_program(needs):
+            if needs.starts_program:
                 problem += (
                     "\nIt starts a program or copies the environment, which is not sent: name the "
                     "variables that it needs with --send-env"
@@ -218,7 +219,7 @@ class ArchiveBuilder:
             disk.publish(path, "\n".join(replaced).encode())
         notes = [*archive.bundle.notes, *self._notes(trials), *about_files]
         notes += map(_explain_replaced, replaced)
-        if needs.outputs and _starts_program(needs) and len(other_calls) > len(sample) + 1:
+        if needs.outputs and needs.starts_program and len(other_calls) > len(sample) + 1:
             notes.append(
                 Remark(
                     f"{self.function.name}() starts a program, whose files cannot be observed on "
@@ -245,7 +246,7 @@ class ArchiveBuilder:
             ", which would not be sent; pass each call the paths of its files, or name the files "
             "of all calls with include=[...]"
         )
-        path = self._path_of(unsent[0])
+        path = self.function.program.path_of(unsent[0])
         if matches_outputs(path, packing.output_roots(self.function), self.settings.outputs):
             advice += "; if the calls only overwrite an earlier run's files, delete those instead"
         return f"{problem}\nA possible cause: {advice}" if problem else advice
@@ -335,107 +336,6 @@ class ArchiveBuilder:
             bundle = replace(bundle, notes=tuple(map(_explain_replaced, replaced)))
         return VolunteerArchive(self.function, revision, needs, bundle)
 
-    def lacks_returned_files(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
-    ) -> bool:
-        """Whether *calls* may need files that were returned after *archive* was made."""
-        returned_count = max(call.returned_before for call in calls)
-        if returned_count <= archive.returned_count:
-            return False
-        archive.returned_count = returned_count
-        directory = self.function.program.job_directory
-        # A file that has changed is sent with each job, so only listings matter.  A later call may
-        # use another pattern than the first one, which only a new trial can show.
-        has_new_listing = any(
-            dependency_of(name).kind is DependencyKind.PATTERN
-            or (state_of(name, directory) != state and not Path(directory, name).is_file())
-            for name, state in archive.needs.reads.items()
-        )
-        return has_new_listing or not {*self._included.search()} <= {*archive.needs.included_files}
-
-    def follow_files(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> bool:
-        """Let the jobs of *archive* have the included files that the program has added since.
-
-        Return False if *calls* need a new archive instead.
-        """
-        submitted_at = max(call.submitted_at for call in calls)
-        if submitted_at < archive.checked_at:
-            return True
-        moment = next_moment()
-        try:
-            included = self._included.for_call(submitted_at)
-        except ConfigurationError:
-            return False  # building an archive reports that
-        added = {
-            name
-            for name in included - archive.files - self.function.program.sources.keys()
-            if self._path_of(name) not in self._written_by_trials
-            and self._path_of(name) not in RETURNED_PATHS  # see `lacks_returned_files`
-        }
-        if self._has_removed_file(archive) or (added and not self._can_add(archive, added)):
-            return False
-        archive.added_files = added
-        archive.checked_at = moment
-        return True
-
-    def _has_removed_file(self, archive: VolunteerArchive) -> bool:
-        # An argument of earlier calls is no concern of later ones, unless they get it anyway.
-        common = {*archive.needs.included_files, *(archive.inherited or Needs()).reads}
-        arguments = self.function.encoder.use_counts
-        paths = {name: self._path_of(name) for name in archive.files}
-        return any(
-            path not in arguments or name in common
-            for name, path in paths.items()
-            if not os.path.isfile(path) and path not in self._written_by_trials
-        )
-
-    def _can_add(self, archive: VolunteerArchive, names: set[str]) -> bool:
-        paths = [Path(self._path_of(name)) for name in names]
-        # Only an archive records which files are executable, and what the first call's searches
-        # have found.  A later run could not reuse results whose archive has outdated searches.
-        searches = {
-            name: state
-            for name, state in without_command_directories(archive.needs.reads).items()
-            if name not in archive.files
-        }
-        return (
-            sum(map(disk.size_of, paths)) <= _MAX_ADDED_BYTES
-            and not any(os.access(path, os.X_OK) for path in paths)
-            and not first_change(searches, self.function.program.job_directory, {})
-        )
-
-    def has_new_included_files(
-        self, job: SpooledJob, needs: Needs, call: VolunteerCall, earlier: EarlierResults
-    ) -> bool:
-        """Whether *call* would now get included files that its earlier *job* did not."""
-        try:
-            included = self._included.for_call(call.submitted_at)
-        except ConfigurationError:
-            return False  # building an archive reports that
-        roots = packing.output_roots(self.function)
-        has_lacked = self.reports.may_have_lacked_files(job.bundle)
-        # A resumed run continues as the last one would have.  A new run starts with the files that
-        # the last one has left, and nothing shows whether a subprocess would now find them.
-        may_find_later_files = _starts_program(needs) and earlier.has_last_run_finished
-
-        def is_new_input(name: str) -> bool:
-            path = self._path_of(name)
-            if not matches_outputs(path, roots, self.settings.outputs):
-                # A first `include` is usually for calls that have failed, and affects no others.
-                if has_lacked or not needs.included_files:
-                    return has_lacked
-                is_later = earlier.was_for_other_calls(name, job, self.function.version)
-                return may_find_later_files or not is_later
-            # Cached results arrive early, so an older job may have run beside this one.
-            return RETURNED_PATHS.is_among_first(call.returned_before, path) and (
-                has_lacked or RETURNED_PATHS.first_job_of(path) > job.sequence
-            )
-
-        return any(map(is_new_input, included - needs.reads.keys()))
-
-    def _path_of(self, name: str) -> str:
-        return os.path.join(self.function.program.job_directory, name)
-
     def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> PreparedJob:
         """Return the stored archive and the input of a job.  Unlike a trial, it may stop early."""
         limit = overrun_seconds(self.settings, calls, self.call_time.seconds)
@@ -489,7 +389,7 @@ class ArchiveBuilder:
         outputs = list(self.settings.outputs)
         roots = packing.output_roots(self.function)
         for name in trial_files.overwritten_unread(self.function, local.output):
-            if matches_outputs(self._path_of(name), roots, outputs):
+            if matches_outputs(self.function.program.path_of(name), roots, outputs):
                 reads.pop(name, None)
         named_reads = (path for name, path in named_files.items() if name in reads)
         needs = Needs(
@@ -524,9 +424,13 @@ class ArchiveBuilder:
             name: state
             for name, state in inherited.reads.items()
             if dependency_of(name).kind is DependencyKind.VARIABLE
-            or os.path.isfile(self._path_of(name))
+            or os.path.isfile(self.function.program.path_of(name))
         }
-        folders = {name for name in inherited.output_folders if os.path.isdir(self._path_of(name))}
+        folders = {
+            name
+            for name in inherited.output_folders
+            if os.path.isdir(self.function.program.path_of(name))
+        }
         return replace(
             needs,
             reads=reads | needs.reads,
@@ -591,7 +495,9 @@ class ArchiveBuilder:
 
     def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
         trial = self.launcher.run_in_fork([call.local_call for call in calls])
-        self._written_by_trials.update(map(self._path_of, trial_files.real_writes(trial.output)))
+        self._written_by_trials.update(
+            map(self.function.program.path_of, trial_files.real_writes(trial.output))
+        )
         if self.settings.outputs:
             TrialWrites(self.function.program.job_directory).add(self._written_by_trials)
         if self.settings.backend != "simulated":  # a simulation must not depend on real time
@@ -675,11 +581,6 @@ class ArchiveBuilder:
             )
         if explanation := explain_shared_object(self.function.unsent_values()):
             yield explanation
-
-
-def _starts_program(needs: Needs) -> bool:
-    """Whether the first call has passed on its whole environment, as to a subprocess."""
-    return DependencyKind.INHERITED_VARIABLE.name_of(ALL_VARIABLES) in needs.reads
 
 
 def _explain_replaced(name: str) -> str:

@@ -48,7 +48,7 @@ from pyboinc.archive.job_kind import JobKind
 from pyboinc.archive.zip_writer import uncompressed_zip
 from pyboinc.config.limits import format_size
 from pyboinc.credentials import environment, hide_environment, kind_of_named_value, redact
-from pyboinc.executor.call_reads import Reads, state_of, variables_read_by_name
+from pyboinc.executor.call_reads import DependencyKind, Reads, state_of, variables_read_by_name
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
 from pyboinc.executor.returned_paths import RETURNED_PATHS
@@ -58,6 +58,7 @@ from pyboinc.master.caller import program_arguments
 from pyboinc.master.slave_archives import credentials_in_large_files
 from pyboinc.messages.formatting import Remark, shell_quote, shorten_list
 from pyboinc.messages.log import replace_in_log
+from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.slave import calls as layout
 from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments, matches_outputs
 from pyboinc.slave.calls.call_runner import FILE_PREFIX, LARGE_FILE_PREFIX
@@ -105,6 +106,11 @@ class Needs:
 
     If it did not, such files are taken to be what earlier runs have left, and are not sent.
     """
+
+    @property
+    def starts_program(self) -> bool:
+        """Whether the first call has passed on its whole environment, as to a subprocess."""
+        return DependencyKind.INHERITED_VARIABLE.name_of(ALL_VARIABLES) in self.reads
 
     def sends_named_file(self, path: str, roots: Iterable[str]) -> bool:
         """Whether a file goes with the calls that name it; *roots* are those of ``outputs``."""

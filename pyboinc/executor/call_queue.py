@@ -195,7 +195,7 @@ class VolunteerCallQueue(CallQueue):
         return path in self._builder.function.encoder.use_counts
 
     def has_new_included_files(self, job: SpooledJob, needs: Needs, call: PoolCall) -> bool:
-        return self._builder.has_new_included_files(
+        return self._builder.updates.has_new_included_files(
             job, needs, cast(VolunteerCall, call), self._earlier
         )
 
@@ -226,7 +226,7 @@ class VolunteerCallQueue(CallQueue):
         # This raises if the calls contain a password or another credential that must not be sent.
         self._builder.store.guard.check([*self._builder.function.credentials_in_calls.values()])
         needed = self._shared_values(calls, MAX_ARCHIVE_BYTES)
-        lacks_files = self._builder.lacks_returned_files
+        lacks_files = self._builder.updates.lacks_returned_files
         outdated = [archive for archive in self._archives if lacks_files(archive, calls)]
         self._archives = [archive for archive in self._archives if archive not in outdated]
         for archive in self._archives:
@@ -242,7 +242,7 @@ class VolunteerCallQueue(CallQueue):
         self, archive: VolunteerArchive, needed: dict[str, bytes], calls: Sequence[VolunteerCall]
     ) -> VolunteerArchive:
         """Return *archive*, or its replacement if the program has added or removed files."""
-        if not self._follows_files or self._builder.follow_files(archive, calls):
+        if not self._follows_files or self._builder.updates.follow_files(archive, calls):
             return archive
         try:
             replacement = self._add_archive(needed, calls, replaced=archive)

@@ -177,6 +177,10 @@ class ImportedFiles:
                 elif path not in roots and is_users_file(path):
                     pending.append(path)
 
+    def path_of(self, name: str) -> str:
+        """Return the absolute path for a result of :meth:`recorded_name`."""
+        return os.path.join(self.job_directory, name)
+
     def recorded_name(self, path: str) -> str:
         """Return *path* as a call's dependencies name it: relative if in the job directory."""
         return path.removeprefix(os.path.join(self.job_directory, ""))
