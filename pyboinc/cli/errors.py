@@ -46,6 +46,7 @@ class BatchErrors(NamedTuple):
     """Failed attempts at jobs that are still being retried."""
     retried: list[Failure] | None
     """Failed attempts at jobs that succeeded later; None unless the user asked for them."""
+    is_project_unavailable: bool
 
 
 @click.command(short_help="Show why jobs failed, grouped by cause.")
@@ -84,16 +85,19 @@ def _collect_errors(batch: StoredBatch, show_all: bool) -> BatchErrors:
     retried: list[Failure] = []
     finished = {outcome.sequence for outcome in batch.directory.outcomes()}
     is_complete = len(finished) >= batch.journal.job_count
+    is_unavailable = False
     if show_all or not is_complete:  # otherwise there is no need to contact the project
         failed_names = {failure.name for failure in reports.values()}
-        for name, attempts in batch.ask_project(lambda backend: backend.retried()) or ():
+        jobs = batch.ask_project(lambda backend: backend.retried())
+        is_unavailable = jobs is None and batch.record.batch is not None
+        for name, attempts in jobs or ():
             sequence = int(name.rpartition("_")[2])  # a name is BATCH_SEQUENCE
             call = batch.call_of(sequence)
             # `call` is None for a job that an edited program no longer asks for.
             if call is not None and name not in failed_names:
                 category = retried if sequence in finished else under_way
                 category.extend(failures_before_success(call, name, attempts))
-    return BatchErrors(failed, raised, under_way, retried if show_all else None)
+    return BatchErrors(failed, raised, under_way, retried if show_all else None, is_unavailable)
 
 
 def _call_keys(batch: StoredBatch, sequence: int) -> dict[int, bytes]:
@@ -188,6 +192,8 @@ def _paragraphs(batch: StoredBatch, errors: BatchErrors) -> Iterator[str]:
     if errors.retried:
         yield f"{pluralize(len(errors.retried), 'error was', 'errors were')} fixed by a retry."
         yield from causes(errors.retried)
+    elif errors.is_project_unavailable:
+        yield "Retries are not shown, because the project is unavailable."
     elif errors.retried is not None:
         yield "No finished job needed a retry after an error."
     survived = [*errors.under_way, *(errors.retried or ())]

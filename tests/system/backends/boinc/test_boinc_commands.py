@@ -73,6 +73,7 @@ def test_commands_show_local_state_if_project_is_missing(workdir: WorkdirWithout
         assert run.stderr.count(f"{root} is not a BOINC project") == 1
         assert "showing only what is in the job directory" in run.stderr
     assert [run.code for run in runs] == [1, 1, 0]
+    assert "Retries are not shown" in runs[1].stdout
 
 
 @pytest.mark.unmeasured
