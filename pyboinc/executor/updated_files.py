@@ -96,12 +96,12 @@ class UpdatedFiles:
         paths_by_function: dict[str, set[str]] = defaultdict(set)
         for write in self._load_writes():
             by_path[write.path].append(write)
-            if write.is_certain:
-                paths_by_function[write.function].add(write.path)
-        per_file = {function for function, paths in paths_by_function.items() if len(paths) > 1}
-        return {
-            path: chains for path in by_path if (chains := _find_chains(by_path[path], per_file))
-        }
+            paths_by_function[write.function].add(write.path)
+        chains = {}
+        for path, writes in by_path.items():
+            is_only_file = len(paths_by_function[writes[0].function]) == 1
+            chains[path] = _find_chains(writes, is_only_file)
+        return chains
 
     def find_outdated(self, call: Call, paths: Iterable[str], is_finished: bool) -> str | None:
         """Return one of the *paths* that *call* has written, if the call must be recomputed."""
@@ -129,13 +129,13 @@ class UpdatedFiles:
         return next(filter(self._stale_updates.get, updated), None)
 
 
-def _find_chains(writes: Sequence[FileWrite], per_file: set[str]) -> list[_Chain]:
-    """*per_file* are the functions that write several files, unlike one that sorts a table."""
+def _find_chains(writes: Sequence[FileWrite], is_only_file: bool) -> list[_Chain]:
+    """*is_only_file* means that the first function writes no other file, as with a table."""
     if all(write.kind is WriteKind.APPEND for write in writes):
         return []
     stages = [list(group) for _, group in groupby(writes, lambda write: write.function)]
     if any(
-        _is_shared(stage, [write for write in next_stage if write.function in per_file])
+        _is_shared(stage, [] if is_only_file else next_stage)
         for stage, next_stage in pairwise([*stages, []])
         if stage[0].function == writes[0].function
     ):

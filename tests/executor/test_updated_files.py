@@ -241,3 +241,13 @@ def test_undone_edit_restores_a_file_that_an_overlapping_call_was_credited_with(
         assert run.stdout == f"{['a', text]}\n", run.stderr
         for pipe in ("before", "after"):
             (tmp_path / pipe).unlink(missing_ok=True)
+
+
+def test_update_of_one_of_the_files_that_c_code_has_written_outdates_its_writers():
+    writes = [
+        FileWrite(path, (number, 0), "simulate", bytes([number]), WriteKind.UPDATE, False)
+        for number in range(2)
+        for path in "ab"
+    ]
+    writes.append(FileWrite("a", (2, 0), "scale", b"", WriteKind.UPDATE))
+    assert UpdatedFiles(lambda: writes).find_outdated((0, 0), ["a"], is_finished=True) == "a"
