@@ -54,10 +54,10 @@ from pyboinc.executor.output_directories import OutputDirectories, next_moment
 from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
 from pyboinc.executor.trial_files import FileDifferences
-from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
 from pyboinc.messages.formatting import Alert, Remark, shorten_list
@@ -84,13 +84,15 @@ class ArchiveBuilder:
 
     *store* is the master's object that records calls.  Only two of its parts are used: ``guard``,
     which refuses credentials, and ``classes``, the classes that outputs may contain.  *launcher*
-    runs the trials, and their durations are recorded in *call_time*.
+    runs the trials, and their durations are recorded in *call_time*.  The real files that they
+    write are recorded in *writers*.
     """
 
     function: FunctionForVolunteers
     settings: Settings
     store: CallRegistrar
     launcher: TrialLauncher
+    writers: TextLog
     call_time: CallTime = field(default_factory=CallTime)
     _has_warned_of_other_bytes: bool = field(default=False, init=False)
     _has_told_of_initializer: bool = field(default=False, init=False)
@@ -99,7 +101,7 @@ class ArchiveBuilder:
 
     @cached_property
     def reports(self) -> HostReports:
-        return HostReports(self.function)
+        return HostReports(self.function, self.writers)
 
     @cached_property
     def updates(self) -> ArchiveUpdates:
@@ -495,11 +497,10 @@ class ArchiveBuilder:
 
     def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
         trial = self.launcher.run_in_fork([call.local_call for call in calls])
-        self._written_by_trials.update(
-            map(self.function.program.path_of, trial_files.real_writes(trial.output))
-        )
-        if self.settings.outputs:
-            TrialWrites(self.function.program.job_directory).add(self._written_by_trials)
+        for path in map(self.function.program.path_of, trial_files.real_writes(trial.output)):
+            self._written_by_trials.add(path)
+            if self.settings.outputs:
+                self.writers.set(path, self.function.name)
         if self.settings.backend != "simulated":  # a simulation must not depend on real time
             self.call_time.record(max(1, len(trial.output.results)), trial.seconds)
         return trial

@@ -43,7 +43,7 @@ class ArchiveUpdates:
     settings: Settings
     included: IncludeMatches
     reports: HostReports
-    written_by_trials: Set[str]
+    written_by_trials: Set[str]  # the builder keeps adding to it
 
     def lacks_returned_files(
         self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]

@@ -35,6 +35,7 @@ class CheckedFiles(NamedTuple):
             contents[path] = {sha256(content).hexdigest(), content_hash(content).hexdigest()}
         for name, state in output.real_writes(position).items():
             contents[os.path.join(job_directory, dependency_of(name).subject)] = {state}
+        # The roots of private files are numbered the other way round.
         for change in output.private_writes(position):
             path = os.path.join(working if change.root else job_directory, change.name)
             is_whole = change.kind == "file" and change.offset <= 0

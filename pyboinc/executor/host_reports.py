@@ -19,7 +19,7 @@ from pyboinc.executor.archive_for_volunteers import Needs, output_roots
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.executor.trial_writes import TrialWrites
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.formatting import Alert, excerpt_line, shorten_list
 from pyboinc.os_support import disk
 from pyboinc.slave.calls.call_files import matches_outputs
@@ -34,8 +34,9 @@ _MAX_WARNING_CHARACTERS = 400
 class HostReports:
     """The warnings about the jobs of *function*.  Each kind of warning is given once."""
 
-    def __init__(self, function: FunctionForVolunteers) -> None:
+    def __init__(self, function: FunctionForVolunteers, writers: TextLog) -> None:
         self._function = function
+        self._writers = writers
         self._kinds_given: set[str] = set()
 
     def stored(self, archive: str) -> list[str]:
@@ -141,15 +142,15 @@ class HostReports:
         on_host = [path for path in named if needs.sends_named_file(path, roots)]
         on_host += [*needs.reads, *needs.output_folders, *returned]
         returned_before = max(call.returned_before for call in calls)
-        written_by_trials = TrialWrites(program.job_directory)
 
         def is_input(path: str) -> bool:
             if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
                 return RETURNED_PATHS.is_among_first(returned_before, path)
             if not matches_outputs(path, roots, needs.outputs):
                 return True
-            # A widened pattern would match the outputs of any earlier run.
-            return "searched" not in report.widened and path not in written_by_trials
+            is_own_output = self._writers.get(path) == self._function.name
+            # A widened pattern is likely to match the outputs of other functions.
+            return not is_own_output and "searched" not in report.widened
 
         directories = program.job_directory, program.working_directory
         lacked = find_missed_files(directories, patterns, on_host, is_input)

@@ -3,7 +3,7 @@
 A job reports the names and patterns for which it has searched (``slave/file_report.py``).  Its
 archive lists the user's files as they were then.  A match that is not in that list is new.  If the
 report or the list had to be shortened, a match proves nothing, and only leads to a note.  Nor does
-a file that matches the setting ``outputs``, since a local call may have written it.
+a file that matches the setting ``outputs``, since it may be the result of another program.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from pyboinc.analysis.missed_files import find_missed_files, with_directories
-from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.text_log import TextLog
@@ -35,7 +34,7 @@ class HostSearches:
     def __init__(self, directory: JobDirectory) -> None:
         self._root = str(directory.path)
         self._log = TextLog(directory.paths.searches)
-        self._returned = TextLog(directory.paths.returned_files)
+        self._writers = directory.writers
         self._new_matches: dict[tuple[str, str], _NewMatches] = {}  # by archive and pattern
         self._old_files: dict[bytes, set[bytes]] = {}
         self.has_found_new_file = False
@@ -93,8 +92,7 @@ class HostSearches:
             return is_users_file(path) and not matches_outputs(path, roots, outputs)
 
         def is_unknown_output(path: str) -> bool:
-            was_returned = path in RETURNED_PATHS or self._returned.get(path)
-            return not was_returned and matches_outputs(path, roots, outputs)
+            return not self._writers.get(path) and matches_outputs(path, roots, outputs)
 
         possible_outputs = new_matches(is_unknown_output) if outputs else set()
         return _NewMatches(new_matches(is_input), possible_outputs)

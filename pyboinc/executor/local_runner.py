@@ -14,7 +14,7 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
@@ -43,7 +43,6 @@ from pyboinc.executor.program_calls import (
 from pyboinc.executor.worker_variables import WorkerVariables
 from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import is_users_module
-from pyboinc.slave.calls.call_files import matches_outputs
 from pyboinc.slave.calls.call_runner import CallInstance, calls_and_attachments, split_keys
 from pyboinc.slave.calls.random_generators import GeneratorAdapter, adapt, generators_in
 from pyboinc.slave.calls.random_streams import Streams, seed_for_call, state_digest
@@ -51,6 +50,9 @@ from pyboinc.worker.run_request import RunRequest
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
+
+_MAX_COPIED_BYTES = 64 << 20
+"""A trial would take long to copy a larger file, and hosts cannot change one anyway."""
 
 _MAX_SHOWN_BYTES = 1 << 14
 """When an output is too large and is saved to a file, a preview of the results takes its place,
@@ -398,15 +400,14 @@ class TrialRunner(LocalRunner):
     is_trial = True
     logs_calls = False
 
-    outputs: Sequence[str] = ()
-    """The setting of that name.  A host will change these files, so the trial must not."""
+    returns_files = False
+    """Whether hosts return the calls' changes to files, which a trial must then discard."""
 
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
         signal.signal(signal.SIGALRM, self._interrupt)
         signal.alarm(MAX_TRIAL_SECONDS)
-        if view:
-            roots = self.writable_directories
-            view.never_share(lambda path: matches_outputs(path, roots, self.outputs))
+        if view and self.returns_files:
+            view.copy_files_below(_MAX_COPIED_BYTES)
         plain_function, _, _ = split_callable(self.function)
         write_dependency_hashes(plain_function, self.initializer, job.slot)
         return super().run_job(job, view, instance)

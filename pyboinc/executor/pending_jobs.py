@@ -50,6 +50,7 @@ from pyboinc.executor.private_files.own_files import Change
 from pyboinc.executor.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.program_calls import CallRecord, PoolCall
 from pyboinc.executor.returned_files import ReturnedFiles
+from pyboinc.executor.updated_files import paths_written
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
 from pyboinc.master.batch import MasterBatch
@@ -98,9 +99,8 @@ class PendingJobs:
         """The jobs that this run had used before its pool got a new master."""
         self._batch = batch
         self._directory = directory = batch.directory
-        self._files = ChangeApplier(
-            writable_directories(directory.path), directory.state / WRITTEN_BY_EXECUTORS_FILE
-        )
+        self._roots = writable_directories(directory.path)
+        self._files = ChangeApplier(self._roots, directory.state / WRITTEN_BY_EXECUTORS_FILE)
         self._returned_files = ReturnedFiles(directory, batch.warn_once)
         self._problems_with_files: dict[int, str | None] = {}  # by job, until new calls arrive
         self._scratch = directory.state / SCRATCH_DIRECTORY
@@ -486,6 +486,9 @@ class PendingJobs:
         else:
             if not call.is_reused:
                 self._warn_of_repeated_update(queue, output, position)
+            if self._batch.settings.outputs:
+                for path in paths_written(output, position, self._roots):
+                    self._directory.writers.set(path, queue.name)
             if output.records:
                 _show_printed(output.records[position], call.is_reused)
             if position in output.exceptions:

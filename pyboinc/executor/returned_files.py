@@ -27,7 +27,6 @@ from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.earlier_results import read_archive
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.output_files import has_content, write_copy
 from pyboinc.jobdir.text_log import TextLog
@@ -39,6 +38,8 @@ from pyboinc.slave import MAX_OUTPUT
 from pyboinc.slave.calls.call_files import ReturnedFile
 from pyboinc.slave.calls.portable_paths import absolute_path
 from pyboinc.slave.output_files import is_declared, parts_of
+
+_ADVICE = "write it under another name, or remove it if an earlier run has left it"
 
 
 class ReturnedFiles:
@@ -113,19 +114,16 @@ class ReturnedFiles:
             return None
         if not has_content(path, content):
             return reason
-        if str(path) not in TrialWrites(str(self._directory.path)):
+        if not self._directory.writers.get(str(path)):
             self._protected.add(path)
         return None
 
     def _reason_to_protect(self, path: Path, is_sent: bool) -> str | None:
         if is_program(path):
-            return "would replace a program"
+            return f"would replace a program; {_ADVICE}"
         read_by_program = PROGRAM_READS.names[ReadKind.CONTENT]
         if is_sent or str(path) in self._read_by_calls or str(path) in read_by_program:
-            return (
-                "would replace an input of the program; write it under another name, or remove it "
-                "if an earlier run has left it"
-            )
+            return f"would replace an input of the program; {_ADVICE}"
         return None
 
     def _has_only_returned_files(self, path: Path) -> bool:
@@ -179,6 +177,7 @@ class ReturnedFiles:
             RETURNED_PATHS.add(str(path), sequence)
             if path not in self._protected:
                 self._digests.set(str(path), sha256(content).hexdigest())
+                self._directory.writers.set(str(path), queue.name)
 
     def _was_sent(self, path: Path, sent: Reads) -> bool:
         """Whether a job has got the latest version of *path* that any call has returned."""

@@ -52,6 +52,7 @@ from pyboinc.jobdir.outcomes import ERROR, OUTPUT, OutcomeDirectories, OutcomeFi
 from pyboinc.jobdir.quarantine import Quarantine
 from pyboinc.jobdir.run_record import EXECUTOR_ORIGIN, FORMAT, RunRecord, check_format, parse_record
 from pyboinc.jobdir.spool import Spool
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.formatting import printable
 from pyboinc.os_support import disk
 
@@ -93,6 +94,9 @@ class JobDirectory(OutcomeDirectories):
         self.checkpoint = self.paths.checkpoint
         self.archives = ArchiveStore(self.paths.archives)
         self.large_files = LargeFileStore(self.paths.large_files)
+        #: by absolute path, the pool's function that has last written a file: on a host, in a local
+        #: call or in a trial.  It is kept only with the setting ``outputs``.
+        self.writers = TextLog(self.paths.writers)
         #: the number of jobs that ``pyboinc_checkpoint`` stated when :meth:`load` read it
         self.jobs_made = 0
         #: whether this process created ``.pyboinc``

@@ -56,8 +56,8 @@ class JobPaths:
         self.returned_files = state / "returned"
         #: the log of the jobs whose returned files have created each file or directory
         self.creators = state / "creators"
-        #: the log of the real files that a pool's trials have written
-        self.trial_writes = state / "trial_writes"
+        #: the log of the functions that have written a pool's output files
+        self.writers = state / "writers"
         #: copies of the files that returned files have replaced
         self.replaced_files = state / "replaced"
         #: the log of the names and patterns for which jobs have searched on their hosts

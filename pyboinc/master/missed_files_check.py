@@ -48,7 +48,7 @@ class MissedFilesCheck:
             return
         digest, patterns = json.loads(searches)
         if missed := self._files_missed(file, digest, patterns):
-            self._warn(file, excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN)))
+            self._warn(file, missed, self._directory.archives.listed_files(digest).outputs)
 
     def _describe_searches(self, file: OutcomeFile, job: Job) -> str:
         """Return a job's archive and patterns as JSON; "" if it has reported no search."""
@@ -74,11 +74,11 @@ class MissedFilesCheck:
         listed = self._directory.archives.listed_files(digest)
         matches: set[str] = set()
         for pattern in patterns:
-            with_outputs = self._search(pattern, ())
-            inputs = self._search(pattern, tuple(listed.outputs))
+            all_files = self._search(pattern, excluded=())
+            inputs = self._search(pattern, excluded=tuple(listed.outputs))
             # If a job lists its own files, those here are likely to be a handler's copies.
-            counts_outputs = with_outputs != inputs and not self._has_returned(file, pattern)
-            matches |= with_outputs if counts_outputs else inputs
+            counts_outputs = all_files != inputs and not self._has_returned(file, pattern)
+            matches |= all_files if counts_outputs else inputs
         path = self._directory.bundle_path(digest)
         if not (matches and is_zipfile(path)):  # a replay does not need the archive
             return []
@@ -92,7 +92,7 @@ class MissedFilesCheck:
         unpacked = str(self._directory.paths.output_files / file.job_name)
         return bool(find_missed_files([unpacked], [pattern], (), paths.__contains__))
 
-    def _search(self, pattern: str, outputs: tuple[str, ...]) -> set[str]:
+    def _search(self, pattern: str, excluded: tuple[str, ...]) -> set[str]:
         """Return the user's data files that match, as they were after the latest call was made."""
         if self._calls_at_search != len(self._directory.spool):
             self._calls_at_search = len(self._directory.spool)
@@ -100,9 +100,9 @@ class MissedFilesCheck:
         root = str(self._directory.path)
 
         def is_input(path: str) -> bool:
-            return not is_declared(os.path.relpath(path, root), outputs)
+            return not is_declared(os.path.relpath(path, root), excluded)
 
-        key = pattern, outputs
+        key = pattern, excluded
         if key not in self._matches:
             self._matches[key] = set(find_missed_files([root], [pattern], (), is_input))
         return self._matches[key]
@@ -112,12 +112,14 @@ class MissedFilesCheck:
         listed = self._directory.archives.listed_files(digest)
         return bool(listed.large or listed.outputs)
 
-    def _warn(self, file: OutcomeFile, names: str) -> None:
+    def _warn(self, file: OutcomeFile, missed: Sequence[str], outputs: Sequence[str]) -> None:
         self._has_warned = True
         index = self._directory.program.call_of(file.sequence)
-        self._batch.warn_once(
-            Alert(
-                f"job {index} has searched for files, but did not get {names}, so its result may "
-                "be wrong; name all the files that a call needs in its include, and use --fresh"
-            )
+        names = excerpt_line(shorten_list(missed, _MAX_NAMES_SHOWN))
+        warning = (
+            f"job {index} has searched for files, but did not get {names}, so its result may "
+            "be wrong; name all the files that a call needs in its include, and use --fresh"
         )
+        if all(is_declared(name, outputs) for name in missed):
+            warning += "; if they are only copies of results, keep those in another directory"
+        self._batch.warn_once(Alert(warning))

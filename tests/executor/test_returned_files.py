@@ -18,7 +18,6 @@ from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.job_output import unpack_output
 from pyboinc.executor.returned_files import ReturnedFiles
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.executor.trial_writes import TrialWrites
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
@@ -789,14 +788,32 @@ def test_host_cannot_replace_an_input_by_first_returning_it_unchanged(tmp_path, 
             each.receive(name)
 
 
-def test_file_that_a_trial_has_left_can_be_replaced_once_a_host_has_returned_it(tmp_path):
-    landing = Landing(tmp_path)
-    path = tmp_path / "input.txt"
-    path.write_text("round 1")
-    TrialWrites(str(tmp_path)).add([str(path)])
-    landing.receive("input.txt", b"round 1")
-    landing.receive("input.txt", b"round 2")
-    assert path.read_text() == "round 2"
+@pytest.mark.slow
+def test_hosts_replace_included_files_that_local_calls_wrote_first(tmp_path):
+    workdir = Workdir(tmp_path, {"fit.py": SECOND_STAGE_BUILDS_ITS_PATHS})
+    assert workdir.run(command=[sys.executable, "fit.py"]).code == 0
+    run(workdir, "fit.py", PYBOINC_FRESH="1")
+    edited = SECOND_STAGE_BUILDS_ITS_PATHS.replace("str(number)", "str(2 * number)")
+    (workdir / "fit.py").write_text(edited)
+    assert run(workdir, "fit.py").stdout == "['0', '2', '4']\n"
+
+
+@pytest.mark.slow
+def test_listing_does_not_lack_what_its_function_wrote_in_an_earlier_run(tmp_path):
+    body = "Path(f'{argument}.out').touch(); list(Path().glob('*.out'))"
+    workdir = script(tmp_path, body, "outputs=['*.out']")
+    for _ in range(2):
+        assert "lacked" not in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_trial_leaves_no_file_that_was_renamed_under_a_lock(tmp_path):
+    lock = "import fcntl; file = open('.lock', 'w'); fcntl.flock(file, fcntl.LOCK_EX)"
+    body = f"{lock}; Path('a.tmp').write_text('x'); os.replace('a.tmp', 'a.out')"
+    workdir = script(tmp_path, body, "outputs=['*.out']", "[0]")
+    run(workdir, "fit.py")
+    assert [path.name for path in tmp_path.glob("a.*")] == ["a.out"]
 
 
 UPDATES_IN_PLACE = """

@@ -163,9 +163,9 @@ class PrivateView:
         shared_files.open_through_links()
         sys.addaudithook(self._hook.on_audit_event)
 
-    def never_share(self, is_selected: Callable[[str], bool]) -> None:
-        """Keep the job's changes to the selected paths private, even in place or under a lock."""
-        self._hook.is_never_shared = is_selected
+    def copy_files_below(self, size: int) -> None:
+        """Keep the job's changes to smaller files private, even those in place or under a lock."""
+        self._hook.copy_limit = size
 
     def on_lookup(self, path: str) -> None:
         """Record that the job checks whether *path* exists; share the file if the job waits for it.

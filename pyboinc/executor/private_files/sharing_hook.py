@@ -65,7 +65,8 @@ class SharingHook:
         """The original size of each file that was opened for appending."""
         self.lock_warning = ""
         """Why a lock may not have its usual effect, as the end of a sentence about the calls."""
-        self.is_never_shared: Callable[[str], bool] = lambda path: False
+        self.copy_limit = 0
+        """Files of fewer bytes are never shared."""
         self._logs = logs
         self._uses = uses
         self._lock_files = lock_files
@@ -133,7 +134,15 @@ class SharingHook:
         return os.path.lexists(paths.upper)
 
     def _may_share(self, paths: overlays.LayerPaths) -> bool:
-        return not (self.is_private(paths) or self.is_never_shared(paths.visible))
+        return not (self.is_private(paths) or self._is_never_shared(paths))
+
+    def _is_never_shared(self, paths: overlays.LayerPaths) -> bool:
+        if not self.copy_limit:
+            return False
+        if not os.path.lexists(paths.lower):
+            return True
+        can_copy = os.path.isfile(paths.lower) and overlays.can_copy_up(paths.lower)
+        return can_copy and os.path.getsize(paths.lower) < self.copy_limit
 
     def share_removed_files(self) -> None:
         """Mark the real files that are gone as shared, so that their removal is not applied again.
@@ -224,7 +233,7 @@ class SharingHook:
                 shared_files.share(paths)
         elif is_real and not is_private and (is_in_place or not overlays.can_copy_up(paths.lower)):
             shared_files.share(paths)
-        elif self.has_locked and not self.is_never_shared(paths.visible):
+        elif self.has_locked and not self._is_never_shared(paths):
             self._written_between_locks.add(paths)
         elif flags & os.O_APPEND and paths.visible not in self.append_offsets:
             if not is_real:
@@ -304,7 +313,7 @@ class SharingHook:
 
     def _must_stay_private(self, paths: overlays.LayerPaths) -> bool:
         """Whether the job has removed a file that it locks, or has already written data to it."""
-        if not os.path.lexists(paths.visible) or self.is_never_shared(paths.visible):
+        if not os.path.lexists(paths.visible) or self._is_never_shared(paths):
             return True
         if not os.path.isfile(paths.upper) or shared_files.is_shared(paths):
             return False
@@ -339,7 +348,7 @@ class SharingHook:
         self, source: overlays.LayerPaths, target: overlays.LayerPaths
     ) -> bool:
         """Whether the file is shared, or is renamed under a lock, so that others must see it."""
-        if os.path.isdir(target.visible) or self.is_never_shared(target.visible):
+        if os.path.isdir(target.visible) or self._is_never_shared(target):
             return False
         if not self._holds_lock():
             return shared_files.is_shared(source) and self._is_real_file(source)
