@@ -96,6 +96,7 @@ class ArchiveBuilder:
     call_time: CallTime = field(default_factory=CallTime)
     _has_warned_of_other_bytes: bool = field(default=False, init=False)
     _has_told_of_initializer: bool = field(default=False, init=False)
+    _has_told_of_named_files: bool = field(default=False, init=False)
     # Without private files, a trial leaves its directories behind.  Its call must not find them.
     _written_by_trials: set[str] = field(default_factory=set, init=False)
 
@@ -165,7 +166,7 @@ class ArchiveBuilder:
         local = self._run_locally([first_call])
         if local.output.results:  # empty if the call was killed
             self.function.allow_classes_in(local.output.results[0])
-        for candidate in self._candidate_needs(first_call, local):
+        for candidate in self._candidate_needs(first_call, local, other_calls):
             needs = self._combined(candidate, inherited) if inherited else candidate
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
@@ -344,15 +345,31 @@ class ArchiveBuilder:
         job = self._prepare(archive, calls, limit)
         if job.bundle is not archive.bundle:
             self.store.archives.store(job.bundle)
+        if notes := [*self._notes_about_job(archive, calls)]:
+            return job._replace(bundle=replace(job.bundle, notes=(*job.bundle.notes, *notes)))
+        return job
+
+    def _notes_about_job(
+        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
+    ) -> Iterator[Remark]:
+        name = self.function.name
         may_need_note = self.function.has_initializer and not self._has_told_of_initializer
         if may_need_note and (changed := archive.changed_files()):
             self._has_told_of_initializer = True
-            note = Remark(
-                f"{min(changed)} has changed, and each job of {self.function.name}() "
+            yield Remark(
+                f"{min(changed)} has changed, and each job of {name}() "
                 "runs the initializer again; if that needs the earlier content, pass it in initargs"
             )
-            return job._replace(bundle=replace(job.bundle, notes=(*job.bundle.notes, note)))
-        return job
+        if archive.needs.sends_named_files or self._has_told_of_named_files:
+            return
+        program = self.function.program
+        named = {program.recorded_name(path) for call in calls for path in call.files}
+        if unsent := named - archive.files - archive.added_files - program.sources.keys():
+            self._has_told_of_named_files = True
+            yield Remark(
+                f"{name}() does not get the files that its arguments name, such as {min(unsent)}, "
+                "because no trial was seen to read one; if it needs them, use include=[...]"
+            )
 
     def _prepare_trial(
         self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
@@ -377,7 +394,9 @@ class ArchiveBuilder:
         """Run a sample of *calls* locally, only to measure how long a call takes."""
         self._run_locally(_sample(calls, len(calls)))
 
-    def _candidate_needs(self, first_call: VolunteerCall, local: Trial) -> Iterator[Needs]:
+    def _candidate_needs(
+        self, first_call: VolunteerCall, local: Trial, other_calls: Sequence[VolunteerCall]
+    ) -> Iterator[Needs]:
         """Yield growing guesses at what the archive must contain.
 
         The first guess is what the *local* trial was observed to read.  Each further guess adds
@@ -403,6 +422,10 @@ class ArchiveBuilder:
             sends_named_files=bool(outputs) or not named_files.keys().isdisjoint(reads),
             sends_arguments=ARGUMENTS in reads,
         )
+        # The first call's file may be missing, or that call may have skipped it.
+        with_files = (call for call in reversed(other_calls) if call.files)
+        if not needs.sends_named_files and (last := next(with_files, first_call)) is not first_call:
+            needs = replace(needs, sends_named_files=self._reads_named_file(last))
         yield needs
         if named_files and not needs.sends_named_files:  # a C library may have read them
             needs = replace(needs, sends_named_files=True)
@@ -419,6 +442,11 @@ class ArchiveBuilder:
         # volunteer's computer.  The file that it has open must then exist there.
         if self.function.unsent_variables and (opened := self._open_files()):
             yield replace(needs, reads=dict.fromkeys(opened, "") | needs.reads)
+
+    def _reads_named_file(self, call: VolunteerCall) -> bool:
+        names = set(map(self.function.program.recorded_name, call.files))
+        records = self._run_locally([call]).output.records
+        return any(names.intersection(inputs_to_send(record.reads)) for record in records)
 
     def _combined(self, needs: Needs, inherited: Needs) -> Needs:
         """Add to *needs* the *inherited* ones that still exist."""

@@ -75,3 +75,16 @@ def test_file_that_is_newer_than_the_archive_is_reported_if_a_call_misses_it(tmp
     with open(workdir / "fit.py", "a") as script:
         script.write("        Path('d.gain').touch(); pool.apply(call, [Path('d')])\n")
     assert "on a host that lacked d.gain" in run(workdir, "fit.py").stderr
+
+
+READS_IN_C = "__import__('ctypes').CDLL(None).open(bytes(path), 0) >= 0"
+
+
+@pytest.mark.linux
+def test_files_in_arguments_are_sent_even_if_that_of_the_first_call_is_missing(tmp_path):
+    assert run(program(tmp_path, READS_IN_C, "bc"), "fit.py").stdout == "[False, True, True]\n"
+
+
+def test_run_says_once_that_files_in_arguments_are_not_sent(tmp_path):
+    stderr = run(program(tmp_path, "path.stem", "abc"), "fit.py").stderr
+    assert stderr.count("does not get the files that its arguments name") == 1
