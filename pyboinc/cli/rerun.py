@@ -11,9 +11,11 @@ from pathlib import Path
 
 import click
 
+from pyboinc.archive.job_kind import JobKind
 from pyboinc.cli.options import JOB_DIRECTORY, echo
 from pyboinc.cli.stored_batch import StoredBatch, open_to_change
-from pyboinc.jobdir import ERROR, OutcomeFile, previous
+from pyboinc.executor.run_history import RunHistory
+from pyboinc.jobdir import ERROR, OUTPUT, OutcomeFile, previous
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.messages.formatting import pluralize
 
@@ -107,5 +109,8 @@ def _mark_for_rerun(
     if unwritten := jobs.intersection(batch.unwritten_failures):
         record.mark_for_rerun(ERROR, unwritten)
     batch.directory.save(record)
+    done = (batch.directory.spool.call(file.sequence) for file in outcomes if file.kind == OUTPUT)
+    if of_pools := [job.sequence for job in done if JobKind.of(job.slave).is_pool]:
+        RunHistory(batch.directory).record_rerun(of_pools)
     batch.directory.journal.forget(jobs)
     previous.move_outcomes(batch.directory.path, outcomes)

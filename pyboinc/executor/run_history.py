@@ -7,6 +7,8 @@ The history is a file of JSON lines, each with a list of ``[first, count]`` rang
 
     ["finished", [[0, 12]]]    a run has ended by itself, and was the first such run to use the jobs
     ["rejected", [[0, 12]]]    the results of these jobs must not be reused
+    ["rerun", [[3, 1]], 12]    these jobs are run again, and replace any other results of their
+                               calls among the first 12 jobs, such as that of a spot check
 
 Lines are only appended, so a program can add its line at exit, when it no longer holds the lock.
 """
@@ -37,6 +39,8 @@ class RunHistory:
         self.finished: dict[int, int] = {}
         """Maps each job of a finished run to the number of that run, which grows with time."""
         self.rejected: set[int] = set()
+        self.reruns: dict[int, int] = {}
+        """Maps each job that the user has rerun to the number of jobs at that time."""
         self._finished_by_this_run: set[int] = set()
         try:
             lines = self._path.read_bytes().splitlines()
@@ -46,9 +50,11 @@ class RunHistory:
                 disk.publish(self._path, lines[0], private=True)
         for number, line in enumerate(lines):
             with suppress(ValueError):  # a kill or a full disk may have left the line incomplete
-                kind, ranges = json.loads(line)
+                kind, ranges, *job_count = json.loads(line)
                 if kind == "rejected":
                     self.rejected.update(jobs_in(ranges))
+                elif kind == "rerun":
+                    self.reruns.update(dict.fromkeys(jobs_in(ranges), job_count[0]))
                 else:
                     self.finished = dict.fromkeys(jobs_in(ranges), number) | self.finished
 
@@ -75,6 +81,10 @@ class RunHistory:
             with disk.wrap_os_errors("append to", self._path):
                 self._append(_line("rejected", new_jobs))
 
+    def record_rerun(self, jobs: Iterable[int]) -> None:
+        with disk.wrap_os_errors("append to", self._path):
+            self._append(_line("rerun", jobs, len(self._directory.spool)))
+
     def _append(self, line: bytes) -> None:
         # The newline comes first, so that it also ends a line that was left incomplete.
         with open(self._path, "r+b", opener=_appending_opener) as file:
@@ -88,5 +98,5 @@ def _appending_opener(path: str, flags: int) -> int:
     return os.open(path, flags | os.O_APPEND)
 
 
-def _line(kind: str, jobs: Iterable[int]) -> bytes:
-    return json.dumps([kind, as_ranges(sorted(jobs))]).encode()
+def _line(kind: str, jobs: Iterable[int], *details: int) -> bytes:
+    return json.dumps([kind, as_ranges(sorted(jobs)), *details]).encode()

@@ -802,3 +802,14 @@ def test_call_that_waits_for_its_threads_is_reused(tmp_path: Path) -> None:
     )
     program.run()
     assert program.run() == ("1 2 3 4", "0")
+
+
+@pytest.mark.parametrize("job", ["1_0", "1_1"], ids=["original", "spot check"])
+def test_rerun_replaces_every_stored_result_of_a_call(tmp_path: Path, job: str) -> None:
+    program = Program(tmp_path, "def work(x): note(x); return hidden()\nrun(work, numbers)")
+    assert program.run("0") == program.run("0") == ("1", "0")
+    program.hide(2)
+    assert run_cli("rerun", job, program.workdir.path).exit_code == 0
+    printed, _computed = program.run("0", reuse="trust")
+    assert printed == "2"
+    assert program.run("0", reuse="trust") == ("2", "")
