@@ -18,6 +18,7 @@ from pyboinc.cli.lab_options import directory_argument, older_than_option, serve
 from pyboinc.cli.lab_versions import update_versions
 from pyboinc.cli.options import NEW_DIRECTORY, repair_dashes
 from pyboinc.messages.log import say
+from pyboinc.parsing.spelling import nearest
 
 _SERVER_SECTIONS = {EVERYDAY: ("serve", "hours", "while_in_use")}
 
@@ -40,7 +41,15 @@ class _LabGroup(click.Group):
                 return super().make_context(info_name, args, parent, **extra)
         elif wants_help or not words:
             return super().make_context(info_name, ["--help"] if words else [], parent, **extra)
-        return self.superseded.make_context(info_name, words, parent, **extra)
+        try:
+            return self.superseded.make_context(info_name, list(words), parent, **extra)
+        except click.UsageError as error:
+            is_unknown = words[0].isalpha() and not Path(words[0]).exists()
+            name = nearest(words[0], self.commands)
+            if is_unknown and name not in (None, words[0]):
+                message = f"{error.format_message()}\nDid you mean: pyboinc lab {name}"
+                raise click.UsageError(message, error.ctx) from None
+            raise
 
     def _is_subcommand(self, words: list[str]) -> bool:
         """Whether the first word is a subcommand, rather than a directory of the same name."""

@@ -112,7 +112,9 @@ def _bound_text(summary: Summary) -> str:
     if summary.mean("failed"):  # the bound is for a batch in which every job is done
         return text
     ratio = median_low(run.metrics["days"] / run.metrics["least_days"] for run in summary.runs)
-    return f"{text}; the batch takes {ratio:,.1f} times that" if math.isfinite(ratio) else text
+    if not math.isfinite(ratio):
+        return text
+    return f"{text}; a typical run takes {ratio:,.1f} times its own bound"
 
 
 def _local_time_text(*plans: Plan) -> str:

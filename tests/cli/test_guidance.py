@@ -98,6 +98,11 @@ def test_subcommand_without_a_directory_is_pointed_out(actions):
     assert "run: pyboinc lab status DIR" in run_cli("lab", "status").stderr
 
 
+def test_mistyped_subcommand_of_a_lab_gets_a_suggestion(actions):
+    result = run_cli("lab", "stauts", "d")
+    assert (result.exit_code, "Did you mean: pyboinc lab status" in result.stderr) == (2, True)
+
+
 def test_status_tells_of_old_inputs_that_came_from_another_program(tmp_path):
     master = "import subprocess" + MASTER.format("subprocess.getoutput('echo $$')")
     workdir = Workdir(tmp_path, {"app_master.py": master, "app_slave.py": SLAVE})
