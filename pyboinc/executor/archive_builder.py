@@ -60,7 +60,7 @@ from pyboinc.jobdir.paths import JobPaths
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
-from pyboinc.messages.formatting import Alert, Remark, shorten_list
+from pyboinc.messages.formatting import Remark, shorten_list
 from pyboinc.os_support import disk
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.reuse.record import EXISTS
@@ -94,7 +94,6 @@ class ArchiveBuilder:
     launcher: TrialLauncher
     writers: TextLog
     call_time: CallTime = field(default_factory=CallTime)
-    _has_warned_of_other_bytes: bool = field(default=False, init=False)
     _has_told_of_initializer: bool = field(default=False, init=False)
     _has_told_of_named_files: bool = field(default=False, init=False)
     # Without private files, a trial leaves its directories behind.  Its call must not find them.
@@ -266,14 +265,9 @@ class ArchiveBuilder:
                 "use a relative path, create its directory in the call, and name any files that "
                 "the call needs with include=[...]"
             )
-        if different and not self._has_warned_of_other_bytes:
-            self._has_warned_of_other_bytes = True
-            note = Alert(
-                f"{name}() writes other bytes to {shorten_list(different, _MAX_NAMES_SHOWN)} on a "
-                "host than here. If it lacks a file there, such as an earlier version of that one, "
-                "name it with include=[...]; paths and dates in a file also differ"
-            )
-            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, note))
+        if different:
+            notes = self.reports.of_different_files(archive.bundle.digest, different)
+            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, *notes))
         return None
 
     def _file_differences(

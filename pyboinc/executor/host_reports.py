@@ -50,6 +50,16 @@ class HostReports:
         """Return the new warnings about a trial, whose local call has *removed* these files."""
         return self._store(archive, self._changes_not_returned(stderr, removed))
 
+    def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
+        """Return a warning about files that a trial writes otherwise under a host's conditions."""
+        warning = (
+            f"writes other bytes to {shorten_list(names, _MAX_NAMES_SHOWN)} on a host than here. "
+            "If it lacks a file there, such as an earlier version of that one, name it with "
+            "include=[...]. Make a library's settings in the function, not in the `if __name__` "
+            "block. Paths and dates in a file also differ"
+        )
+        return self._store(archive, {"different": warning})
+
     def of_unobserved_reads(self, archive: str, needs: Needs, names: set[str]) -> list[str]:
         """Return a warning if other calls may need files like the *names*, but would not get them.
 
@@ -191,7 +201,7 @@ class HostReports:
 def stored_warnings(state_directory: str, archive: str) -> dict[str, str]:
     """Return the warnings about the jobs of *archive*, by kind."""
     warnings = {}
-    for kind in ("left", "removed", "extended", "paths", "lacked", "unobserved"):
+    for kind in ("left", "removed", "extended", "different", "paths", "lacked", "unobserved"):
         with suppress(FileNotFoundError):
             warnings[kind] = _path_of_warning(state_directory, kind, archive).read_text("utf-8")
     return warnings

@@ -881,3 +881,10 @@ def test_simulation_lets_a_round_overwrite_the_files_of_the_one_before(tmp_path)
     command = [sys.executable, "-m", "pyboinc", "simulate", "fit.py", "--select=baseline"]
     ran = workdir.run(command=command)
     assert ran.code == 0, ran
+
+
+@pytest.mark.slow
+def test_warning_of_other_bytes_is_repeated_with_the_cached_files(tmp_path):
+    workdir = script(tmp_path, "Path(f'{argument}.out').write_text(os.getcwd())", "outputs=['*']")
+    for _ in ("computed", "cached"):
+        assert run(workdir, "fit.py").stderr.count("writes other bytes to 0.out") == 1
