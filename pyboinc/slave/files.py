@@ -7,6 +7,7 @@ most files are written under a temporary name, and renamed when they are complet
 from __future__ import annotations
 
 import os
+from itertools import zip_longest
 
 from pyboinc.errors import ConfigurationError
 from pyboinc.slave.large_files import (
@@ -134,6 +135,15 @@ def mark_as_unchanged(path: str) -> None:
 def is_unchanged(path: str) -> bool:
     """Return whether a file that came with the job has not been written since it was marked."""
     return os.path.islink(path) or os.stat(path).st_mtime == UNCHANGED_TIME
+
+
+def has_content_of(path: str, original: str | bytes) -> bool:
+    """Compare the file *path* with an *original*, which is a path or a content."""
+    if isinstance(original, bytes):
+        return read_bytes(path) == original
+    if os.path.samefile(path, original):
+        return True
+    return all(ours == its for ours, its in zip_longest(chunks_of(path), chunks_of(original)))
 
 
 def unpack(archive: str | BinaryIO, directory: str, large_files: str = "") -> None:

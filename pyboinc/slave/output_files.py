@@ -11,11 +11,10 @@ import stat
 import time
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from itertools import zip_longest
 
 from pyboinc.codec.output_files import MAX_FILES, check_names, header
 from pyboinc.errors import RejectedResult, SlaveError
-from pyboinc.slave.files import chunks_of, is_unchanged, read_bytes
+from pyboinc.slave.files import chunks_of, has_content_of, is_unchanged, read_bytes
 from pyboinc.slave.files_left import stamps_of_files, walk_files
 from pyboinc.system.descriptors import writable_descriptors
 
@@ -104,18 +103,10 @@ def _is_as_given(path: str, original: str | bytes) -> bool:
         return True
     # On Windows, st_ctime is the time of creation.
     shows_next_change = os.name != "nt" and status.st_ctime < time.time() - _COARSEST_CLOCK_SECONDS
-    is_as_given = _has_content_of(path, original)
+    is_as_given = has_content_of(path, original)
     if is_as_given and shows_next_change:
         _found_as_given.add(version)
     return is_as_given
-
-
-def _has_content_of(path: str, original: str | bytes) -> bool:
-    if isinstance(original, bytes):
-        return read_bytes(path) == original
-    if os.path.samefile(path, original):
-        return True
-    return all(ours == its for ours, its in zip_longest(chunks_of(path), chunks_of(original)))
 
 
 def require_none_beside_slave(

@@ -22,7 +22,7 @@ from types import TracebackType
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, SlaveError
 from pyboinc.slave import stdout
-from pyboinc.slave.files import unpack
+from pyboinc.slave.files import has_content_of, is_unchanged, unpack
 from pyboinc.slave.files_left import FilesAbove, report_files_left, stamps_of_files
 from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
@@ -148,9 +148,17 @@ def _return_files(
         except (SlaveError, OSError) as error:
             _print_line(error)
             return 1
-    left = stamps_of_files(directory, excluded={*given, *paths.values()})
+    unchanged = (path for path, original in given.items() if not _has_changed(path, original))
+    left = stamps_of_files(directory, excluded={*unchanged, *paths.values()})
     report_files_left([*above.names(), *left])
     return 0
+
+
+def _has_changed(path: str, original: str) -> bool:
+    try:
+        return not (is_unchanged(path) or has_content_of(path, original))
+    except OSError:  # the job has removed it
+        return False
 
 
 def _exit_status(exit_: SystemExit) -> int:

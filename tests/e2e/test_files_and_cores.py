@@ -440,3 +440,20 @@ def test_missed_file_is_reported_even_if_it_matches_outputs(tmp_path, search, is
     (workdir / "gain.txt").write_text("2")
     for _ in ("computed", "replayed"):
         assert ("did not get gain.txt" in workdir.run().stderr) is is_reported
+
+
+@pytest.mark.parametrize("outputs", ["", "outputs=['out.txt']"])
+@pytest.mark.parametrize(("text", "is_reported"), [("new", True), ("old", False)])
+def test_sent_file_that_a_job_changes_is_left_behind(tmp_path, outputs, text, is_reported):
+    workdir = program(tmp_path, f"Path('d/a').write_text({text!r})", f"include=['d'], {outputs}")
+    (workdir / "d").mkdir()
+    (workdir / "d/a").write_text("old")
+    assert ("wrote d/a, which stays" in workdir.run().stderr) is is_reported
+
+
+@pytest.mark.slow
+def test_simulation_reports_an_unsent_file_that_a_job_only_tests_for(tmp_path):
+    workdir = program(tmp_path, "result = os.path.exists(str(number))")
+    (workdir / "1").write_text("optional")
+    command = [sys.executable, "-P", "-m", "pyboinc", "simulate", "--select=portability"]
+    assert "it looks for 1, which exists here" in workdir.run(command=command).stdout

@@ -21,7 +21,9 @@ import shutil
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from functools import partial
+from stat import S_ISREG
 from typing import Any
 
 from pyboinc import file_events
@@ -163,6 +165,12 @@ def watch_lookups(observer: Observer, supplies_files: bool = False) -> None:
     With *supplies_files*, such a file is also copied into the job's working directory.
     """
     order = observer.order
+    real_stat = os.stat  # the trait NO_FILES will hide the user's files from os.path.isfile
+
+    def is_file(path: str) -> bool:
+        with suppress(OSError, ValueError):
+            return S_ISREG(real_stat(path).st_mode)
+        return False
 
     def on_path(path: str, creates: bool) -> None:
         is_in_job = path.startswith((observer.working_directory, order.program_directory))
@@ -170,7 +178,7 @@ def watch_lookups(observer: Observer, supplies_files: bool = False) -> None:
             return
         name = observer.name_of(path)
         original = os.path.join(order.users_directory, name)
-        if os.path.isfile(original) and not name.endswith((".py", ".pyc")):
+        if is_file(original) and not name.endswith((".py", ".pyc")):
             observer.record_once(SlaveStep.LOOKUP, name)
             if supplies_files and path.startswith(observer.working_directory):
                 copy_or_link(original, path)
