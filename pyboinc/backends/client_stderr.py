@@ -70,6 +70,7 @@ def read_task_report(text: str) -> TaskReport:
     stderr = _ESCAPED_BYTES_PATTERN.sub(_decode_bytes, stderr)
     if _OUTPUT_TOO_BIG in message:
         stderr = f"{stderr.rstrip()}\n{_ADVICE_ON_OUTPUT_SIZE}\n"
+        message = ""  # the advice must be the last line, which is shown as the cause
     return TaskReport(stderr, message, signal, status)
 
 

@@ -149,7 +149,7 @@ class Scheduler:
         job = self._jobs.job(result.workunit)
         self._store_execution(host, job, result.instance, task)
         self._dispatcher.record_time(result, task.elapsed)
-        if task.client_state == ClientState.FILES_UPLOADED and task.exit_status == 0:
+        if _has_succeeded(task):
             self._dispatcher.record_success(host, result, task.elapsed)
             digest = self._take_output(result.name, task)
             report = Report.success(result.instance, digest, host.name)
@@ -179,7 +179,8 @@ class Scheduler:
         self._jobs.store.stage_result(job, instance)
         is_needed = not job.workunit.succeeded
         cause = cause_of_end(execution.stderr, task.exit_status, task.signal)
-        if cause and task.exit_status not in (0, EXIT_ABORTED_BY_PROJECT) and is_needed:
+        is_error = not _has_succeeded(task) and task.exit_status != EXIT_ABORTED_BY_PROJECT
+        if cause and is_error and is_needed:
             self._jobs.first_errors.note(job.results[instance].name, cause)
 
     def _take_output(self, result_name: str, task: FinishedTask) -> bytes | None:
@@ -269,6 +270,10 @@ class Scheduler:
             else:
                 lost.append(JobResult(job, result))
         return lost
+
+
+def _has_succeeded(task: FinishedTask) -> bool:
+    return task.client_state == ClientState.FILES_UPLOADED and task.exit_status == 0
 
 
 def _read_seal(path: str) -> Seal | None:

@@ -959,3 +959,14 @@ def _play_events_on_clients(bench: ServedBench) -> None:
             busy_client = client
         if client.reports:
             client.ask(seconds=0)
+
+
+def test_output_that_is_too_large_to_upload_is_explained_at_once(bench: ServedBench) -> None:
+    bench.create()
+    client = bench.client(1)
+    client.ask()
+    message = "<message>upload failure: -131 (file size too big)</message>"
+    client.reports.append(Report("1_0_0", state=7, message=message))
+    client.ask(seconds=0)
+    (error,) = bench.jobs.first_errors
+    assert error.startswith("1_0_0: the output is larger than the project allows")
