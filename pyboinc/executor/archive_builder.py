@@ -177,9 +177,8 @@ class ArchiveBuilder:
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
         if problem:
-            report = FileReport.read(trials.remote.stderr)
-            if cause := self.reports.describe_files_lacked(archive.needs, [first_call], report):
-                problem += f"\nA possible cause: it {cause}"
+            for cause in self._causes_in_files(archive, first_call, trials.remote):
+                problem += f"\nA possible cause: {cause}"
         calls_within_budget = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
         sample = _sample(other_calls, calls_within_budget)
         if self.settings.outputs and not sample:  # however slow it is, see what another call reads
@@ -231,6 +230,19 @@ class ArchiveBuilder:
             )
         archive.bundle = replace(archive.bundle, notes=tuple(notes))
         return archive
+
+    def _causes_in_files(
+        self, archive: VolunteerArchive, call: VolunteerCall, sandboxed: Trial
+    ) -> Iterator[str]:
+        """Describe the files whose absence may explain why a *sandboxed* trial has differed."""
+        report = FileReport.read(sandboxed.stderr)
+        if lacked := self.reports.describe_files_lacked(archive.needs, [call], report):
+            yield f"it {lacked}"
+        if names := trial_files.replaced_unsent(archive, call, sandboxed.output):
+            yield (
+                f"a host begins without your {shorten_list(names, _MAX_NAMES_SHOWN)}; if calls "
+                "continue such files, name them with include=[...]"
+            )
 
     def _with_unsent_inputs(
         self,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import glob
 import os
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from itertools import chain
 from pathlib import Path
@@ -140,7 +140,7 @@ class HostReports:
         needs: Needs,
         calls: Sequence[VolunteerCall],
         report: FileReport,
-        returned: Iterable[str] = (),
+        returned: Collection[str] = (),
     ) -> str | None:
         """Describe what a job's searches match here, except what it has got or has *returned*."""
         patterns = [*report.searched, *report.exact().absent]
@@ -152,15 +152,19 @@ class HostReports:
         on_host = [path for path in named if needs.sends_named_file(path, roots)]
         on_host += [*needs.reads, *needs.output_folders, *returned]
         returned_before = max(call.returned_before for call in calls)
+        own_directories = set(map(os.path.dirname, returned))
 
         def is_input(path: str) -> bool:
             if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
                 return RETURNED_PATHS.is_among_first(returned_before, path)
             if not matches_outputs(path, roots, needs.outputs):
                 return True
-            is_own_output = self._writers.get(path) == self._function.name
+            # A call that lists its own files also finds what earlier runs have left beside them.
+            writer = self._writers.get(path)
+            is_beside_own = bool(writer) and os.path.dirname(path) in own_directories
+            is_leftover = is_beside_own or writer == self._function.name
             # A widened pattern is likely to match the outputs of other functions.
-            return not is_own_output and "searched" not in report.widened
+            return not is_leftover and "searched" not in report.widened
 
         directories = program.job_directory, program.working_directory
         lacked = find_missed_files(directories, patterns, on_host, is_input)

@@ -407,7 +407,7 @@ class TrialRunner(LocalRunner):
         signal.signal(signal.SIGALRM, self._interrupt)
         signal.alarm(MAX_TRIAL_SECONDS)
         if view and self.returns_files:
-            view.copy_files_below(_MAX_COPIED_BYTES)
+            view.keep_private_if_smaller_than(_MAX_COPIED_BYTES)
         plain_function, _, _ = split_callable(self.function)
         write_dependency_hashes(plain_function, self.initializer, job.slot)
         return super().run_job(job, view, instance)

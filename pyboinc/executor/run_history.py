@@ -39,7 +39,7 @@ class RunHistory:
         self.finished: dict[int, int] = {}
         """Maps each job of a finished run to the number of that run, which grows with time."""
         self.rejected: set[int] = set()
-        self.reruns: dict[int, int] = {}
+        self.job_count_at_rerun: dict[int, int] = {}
         """Maps each job that the user has rerun to the number of jobs at that time."""
         self._finished_by_this_run: set[int] = set()
         try:
@@ -54,7 +54,7 @@ class RunHistory:
                 if kind == "rejected":
                     self.rejected.update(jobs_in(ranges))
                 elif kind == "rerun":
-                    self.reruns.update(dict.fromkeys(jobs_in(ranges), job_count[0]))
+                    self.job_count_at_rerun.update(dict.fromkeys(jobs_in(ranges), job_count[0]))
                 else:
                     self.finished = dict.fromkeys(jobs_in(ranges), number) | self.finished
 

@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
+from itertools import chain
 from typing import NamedTuple
 
 from pyboinc.analysis.send_policy import is_program
@@ -23,6 +25,7 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.private_files.own_files import Change, content_hash, hash_start
 from pyboinc.slave.calls.call_files import matches_outputs
 from pyboinc.slave.calls.portable_paths import relative_name
+from pyboinc.slave.files import chunks_of
 
 Digests = dict[str, str | None]
 """The digest of each file by its absolute path; None if the content is unknown."""
@@ -56,9 +59,10 @@ def written_locally(
             digests[path] = hash_start(path, os.path.getsize(path))
     overlaid = function.live.runner.writable_directories
     for change in output.private_writes(0):
+        path = os.path.join(overlaid[change.root], change.name)
         # A host does not return a sent file that a copy has left as it was.
-        if change.kind == "file" and _digest_of(change) != change.base_digest:
-            digests[os.path.join(overlaid[change.root], change.name)] = _digest_of(change)
+        if change.kind == "file" and (digest := _digest_after(change, path)) != change.base_digest:
+            digests[path] = digest
     roots = output_roots(function)
     return {
         path: digest
@@ -67,12 +71,16 @@ def written_locally(
     }
 
 
-def _digest_of(change: Change) -> str | None:
-    if change.offset > 0:
-        # A rewrite that begins like the old content also looks like an append, but has a digest of
-        # that content.  A true append differs from whatever a host writes without the file.
-        return None if change.base_digest else "appended"
-    return change.content_digest()
+def _digest_after(change: Change, path: str) -> str:
+    """Return the digest that the real file *path* would have after a private *change*."""
+    if change.offset <= 0:
+        return change.content_digest()
+    digest = content_hash()
+    added = chunks_of(change.content) if isinstance(change.content, str) else [change.content]
+    with suppress(FileNotFoundError):  # the program has just removed it
+        for chunk in chain(chunks_of(path), added):
+            digest.update(chunk)
+    return digest.hexdigest()
 
 
 def removed_locally(function: FunctionForVolunteers, output: JobOutput) -> list[str]:
@@ -95,6 +103,14 @@ def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Dige
         os.path.join(roots[root], name): content_hash(content).hexdigest()
         for root, name, content in output.returned_files.get(0, ())
     }
+
+
+def replaced_unsent(archive: VolunteerArchive, call: VolunteerCall, output: JobOutput) -> list[str]:
+    """Return the user's files that *call* has written in a host's *output* without getting them."""
+    function = archive.function
+    paths = filter(os.path.isfile, returned_by_host(function, output))
+    names = set(map(function.program.recorded_name, paths))
+    return sorted(names - archive.files - archive.named_files([call]))
 
 
 def overwritten_unread(function: FunctionForVolunteers, output: JobOutput) -> set[str]:

@@ -888,3 +888,53 @@ def test_warning_of_other_bytes_is_repeated_with_the_cached_files(tmp_path):
     workdir = script(tmp_path, "Path(f'{argument}.out').write_text(os.getcwd())", "outputs=['*']")
     for _ in ("computed", "cached"):
         assert run(workdir, "fit.py").stderr.count("writes other bytes to 0.out") == 1
+
+
+READS_AN_OPEN_DATABASE = """
+import sqlite3
+from contextlib import closing
+from pyboinc import Executor
+
+def call():
+    with closing(sqlite3.connect("ref.db")) as connection:
+        return connection.execute("SELECT * FROM gains").fetchall()
+
+if __name__ == "__main__":
+    database = sqlite3.connect("ref.db")
+    database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE gains AS SELECT 5")
+    with Executor(outputs=["*.out"]) as pool:
+        print(pool.submit(call).result())
+"""
+
+
+@pytest.mark.slow
+def test_database_that_the_program_has_open_is_sent(tmp_path):
+    assert run(Workdir(tmp_path, {"fit.py": READS_AN_OPEN_DATABASE}), "fit.py").stdout == "[(5,)]\n"
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+@pytest.mark.parametrize(
+    ("result", "code", "message"),
+    [
+        ("None", 0, "writes other bytes to 0.out"),
+        ("os.lstat('0.out').st_size", 2, "a host begins without your 0.out"),
+    ],
+)
+def test_trial_notices_a_subprocess_that_appends_to_an_earlier_file(
+    tmp_path, result, code, message
+):
+    body = f"os.system('echo new >> 0.out'); return {result}"
+    workdir = script(tmp_path, body, "outputs=['*.out']", "[0]")
+    (workdir / "0.out").write_text("old\n")
+    assert message in run(workdir, "fit.py", code=code).stderr
+
+
+@pytest.mark.slow
+def test_listing_of_a_calls_own_directory_does_not_lack_a_later_stages_file(tmp_path):
+    body = "os.makedirs('run', exist_ok=True); Path('run/a').touch(); os.listdir('run')"
+    workdir = script(tmp_path, body, "outputs=['run/']", "[0]")
+    with open(workdir / "fit.py", "a") as file:
+        file.write("        pool.submit(lambda: Path('run/plot').write_text('x')).result()\n")
+    for _ in range(2):
+        assert "lacked" not in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr

@@ -163,7 +163,7 @@ class PrivateView:
         shared_files.open_through_links()
         sys.addaudithook(self._hook.on_audit_event)
 
-    def copy_files_below(self, size: int) -> None:
+    def keep_private_if_smaller_than(self, size: int) -> None:
         """Keep the job's changes to smaller files private, even those in place or under a lock."""
         self._hook.copy_limit = size
 
