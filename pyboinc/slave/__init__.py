@@ -224,7 +224,7 @@ class Instance:
 
     def load_checkpoint(self) -> Any:
         try:
-            header, _, data = read_bytes(f"{self.slot}/{CHECKPOINT}").partition(b"\n")
+            header, _, data = self._read_checkpoint().partition(b"\n")
         except FileNotFoundError:
             return None
         if header != _checkpoint_header(data):
@@ -278,6 +278,13 @@ class Instance:
     def _write_checkpoint(self, checkpoint: bytes) -> None:
         write_atomically(f"{self.slot}/{CHECKPOINT}", checkpoint)
 
+    def _read_checkpoint(self) -> bytes:
+        return read_bytes(f"{self.slot}/{CHECKPOINT}")
+
+
+_unwritten_checkpoints: dict[Task, bytes] = {}
+"""The checkpoint that a task holds back.  A pool's job has several objects for one instance."""
+
 
 class ClientInstance(Instance):
     """An instance that a BOINC client started, and that reports to the client through *task*.
@@ -315,7 +322,15 @@ class ClientInstance(Instance):
             self.task.report_trickle_up()
 
     def _write_checkpoint(self, checkpoint: bytes) -> None:
-        self.task.checkpoint(lambda: write_atomically(f"{self.slot}/{CHECKPOINT}", checkpoint))
+        def write() -> None:
+            write_atomically(f"{self.slot}/{CHECKPOINT}", checkpoint)
+            _unwritten_checkpoints.pop(self.task, None)
+
+        _unwritten_checkpoints[self.task] = checkpoint
+        self.task.checkpoint(write)
+
+    def _read_checkpoint(self) -> bytes:
+        return _unwritten_checkpoints.get(self.task) or super()._read_checkpoint()
 
 
 def _checkpoint_header(data: bytes) -> bytes:

@@ -13,6 +13,7 @@ import re
 import subprocess
 import sys
 import zipfile
+from functools import partial
 from mmap import mmap
 from pathlib import Path
 
@@ -20,7 +21,7 @@ import pytest
 
 from pyboinc import codec
 from pyboinc.errors import SlaveError
-from pyboinc.slave import boinc_api
+from pyboinc.slave import ModuleRegistry, boinc_api, create_instance
 from pyboinc.slave.boinc_api import CHANNEL_SIZE, CHANNELS, Channels, InitData, Task
 from pyboinc.system.posix_task import shared_memory
 
@@ -154,6 +155,15 @@ def test_checkpoint_updates_checkpoint_cpu_time(slot: Path) -> None:
     assert status is not None
     assert status["checkpoint_cpu_time"] > 100.5
     assert status["fraction_done"] == 0.5
+
+
+def test_checkpoint_that_is_held_in_memory_is_loaded(slot: Path) -> None:
+    # A pool's call creates another object for each operation.
+    instance = partial(create_instance, str(slot), ModuleRegistry(()), Task(str(slot)))
+    for state in (1, 2, 3):
+        instance().save_checkpoint(state)
+        assert instance().load_checkpoint() == state
+    assert create_instance(str(slot), ModuleRegistry(()), None).load_checkpoint() == 1
 
 
 def test_finish_writes_status_and_finish_file(slot: Path) -> None:
