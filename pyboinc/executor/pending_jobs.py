@@ -389,7 +389,9 @@ class PendingJobs:
         for position, call in job.calls.items():
             if position < len(output.results):
                 if not call.is_spot_check and (files := output.returned_files.get(position)):
-                    self._returned_files.put_in_place(sequence, job.queue, files, sent)
+                    self._returned_files.put_in_place(
+                        sequence, job.queue, files, sent, is_new=not job.is_cached
+                    )
                 self._deliver_result(job.queue, call, output, position)
             # The job ended before it reached this call, so the call's next job must be smaller.
             else:

@@ -58,6 +58,7 @@ class ReturnedFiles:
         self._protected: set[Path] = set()
         self._warned_of: set[tuple[str, bool]] = set()
         self._warned_of_equal_files: set[str] = set()
+        self._told_of_previous_versions: set[str] = set()
 
     def _manifest_of(self, sequence: int) -> dict[str, object]:
         archive = self._directory.bundle_path(self._directory.spool.call(sequence).bundle)
@@ -149,10 +150,12 @@ class ReturnedFiles:
         queue: CallQueue,
         files: Sequence[ReturnedFile],
         sent: Callable[[], Reads] = dict,
+        is_new: bool = False,
     ) -> None:
         """Write the checked *files* of one call of the job *sequence*.
 
-        *sent* returns the digests of the files that the job has got.
+        *sent* returns the digests of the files that the job has got.  The job *is_new* unless its
+        result is cached.
         """
         roots = self._roots_of(sequence, queue)
         for root, name, content in files:
@@ -166,7 +169,9 @@ class ReturnedFiles:
                 elif path.exists() and sequence in self._jobs_that_extend:
                     self._keep(path)
                 elif path.exists():
-                    self._keep_previous_version(path)
+                    copy = self._keep_previous_version(path)
+                    if is_new and not self._was_sent(path, sent()):
+                        self._report_previous_version(queue, name, copy)
                 for entry in takewhile(lambda each: not each.exists(), [path, *path.parents]):
                     self._creators.set(str(entry), str(sequence))
                 write_copy(path, content)
@@ -192,7 +197,7 @@ class ReturnedFiles:
             shutil.copyfile(path, copy)
         return copy
 
-    def _keep_previous_version(self, path: Path) -> None:
+    def _keep_previous_version(self, path: Path) -> Path:
         """Keep an earlier run's file, which a call may have meant to extend rather than replace."""
         is_inside = path.is_relative_to(self._directory.path)
         name = str(path.relative_to(self._directory.path if is_inside else path.anchor))
@@ -205,6 +210,7 @@ class ReturnedFiles:
                 os.link(path, copy)
             except OSError:  # another file system, or one without hard links
                 shutil.copyfile(path, copy)
+        return copy
 
     def _move_aside(self, path: Path) -> Path:
         """Move a returned file, or a directory of such files, and return its new path."""
@@ -230,6 +236,18 @@ class ReturnedFiles:
                 Remark(
                     f"{queue.name}() has replaced your file {name}, which {kept}; the call has "
                     "run without it"
+                )
+            )
+
+    def _report_previous_version(self, queue: CallQueue, name: str, copy: Path) -> None:
+        """Nothing shows whether C code or a subprocess meant to append to the file."""
+        if queue.name not in self._told_of_previous_versions:
+            self._told_of_previous_versions.add(queue.name)
+            self._warn(
+                Remark(
+                    f"{queue.name}() has replaced {name} of an earlier run, without having got it; "
+                    f"if it should add to such files, restore them from copies such as {copy}, and "
+                    "name them with include=[...]"
                 )
             )
 

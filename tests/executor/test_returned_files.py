@@ -195,7 +195,7 @@ def test_two_calls_with_one_file_name_are_reported_and_both_files_kept(tmp_path)
     assert kept_files(tmp_path) == [b"first", b"second"]
 
 
-def test_users_file_is_kept_and_that_of_an_earlier_run_is_replaced_without_a_warning(tmp_path):
+def test_users_file_is_kept_and_a_cached_one_replaces_a_returned_one_without_a_note(tmp_path):
     (tmp_path / "a.txt").write_bytes(b"mine")
     Landing(tmp_path).receive("a.txt", b"first run")
     later = Landing(tmp_path)
@@ -938,3 +938,20 @@ def test_listing_of_a_calls_own_directory_does_not_lack_a_later_stages_file(tmp_
         file.write("        pool.submit(lambda: Path('run/plot').write_text('x')).result()\n")
     for _ in range(2):
         assert "lacked" not in run(workdir, "fit.py", PYBOINC_FRESH="1").stderr
+
+
+@pytest.mark.slow
+def test_run_says_once_where_the_files_of_an_earlier_run_are_kept(tmp_path):
+    for text, count in [("a", 0), ("b", 1), ("b", 0), ("a", 0)]:
+        workdir = script(
+            tmp_path, f"Path(f'{{argument}}.out').write_text({text!r})", "outputs=['*']"
+        )
+        assert run(workdir, "fit.py").stderr.count("replaced/previous") == count
+
+
+@pytest.mark.slow
+def test_call_that_looks_for_a_file_it_has_removed_is_not_told_to_include_it(tmp_path):
+    workdir = script_with_odd_call(
+        tmp_path, "shutil.rmtree('data'); Path('data/sent.csv').exists()"
+    )
+    assert "the call has removed data/sent.csv" in run(workdir, "fit.py", code=1).stderr

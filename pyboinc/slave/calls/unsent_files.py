@@ -106,10 +106,18 @@ class UnsentFiles:
             name = relative_name(path, self._directory)
             is_created = path in self._created or os.path.lexists(path)
             if not is_created or hash_of_name(name) in self._returned:
-                raise SlaveError(
-                    f"the call looked for {name}, which exists on your computer but was not sent: "
-                    f"give the pool include=[{os.path.dirname(name) or name!r}]"
-                ).with_traceback(traceback)
+                raise SlaveError(self._describe_miss(path, name)).with_traceback(traceback)
+
+    def _describe_miss(self, path: str, name: str) -> str:
+        if (path + os.sep).startswith(tuple(removed + os.sep for removed in self._removed)):
+            return (
+                f"the call has removed {name}, but it would stay on your computer: remove old "
+                "files in the main program"
+            )
+        return (
+            f"the call looked for {name}, which exists on your computer but was not sent: "
+            f"give the pool include=[{os.path.dirname(name) or name!r}]"
+        )
 
     def report(self) -> FileReport:
         removed = [relative_name(path, self._directory) for path in self._removed]
