@@ -177,7 +177,7 @@ class ArchiveBuilder:
             archive = self._pack(needs, shared_values)
             trials, problem = self._compare(archive, local, [first_call])
         if problem:
-            for cause in self._causes_in_files(archive, first_call, trials.remote):
+            for cause in self._causes_in_files(archive, first_call, trials):
                 problem += f"\nA possible cause: {cause}"
         calls_within_budget = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
         sample = _sample(other_calls, calls_within_budget)
@@ -232,13 +232,15 @@ class ArchiveBuilder:
         return archive
 
     def _causes_in_files(
-        self, archive: VolunteerArchive, call: VolunteerCall, sandboxed: Trial
+        self, archive: VolunteerArchive, call: VolunteerCall, trials: TrialPair
     ) -> Iterator[str]:
-        """Describe the files whose absence may explain why a *sandboxed* trial has differed."""
-        report = FileReport.read(sandboxed.stderr)
+        """Describe the files whose absence may explain why the *trials* of *call* differ."""
+        report = FileReport.read(trials.remote.stderr)
         if lacked := self.reports.describe_files_lacked(archive.needs, [call], report):
             yield f"it {lacked}"
-        if names := trial_files.replaced_unsent(archive, call, sandboxed.output):
+        replaced = trial_files.replaced_unsent(archive, call, trials.remote.output)
+        unread = trial_files.overwritten_unread(self.function, trials.local.output)
+        if names := sorted(replaced - unread):
             yield (
                 f"a host begins without your {shorten_list(names, _MAX_NAMES_SHOWN)}; if calls "
                 "continue such files, name them with include=[...]"

@@ -11,6 +11,7 @@ import glob
 import os
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import chain
 from pathlib import Path
 
@@ -152,22 +153,25 @@ class HostReports:
         on_host = [path for path in named if needs.sends_named_file(path, roots)]
         on_host += [*needs.reads, *needs.output_folders, *returned]
         returned_before = max(call.returned_before for call in calls)
-        own_directories = set(map(os.path.dirname, returned))
 
-        def is_input(path: str) -> bool:
+        def is_input(lists_own_files: bool, path: str) -> bool:
             if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
                 return RETURNED_PATHS.is_among_first(returned_before, path)
             if not matches_outputs(path, roots, needs.outputs):
                 return True
             # A call that lists its own files also finds what earlier runs have left beside them.
             writer = self._writers.get(path)
-            is_beside_own = bool(writer) and os.path.dirname(path) in own_directories
-            is_leftover = is_beside_own or writer == self._function.name
+            is_leftover = bool(writer) if lists_own_files else writer == self._function.name
             # A widened pattern is likely to match the outputs of other functions.
             return not is_leftover and "searched" not in report.widened
 
-        directories = program.job_directory, program.working_directory
-        lacked = find_missed_files(directories, patterns, on_host, is_input)
+        find = partial(find_missed_files, (program.job_directory, program.working_directory))
+        for_own_files = {
+            each for each in patterns if returned and find([each], (), returned.__contains__)
+        }
+        beside_own = find(for_own_files, on_host, partial(is_input, True))
+        others = find(set(patterns) - for_own_files, on_host, partial(is_input, False))
+        lacked = sorted({*beside_own, *others})
         if not lacked:
             return None
         text = (

@@ -168,7 +168,7 @@ class ReturnedFiles:
                     self._report(queue, name, self._keep(path), is_collision)
                 elif path.exists() and sequence in self._jobs_that_extend:
                     self._keep(path)
-                elif path.exists():
+                elif path.exists() and str(path) not in RETURNED_PATHS:
                     copy = self._keep_previous_version(path)
                     if is_new and not self._was_sent(path, sent()):
                         self._report_previous_version(queue, name, copy)

@@ -26,6 +26,7 @@ from pyboinc.executor.private_files.own_files import Change, content_hash, hash_
 from pyboinc.slave.calls.call_files import matches_outputs
 from pyboinc.slave.calls.portable_paths import relative_name
 from pyboinc.slave.files import chunks_of
+from pyboinc.slave.files_left import is_log_file
 
 Digests = dict[str, str | None]
 """The digest of each file by its absolute path; None if the content is unknown."""
@@ -62,7 +63,7 @@ def written_locally(
         path = os.path.join(overlaid[change.root], change.name)
         # A host does not return a sent file that a copy has left as it was.
         if change.kind == "file" and (digest := _digest_after(change, path)) != change.base_digest:
-            digests[path] = digest
+            digests[path] = None if change.is_append and is_log_file(change.name) else digest
     roots = output_roots(function)
     return {
         path: digest
@@ -89,7 +90,9 @@ def removed_locally(function: FunctionForVolunteers, output: JobOutput) -> list[
     overlaid = function.live.runner.writable_directories
     changes = (change for change in output.private_writes(0) if change.kind == "removed")
     paths = {os.path.join(overlaid[change.root], change.name) for change in changes}
-    return sorted(relative_name(path, directory) for path in paths)
+    # SQLite removes these two files when it closes a database.
+    removed = (path for path in paths if not path.endswith(("-wal", "-shm")))
+    return sorted(relative_name(path, directory) for path in removed)
 
 
 def _may_be_returned(path: str, roots: Sequence[str]) -> bool:
@@ -105,12 +108,12 @@ def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Dige
     }
 
 
-def replaced_unsent(archive: VolunteerArchive, call: VolunteerCall, output: JobOutput) -> list[str]:
+def replaced_unsent(archive: VolunteerArchive, call: VolunteerCall, output: JobOutput) -> set[str]:
     """Return the user's files that *call* has written in a host's *output* without getting them."""
     function = archive.function
     paths = filter(os.path.isfile, returned_by_host(function, output))
     names = set(map(function.program.recorded_name, paths))
-    return sorted(names - archive.files - archive.named_files([call]))
+    return names - archive.files - archive.named_files([call])
 
 
 def overwritten_unread(function: FunctionForVolunteers, output: JobOutput) -> set[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import sys
+from hashlib import sha256
 from types import SimpleNamespace
 
 import pytest
@@ -901,15 +902,17 @@ def call():
 
 if __name__ == "__main__":
     database = sqlite3.connect("ref.db")
-    database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE gains AS SELECT 5")
+    database.executescript("PRAGMA journal_mode=WAL; CREATE TABLE gains AS SELECT 5; {}")
     with Executor(outputs=["*.out"]) as pool:
         print(pool.submit(call).result())
 """
 
 
 @pytest.mark.slow
-def test_database_that_the_program_has_open_is_sent(tmp_path):
-    assert run(Workdir(tmp_path, {"fit.py": READS_AN_OPEN_DATABASE}), "fit.py").stdout == "[(5,)]\n"
+@pytest.mark.parametrize("statement", ["", "PRAGMA wal_checkpoint(TRUNCATE)"])
+def test_database_that_the_program_has_open_is_sent(tmp_path, statement):
+    ran = run(Workdir(tmp_path, {"fit.py": READS_AN_OPEN_DATABASE.format(statement)}), "fit.py")
+    assert (ran.stdout, "removes" in ran.stderr) == ("[(5,)]\n", False)
 
 
 @pytest.mark.slow
@@ -955,3 +958,21 @@ def test_call_that_looks_for_a_file_it_has_removed_is_not_told_to_include_it(tmp
         tmp_path, "shutil.rmtree('data'); Path('data/sent.csv').exists()"
     )
     assert "the call has removed data/sent.csv" in run(workdir, "fit.py", code=1).stderr
+
+
+@pytest.mark.slow
+def test_search_for_the_file_of_a_stage_that_ran_separately_is_reported(tmp_path):
+    workdir = script_with_odd_call(tmp_path, "glob.glob('hit*'); Path('sum.out').touch()")
+    first = SCRIPT.format(body="Path('hit.out').touch()", settings="outputs=['*']", arguments="[0]")
+    (workdir / "first.py").write_text(first.replace("call", "search"))
+    run(workdir, "first.py")
+    assert "on a host that lacked hit.out" in run(workdir, "fit.py").stderr
+
+
+def test_earlier_runs_file_stays_while_later_stages_replace_its_successor(tmp_path):
+    Landing(tmp_path).receive("a.txt", b"earlier run")
+    landing = Landing(tmp_path)
+    landing.receive("a.txt", b"first stage")
+    sent = {"a.txt": sha256(b"first stage").hexdigest()}
+    landing.files.put_in_place(1, landing.queue, [(0, "a.txt", b"second stage")], lambda: sent)
+    assert (tmp_path / ".pyboinc/replaced/previous/a.txt").read_bytes() == b"earlier run"

@@ -141,8 +141,9 @@ class SharingHook:
             return False
         if not os.path.lexists(paths.lower):
             return True
-        if os.path.exists(f"{paths.lower}-wal"):
-            return False  # an open SQLite database; even a reader would change a copy of it
+        wal = f"{paths.lower}-wal"
+        if os.path.exists(wal) and os.path.getsize(wal):
+            return False  # even a reader would merge this log into its copy of the SQLite database
         can_copy = os.path.isfile(paths.lower) and overlays.can_copy_up(paths.lower)
         return can_copy and os.path.getsize(paths.lower) < self.copy_limit
 
