@@ -53,6 +53,7 @@ from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.output_directories import OutputDirectories, next_moment
 from pyboinc.executor.overruns import overrun_seconds
 from pyboinc.executor.replaced_functions import find_replaced
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.executor.trial_files import FileDifferences
 from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
@@ -192,7 +193,9 @@ class ArchiveBuilder:
             if problem or self.settings.outputs:
                 problem = self._with_unsent_inputs(problem, archive, sample, sample_trials.local)
         replaced = find_replaced(imported_values, trials.remote.imports)
+        about_dates = self._notes_about_dates(archive, local)
         if problem:
+            problem += "".join(f"\nA possible cause: {note}" for note in about_dates)
             if needs.starts_program:
                 problem += (
                     "\nIt starts a program or copies the environment, which is not sent: name the "
@@ -218,7 +221,7 @@ class ArchiveBuilder:
         if replaced or path.exists():  # a later run that reuses the archive makes no trial
             disk.make_directory(path.parent)
             disk.publish(path, "\n".join(replaced).encode())
-        notes = [*archive.bundle.notes, *self._notes(trials), *about_files]
+        notes = [*archive.bundle.notes, *self._notes(trials), *about_files, *about_dates]
         notes += map(_explain_replaced, replaced)
         if needs.outputs and needs.starts_program and len(other_calls) > len(sample) + 1:
             notes.append(
@@ -230,6 +233,24 @@ class ArchiveBuilder:
             )
         archive.bundle = replace(archive.bundle, notes=tuple(notes))
         return archive
+
+    def _notes_about_dates(self, archive: VolunteerArchive, local: Trial) -> list[Remark]:
+        """Return a note if the first call examines what its function wrote in an earlier run.
+
+        Such a call often compares dates, as ``make`` does, which cannot be observed.
+        """
+        reads = {name for record in local.output.records for name in inputs_to_send(record.reads)}
+        for name in sorted(reads & archive.files):
+            path = self.function.program.path_of(name)
+            is_of_this_run = path in RETURNED_PATHS or path in self._written_by_trials
+            if self.writers.get(path) == self.function.name and not is_of_this_run:
+                note = (
+                    f"{self.function.name}() uses {name} of an earlier run, but files lose their "
+                    "dates on hosts; if it skips outputs that seem up to date, they may be stale, "
+                    "so decide that in the main program"
+                )
+                return [Remark(note)]
+        return []
 
     def _causes_in_files(
         self, archive: VolunteerArchive, call: VolunteerCall, trials: TrialPair

@@ -976,3 +976,12 @@ def test_earlier_runs_file_stays_while_later_stages_replace_its_successor(tmp_pa
     sent = {"a.txt": sha256(b"first stage").hexdigest()}
     landing.files.put_in_place(1, landing.queue, [(0, "a.txt", b"second stage")], lambda: sent)
     assert (tmp_path / ".pyboinc/replaced/previous/a.txt").read_bytes() == b"earlier run"
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_call_that_checks_its_earlier_output_is_told_that_dates_are_lost(tmp_path):
+    body = "path = Path('0.out'); path.exists() and path.stat().st_mtime or path.write_text('x')"
+    workdir = script(tmp_path, body, "outputs=['*.out']", "[0]")
+    for count in (0, 1):
+        assert run(workdir, "fit.py", PYBOINC_FRESH="1").stderr.count("lose their dates") == count
