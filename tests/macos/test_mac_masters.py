@@ -42,8 +42,8 @@ def test_every_sync_flushes_the_drive(tmp_path: Path) -> None:
 
 BUSY_SLAVE = """
 import os, subprocess
-helper = subprocess.Popen(["sleep", "1000"], start_new_session={is_detached})
-with open({gate!r}, "w") as gate:
+with open({gate!r}, "w") as gate:  # a retry blocks here, so it starts no second helper
+    helper = subprocess.Popen(["sleep", "1000"], start_new_session={is_detached})
     keeper = subprocess.check_output(["ps", "-o", "ppid=", "-p", str(os.getppid())], text=True)
     print(os.getpid(), helper.pid, os.getppid(), keeper, file=gate)
 sum(range(10**15))  # holds the GIL
