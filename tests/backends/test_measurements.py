@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from cli_apps import python, run_cli
-from released_data import COMMITS, unpack
+from released_data import BEFORE_FILES, unpack
 
 from pyboinc.backends.measurements import BatchMeasurements, Total
 
@@ -122,7 +122,7 @@ def test_cpu_time_includes_the_work_before_an_injected_restart(
     assert measure(tmp_path, "master", "compute")["cpu_seconds"]["value"] >= 0.4
 
 
-@pytest.mark.parametrize("commit", COMMITS)
+@pytest.mark.parametrize("commit", BEFORE_FILES)
 def test_cpu_time_of_a_batch_from_an_earlier_release_is_unknown(
     commit: str, tmp_path: Path
 ) -> None:

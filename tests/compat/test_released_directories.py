@@ -24,7 +24,7 @@ from subprocess import CompletedProcess
 
 import pytest
 from masters import Workdir
-from released_data import COMMITS, FIRST, LATER, WITH_LABS, WITH_THREE_POOLS
+from released_data import BEFORE_FILES, COMMITS, FIRST, LATER, WITH_LABS, WITH_THREE_POOLS
 from released_directory import Released
 from served_masters import serve, stop
 
@@ -91,8 +91,12 @@ def test_killed_batch_resumes(commit: str, name: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.unmeasured
+@pytest.mark.parametrize("commit", BEFORE_FILES)
 def test_batch_resumes_without_previously_included_env_file(commit: str, tmp_path: Path) -> None:
-    """The run record is edited to say that the release sent ``.env``, a file with a secret."""
+    """The run record is edited to say that the release sent ``.env``, a file with a secret.
+
+    Later releases cannot have written such a record.
+    """
     released = Released(commit, "killed_while_jobs_run", tmp_path)
     (released.path / ".env").write_text("PASSWORD=x")
     path = released.path / ".pyboinc/run.json"
@@ -311,7 +315,10 @@ def test_released_program_prints_same_output(commit: str, tmp_path: Path) -> Non
     printed = released.printed()
     assert code_and_stdout(released.run()) == (0, printed)
     assert code_and_stdout(released.cli("clean", "--yes"))[0] == 0
-    assert code_and_stdout(released.run()) == (0, printed)
+    # Nothing of the release is left now, so one more run covers all that have the same program.
+    first = Released(FIRST, "every_name", tmp_path / "first")
+    if commit == FIRST or (released.sources(), printed) != (first.sources(), first.printed()):
+        assert code_and_stdout(released.run()) == (0, printed)
 
 
 @pytest.mark.unmeasured
@@ -328,15 +335,16 @@ def test_failed_job_can_be_replayed_and_rerun(commit: str, tmp_path: Path) -> No
     assert released.new_runs() == []
     released.repair()
     assert code_and_stdout(released.cli("rerun", "--failed"))[0] == 0
-    assert code_and_stdout(released.run()) == (0, SQUARES)
+    # Later releases noted that the slave looked for the file that `repair` creates.
+    flags = () if commit in BEFORE_FILES else ("--trust-old-results",)
+    assert code_and_stdout(released.run(*flags)) == (0, SQUARES)
     assert released.new_runs() == ["7"]
 
 
 @pytest.mark.unmeasured
 def test_serve_resumes_killed_batch(commit: str, tmp_path: Path) -> None:
     released = Released(commit, "killed_while_jobs_run", tmp_path)
-    programs = {path.name: path.read_text() for path in released.path.glob("*.py")}
-    server, _ = serve(Workdir(released.path, programs), "--workers=1")
+    server, _ = serve(Workdir(released.path, released.sources()), "--workers=1")
     run = released.run()
     assert code_and_stdout(run) == (0, SQUARES)
     assert f"pyboinc serve, process {server.pid}" in run.stderr

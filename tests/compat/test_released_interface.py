@@ -21,11 +21,12 @@ from typing import Any
 import pytest
 from cli_apps import python, run_cli
 from click.core import ParameterSource
-from released.read_interface import PLAN, structure
-from released_data import COMMITS, FIRST, WITH_LABS, incompatibilities, recorded, unpack
+from pyboinc_simulator.checks.registry import read_names
+from released.read_interface import PLAN, simulated_keys, structure
+from released_data import COMMITS, FIRST, WITH_FILES, WITH_LABS, incompatibilities, recorded, unpack
 from source import ROOT, SUPPORT
 
-from pyboinc import config, errors
+from pyboinc import config, errors, load_results
 from pyboinc.backends import Attempt, Counts, Failure, Job
 from pyboinc.jobdir import JobDirectory
 
@@ -59,12 +60,18 @@ SETTINGS = {
     "memory": "100000000",
     "disk": "200000000",
     "fpops": "3000000000",
+    "cores": "2",
     "max_backups": "2",
     "max_output": "1000000",
     "include": "table.csv,*.txt",
+    "outputs": "*.csv,plots/",
+    "reuse": "trust",
     "send_env": "MODEL_*",
     "allow_credentials": "notes.txt",
     "fresh": "true",
+    "run_new_calls": "true",
+    "use_old_calls": "true",
+    "trust_old_results": "true",
     "keep_results": "true",
     "accept_changes": "true",
     "accept_copy": "true",
@@ -210,11 +217,14 @@ def test_lab_setting_chooses_the_lab(commit: str, tmp_path: Path) -> None:
 
 
 def test_commands_accept_their_flags(interface: Any, tmp_path: Path) -> None:
-    for name, parameters in interface["verbs"].items():
+    for name, parameters in (interface["verbs"] | interface.get("subcommands", {})).items():
         flags = [flag for item in parameters if not item["argument"] for flag in spell_flag(item)]
         arguments = [item["names"][0] for item in parameters if item["argument"]]
         places = [COMMAND_VALUES.get(item, str(tmp_path)) for item in arguments]
-        command = import_module(f"pyboinc.cli.{name}").command
+        verb, _, subcommand = name.partition(" ")
+        command = import_module(f"pyboinc.cli.{verb}").command
+        if subcommand:
+            command = command.commands[subcommand]
         context = command.make_context(name, [*flags, *places])
         sources = {
             spelling: context.get_parameter_source(item.name)
@@ -231,25 +241,39 @@ def spell_flag(parameter: Mapping[str, Any]) -> Iterable[str]:
     return [name if parameter["is_flag"] else f"{name}={value}" for name in parameter["names"]]
 
 
-def test_json_output_keeps_keys_and_types(interface: Any, tmp_path: Path) -> None:
-    directory = unpack(COMMITS[0], "failed", tmp_path)
+@pytest.mark.parametrize("commit", COMMITS)
+def test_json_output_keeps_keys_and_types(commit: str, tmp_path: Path) -> None:
+    # The first release measured no CPU time, so its directory has null where later ones don't.
+    directory = unpack(commit if commit in WITH_FILES else FIRST, "failed", tmp_path)
     commands = {
         "status": ("status", "--json", directory),
         "errors": ("errors", "--all", "--json", directory),
         "config": ("config", "--json", directory),
         "simulate": PLAN,
+        "output": ("output", "7", "--json", directory),
+        "plan": ("plan", *PLAN[1:]),
     }
-    for name, keys in interface["json"].items():
+    for name, keys in recorded(commit, "interface.json")["json"].items():
         assert (
             incompatibilities(keys, structure(json.loads(run_cli(*commands[name]).stdout))) == []
         ), name
 
 
+@pytest.mark.slow
+def test_simulate_keeps_its_checks_and_json_keys(tmp_path: Path) -> None:
+    keys = simulated_keys(tmp_path)
+    for commit in WITH_FILES:
+        checks = recorded(commit, "interface.json")["checks"]
+        assert set(read_names(checks["names"])) == set(checks["names"])
+        # Whether there is an extra run depends on the simulator's draws, which may change.
+        assert incompatibilities(checks["json"] | {"extra_runs": []}, keys) == [], commit
+
+
 def test_simulate_accepts_policies_and_presets(interface: Any) -> None:
     defaults = interface["policies"]
-    # Policies are the settings of the simulated server.  These two belong to PyBOINC's scheduler,
+    # Policies are the settings of the simulated server.  These few belong to PyBOINC's scheduler,
     # and cannot be combined with those of BOINC's own, so they get a separate run.
-    pyboinc_only = defaults.keys() & {"request_interval", "max_backups"}
+    pyboinc_only = defaults.keys() & {"request_interval", "request_period", "max_backups"}
     hosts = [f"--hosts={name}:1" for name in interface["hosts"]]
     for names in filter(None, (defaults.keys() - pyboinc_only, pyboinc_only)):
         policies = [f"--policy={name}={defaults[name]}" for name in names]
@@ -301,7 +325,7 @@ def test_fault_kinds_are_accepted(interface: Any, tmp_path: Path) -> None:
 
 
 def test_handler_and_backend_objects_keep_attributes(interface: Any, tmp_path: Path) -> None:
-    path = unpack(COMMITS[0], "finished", tmp_path)
+    path = unpack(FIRST, "finished", tmp_path)
     directory = JobDirectory(path, read_only=True)
     directory.load()
     actual = {
@@ -312,6 +336,14 @@ def test_handler_and_backend_objects_keep_attributes(interface: Any, tmp_path: P
         check_members(value, interface["members"][name])
     assert [item for item in interface["job_directory"] if not hasattr(directory, item)] == []
     directory.close()
+
+
+@pytest.mark.parametrize("commit", WITH_FILES)
+def test_stored_results_keep_attributes(commit: str, tmp_path: Path) -> None:
+    members = recorded(commit, "interface.json")["members"]
+    first, *_ = load_results(unpack(commit, "files", tmp_path))
+    check_members(first, members["StoredResult"])
+    check_members(first.files, members["OutputFiles"])
 
 
 def check_members(value: Any, members: Mapping[str, list[str] | None]) -> None:

@@ -13,6 +13,7 @@ import json
 import os
 import platform
 import re
+import shutil
 import signal
 import sys
 import time
@@ -28,16 +29,34 @@ from zipfile import ZipFile
 import pytest
 import pythons
 from cli_apps import python, run_process
-from fake_client import FakeClient, Task
+from fake_client import FakeClient, Report, Task
+from hostile_outputs import output_with
 from lab_site import REQUEST, LabSite, OfficeComputer, key_of
-from masters import TIMEOUT
-from released.http_answers import answer_to, client_values, lab_values, send
+from masters import TIMEOUT, Workdir
+from released.http_answers import answer_to, client_values, file_values, lab_values, send
 from released.read_interface import structure
-from released_data import WITH_LABS, WITH_THREE_POOLS, incompatibilities, recorded, unpack
-from served_masters import Address, address_of, make_workdir, square, stop, wait_briefly
+from released_data import (
+    WITH_FILES,
+    WITH_LABS,
+    WITH_THREE_POOLS,
+    incompatibilities,
+    recorded,
+    unpack,
+)
+from served_masters import (
+    Address,
+    address_of,
+    install_keys,
+    make_workdir,
+    square,
+    stop,
+    wait_briefly,
+)
+from source import SUPPORT
 from starter import Process
 
 from pyboinc import codec
+from pyboinc.slave.seal import Seal
 
 pytestmark = pytest.mark.slow
 
@@ -148,6 +167,47 @@ def test_keys_keep_their_rights(lab: ReleasedLab) -> None:
     assert "<error" not in OfficeComputer(lab.site.address, lab.office_password, 1).ask_lab()
 
 
+def output_with_table(task: Task) -> bytes:
+    """Return what the slave of "lab_files" would make of the large file of *task*."""
+    (url,) = (url for url in task.files.values() if "pyb_large_" in url)
+    return output_with(
+        {"table.csv": send("GET", url, {}).body.upper()}, codec.encode(task.sequence)
+    )
+
+
+@pytest.mark.unmeasured
+@pytest.mark.parametrize("commit", WITH_FILES)
+def test_unfinished_batch_with_files_finishes(commit: str, tmp_path: Path) -> None:
+    """Each job has a large file and two cores, and returns a file.
+
+    The master has handled job 0.  The lab has accepted the sealed output of job 1, which the client
+    has yet to report.  The client holds further jobs, and the rest are queued.
+    """
+    with lab_in(unpack(commit, "lab_files", tmp_path)) as site:
+        lab = ReleasedLab(site)
+        client = lab.client
+        values = file_values(client, lab.project_url, lab.keys["ada"])
+        assert changed_answers(recorded(commit, "routes.json")["lab_files"], values) == []
+        computed = [1]
+
+        def has_computed_all() -> bool:
+            for name, task in client.tasks.items():
+                sealed = output_with_table(task) + Seal(b"", 1.0, 1.0).to_bytes()
+                if task.sequence != 1:
+                    assert "<status>0</status>" in client.upload_sealed(name, sealed)
+                    computed.append(task.sequence)
+                client.reports.append(Report(name, output=sealed, suffix="_r1"))
+            client.ask()
+            return len(computed) >= 5
+
+        wait_until(has_computed_all, site.process)
+        assert lab.join("ada") == 0
+        home = str(lab.path / "ada")
+        run = python("app_master.py", "--lab", cwd=lab.path / "job", XDG_CONFIG_HOME=home)
+    assert sorted(computed) == [1, 2, 3, 4, 5]
+    assert run.stdout == "0:ASH 1:BIRCH 2:CEDAR 3:ELM 4:FIR 5:OAK\n", run.stderr
+
+
 # ---------------------------------------------------------------- routes
 
 
@@ -183,22 +243,44 @@ def test_lab_routes_answer(commit: str, lab: ReleasedLab) -> None:
     assert changed_answers(recorded(commit, "routes.json")["lab"], values) == []
 
 
-@pytest.mark.unmeasured
-def test_served_project_routes_answer(commit: str, tmp_path: Path) -> None:
-    workdir = make_workdir(tmp_path / "job", 12)
+@contextmanager
+def served_with_one_result(
+    workdir: Workdir, cpus: int, output_of: Callable[[Task], bytes]
+) -> Iterator[tuple[FakeClient, str]]:
+    """Serve a master in this context; yield a client that has done job 0, and the project's URL."""
     master = workdir.start("--serve=127.0.0.1:0", command=(sys.executable, "app_master.py"))
     try:
         address = address_of(workdir, master)
-        client = FakeClient(address.keys[0], address.post, cpus=2)
+        client = FakeClient(address.keys[0], address.post, cpus=cpus)
         wait_until(lambda: client.ask() and client.tasks, master)
-        client.finish(next(iter(client.tasks)), square(0), elapsed=3600.0)
+        task = next(iter(client.tasks.values()))
+        client.finish(task.name, output_of(task), elapsed=3600.0)
         wait_until(lambda: client.ask() and list(workdir.path.glob("*/1_0.out")), master)
-        values = client_values(client, address.url)
-        values |= {"server": address.url.rsplit("/", 2)[0] + "/", "reading_key": client.key}
-        assert changed_answers(recorded(commit, "routes.json")["served"], values) == []
+        yield client, address.url
     finally:
         stop(master)
         workdir.wait_for_processes()
+
+
+@pytest.mark.unmeasured
+def test_served_project_routes_answer(tmp_path: Path) -> None:
+    workdir = make_workdir(tmp_path / "job", 12)
+    with served_with_one_result(workdir, 2, lambda task: square(task.sequence)) as (client, url):
+        for commit in WITH_LABS:
+            values = client_values(client, url)
+            values |= {"server": url.rsplit("/", 2)[0] + "/", "reading_key": client.key}
+            assert changed_answers(recorded(commit, "routes.json")["served"], values) == [], commit
+
+
+@pytest.mark.unmeasured
+def test_served_project_routes_answer_about_files(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path / "job")
+    shutil.copytree(SUPPORT / "released/programs/lab_files", workdir.path, dirs_exist_ok=True)
+    install_keys(workdir / ".pyboinc/local")
+    with served_with_one_result(workdir, 4, output_with_table) as (client, url):
+        for commit in WITH_FILES:
+            requests = recorded(commit, "routes.json")["served_files"]
+            assert changed_answers(requests, file_values(client, url, client.key)) == [], commit
 
 
 # ---------------------------------------------------------------- the protocol of masters
@@ -271,45 +353,57 @@ class RecordedMaster:
 
 
 @pytest.mark.unmeasured
-def test_lab_speaks_protocol_1(commit: str, tmp_path: Path) -> None:
-    conversation = recorded(commit, "door.json")
+def test_lab_speaks_protocol_1(tmp_path: Path) -> None:
+    """The masters of all releases share one lab, as members who upgrade at different times do."""
     with lab_in(tmp_path) as site:
-        master = RecordedMaster(site, key_of(site.invite("ada")))
-        for exchange in conversation["without_computers"]:
-            master.repeat(exchange)
-        assert master.outcomes.keys() == {f"{number}.error" for number in range(12)}
-        master.outcomes.clear()
-        with site.office(1):
-            for exchange in conversation["with_computers"]:
+        masters = {
+            commit: RecordedMaster(site, key_of(site.invite(commit))) for commit in WITH_LABS
+        }
+        for commit, master in masters.items():
+            for exchange in recorded(commit, "door.json")["without_computers"]:
                 master.repeat(exchange)
-    assert master.outcomes == {f"{number}.out": square(number) for number in range(12)}
+            assert master.outcomes.keys() == {f"{number}.error" for number in range(12)}, commit
+            master.outcomes.clear()
+        with site.office(1):
+            for commit, master in masters.items():
+                for exchange in recorded(commit, "door.json")["with_computers"]:
+                    master.repeat(exchange)
+    for commit, master in masters.items():
+        assert master.outcomes == {f"{number}.out": square(number) for number in range(12)}, commit
+
+
+def repeat_batch(master: RecordedMaster, name: str, exchanges: list[Any]) -> None:
+    """Send the requests about the recorded batch *name*, and check the replies.
+
+    No computer is attached here, so the job counts of the batch "compared" are not checked.  Hosts
+    were working on that batch while it was recorded.
+    """
+    for exchange in exchanges:
+        earlier = exchange["reply"]
+        reply = master.send(exchange)
+        if "fetching" in earlier:
+            continue  # the recorded master asks again
+        while "fetching" in reply:
+            reply = master.send(exchange)
+        assert reply.keys() >= earlier.keys(), (name, exchange["fields"], reply)
+        same = {"kind", "wanted", "revision", "calls", "checksum", "files_and_cores", "received"}
+        if name != "files":  # its lab had no Python for hosts, and so took no packages
+            same.add("takes_packages")
+        if name != "compared" and exchange["fields"].get("what") == "counts":
+            same.add("answer")
+        for field in earlier.keys() & same:
+            assert reply[field] == earlier[field], (name, exchange["fields"])
 
 
 @pytest.mark.parametrize("commit", WITH_THREE_POOLS)
 def test_lab_accepts_every_kind_of_request(commit: str, tmp_path: Path) -> None:
-    """No computer is attached here, so the job counts of the batch "compared" are not checked.
-
-    Hosts were working on that batch while it was recorded.
-    """
+    """Each release needs a new lab, because a lab asks only once for a wheel."""
     pythons.put(tmp_path / "mirror", "x86_64-pc-linux-gnu", pythons.MACOS)  # small, and never run
     without_index = {"PIP_NO_INDEX": "1", "PIP_FIND_LINKS": "", "PIP_CONFIG_FILE": os.devnull}
     with lab_in(tmp_path, **without_index) as site:
         key = key_of(site.invite("ada"))
         for name, exchanges in recorded(commit, "door.json")["batches"].items():
-            master = RecordedMaster(site, key)
-            for exchange in exchanges:
-                earlier = exchange["reply"]
-                reply = master.send(exchange)
-                if "fetching" in earlier:
-                    continue  # the recorded master asks again
-                while "fetching" in reply:
-                    reply = master.send(exchange)
-                assert reply.keys() >= earlier.keys(), (name, exchange["fields"], reply)
-                same = {"kind", "wanted", "revision", "calls", "checksum", "takes_packages"}
-                if name != "compared" and exchange["fields"].get("what") == "counts":
-                    same.add("answer")
-                for field in earlier.keys() & same:
-                    assert reply[field] == earlier[field], (name, exchange["fields"])
+            repeat_batch(RecordedMaster(site, key), name, exchanges)
 
 
 @pytest.mark.parametrize("commit", WITH_THREE_POOLS)

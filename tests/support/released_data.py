@@ -16,15 +16,25 @@ from source import TESTS
 DATA = TESTS / "data/released"
 COMMITS = sorted(path.name for path in DATA.iterdir())
 
+
+def _releases_with(name: str) -> list[str]:
+    return [commit for commit in COMMITS if any((DATA / commit).glob(f"{name}.tar.*"))]
+
+
 FIRST = "320ff60"
 LATER = [commit for commit in COMMITS if commit != FIRST]
 """The releases that recorded how calls were made, and had pools and quorums of distinct hosts."""
 
-WITH_LABS = [commit for commit in COMMITS if (DATA / commit / "lab.tar.gz").exists()]
+WITH_LABS = _releases_with("lab")
 """The releases that had labs.  Their routes, classes and pools' files are recorded too."""
 
-WITH_THREE_POOLS = [commit for commit in COMMITS if (DATA / commit / "joblib.tar.gz").exists()]
+WITH_THREE_POOLS = _releases_with("joblib")
 """The releases that had ``ProcessPoolExecutor``, ``Pool``, and labs that accept packages."""
+
+WITH_FILES = _releases_with("files")
+"""The releases that had large files, output files, several cores, and measured CPU time."""
+
+BEFORE_FILES = [commit for commit in COMMITS if commit not in WITH_FILES]
 
 MADE_IN = b"/tmp/pyboinc-released/work"
 """The directory in which ``make.py`` made the recordings."""
@@ -38,7 +48,8 @@ def unpack(commit: str, name: str, workdir: Path) -> Path:
 
     Recorded paths are rewritten to the new location, so PyBOINC does not treat it as a copy.
     """
-    with tarfile.open(DATA / commit / f"{name}.tar.gz") as archive:
+    (packed,) = (DATA / commit).glob(f"{name}.tar.*")
+    with tarfile.open(packed) as archive:
         # The archive is trusted, so filter nothing.  Python 3.11.2 lacks extractall's filter
         # argument.
         archive.extraction_filter = lambda member, _: member

@@ -66,12 +66,16 @@ class Released:
         """Run the command that began the batch."""
         return python(script, "--workers=1", *flags, cwd=self.path)
 
-    def run_pool(self) -> CompletedProcess[str]:
+    def run_pool(self, *flags: str) -> CompletedProcess[str]:
         """Run ``measure.py`` in a new interpreter; test modules would count as an edit."""
-        command = [sys.executable, "measure.py", "--workers=1"]
+        command = [sys.executable, "measure.py", "--workers=1", *flags]
         return subprocess.run(
             command, cwd=self.path, env=unmeasured(), capture_output=True, text=True, check=False
         )
+
+    def sources(self) -> dict[str, str]:
+        """Return the text of each of the program's modules."""
+        return {path.name: path.read_text() for path in self.path.glob("*.py")}
 
     def printed(self) -> str:
         """What the program printed when the release ran it."""

@@ -8,6 +8,7 @@ release is identified by its commit.  ``FIRST`` is the oldest one, and ``WITH_LA
 from __future__ import annotations
 
 import json
+import shutil
 import sqlite3
 from contextlib import closing
 from dataclasses import fields
@@ -126,7 +127,8 @@ def test_released_store_opens_whole(
     path = released_store(commit, name, tmp_path)
     before = tables_of(path)
     content = path.read_bytes()
-    is_current = before["project"][0]["version"] == schema.latest_version()
+    with closing(sqlite3.connect(shutil.copy(path, tmp_path / "copy"))) as database:
+        is_current = schema.version_of(database) == schema.latest_version()
     # Migrations that earlier releases can live with do not raise the version in this table.
     before["project"][0]["version"] = max(schema.MIGRATIONS.keys() - schema.COMPATIBLE_MIGRATIONS)
     with closing(Store(path, read_only)) as store, closing(Store(tmp_path / "new")) as new:

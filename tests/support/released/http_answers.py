@@ -64,6 +64,14 @@ def client_values(client: Any, project_url: str) -> dict[str, str]:
     }
 
 
+def file_values(client: Any, project_url: str, reading_key: str) -> dict[str, str]:
+    """Return the placeholders that a ``FakeClient`` whose tasks have a large file can fill in."""
+    task = list(client.tasks.values())[-1]
+    (large_file,) = (url for url in task.files.values() if "pyb_large_" in url)
+    own = {"large_file": large_file, "sealed_name": task.sealed["name"], "reader": reading_key}
+    return client_values(client, project_url) | own
+
+
 def lab_values(lab_url: str, administrator_key: str) -> dict[str, str]:
     """Return the placeholders that the dashboard of a lab with an unfinished batch fills in."""
 

@@ -10,12 +10,13 @@ from __future__ import annotations
 import fcntl
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
 from pathlib import Path
 
-from make import HERE, PYTHON, SOURCE, WORK, pack, run, support
+from make import HERE, PYTHON, SOURCE, WORK, has_files, pack, run, support
 
 PROGRAMS = HERE / "programs"
 MASTER = (PYTHON, "app_master.py", "--workers=1", "--quiet")
@@ -62,6 +63,15 @@ def make(data: Path) -> None:
         done_twice(data, begin_pool(f"{name}_with_files", "pool_files", kind), "measure.py")
         killed_pool(data, begin_pool(f"{name}_killed", "pool_slow", kind))
     done_twice(data, begin_pool("joblib", "joblib"), "measure.py")
+    if not has_files():
+        return  # 62d74467
+    done_twice(data, begin_files("files"))
+    place = begin_files("files_killed")
+    kill(place, "handled", 3, LATE)
+    keep(data, place)
+    done_twice(data, begin_pool("pool_on_hosts", "pool_on_hosts"), "measure.py")
+    killed_pool(data, begin_pool("pool_on_hosts_killed", "pool_on_hosts"))
+    killed_pool(data, begin_large_pool("pool_large_files_killed"), lines=3)
 
 
 def finished(data: Path) -> None:
@@ -120,18 +130,20 @@ def cancelled(data: Path) -> None:
 def done_twice(data: Path, place: Path, script: str = "app_master.py") -> None:
     """A program that was run twice, and what the second run printed: it recomputed nothing."""
     command = (PYTHON, script, "--workers=1", "--quiet")
-    first, second = (run(*command, directory=place) for _ in range(2))
+    # Since 30e4dc61 a pool verifies its cache by default, and random results fail that check.
+    trusting = {"PYBOINC_REUSE": "trust"} if has_files() else {}
+    first, second = (run(*command, directory=place, environment=trusting) for _ in range(2))
     if first != second:
         raise SystemExit(f"the second run of {place.name} printed something else")
     (place / "printed.txt").write_text(second)
     keep(data, place)
 
 
-def killed_pool(data: Path, place: Path) -> None:
-    """A pool that was killed after it had printed four of its ten results."""
+def killed_pool(data: Path, place: Path, lines: int = 4) -> None:
+    """A pool that was killed after it had printed that many *lines*, one for each result."""
     command = (PYTHON, "-B", "measure.py", "--workers=1", "--quiet")
     with subprocess.Popen(command, cwd=place, stdout=subprocess.PIPE, text=True) as script:
-        printed = [script.stdout.readline() for _ in range(4)]
+        printed = [script.stdout.readline() for _ in range(lines)]
         script.kill()
     (place / "printed.txt").write_text("".join(printed))
     keep(data, place)
@@ -149,11 +161,33 @@ def begin_pool(name: str, program: str, kind: str = "Executor") -> Path:
     """Make a job directory with *program*, whose pool is of the class *kind*."""
     place = Path(shutil.copytree(PROGRAMS / program, WORK / name))
     script = place / "measure.py"
-    text = script.read_text().replace("Executor", kind)
+    text = re.sub(r"\bExecutor\b", kind, script.read_text())
     if kind == "Pool":
         text = text.replace("map(measure, range(10), buffersize=3)", "imap(measure, range(10))")
     script.write_text(text)
     return place
+
+
+def begin_files(name: str) -> Path:
+    """Make a job directory whose jobs have large files and return files."""
+    place = begin(name, "files")
+    (place / "app_types.py").unlink()
+    write_large(place / "reference.bin", 2**20, 7)  # enough, since the calls have files too
+    return place
+
+
+def begin_large_pool(name: str) -> Path:
+    """Make a job directory whose pool reads two files that are too large to go with a job."""
+    place = begin_pool(name, "pool_large_files")
+    write_large(place / "reference.bin", 64 * 2**20, 7)
+    # One content under two names, so that the tests unpack and hash less.
+    os.link(place / "reference.bin", place / "scan.bin")
+    return place
+
+
+def write_large(path: Path, zeros: int, last_byte: int) -> None:
+    """Write a file that takes next to no room in an archive."""
+    path.write_bytes(bytes(zeros) + bytes([last_byte]))
 
 
 def kill(place: Path, step: str, number: int, *flags: str) -> None:
@@ -177,6 +211,8 @@ def keep(data: Path, place: Path) -> None:
             fcntl.flock(lock, fcntl.LOCK_EX)
     for file in (*place.rglob("lock"), *place.rglob("idle")):  # these name the computer
         file.write_text(file.read_text().replace(f"\n{os.uname().nodename}\n", "\nlaptop\n"))
+    if place.name != "pool_on_hosts_killed":  # one served app version is enough; it is rebuilt
+        shutil.rmtree(place / ".pyboinc/local/apps", ignore_errors=True)
     runs = Path(f"{place}.runs")
     runs.touch()
-    pack(data / f"{place.name}.tar.gz", place, runs)
+    pack(data / f"{place.name}.tar.xz", place, runs)

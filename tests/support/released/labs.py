@@ -16,6 +16,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shutil
 import signal
 import subprocess
@@ -26,7 +27,7 @@ from contextlib import contextmanager
 from dataclasses import asdict, replace
 from hashlib import md5
 from pathlib import Path
-from typing import Any
+from typing import IO, Any
 
 HERE = Path(__file__).resolve().parent
 TESTS, WORK = map(Path, sys.argv[1:])
@@ -189,15 +190,7 @@ def unfinished_lab(place: Path) -> list[dict[str, Any]]:
             wait_until(lambda: len([*job.glob("new/*.out"), *job.glob("old/*.out")]) == 2)
         finish_one(client)
         wait_until(lambda: list(lab.glob("people/ada/*/new/1_2.out")))
-    state = asdict(replace(client, post=None))
-    held = {
-        "keys": keys,
-        "office_password": computer.password,
-        "lab": computer.lab.url,
-        "project": computer.works_for,
-        "client": {name: state[name] for name in ("key", "cpid", "hostid", "seqno", "tasks")},
-    }
-    write(place / "held.json", held)
+    write(place / "held.json", held_by_others(computer, client, keys))
 
     # The requests change the lab, so a copy answers them.
     copy = shutil.copytree(lab, WORK / "copy of the lab", symlinks=True)
@@ -208,6 +201,18 @@ def unfinished_lab(place: Path) -> list[dict[str, Any]]:
         values |= lab_values(computer.lab.url, keys["administrator"])
         values["manager_request"] = manager_request(computer.password)
         return [each | {"answer": answer_to(each, values)} for each in LAB_REQUESTS]
+
+
+def held_by_others(computer: OfficeComputer, client: FakeClient, keys: dict[str, str]) -> Any:
+    """Return what is kept outside a lab: the *keys* of people, and the state of a *client*."""
+    state = asdict(replace(client, post=None))
+    return {
+        "keys": keys,
+        "office_password": computer.password,
+        "lab": computer.lab.url,
+        "project": computer.works_for,
+        "client": {name: state[name] for name in ("key", "cpid", "hostid", "seqno", "tasks")},
+    }
 
 
 def served_project() -> list[dict[str, Any]]:
@@ -292,16 +297,28 @@ def finish_one(client: FakeClient) -> None:
 def running_lab(path: Path) -> Iterator[OfficeComputer]:
     """Serve a lab in this context; yield an office computer that knows its password."""
     (path / "url").unlink(missing_ok=True)
-    with running(*PYBOINC, "lab", path, "--serve", "127.0.0.1:0"):
-        wait_until((path / "url").exists)
-        address = Address((path / "url").read_text().strip(), ())
-        address.get("")  # answered once the app versions are built
-        yield OfficeComputer(address, json.loads((path / "lab.json").read_text())["word"], 0)
+    messages = WORK / "messages of the lab"
+    serve = (*PYBOINC, "lab", path, "--serve", "127.0.0.1:0")
+    try:
+        with open(messages, "w") as stderr, running(*serve, stderr=stderr):
+            wait_until((path / "url").exists)
+            address = Address((path / "url").read_text().strip(), ())
+            address.get("")  # answered once the app versions are built
+            yield OfficeComputer(address, json.loads((path / "lab.json").read_text())["word"], 0)
+    finally:
+        print(messages.read_text(), end="", file=sys.stderr)
+        # A stopped lab may leave a standby process on its port, which a copy of the lab needs.
+        for pid in re.findall(r"to free its port now: kill (\d+)", messages.read_text()):
+            os.kill(int(pid), signal.SIGKILL)
 
 
 @contextmanager
 def running(
-    *arguments: object, directory: Path = WORK, stop: int = signal.SIGTERM, **environ: str
+    *arguments: object,
+    directory: Path = WORK,
+    stop: int = signal.SIGTERM,
+    stderr: IO[str] | None = None,
+    **environ: str,
 ) -> Iterator[subprocess.Popen[bytes]]:
     """Run Python in this context, and end it with the signal *stop*."""
     with subprocess.Popen(
@@ -309,6 +326,7 @@ def running(
         cwd=directory,
         env=os.environ | environ,
         stdout=subprocess.DEVNULL,
+        stderr=stderr,
         preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),
     ) as process:
         try:

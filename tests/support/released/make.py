@@ -13,8 +13,8 @@ All is made below :data:`SCRATCH`, so that what is kept names no path of the dev
 
 from __future__ import annotations
 
-import gzip
 import io
+import lzma
 import os
 import shutil
 import subprocess
@@ -63,13 +63,20 @@ def support() -> Path:
     return SOURCE / ("tests/support" if (SOURCE / "tests/support").exists() else "tests")
 
 
+def has_files() -> bool:
+    """Whether the release has large files and output files, as those since 30e4dc61 do."""
+    return (SOURCE / "pyboinc/slave/large_files.py").exists()
+
+
 def record_labs(data: Path) -> None:
-    """Write what ``labs.py`` and ``lab_batches.py`` record into *data*."""
-    run(PYTHON, HERE / "labs.py", support(), WORK)
-    run(PYTHON, HERE / "lab_batches.py", support(), WORK)
-    for name in ("lab", "lab_batches"):
+    """Write what ``labs.py``, ``lab_batches.py`` and ``lab_files.py`` record into *data*."""
+    scripts = {"lab": "labs.py", "lab_batches": "lab_batches.py"}
+    if has_files():
+        scripts["lab_files"] = "lab_files.py"
+    for name, script in scripts.items():
+        run(PYTHON, HERE / script, support(), WORK)
         (WORK / name / "lab/reserve").unlink()  # megabytes of padding, which a lab makes again
-        pack(data / f"{name}.tar.gz", WORK / name)
+        pack(data / f"{name}.tar.xz", WORK / name)
     for name in ("routes.json", "door.json"):
         shutil.copyfile(WORK / name, data / name)
 
@@ -86,11 +93,12 @@ def run(
         [str(word) for word in command],
         cwd=directory,
         env={**own, "PYTHONDONTWRITEBYTECODE": "1", **(environment or {})},
-        stdout=subprocess.PIPE,
+        capture_output=True,  # a master would record the path of a file that its stderr goes to
         stdin=subprocess.DEVNULL,
         text=True,
         check=False,
     )
+    sys.stderr.write(done.stderr)
     if done.returncode != status:
         raise SystemExit(f"{command} ended with {done.returncode}, not {status}")
     return done.stdout
@@ -108,7 +116,8 @@ def pack(archive: Path, *paths: Path) -> None:
     with tarfile.open(fileobj=packed, mode="w") as tar:
         for path in sorted(paths):
             tar.add(path, path.name, filter=anonymous)
-    archive.write_bytes(gzip.compress(packed.getvalue(), mtime=0))
+    # Unlike gzip, xz stores the many copies of PyBOINC's code in a pool's directory only once.
+    archive.write_bytes(lzma.compress(packed.getvalue()))
 
 
 if __name__ == "__main__":

@@ -11,6 +11,7 @@ from __future__ import annotations
 import inspect
 import json
 import re
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -19,6 +20,7 @@ from functools import partial
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from unittest.mock import Mock
 
@@ -64,10 +66,15 @@ CONSTRUCTED = (
 
 PLAN = ("simulate", "--jobs=5", "--hosts=5", "--seeds=1", "--processes=1", "--json")
 
+CHECKED_PROGRAM = Path(__file__).resolve().parent / "programs/order"
+"""A program in which ``pyboinc simulate`` finds a bug."""
+
+SIMULATE = ("simulate", "--json", "--seed=1", "--failure-rate=0.3", "--select=order,faults")
+
 
 def main(directory: str) -> None:
     """Print it."""
-    interface = {
+    interface: dict[str, Any] = {
         "names": public_names(),
         "importable": [name for name in dir(pyboinc) if not name.startswith("_")],
         "arguments": {name: arguments(function) for name, function in functions()},
@@ -75,6 +82,7 @@ def main(directory: str) -> None:
         "settings": {setting.name: describe_setting(setting) for setting in SETTINGS},
         "faults": [kind.value for kind in FaultKind],
         "verbs": {verb: describe_verb(verb) for verb in cli.main.list_commands(None)},
+        "subcommands": subcommands(),
         "modules": {name: import_module(name).__all__ for name in MODULES},
         "members": {kind.__name__: members(kind) for kind in OBJECTS},
         "job_directory": used_by_backends(),
@@ -95,6 +103,17 @@ def main(directory: str) -> None:
             "simulate": printed(*PLAN),
         },
     }
+    if hasattr(pyboinc, "load_results"):  # since 30e4dc61
+        result = next(pyboinc.load_results(directory))
+        interface["members"] |= {
+            "StoredResult": members(type(result)),
+            "OutputFiles": members(type(result.files)),
+        }
+        interface["json"] |= {
+            "output": printed("output", "7", "--json", directory),
+            "plan": printed("plan", *PLAN[1:]),
+        }
+        interface["checks"] = checks()
     print(json.dumps(interface, indent=1))
 
 
@@ -166,6 +185,20 @@ def describe_verb(verb: str) -> list[dict[str, Any]]:
     """Return the parameters of a command: how they are written, and whether a value follows."""
     command = import_module(f"pyboinc.cli.{verb}").command
     command = getattr(command, "superseded", command)  # the form of `lab` without a subcommand
+    return describe_parameters(command)
+
+
+def subcommands() -> dict[str, Any]:
+    """Return the parameters of each command such as ``lab serve``."""
+    groups = {verb: cli.main.get_command(None, verb) for verb in cli.main.list_commands(None)}
+    return {
+        f"{verb} {name}": describe_parameters(command)
+        for verb, group in groups.items()
+        for name, command in getattr(group, "commands", {}).items()
+    }
+
+
+def describe_parameters(command: click.Command) -> list[dict[str, Any]]:
     return [
         {
             "names": [*parameter.opts, *parameter.secondary_opts],
@@ -204,6 +237,23 @@ def policies() -> dict[str, str]:
         for each in fields(kind)
         if isinstance(each.default, int | float)
     }
+
+
+def checks() -> dict[str, Any]:
+    """Return the names of the checks of ``pyboinc simulate PROGRAM``, and its JSON keys."""
+    from pyboinc_simulator.checks.registry import NAMES
+
+    with TemporaryDirectory() as place:
+        keys = simulated_keys(Path(place))
+    return {"names": list(NAMES), "json": keys}
+
+
+def simulated_keys(place: Path) -> Any:
+    """Simulate :data:`CHECKED_PROGRAM` in *place*; return the keys of the JSON report."""
+    shutil.copytree(CHECKED_PROGRAM, place, dirs_exist_ok=True)
+    command = [sys.executable, "-m", "pyboinc", *SIMULATE, "app_master.py"]
+    run = subprocess.run(command, cwd=place, stdout=subprocess.PIPE, check=False)
+    return structure(json.loads(run.stdout))
 
 
 def printed(*command: str) -> Any:

@@ -1,8 +1,10 @@
 """What a release leaves at a BOINC project and on volunteers' computers.
 
-``volunteers.tar.gz``: a key pair, an archive signed with it, and the app version that
-``pyboinc build`` makes for Linux.  ``project.tar.gz``: a project that ``pyboinc setup`` has
+``volunteers.tar.xz``: a key pair, an archive signed with it, and the app version that
+``pyboinc build`` makes for Linux.  ``project.tar.xz``: a project that ``pyboinc setup`` has
 prepared; ``project_directory.py`` of the release stands in for BOINC's ``make_project``.
+``slots.tar.xz``: a master's job and a pool's job with files, as a host gets them, signed with the
+same key.
 """
 
 from __future__ import annotations
@@ -10,7 +12,7 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from make import HERE, PYTHON, WORK, pack, run, support
+from make import HERE, PYTHON, WORK, has_files, pack, run, support
 
 SIGN = """
 import sys
@@ -48,7 +50,7 @@ main(["setup", str(place), "--yes", "--no-compiler", "--validator", "script", *s
 
 
 def make(data: Path) -> None:
-    """Write both archives into *data*."""
+    """Write the archives into *data*."""
     volunteers = WORK / "volunteers"
     volunteers.mkdir()
     for name in ("app_slave.py", "app_types.py"):
@@ -61,9 +63,15 @@ def make(data: Path) -> None:
     # Without a Python of their own they are small; 320ff60 made no others unless it was told to.
     small = ("--python3",) if "--python3" in run(*build, "--help") else ()
     run(*build, "--public-key", key, *platform, *small, "--output", volunteers)
-    pack(data / "volunteers.tar.gz", volunteers)
+    pack(data / "volunteers.tar.xz", volunteers)
+
+    if has_files():
+        private_key = volunteers / "pyboinc_private_key.pem"
+        for name in ("files", "pool_on_hosts"):  # job_directories.py has left them
+            run(PYTHON, HERE / "slots.py", WORK / name, private_key, WORK / "slots" / name)
+        pack(data / "slots.tar.xz", WORK / "slots")
 
     project = WORK / "project"
     wanted = ("--apps", volunteers, "--public-key", key)
     run(PYTHON, "-c", SERVER, support(), project, *wanted)
-    pack(data / "project.tar.gz", project)
+    pack(data / "project.tar.xz", project)
