@@ -31,7 +31,7 @@ NEEDED = strace:strace mariadb-install-db:mariadb-server-core my_print_defaults:
 	chromedriver:chromium-driver /usr/bin/python3:python3 git:git \
 	zsh:zsh wine:wine wine:wine64 x86_64-w64-mingw32-gcc:gcc-mingw-w64-x86-64
 
-.PHONY: demo test test-all test-rest test-part test-macos quick docs needed compiled sweep flakes mutants clean
+.PHONY: demo test test-all test-rest test-part test-macos tiers quick docs needed compiled sweep flakes mutants clean
 
 demo: .venv/installed                  ## sum of squares on emulated volunteers, three instances in ten failing
 	@rm -rf .venv/demo && cp -R examples/sum_of_squares .venv/demo
@@ -59,7 +59,7 @@ test-rest: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## after `make test COVERAGE
 test-part: .venv/bin/tox $(FROM_CONDA:%=$(CONDA)/%) ## some environments of tox.ini, as in PART=lint,docs
 	export PATH="$$PATH$(PYTHONS)"; $(TOX) run-parallel --parallel-live -e $(PART)
 
-test-macos: .venv/bin/tox              ## what CI runs on a Mac; on Linux, the first tier under an imitation.
+test-macos: .venv/bin/tox              ## what CI runs on a Mac; on Linux, most of that under an imitation.
 	$(TOX) run -e macos$(if $(filter Darwin,$(shell uname -s)),,-imitation)
 
 # Without micromamba, what it would install is left out; under CI that fails the run.
@@ -71,6 +71,9 @@ ifeq ($(WITHOUT_CONDA),)
 else
 	@echo "micromamba is missing: $* is not installed"
 endif
+
+tiers: .venv/bin/tox                   ## measures the tests, and moves the costly ones to the second tier
+	$(TOX) run -e tiers
 
 quick: .venv/bin/tox                   ## lint, types, and a minute of the tests that belong to what has changed
 	$(TOX) run-parallel --parallel-no-spinner -e lint,types,quick

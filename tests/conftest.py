@@ -35,6 +35,7 @@ import measuring
 import pytest
 import quick_keys
 import starter
+import tiers
 from sweep.shared import memory
 
 from pyboinc.reuse.listener import LISTENER
@@ -103,10 +104,25 @@ SLOW_MODULES = {
 }
 """Modules with a test that takes ten seconds or more while others run."""
 
+COSTLY = tiers.load_costly()
+
 # Garbage collection would take half of pytest's collection time, so pause it until that ends.
 gc.disable()
 
 coverage_data = measuring.begin()
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption(
+        "--record-costs", action="store_true", help="rewrite tests/costly.txt after a passing run"
+    )
+
+
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
+    if terminalreporter.config.getoption("--record-costs") and exitstatus == pytest.ExitCode.OK:
+        # pytest files the reports of a passing test's setup and teardown under "".
+        reports = [*terminalreporter.getreports("passed"), *terminalreporter.getreports("")]
+        tiers.save_costly(tiers.find_costly((each.nodeid, each.duration) for each in reports))
 
 
 def pytest_unconfigure() -> None:
@@ -152,9 +168,11 @@ def _needs_linux(item: pytest.Item) -> bool:
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
-    """Mark every system test as slow."""
+    """Mark every system test as slow, and mark the tests of the first tier."""
     if item.path.is_relative_to(TESTS / "system"):
         item.add_marker("slow")
+    if tiers.is_in_first_tier(item.nodeid, {mark.name for mark in item.iter_markers()}, COSTLY):
+        item.add_marker("first_tier")
 
 
 def pytest_collection_finish() -> None:

@@ -300,6 +300,7 @@ def test_the_tables_of_the_protocol_are_complete(row: Row, stage: Stage) -> None
     assert (missing, stale) == (set(), set())
 
 
+@pytest.mark.smoke
 def test_repeated_kills_resume_to_same_answer(on_disk: Path, seed: int) -> None:
     workdir = Workdir(on_disk / "job", {"app_master.py": PROGRAM})
     draw = random.Random(seed)

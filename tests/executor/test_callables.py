@@ -246,6 +246,7 @@ def test_callables_give_the_serial_result_on_simulated_volunteers(tmp_path: Path
     """A volunteer cannot return a function, because the master would then run its code."""
     program = PROGRAM.format(pool="ProcessPoolExecutor", returns_functions=False)
     workdir = Workdir(tmp_path, {"app.py": program, "units.py": UNITS})
+    workdir.timeout = 600.0  # a minute of a slow processor, which it shares with other tests
     ran = workdir.run(
         command=[sys.executable, "-m", "pyboinc", "simulate", "app.py", "--select=baseline"]
     )

@@ -17,11 +17,13 @@ DOCUMENTS = sorted(document for place in PLACES for document in ROOT.glob(f"{pla
 
 
 @pytest.mark.unmeasured
-@pytest.mark.parametrize("module", modules(), ids=lambda module: module.name)
-def test_every_module_has_a_docstring(module: Module) -> None:
+def test_every_module_has_a_docstring() -> None:
+    assert [module.name for module in modules() if not has_summary_line(module)] == []
+
+
+def has_summary_line(module: Module) -> bool:
     first = (ast.get_docstring(module.tree) or "").partition("\n")[0]
-    assert first.endswith((".", "?", '"'))
-    assert len(first) < 100
+    return first.endswith((".", "?", '"')) and len(first) < 100
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

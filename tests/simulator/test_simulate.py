@@ -85,6 +85,7 @@ def write_master(
 # ---------------------------------------------------------------- the same answer
 
 
+@pytest.mark.smoke
 def test_robust_program_keeps_answer_under_faults(workdir: Workdir) -> None:
     (workdir / "new").mkdir()
     (workdir / "new" / "1_0.out").write_text("of a real run")

@@ -26,10 +26,10 @@ from forks import HOOKS
 
 from pyboinc.jobdir import JobDirectory
 
-TIMEOUT = 600.0
+TIMEOUT = 120.0
 """Seconds after which a run counts as hanging; nothing is asserted about shorter times.
 
-The longest run needs a minute of a slow processor, which it shares with several other tests.
+A test with a run that needs more than ten seconds of CPU time sets its own ``Workdir.timeout``.
 """
 
 PROGRAM = (sys.executable, "app_master.py", "--workers=1")

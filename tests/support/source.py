@@ -35,7 +35,11 @@ class Module:
     path: Path
     # The dotted name, such as pyboinc.server.batch.store; an __init__.py has its package's name.
     name: str
-    tree: ast.Module
+
+    @functools.cached_property
+    def tree(self) -> ast.Module:
+        """Parsed on first use, because each of pytest's workers imports this file to collect."""
+        return ast.parse(self.path.read_bytes(), str(self.path))
 
     @functools.cached_property
     def imports(self) -> list[Import]:
@@ -78,7 +82,7 @@ class Module:
 def modules() -> list[Module]:
     """Every module of the two packages, sorted by path."""
     return [
-        Module(path, _name(path), ast.parse(path.read_bytes(), str(path)))
+        Module(path, _name(path))
         for package in (PACKAGE, SIMULATOR)
         for path in sorted(package.rglob("*.py"))
         # The templates that `pyboinc init` copies are not modules of PyBOINC.

@@ -125,6 +125,7 @@ def program(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Program]
         yield program
 
 
+@pytest.mark.smoke
 def test_search_with_failures_and_phases_runs_and_replays(program: Program) -> None:
     run = program.run(SEARCH_MASTER)
     if program.name == "simulated":
