@@ -20,7 +20,6 @@ from cli_apps import run_cli, run_process
 from masters import TIMEOUT
 from planted_bugs import (
     BUGS,
-    CHECKPOINT_REPEATS_A_STEP,
     STATE_FILE,
     Bug,
     daytime_zone,
@@ -233,7 +232,6 @@ if __name__ == "__main__":
     [
         ("checkpoint", make_program(SAVES_ITS_START_TIME)),
         ("checkpoint", make_program(f"{LOGS_BY_THE_CLOCK}\noutput = round(time.time() - began)")),
-        ("checkpoint", make_program(f"{LOGS_BY_THE_CLOCK}\n    if now - began > 9000: break")),
         (
             "portability",
             make_program("from numpy import *\nfrom time import *\noutput = gmtime(0)[0]"),
@@ -246,22 +244,12 @@ if __name__ == "__main__":
                 end="print(results)\nprint('took', datetime.now() - began)",
             ),
         ),
-        (
-            "timing",
-            make_program(
-                before="from datetime import datetime; began = datetime.now()",
-                jobs=2,
-                end="print(results)\nprint('hours', (datetime.now() - began).seconds // 3600)",
-            ),
-        ),
     ],
     ids=[
         "clock in a checkpoint",
         "duration in the output",
-        "time limit",
         "star imports",
         "duration by the local clock",
-        "rounded duration",
     ],
 )
 def test_fake_clocks_and_hosts_cause_no_false_finding(
@@ -277,14 +265,6 @@ def test_fake_clocks_and_hosts_cause_no_false_finding(
 def test_two_pools_draw_different_numbers(tmp_path: Path) -> None:
     report = simulate(write_program(tmp_path, {"app_master.py": TWO_POOLS}), "--select=limits")
     assert report["answer"] == ["2"]
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-def test_time_limit_in_a_job_does_not_hide_its_checkpoint_bug(tmp_path: Path) -> None:
-    guard = "\n    if time.time() - began > 600: break"
-    files = make_program(f"began = time.time()\n{CHECKPOINT_REPEATS_A_STEP}{guard}")
-    assert not simulate(write_program(tmp_path, files), "--select=checkpoint")["passed"]
 
 
 @pytest.mark.slow

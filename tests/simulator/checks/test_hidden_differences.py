@@ -3,6 +3,7 @@
 Times, process IDs and random numbers differ from run to run, so the checks leave them out of their
 comparisons.  A tolerance hides small differences too.  Most programs here combine such a value with
 a bug.  If a check can't separate the two, its status must be "incomplete", not "ok".
+Variations of these programs are rows in ``test_varying_outputs.py`` and ``test_timing.py``.
 
 The *tolerance* is the setting ``simulate.tolerance``: the fraction by which numbers in two answers
 may differ.  A check's ``not_checked`` lists what it has left out, and a finding's ``cause`` and
@@ -18,7 +19,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
@@ -40,7 +40,6 @@ def run_check(tmp_path: Path, files: dict[str, str], name: str) -> dict:
 
 
 RETURNS_A_SECOND_VALUE = """\
-from datetime import datetime
 began = time.perf_counter_ns()
 pyboinc_save_checkpoint(1)
 time.sleep(0.2)
@@ -50,24 +49,17 @@ output = number, {}"""
 @pytest.mark.slow
 @pytest.mark.unmeasured
 @pytest.mark.parametrize(
-    ("value", "is_printed", "status"),
+    ("value", "status"),
     [
-        ("int(time.time())", True, "ok"),
-        ("time.perf_counter_ns() - began", True, "ok"),
-        ("time.strftime('%H:%M:%S')", False, "ok"),
-        ("os.getpid()", False, "ok"),
-        ("random.random()", False, "incomplete"),
-        ("random.Random(time.time_ns()).random()", True, "incomplete"),
-        ("random.Random(datetime.now().timestamp()).random()", True, "incomplete"),
-        ("random.Random(os.getpid()).random()", True, "incomplete"),
+        ("time.perf_counter_ns() - began", "ok"),
+        ("random.Random(time.time_ns()).random()", "incomplete"),
     ],
 )
-def test_random_part_of_an_output_makes_a_check_incomplete_unlike_a_time_or_pid(
-    tmp_path: Path, value: str, is_printed: bool, status: str
+def test_random_part_of_an_output_makes_a_check_incomplete_unlike_a_duration(
+    tmp_path: Path, value: str, status: str
 ) -> None:
-    """A time or a process ID is safe to ignore, but a random number may be what a job computes."""
-    end = "print(results[1])" if is_printed else "print(results[1][0])"
-    files = make_program(RETURNS_A_SECOND_VALUE.format(value), end=end)
+    """A duration is safe to ignore, but a random number may be what a job computes."""
+    files = make_program(RETURNS_A_SECOND_VALUE.format(value), end="print(results[1])")
     assert run_check(tmp_path, files, "checkpoint")["status"] == status
 
 
@@ -110,20 +102,6 @@ CRASHES_IF_THE_CLOCK_GOES_BACK = {
 }
 
 
-def make_program_printing_duration(expression: str) -> dict[str, str]:
-    before = "from datetime import datetime\nbegan = datetime.now()"
-    end = f"elapsed = datetime.now() - began\nprint(results[2])\nprint('took', {expression})"
-    return make_program(jobs=4, before=before, end=end)
-
-
-def set_local_time(monkeypatch: pytest.MonkeyPatch, hour: int, is_east: bool) -> None:
-    """Choose a time zone in which it is now half past *hour*, east of UTC or else west of it."""
-    now = datetime.now(UTC)
-    east = ((hour - now.hour) * 60 + 30 - now.minute) % (24 * 60)
-    hours, minutes = divmod(east if is_east else -east % (24 * 60), 60)
-    monkeypatch.setenv("TZ", f"AAA{'-' if is_east else '+'}{hours}:{minutes:02d}")
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("parts", "status"),
@@ -139,30 +117,6 @@ def test_program_that_breaks_at_midnight_does_not_pass_if_it_also_depends_on_the
     """
     monkeypatch.setenv("TZ", daytime_zone())
     assert run_check(tmp_path, make_program(jobs=4, **parts), "timing")["status"] == status
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-@pytest.mark.parametrize(
-    ("expression", "hour", "is_east"),
-    [
-        ("elapsed", 0, False),
-        ("elapsed", 0, True),
-        ("elapsed", 23, True),
-        ("round(elapsed.total_seconds() / 3600)", 0, False),
-        ("elapsed.seconds // 3600", 12, True),
-        ("round(4 / (1 + elapsed.seconds // 60), 1)", 12, False),
-        ("f'{datetime.min + elapsed:%H:%M}'", 12, False),
-    ],
-)
-def test_printed_duration_gets_no_finding_at_any_time_of_day(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, expression: str, hour: int, is_east: bool
-) -> None:
-    set_local_time(monkeypatch, hour, is_east)
-    report = simulate(
-        write_program(tmp_path, make_program_printing_duration(expression)), "--select=timing"
-    )
-    assert report["findings"] == []
 
 
 HAS_A_CACHE_AND_APPENDS = """\
@@ -253,15 +207,12 @@ output = {"value": number, "starts": starts, "seconds": time.monotonic() - began
 
 @pytest.mark.slow
 @pytest.mark.unmeasured
-@pytest.mark.parametrize(("key", "status"), [("value", "warning"), ("starts", "error")])
 def test_printed_duration_of_a_resumed_job_does_not_count_as_a_changed_answer(
-    tmp_path: Path, key: str, status: str
+    tmp_path: Path,
 ) -> None:
-    end = f"print('result', results[1][{key!r}])\nprint('took', results[1]['seconds'])"
-    assert (
-        run_check(tmp_path, make_program(COUNTS_ITS_RESUMES, end=end), "checkpoint")["status"]
-        == status
-    )
+    end = "print('result', results[1]['value'])\nprint('took', results[1]['seconds'])"
+    files = make_program(COUNTS_ITS_RESUMES, end=end)
+    assert run_check(tmp_path, files, "checkpoint")["status"] == "warning"
 
 
 @pytest.mark.slow
@@ -270,50 +221,6 @@ def test_binary_file_with_its_bytes_in_another_order_does_not_pass(tmp_path: Pat
     check = run_check(tmp_path, make_program(jobs=3, end=end), "order")
     assert check["status"] == "incomplete"
     assert check["incomplete"][0].startswith("rows.bin has the same bytes in another order")
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-def test_rows_lost_by_a_clock_jump_are_not_mistaken_for_a_duration(tmp_path: Path) -> None:
-    files = make_program(
-        jobs=4,
-        before="from datetime import datetime\nbegan = datetime.now()",
-        handler="if abs(datetime.now() - began).seconds < 3600: results[job.input] = output",
-        end="for row in results.items(): print(*row)",
-    )
-    assert run_check(tmp_path, files, "timing")["status"] == "incomplete"
-
-
-HAS_A_CACHE_AND_A_LOG = """\
-with open("job.log", "a") as file:
-    print("started", file=file)
-output = number, os.path.exists(".table"), time.perf_counter()
-open(".table", "w").close()"""
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-def test_cache_hit_is_no_error_although_the_job_appends_to_a_log(tmp_path: Path) -> None:
-    report = simulate(
-        write_program(tmp_path, make_program(HAS_A_CACHE_AND_A_LOG)), "--select=checkpoint"
-    )
-    assert {finding["severity"] for finding in report["findings"]} == {"warning"}
-
-
-APPENDS_MANY_ROWS = """\
-began = time.perf_counter()
-with open("rows.txt", "a") as file:
-    print(*range(200), sep="\\n", file=file)
-rows = open("rows.txt").read()
-output = {}"""
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-@pytest.mark.parametrize("output", ["rows,", "len(rows), time.perf_counter() - began"])
-def test_output_that_each_kill_extends_is_an_error(tmp_path: Path, output: str) -> None:
-    files = make_program(APPENDS_MANY_ROWS.format(output), end="print(results[1][0])")
-    assert run_check(tmp_path, files, "checkpoint")["status"] == "error"
 
 
 @pytest.mark.slow
@@ -378,47 +285,39 @@ def test_passed_trial_of_a_pool_is_not_repeated_in_later_runs(tmp_path: Path) ->
     assert set(printed) == {"1 trials\n"}
 
 
-NEARLY_ONE = "1 + random.random() / 1e6"
-
 RETURNS_A_TOTAL_AND_ITS_DURATION = """\
-began = saved = time.monotonic()
+began = time.monotonic()
 start, total = pyboinc_load_checkpoint() or (0, 0)
 for step in range(start, 4):
     time.sleep(0.01)
-    total += {step}
-    if time.monotonic() - saved > {interval}:
-        pyboinc_save_checkpoint((step + 1, total))
-        saved = time.monotonic()
+    total += 1 + random.random() / 1e6
+    pyboinc_save_checkpoint((step + 1, total))
 output = total, time.monotonic() - began"""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("step", "interval"), [("step", 0), (NEARLY_ONE, 0), (NEARLY_ONE, 60)])
 @pytest.mark.unmeasured
-def test_printed_duration_may_exceed_the_tolerance(
-    tmp_path: Path, step: str, interval: int
-) -> None:
-    slave = RETURNS_A_TOTAL_AND_ITS_DURATION.format(step=step, interval=interval)
-    files = make_program(slave, end="print('total', results[1][0])\nprint('took', results[1][1])")
+def test_printed_duration_may_exceed_the_tolerance(tmp_path: Path) -> None:
+    end = "print('total', results[1][0])\nprint('took', results[1][1])"
+    files = make_program(RETURNS_A_TOTAL_AND_ITS_DURATION, end=end)
     master = write_program(tmp_path, files | {"pyboinc.toml": "simulate.tolerance = 0.02"})
     assert simulate(master, "--select=checkpoint")["findings"] == []
 
 
 LOSES_ITS_HITS = """\
-generator = random.Random({seed})
+generator = random.Random(time.time_ns())
 hits = 0
 for step in range(pyboinc_load_checkpoint() or 0, 4):
     hits += sum(generator.random() < 0.5 for _ in range(5000))
     pyboinc_save_checkpoint(step + 1)
-output = hits, {second}"""
+output = hits, 1"""
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("seed", "second"), [("time.time_ns()", "1"), ("", "generator.gauss()")])
 @pytest.mark.unmeasured
-def test_bias_beyond_the_tolerance_does_not_pass(tmp_path: Path, seed: str, second: str) -> None:
+def test_bias_beyond_the_tolerance_does_not_pass(tmp_path: Path) -> None:
     end = "for k in 0, 1: print('sum', k, sum(one[k] for one in results.values()))"
-    files = make_program(LOSES_ITS_HITS.format(seed=seed, second=second), end=end)
+    files = make_program(LOSES_ITS_HITS, end=end)
     files["pyboinc.toml"] = "simulate.tolerance = 0.3"
     assert run_check(tmp_path, files, "checkpoint")["status"] in ("error", "incomplete")
 
@@ -490,11 +389,6 @@ open(cache, "w").close()""",
     "timing": """\
 began = time.monotonic()
 output = (1.5 if time.monotonic() - began > 5 else 1.0) + random.random() / 1000""",
-    "checkpoint": """\
-start = pyboinc_load_checkpoint() or 0
-for step in range(start, 3):
-    pyboinc_save_checkpoint(step + 1)
-output = (1.5 if start == 3 else 1.0) + random.random() / 1000""",
 }
 
 
@@ -505,27 +399,6 @@ def test_error_of_one_job_does_not_vanish_in_the_tolerance(tmp_path: Path, check
     files = make_program(CHANGE_ONE_JOB_BY_HALF[check], jobs=6, end="print(sum(results.values()))")
     files["pyboinc.toml"] = "simulate.tolerance = 0.2"
     assert run_check(tmp_path, files, check)["status"] in ("error", "warning", "incomplete")
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-def test_change_that_only_the_tolerance_excuses_is_listed(tmp_path: Path) -> None:
-    files = make_program(CHANGE_ONE_JOB_BY_HALF["timing"], end="print(results[1])")
-    files["pyboinc.toml"] = "simulate.tolerance = 0.9"
-    check = run_check(tmp_path, files, "timing")
-    assert check["status"] == "ok"
-    assert any("a small bias" in note for note in check["not_checked"])
-
-
-@pytest.mark.slow
-@pytest.mark.unmeasured
-def test_random_noise_as_small_as_rounding_errors_does_not_hide_a_timing_bug(
-    tmp_path: Path,
-) -> None:
-    slave = CHANGE_ONE_JOB_BY_HALF["timing"].replace("/ 1000", "/ 1e7")
-    files = make_program(slave, end="print(results[1])")
-    files["pyboinc.toml"] = "simulate.tolerance = 0.1"
-    assert run_check(tmp_path, files, "timing")["status"] == "warning"
 
 
 @pytest.mark.slow

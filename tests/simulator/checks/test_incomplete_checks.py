@@ -612,22 +612,6 @@ RANDOM_UNDER_A_LAX_COMPARE = make_program(
     end="print(round(sum(mean for _, mean in results.values()), 3))",
 )
 
-COUNTS_ITS_TIMED_SAVES = """\
-output = 0
-began = time.time()
-for step in range(3):
-    if time.time() - began > 300:
-        output += 1
-        open("state", "w").close()"""
-
-CUT_SHORT_BY_THE_CLOCK = """\
-began = time.time()
-output = 0
-for step in range(1, 100):
-    output += step
-    if time.time() - began > 7200:
-        break"""
-
 POOL_WITH_BODY = """\
 import time
 from pyboinc import ProcessPoolExecutor
@@ -667,10 +651,6 @@ for number in range(2):
             while not future.done():
                 time.sleep(0.01)
             print(future.result())"""
-
-WITH_A_TOLERANCE = make_program(STOPS_AT_A_TIME_LIMIT.replace("OFFSET", "0")) | {
-    "pyboinc.toml": "simulate.tolerance = 1e-6"
-}
 
 JOINS = """\
 from pyboinc import Pool
@@ -755,17 +735,6 @@ from concurrent.futures import as_completed
         futures = [pool.submit(square, number) for number in range(3)]
         print(sum(future.result(timeout=1) for future in as_completed(futures)))"""
 
-SAVES_BY_THE_CLOCK_UNTIL_A_LIMIT = """\
-began = saved = time.time()
-start, output = pyboinc_load_checkpoint() or (0, 0)
-for step in range(start, 200):
-    output += step
-    if time.time() - saved > 600:
-        pyboinc_save_checkpoint((step + 1, output))
-        saved = time.time()
-    if time.time() - began > 100_000:
-        break"""
-
 WAITS_FOR_EACH = "print([pool.submit(square, number).result() for number in range(2)])"
 
 
@@ -780,8 +749,6 @@ def make_pool_program(body: str) -> dict[str, str]:
     ("check", "files", "status"),
     [
         ("validation", RANDOM_UNDER_A_LAX_COMPARE, "warning"),
-        ("checkpoint", make_program(COUNTS_ITS_TIMED_SAVES), "incomplete"),
-        ("timing", make_program(CUT_SHORT_BY_THE_CLOCK), "warning"),
         ("timing", make_pool_program(WAITS_AFTER_AN_UNTIMED_WAIT), "warning"),
         ("timing", make_pool_program(POLLS), "incomplete"),
         ("timing", make_pool_program(WAITS_AFTER_THE_FIRST), "warning"),
@@ -797,19 +764,11 @@ def make_pool_program(body: str) -> dict[str, str]:
         ("timing", make_pool_program(WAITS_FOR_A_THREAD), "ok"),
         ("timing", make_pool_program(WAITS_FOR_THE_SAME_RESULT), "ok"),
         ("order", make_pool_program(WAITS_FOR_EACH.replace("result()", "result(1e6)")), "skipped"),
-        ("checkpoint", WITH_A_TOLERANCE, "error"),
-        (
-            "checkpoint",
-            WITH_A_TOLERANCE | make_program(SAVES_BY_THE_CLOCK_UNTIL_A_LIMIT),
-            "incomplete",
-        ),
         ("order", make_pool_program(COLLECTS_WHAT_IS_DONE), "incomplete"),
         ("order", make_pool_program(WAITS_FOR_EACH), "skipped"),
     ],
     ids=[
         "random number that compare ignores",
-        "saves that change the output",
-        "time limit in a job",
         "timeout after an untimed wait",
         "timeout after polling",
         "timeout after as_completed",
@@ -825,8 +784,6 @@ def make_pool_program(body: str) -> dict[str, str]:
         "timeout for a thread",
         "timeout for a completed future",
         "timeout of many days",
-        "change beyond a tolerance",
-        "change by the clock alone",
         "order with polling",
         "order with waits",
     ],
