@@ -77,6 +77,17 @@ ALLOWED = {
         for name in names
     },
     ("pyboinc/joblib_backend.py", "multiprocessing.get_context"): "only chooses a start method",
+    **{
+        (f"pyboinc/{file}.py", f"multiprocessing.{name}"): (
+            "only passes the standard library's names on to the user's script"
+        )
+        for file, name in [
+            ("multiprocessing/__init__", "*"),
+            ("multiprocessing/pool", "*"),
+            ("slave/pool_contexts", "*"),
+            ("slave/pool_contexts", "BaseContext"),
+        ]
+    },
     ("simulator/pyboinc_simulator/campaign/result_timeouts.py", "multiprocessing.*"): (
         "only changes the timeouts of a pool's result objects"
     ),

@@ -224,3 +224,24 @@ def test_pathlib_works_and_is_observed_if_it_is_imported_late(tmp_path: Path) ->
     environ = {"PYTHONPATH": str(PACKAGE.parent)}
     command = [sys.executable, "-S", "-B", "-c", OBSERVES_PATHLIB]
     assert subprocess.check_output(command, cwd=tmp_path, env=environ).strip() == b"False True"
+
+
+IMPORTS_MULTIPROCESSING = """
+import pyboinc.multiprocessing as mp
+from pyboinc.errors import NoMasterHere
+
+print(mp.current_process().name)
+for make_pool in mp.Pool, mp.pool.Pool, mp.get_context("spawn").Pool:
+    try:
+        make_pool(2)
+    except NoMasterHere:
+        print("refused")
+"""
+
+
+def test_job_can_use_multiprocessing_but_not_its_pools(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYBOINC_SLOT", str(tmp_path))
+    ended = python(tmp_path, "-c", IMPORTS_MULTIPROCESSING)
+    assert (ended.stdout.split(), ended.stderr) == (["MainProcess", *["refused"] * 3], "")

@@ -27,6 +27,7 @@ SLAVE_HALF = {
     "pyboinc.codec",
     "pyboinc.errors",
     "pyboinc.file_events",
+    "pyboinc.multiprocessing",
     "pyboinc.system",
 }
 """The packages that are sent to volunteers."""
