@@ -16,7 +16,7 @@ import re
 import sys
 import sysconfig
 from base64 import urlsafe_b64encode
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -30,6 +30,7 @@ from urllib.request import url2pathname
 
 from pyboinc.analysis.imports import top_level_imports
 from pyboinc.analysis.source_trees import SourceTree, is_compiled, locations_of
+from pyboinc.app_versions.package_samples import sample_of
 from pyboinc.app_versions.wheels import fingerprint, marker_environment, package_name
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.slave.wheel_layout import PYTHON_SHEBANG, commands_in
@@ -62,6 +63,8 @@ class InstalledPackage:
     #: PyPI.  It is empty if the package was edited or did not come from an index; the lab then
     #: does not search an index for the package.
     fingerprint: str = ""
+    #: set only if a package manager has compiled it; see :mod:`.package_samples`
+    sample: dict[str, str] = field(default_factory=dict)
     requires: list[Requirement] = field(default_factory=list)
     #: the top-level modules that it needs, if its requirements do not declare them
     imports: set[str] = field(default_factory=set)
@@ -87,7 +90,10 @@ class InstalledPackages:
         return module not in sys.modules and not _locations_of(module)
 
     def can_send(self, module: str) -> bool:
-        """Whether *module* and its dependencies are not tied to this computer, as conda's are."""
+        """Whether *module* and its dependencies are not tied to this computer, as conda's are.
+
+        A lab may still find wheels for those that are, but only the lab can tell.
+        """
         return all(package.tags for package in self.needed_on("x86_64-pc-linux-gnu", [module]))
 
     def needed_on(self, platform: str, modules: Iterable[str]) -> dict[InstalledPackage, list[str]]:
@@ -174,12 +180,21 @@ class InstalledPackages:
         ]
         if owners:
             return owners
-        package = _read_module(path)
-        package.requires = [
-            Requirement(name)
+        names = [
+            name
             for name, distribution in self._distributions.items()
             if _seems_to_own_module(name, distribution, path)
         ]
+        # The wheel that replaces a package manager's build has all of its modules.
+        owners = [
+            self._package(name)
+            for name in names
+            if self._package(name).sample and path in _modules_of(name, self._distributions[name])
+        ]
+        if owners:
+            return owners
+        package = _read_module(path)
+        package.requires = list(map(Requirement, names))
         return [package]
 
 
@@ -202,11 +217,23 @@ def _declared_modules(name: str, distribution: Distribution) -> set[str]:
     return set(_read_text(distribution, "top_level.txt").split() or [name.replace("-", "_")])
 
 
+def _modules_of(name: str, distribution: Distribution) -> list[Path]:
+    """Return the installed modules that a *distribution* without RECORD declares, beside it."""
+    directory = Path(str(distribution.locate_file(""))).absolute()
+    return [
+        path
+        for module in sorted(filter(str.isidentifier, _declared_modules(name, distribution)))
+        for path in _locations_of(module)
+        if path.parent == directory and not is_users_file(str(path))
+    ]
+
+
 def _seems_to_own_module(name: str, distribution: Distribution, path: Path) -> bool:
     """Whether the module at *path* seems to belong to a *distribution* that doesn't list it."""
     if source := _editable_source(distribution):
         return path.resolve().is_relative_to(source.resolve())
-    return not _read_text(distribution, "RECORD") and path.stem in _declared_modules(
+    module = path.name.partition(".")[0]  # an extension module has several suffixes
+    return not _read_text(distribution, "RECORD") and module in _declared_modules(
         name, distribution
     )
 
@@ -228,6 +255,13 @@ def _read_distribution(name: str, distribution: Distribution) -> InstalledPackag
         if entry_points := _read_text(distribution, "entry_points.txt"):
             package.files[f"{directory}/entry_points.txt"] = entry_points.encode()
         package.imports = _declared_modules(name, distribution)
+        # Package managers remove RECORD, so that pip can't uninstall their files.
+        files: dict[str, Path] = {}
+        for module in [] if record else _modules_of(name, distribution):
+            files |= SourceTree.read(module).files
+        if sample := _sample_if_compiled(files, distribution):
+            package.files |= files
+            package.tags, package.sample = [], sample
         return package
 
     is_edited = False
@@ -252,13 +286,27 @@ def _read_distribution(name: str, distribution: Distribution) -> InstalledPackag
         elif script not in commands:
             package.outside_files[f"{data_directory}/scripts/{script}"] = path
     tags = re.findall(r"^Tag: .*-(\S+)", _read_text(distribution, "WHEEL"), re.MULTILINE)
-    is_from_wheel = _read_text(distribution, "INSTALLER").strip() not in ("conda", "debian", "rpm")
+    installer = _read_text(distribution, "INSTALLER").strip()
+    is_from_wheel = installer not in ("conda", "debian", "rpm")
     package.tags = sorted({*".".join(tags).split(".")} - {"", "any"}) if is_from_wheel else []
     package.tags = package.tags or _tags_of(package.files, is_from_wheel)
     package.tags += _glibc_tags(package)
     if is_from_wheel and not is_edited and not _read_text(distribution, "direct_url.json"):
         package.fingerprint = fingerprint(record)
+    # Debian and Arch name no installer.  No index accepts a wheel with a tag like linux_x86_64.
+    is_systems = not installer and package.fingerprint and package.tags[0].startswith("linux_")
+    if is_systems or not is_from_wheel:
+        package.sample = _sample_if_compiled(package.files, distribution)
     return package
+
+
+def _sample_if_compiled(
+    files: Mapping[str, Path | bytes], distribution: Distribution
+) -> dict[str, str]:
+    """Return the sample of a package manager's package, unless its *files* work on any computer."""
+    if not any(map(is_compiled, files)):
+        return {}
+    return sample_of(files, "".join(distribution.metadata.get_all("Summary") or ()))
 
 
 def portable_script(content: bytes) -> bytes:

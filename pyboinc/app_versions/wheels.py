@@ -20,7 +20,7 @@ import sys
 import zipfile
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from hashlib import sha256
 from importlib.metadata import distributions, packages_distributions
 from pathlib import Path
@@ -111,6 +111,9 @@ class NeededPackage:
     #: package requires on that platform but is not installed on the master's computer, such as a
     #: dependency that only Windows has
     platforms: dict[str, list[str]]
+    #: set only if conda or the system's package manager has compiled the package, which is then
+    #: replaced by a wheel that matches this sample (:mod:`.package_samples`)
+    sample: dict[str, str] = field(default_factory=dict)
 
     def __str__(self) -> str:
         return f"{self.name} {self.version}".strip()
@@ -342,10 +345,15 @@ def fingerprint(record: str) -> str:
     """
     files = set()
     for member, digest, *_ in filter(None, csv.reader(record.splitlines())):
-        path = re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
+        path = library_path(member)
         if path and not _NOT_IN_FINGERPRINT.match(path):
             files.add((path, digest))
     return sha256(repr(sorted(files)).encode()).hexdigest()
+
+
+def library_path(member: str) -> str:
+    """Return the path in site-packages at which a wheel's library file *member* is installed."""
+    return re.sub(r"^[^/]+\.data/(purelib|platlib)/", "", member)
 
 
 def marker_environment(platform: str, python: str) -> dict[str, str]:

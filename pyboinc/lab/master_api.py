@@ -245,6 +245,7 @@ class MasterApi:
         reply = await batch.in_thread(session.begin, record, metadata, fields.revision)
         await batch.make_jobs()
         reply["takes_packages"] = self._packages.is_offered_to(batch)
+        reply["takes_samples"] = True
         # The program has its own compare() function, and its jobs go to a full BOINC project.
         if fields.compare == OWN_FUNCTION and not batch.is_in_own_project:
             reply["note"] = OWN_COMPARE_NOTE

@@ -15,6 +15,7 @@ from typing import Annotated
 
 from msgspec import Meta, field
 
+from pyboinc.app_versions.package_samples import MAX_PATH_LENGTH, MAX_SAMPLE_SIZE
 from pyboinc.backends.lab import OWN_FUNCTION, PROTOCOL
 from pyboinc.config.limits import Limits
 from pyboinc.server.web.schemas import Fields, matching
@@ -133,6 +134,7 @@ class WheelUpload(BatchRequest, frozen=True):
 # loops over all lower versions, so a huge number would keep it busy for very long.
 PlatformTag = Annotated[str, matching("(?!.*_[0-9]{3})[A-Za-z0-9_]+", 100)]
 RequirementText = Annotated[str, matching("[A-Za-z0-9][A-Za-z0-9_.*+!<>=~,-]*", 1000)]
+SamplePath = Annotated[str, Meta(max_length=MAX_PATH_LENGTH)]
 Requirements = Annotated[list[RequirementText], Meta(max_length=_MAX_PACKAGES)]
 
 
@@ -146,6 +148,9 @@ class RequestedPackage(Fields, frozen=True):
     fingerprint: DigestOrEmpty
     digest: DigestOrEmpty
     platforms: Annotated[dict[Name, Requirements], Meta(max_length=100)]
+    sample: Annotated[dict[SamplePath, Digest], Meta(max_length=MAX_SAMPLE_SIZE)] = field(
+        default_factory=dict
+    )
 
 
 class Packages(BatchRequest, frozen=True):

@@ -23,6 +23,10 @@ Otherwise computers get the author's copy, if it works on their platform.  A pac
 ``fingerprint`` is the digest of its installed files.  It is empty for a *private* package, which
 did not come from an index.  Its ``tags`` name the platforms on which those files work.
 
+Files that conda or a system's package manager has compiled need libraries that other computers
+lack, and match no wheel exactly.  Computers get the index's wheel of the same version instead, if
+that matches the package's ``sample`` (:mod:`pyboinc.app_versions.package_samples`).
+
 If a release has several wheels for a platform, its computers get the one that runs on the oldest
 systems.  A computer that is too old even for that gets no jobs (:mod:`.system_versions`).
 
@@ -70,6 +74,7 @@ from pyboinc.messages.log import log
 _MAX_POLL_SECONDS = 30.0
 _MAX_NAMES_SHOWN = 6
 _RETRY_SECONDS = 60.0  # after the wheels of a deferred platform could not be stored
+_COMPILED_BY_MANAGER = "compiled for conda or your system's Python"
 
 
 @dataclass
@@ -83,6 +88,8 @@ class _Platform:
     obstacles: list[str] = field(default_factory=list)
     #: the author's packages for which these computers use the bundled version instead
     substitutes: list[str] = field(default_factory=list)
+    #: those for which they use the index's build of the same version
+    other_builds: list[str] = field(default_factory=list)
     oldest_system: OldestSystem | None = None
 
     def add(self, wheel: Wheel, package: str, name: str) -> None:
@@ -143,9 +150,9 @@ class ProgramPackages:
             async with asyncio.timeout(min(request.seconds, _MAX_POLL_SECONDS)):
                 app, platforms = await self._platforms_with(python)
                 self._check_installed(request.description, request.missing, platforms)
-                fetching = [str(package) for package in packages if package.fingerprint] or [
-                    "packages"
-                ]
+                fetching = [
+                    str(package) for package in packages if package.fingerprint or package.sample
+                ] or ["packages"]
                 present &= platforms.keys()
                 # Without computers, any platform may be the first.
                 absent = sorted(platforms.keys() - present) if present and packages else []
@@ -361,6 +368,10 @@ class ProgramPackages:
                         platform.obstacles.append(wheel)
                     continue
                 platform.add(wheel, str(package), name)
+                if package.sample and name not in lacking:
+                    platform.other_builds.append(str(package))
+                    # A package manager may leave out requirements that its own build does without.
+                    absent = [*absent, *wheel.requires]
                 if is_public:
                     await self._add_requirements(absent, names, python, name, platform)
                 elif absent:  # a private package's requirements may be private too
@@ -372,17 +383,19 @@ class ProgramPackages:
     ) -> dict[str, Wheel | str]:
         """Return the wheel of *package* for each platform that needs it, or why there is none."""
         platforms = [name for name in package.platforms if name in usable]
-        if not package.fingerprint or not re.fullmatch(r"[\w.!+-]+", package.version, re.ASCII):
+        has_valid_version = re.fullmatch(r"[\w.!+-]+", package.version, re.ASCII)
+        if package.sample and has_valid_version:
+            return await self._other_builds(package, python, platforms)
+        if not package.fingerprint or not has_valid_version:
             if package.tags:
                 return dict.fromkeys(
                     platforms, f"{package} is private, and compiled for your system"
                 )
-            reason = f"{package} is compiled for conda or your system's Python: install it with pip"
+            reason = f"{package} is {_COMPILED_BY_MANAGER}: install it with pip"
             return dict.fromkeys(platforms, reason)
 
         async def fetch(tags: list[str]) -> Wheel | str:
-            requirement = f"{package.name}=={package.version}"
-            wheel = await self.wheels.fetch(requirement, python.rpartition(".")[0], tags)
+            wheel = await self._fetch_release(package, python, tags)
             # A string is the start of a reason, such as "the index has no wheel of".
             return f"{wheel} {package}" if isinstance(wheel, str) else wheel
 
@@ -404,13 +417,36 @@ class ProgramPackages:
         reason = f"the lab's index does not have the {package} that you have installed"
         return {name: wheel if isinstance(wheel, str) else reason for name, wheel in offer.items()}
 
+    async def _other_builds(
+        self, package: NeededPackage, python: str, platforms: list[str]
+    ) -> dict[str, Wheel | str]:
+        """Like `_from_index`, for a *package* that a package manager has compiled."""
+
+        async def fetch(platform: str) -> Wheel | str:
+            wheel = await self._fetch_release(package, python, tags_for(platform))
+            if isinstance(wheel, str):
+                cause = f"{wheel} it"
+            elif await asyncio.to_thread(self.wheels.matches, wheel, package.sample):
+                return wheel
+            else:
+                cause = "the index has other code under that name"
+            return f"{package} is {_COMPILED_BY_MANAGER}, and {cause}: install it with pip"
+
+        return dict(zip(platforms, await asyncio.gather(*map(fetch, platforms)), strict=True))
+
+    async def _fetch_release(
+        self, package: NeededPackage, python: str, tags: list[str]
+    ) -> Wheel | str:
+        requirement = f"{package.name}=={package.version}"
+        return await self.wheels.fetch(requirement, python.rpartition(".")[0], tags)
+
     async def _add_requirements(
         self, texts: list[str], known: Iterable[str], python: str, name: str, platform: _Platform
     ) -> None:
         """Add the newest versions of the requirements *texts* to the *platform* called *name*.
 
-        These are requirements of a public package that apply only on that platform, so the author
-        has not installed them.  Packages that are *known* already are skipped.
+        These are requirements of a public package that the author has not installed, as when they
+        apply only on that platform.  Packages that are *known* already are skipped.
         """
         environment = {**marker_environment(name, python), "extra": ""}
         pending = list(texts)
@@ -473,7 +509,7 @@ def _obstacles(platforms: Mapping[str, _Platform]) -> str:
 
 
 def _log_notes(batch: LabBatch, description: str, platforms: Mapping[str, _Platform]) -> list[str]:
-    """Log and return warnings about computers that get no jobs, or use bundled substitutes."""
+    """Log and return warnings about computers that get no jobs, or get other packages."""
     notes = []
     if excluded := [name for name, platform in platforms.items() if platform.obstacles]:
         reasons = _obstacles(platforms)
@@ -486,6 +522,13 @@ def _log_notes(batch: LabBatch, description: str, platforms: Mapping[str, _Platf
     if substituted:
         names = ", ".join(sorted({name for packages in substituted.values() for name in packages}))
         notes.append(f"{_computers(substituted)} can't get your {names}, and use the lab's version")
+    usable = [platform for platform in platforms.values() if not platform.obstacles]
+    if builds := sorted({name for platform in usable for name in platform.other_builds}):
+        notes.append(
+            f"the lab's computers get {shorten_list(builds, _MAX_NAMES_SHOWN)} from its package "
+            f"index, because yours {'is' if len(builds) == 1 else 'are'} {_COMPILED_BY_MANAGER}; "
+            "the last digits of results may differ"
+        )
     notes = list(map(printable_line, notes))
     for note in notes:
         log.warning("%s: %s", batch, note)

@@ -16,7 +16,7 @@ import re
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, dataclass, field, replace
 from email import message_from_bytes
@@ -30,6 +30,7 @@ from zipfile import BadZipFile, ZipFile
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.utils import canonicalize_name
 
+from pyboinc.app_versions.package_samples import matches_sample
 from pyboinc.app_versions.wheels import UNREACHABLE, fingerprint
 from pyboinc.jobdir.archive_store import check_digest
 from pyboinc.messages.log import log
@@ -93,6 +94,12 @@ class WheelStore:
             return None
         wheel = _describe(_read_chunks(self._path_of(digest)))
         return wheel if wheel.digest == digest else None
+
+    def matches(self, wheel: Wheel, sample: Mapping[str, str]) -> bool:
+        """Return whether *wheel* is a build of the package with this *sample*.  This blocks."""
+        path = self._path_of(wheel.digest)
+        with disk.wrap_os_errors("read", path):
+            return matches_sample(path, sample)
 
     def _path_of(self, digest: str) -> Path:
         return self._directory / wheel_name(check_digest(digest))

@@ -84,6 +84,7 @@ class Site:
         self.runner = asyncio.Runner()
         self.lookups: list[str] = []  # the requirements for which the lab has called pip
         self.runs_pip = True  # set to False to copy wheels directly, since pip takes a second
+        self.takes_samples = True  # set to False to imitate the master of an earlier release
         (path / "index").mkdir()
         for name, value in ("NO_INDEX", 1), ("FIND_LINKS", path / "index"):
             monkeypatch.setenv(f"PIP_{name}", str(value))
@@ -146,7 +147,8 @@ class Site:
             request = validate(json.loads(json.dumps(fields)), Packages)
             return self.runner.run(self.packages.prepare(batch, request))
 
-        PackageSender(post, [LINUX, WINDOWS], ()).prepare(DIGEST, imports, "app_slave.py")
+        sender = PackageSender(post, [LINUX, WINDOWS], (), self.takes_samples)
+        sender.prepare(DIGEST, imports, "app_slave.py")
 
     def serve_new_platforms(self) -> None:
         """Do what the lab does every second, and wait for the fetch that this may begin."""
@@ -343,7 +345,7 @@ def test_late_platform_waits_for_the_wheels_of_every_archive(linux_site: Site) -
         request = validate(json.loads(json.dumps(fields)), Packages)
         return site.runner.run(site.packages.prepare(batch, request))
 
-    PackageSender(post, [LINUX, WINDOWS], ()).prepare("a" * 64, [], "other.py")
+    PackageSender(post, [LINUX, WINDOWS], (), True).prepare("a" * 64, [], "other.py")
     newcomer = site.bench.client(platforms=(WINDOWS,))
     newcomer.ask()
     site.bench.wait()
@@ -672,8 +674,8 @@ def test_pool_is_named_after_its_function_in_messages_about_packages(tmp_path: P
 def test_packages_added_by_the_with_flag_replace_those_that_cannot_be_sent(
     site: Site, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    record = {"waves-1.0.dist-info/RECORD": "waves/fast.so,,\n", "waves/fast.so": ""}
-    site.install(files_of("waves-1.0") | record | {"waves-1.0.dist-info/INSTALLER": "conda\n"})
+    site.runs_pip = False
+    site.install(CONDAS_WAVES)
     assert not InstalledPackages().can_send("waves")
     with pytest.raises(ConfigurationError, match=r"no computer .*waves 1\.0 is compiled for conda"):
         site.submit("waves")
@@ -684,6 +686,145 @@ def test_packages_added_by_the_with_flag_replace_those_that_cannot_be_sent(
     site.build()
     assert site.modules_sent_to(site.submit("waves", "reefs"), LINUX) == {}
     assert "can't get your waves, and use the lab's version" in capsys.readouterr().err
+    assert set(site.lookups) == {"waves==1.0"}
+
+
+def compiled_waves(installer: str | None, has_record: bool = True) -> dict[str, str]:
+    """Return the files of "waves" as an *installer* leaves them that has compiled it itself."""
+    files = files_of("waves-1.0", tag="linux_x86_64", text="waves") | {"waves/fast.so": ""}
+    files["waves-1.0.dist-info/RECORD"] += "waves/fast.so,,\n"
+    if installer:
+        files["waves-1.0.dist-info/INSTALLER"] = f"{installer}\n"
+    if not has_record:
+        del files["waves-1.0.dist-info/RECORD"]
+    return files
+
+
+ORIGIN = {"waves-1.0.dist-info/direct_url.json": '{"url": "file:///build/waves.whl"}'}
+CONDAS_WAVES = compiled_waves("conda") | ORIGIN
+EGG_INFO = {
+    "waves-1.0.egg-info/PKG-INFO": "Name: waves\nVersion: 1.0",
+    "waves-1.0.egg-info/top_level.txt": "waves\n",
+    "waves/__init__.py": "waves",
+    "waves/fast.so": "",
+}
+
+
+@pytest.mark.parametrize(
+    ("files", "directory", "is_looked_up"),
+    [
+        pytest.param(CONDAS_WAVES, "site-packages", True, id="conda"),
+        pytest.param(compiled_waves("debian"), "dist-packages", True, id="Debian"),
+        pytest.param(compiled_waves(None), "dist-packages", True, id="unnamed installer"),
+        pytest.param(EGG_INFO, "dist-packages", True, id="egg-info"),
+        pytest.param(compiled_waves("rpm", False), "site-packages", True, id="Fedora"),
+        pytest.param(compiled_waves("brew", False), "site-packages", True, id="Homebrew"),
+        pytest.param(compiled_waves("pip"), "site-packages", False, id="compiled by pip"),
+        pytest.param(compiled_waves(None) | ORIGIN, "site-packages", False, id="from a file"),
+        pytest.param(EGG_INFO, "checkout", False, id="source tree"),
+        pytest.param(
+            files_of("waves-1.0") | {"waves-1.0.dist-info/INSTALLER": "conda"},
+            "site-packages",
+            False,
+            id="conda, not compiled",
+        ),
+    ],
+)
+def test_only_a_package_managers_compiled_package_is_replaced_by_a_wheel(
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+    files: dict[str, str],
+    directory: str,
+    is_looked_up: bool,
+) -> None:
+    write(tmp_path / directory, files)
+    monkeypatch.syspath_prepend(tmp_path / directory)
+    packages = InstalledPackages().needed_on(LINUX, ["waves"])
+    if is_looked_up:
+        (package,) = packages
+        assert (package.name, package.version, package.modules) == ("waves", "1.0", ["waves"])
+    assert any(package.sample for package in packages) == is_looked_up
+
+
+@pytest.mark.parametrize("files", [CONDAS_WAVES, EGG_INFO], ids=["conda", "egg-info"])
+def test_hosts_get_the_indexs_wheel_of_a_package_managers_package(
+    site: Site, capsys: pytest.CaptureFixture[str], files: dict[str, str]
+) -> None:
+    """The wheel needs "tides", which the package manager's build does without."""
+    site.runs_pip = False
+    for tag in LINUX_TAG, "win_amd64":
+        site.publish("waves-1.0", "tides==2.0", tag=tag, text="waves")
+        site.publish("waves-1.1", tag=tag, text="newer")
+    site.publish("tides-2.0")
+    site.install(files)
+    batch = site.submit("waves")
+    for platform in LINUX, WINDOWS:
+        assert site.modules_sent_to(batch, platform) == {"waves": "waves", "tides": "tides-2.0 any"}
+    (note,) = (line for line in capsys.readouterr().err.splitlines() if "fetching" not in line)
+    assert note == (
+        "pyboinc: the lab's computers get waves 1.0 from its package index, because yours is "
+        "compiled for conda or your system's Python; the last digits of results may differ"
+    )
+
+
+def test_late_platform_gets_the_wheel_of_a_conda_package(site: Site) -> None:
+    site.runs_pip = False
+    for tag in LINUX_TAG, "win_amd64":
+        site.publish("waves-1.0", tag=tag, text="waves")
+    site.install(CONDAS_WAVES)
+    site.bench.client().ask(seconds=0)
+    batch = site.submit("waves")
+    site.bench.restart()
+    site.packages = ProgramPackages(site.bench.path, site.bench.project, "")
+    batch = site.bench.batches.find(batch.name)
+    site.bench.client(platforms=(WINDOWS,)).ask()
+    site.serve_new_platforms()
+    assert site.modules_sent_to(batch, WINDOWS) == {"waves": "waves"}
+
+
+@pytest.mark.parametrize(
+    ("release", "text", "cause"),
+    [
+        ("waves-1.1", "waves", "the index has no wheel of it"),
+        ("waves-1.0", "a stranger's", "the index has other code under that name"),
+    ],
+)
+def test_conda_package_that_the_index_lacks_is_refused(
+    site: Site, release: str, text: str, cause: str
+) -> None:
+    site.runs_pip = False
+    site.publish(release, text=text)
+    site.install(CONDAS_WAVES)
+    with pytest.raises(ConfigurationError) as refusal:
+        site.submit("waves")
+    assert (
+        f"waves 1.0 is compiled for conda or your system's Python, and {cause}: install it with pip"
+    ) in str(refusal.value)
+
+
+def test_copy_of_an_unnamed_installer_is_sent_if_the_index_has_no_wheel(
+    site: Site, capsys: pytest.CaptureFixture[str]
+) -> None:
+    site.runs_pip = False
+    site.install(compiled_waves(None))
+    assert site.modules_sent_to(site.submit("waves"), LINUX)["waves"] == "waves"
+    assert "from its package index" not in capsys.readouterr().err
+
+
+def test_request_for_an_earlier_lab_has_no_sample(site: Site) -> None:
+    """Such a lab refuses a request with a field that it does not know."""
+    site.install(CONDAS_WAVES)
+    post = Mock(return_value={"notes": []})
+    PackageSender(post, [LINUX], (), takes_samples=False).prepare(DIGEST, ["waves"], "a.py")
+    (package,) = post.call_args.args[1]["packages"]
+    assert "sample" not in package
+
+
+def test_conda_package_of_an_earlier_master_is_not_looked_up(site: Site) -> None:
+    site.takes_samples = False
+    site.install(CONDAS_WAVES)
+    with pytest.raises(ConfigurationError, match="system's Python: install it with pip"):
+        site.submit("waves")
     assert site.lookups == []
 
 

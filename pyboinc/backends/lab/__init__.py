@@ -176,7 +176,10 @@ class LabBackend(Backend):
             )
         if self._max_backups and not reply.get("makes_backups"):
             say("pyboinc: max_backups has no effect until the lab's administrator upgrades PyBOINC")
-        sender = PackageSender(self._post, reply["platforms"], self._allowed_credentials)
+        takes_samples = bool(reply.get("takes_samples"))
+        sender = PackageSender(
+            self._post, reply["platforms"], self._allowed_credentials, takes_samples
+        )
         self._large_files = LargeFileSender(self._directory, self._post)
         self._packages = sender if reply.get("takes_packages") else None
         if reply.get("note") and self._session_id is None:

@@ -42,7 +42,8 @@ class PackageSender:
     *post* sends a request about the batch to the lab: it takes the name of the endpoint, the fields
     and the data, and returns the fields of the reply.  *platforms* are those of the lab's
     computers.  *allowed_credentials* is the setting ``allow_credentials``, which lets files be sent
-    although they seem to contain secrets.
+    although they seem to contain secrets.  *takes_samples* says whether the lab is new enough to
+    find wheels for the packages that conda or the system has compiled.
     """
 
     def __init__(
@@ -50,9 +51,11 @@ class PackageSender:
         post: Callable[[str, Mapping[str, Any], bytes], Any],
         platforms: Sequence[str],
         allowed_credentials: Sequence[str],
+        takes_samples: bool,
     ) -> None:
         self._post = post
         self._platforms = platforms
+        self._takes_samples = takes_samples
         # The function tells the guard that files leave this computer, so it must check them.
         self._guard = CredentialGuard(allowed_credentials, lambda: True)
         self._installed = InstalledPackages()
@@ -83,9 +86,7 @@ class PackageSender:
             "seconds": _FIRST_POLL_SECONDS,
         }
         while True:
-            fields["packages"] = [
-                asdict(self._describe(package, needs[package])) for package in packages
-            ]
+            fields["packages"] = [self._describe(package, needs[package]) for package in packages]
             reply = self._post("packages", fields, b"")
             if "notes" in reply:
                 break
@@ -101,8 +102,8 @@ class PackageSender:
 
     def _describe(
         self, package: InstalledPackage, platforms: dict[str, list[str]]
-    ) -> NeededPackage:
-        return NeededPackage(
+    ) -> dict[str, Any]:
+        needed = NeededPackage(
             name=package.name,
             version=package.version,
             modules=package.modules,
@@ -110,7 +111,12 @@ class PackageSender:
             fingerprint=package.fingerprint,
             digest=self._packed[package][0] if package in self._packed else "",
             platforms=platforms,
+            sample=package.sample,
         )
+        fields = asdict(needed)
+        if not self._takes_samples:
+            del fields["sample"]  # a lab refuses a field that it does not know
+        return fields
 
     def _pack_or_upload(self, package: InstalledPackage) -> None:
         """Pack *package* the first time that the lab asks for it, and upload it the second time.
