@@ -1,4 +1,4 @@
-"""Tests ``pyboinc.multiprocessing``, which a script imports in place of ``multiprocessing``."""
+"""Tests ``pyboinc.multiprocessing`` and ``pyboinc.concurrent``, which replace their namesakes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,11 @@ METHODS = multiprocessing.get_all_start_methods()
 
 @pytest.mark.parametrize(
     ("module", "own_names"),
-    [("multiprocessing", {"Pool", "get_context"}), ("multiprocessing.pool", {"Pool"})],
+    [
+        ("multiprocessing", {"Pool", "get_context"}),
+        ("multiprocessing.pool", {"Pool"}),
+        ("concurrent.futures", {"ProcessPoolExecutor"}),
+    ],
 )
 def test_only_the_names_that_lead_to_a_pool_differ_from_pythons(
     module: str, own_names: set[str]
@@ -36,7 +40,7 @@ def test_only_the_names_that_lead_to_a_pool_differ_from_pythons(
     exec(f"from {module} import *", pythons)
     assert ours.keys() == pythons.keys()
     assert {name for name in ours if ours[name] is not pythons[name]} == own_names
-    assert ours["Pool"] is pyboinc.Pool
+    assert all(ours[name] is getattr(pyboinc, name) for name in own_names - {"get_context"})
     assert set(dir(import_module(f"pyboinc.{module}"))) >= ours.keys() - {"__builtins__"}
 
 

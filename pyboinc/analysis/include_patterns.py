@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import takewhile
 from pathlib import Path
 from unicodedata import normalize
@@ -38,15 +39,23 @@ class IncludedFiles:
     """The files in the job directory *root* that match *patterns*, and whether each is sent.
 
     A pattern must match a file, unless it is among the *outputs*, which calls have yet to write.
+    A pool also searches other directories; *is_job_directory* is false for those.
     """
 
-    def __init__(self, root: Path, patterns: Sequence[str], outputs: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        root: Path,
+        patterns: Sequence[str],
+        outputs: Sequence[str] = (),
+        is_job_directory: bool = True,
+    ) -> None:
         #: the files to send, as an ordered set that follows the order of *patterns*
         self.files: dict[Path, None] = {}
         #: the files that match but are not sent, each with the reason
         self.files_left_out: dict[Path, Withheld] = {}
         self._root = root
         self._outputs = outputs
+        self._place = f"the job directory {root}" if is_job_directory else str(root)
         for pattern in patterns:
             self._search(pattern)
 
@@ -82,8 +91,7 @@ class IncludedFiles:
         )
         if not has_match and not is_output:
             raise ConfigurationError(
-                f"include {pattern!r} matches no file in the job directory {self._root}; correct "
-                "or remove it"
+                f"include {pattern!r} matches no file in {self._place}; correct or remove it"
             )
 
     def _reason_to_leave_out(
@@ -140,10 +148,16 @@ class IncludeSearch:
     shows other names.
     """
 
-    def __init__(self, root: Path, patterns: Sequence[str], outputs: Sequence[str] = ()) -> None:
+    def __init__(
+        self,
+        root: Path,
+        patterns: Sequence[str],
+        outputs: Sequence[str] = (),
+        is_job_directory: bool = True,
+    ) -> None:
         self._root = root
         self._patterns = patterns
-        self._outputs = outputs
+        self._find = partial(IncludedFiles, root, patterns, outputs, is_job_directory)
         self._listing: set[str] | None = None
         self._files: list[Path] = []
 
@@ -151,7 +165,7 @@ class IncludeSearch:
         """Return the files to send: the same list object while the listing is the same."""
         listing = {name for pattern in self._patterns for name in self._list(pattern)}
         if self._listing is None or any(map(self._is_users, listing ^ self._listing)):
-            self._files = list(IncludedFiles(self._root, self._patterns, self._outputs).files)
+            self._files = list(self._find().files)
         self._listing = listing
         return self._files
 

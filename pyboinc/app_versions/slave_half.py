@@ -16,6 +16,7 @@ SOURCE_GLOBS = (
     "slave_detection.py",
     "errors.py",
     "file_events.py",
+    "concurrent/*.py",
     "multiprocessing/*.py",
     "slave/*.py",
     "slave/calls/*.py",

@@ -78,7 +78,7 @@ def _parse_index(line: bytes) -> tuple[int, list[Any]]:
     raise RejectedResult("its list of files is malformed or too long")
 
 
-def check_names(names: Collection[object]) -> None:
+def check_names(names: Collection[object], allows_hidden: bool = False) -> None:
     """Raise `RejectedResult` unless files with these *names* can be stored side by side."""
     from unicodedata import normalize
 
@@ -87,7 +87,7 @@ def check_names(names: Collection[object]) -> None:
     files: set[str] = set()
     directories: set[str] = set()
     for name in names:
-        problem = problem_with_name(name) if type(name) is str else "is not a string"
+        problem = problem_with_name(name, allows_hidden) if type(name) is str else "is not a string"
         if problem:
             raise RejectedResult(f"the name of its file {name!r:.100} {problem}")
         parts = normalize("NFD", str(name)).casefold().split("/")  # as macOS compares names
@@ -99,12 +99,12 @@ def check_names(names: Collection[object]) -> None:
         directories |= parents
 
 
-def problem_with_name(name: str) -> str | None:
+def problem_with_name(name: str, allows_hidden: bool = False) -> str | None:
     """Return why a job may not return a file with this relative *name*; None if it may."""
     parts = name.split("/")
     if "" in parts or ".." in parts:
         return "leads out of the directory"
-    if any(part.startswith(".") for part in parts):
+    if "." in parts or (not allows_hidden and any(part.startswith(".") for part in parts)):
         return "is hidden"
     if "\\" in name or not name.isprintable():
         return "has a backslash or an unprintable character"

@@ -214,10 +214,9 @@ def output_patterns(value: object) -> tuple[str, ...]:
     """Read the patterns of the files that jobs return, like :func:`file_names`."""
     patterns = file_names(value)
     for pattern in patterns:
-        parts = [part for part in pattern.split("/") if part != "."]
-        if pattern.startswith(("/", "~")) or ".." in parts:
-            raise ValueError("leads out of a job's working directory; give a relative path in it")
-        if any(part.startswith(".") for part in parts):
+        parts = [part for part in pattern.split("/") if part not in (".", "..")]
+        # An absolute path may lead through a hidden directory to the user's project.
+        if any(part.startswith(".") for part in (parts[-1:] if pattern[0] in "/~" else parts)):
             raise ValueError("names a hidden file, which no job can return; give another name")
         if "\\" in pattern or not pattern.isprintable():
             raise ValueError(

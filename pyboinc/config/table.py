@@ -301,7 +301,7 @@ SETTINGS: tuple[Setting, ...] = (
         metavar="PATTERN",
         multiple=True,
         yields_to_program=True,
-        default_text="none",
+        default_text="none; for a pool, what its calls write",
     ),
     Setting(
         "send_env",

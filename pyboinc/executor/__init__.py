@@ -38,7 +38,7 @@ Volunteers' computers have no copy of the program, so a call for them needs more
   lab, it adds the modules that calls may import later (``late_imports.py``).
 * ``call_queue.py`` gets an archive from ``archive_builder.py``, which packs it
   (``archive_for_volunteers.py``) and tests it before anything is sent (``trials.py``,
-  ``trial_files.py``).
+  ``trial_files.py``).  ``remote/`` works out which files the calls need, and which come home.
 * :mod:`pyboinc.slave.calls` executes the calls on the volunteer's computer, and stops early if
   they take far too long (``overruns.py``).
 """

@@ -6,8 +6,8 @@ and shows what the call reads and writes.  The *sandboxed* trial has only the ar
 volunteer's computer.  A ``TrialPair`` holds both, and calls the sandboxed one ``remote``.
 
 As long as the two results differ, more is added to the archive.  Then a sample of the other calls
-is compared in the same way.  Nothing is sent unless all results agree.  ``call_queue.py`` asks for
-an archive when it creates a job.
+is compared in the same way, and shows which files the rest will use (``remote/``).  Nothing is sent
+unless all results agree.  ``call_queue.py`` asks for an archive when it creates a job.
 
 An archive's ``Needs`` list what it contains besides code and variables.  Their ``reads`` map each
 file or environment variable that the call read to its *state*, such as a hash of its content.
@@ -19,29 +19,23 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
-from hashlib import sha256
-from io import BytesIO
+from functools import cached_property
 from pathlib import Path
-from zipfile import ZipFile
 
-from pyboinc import system
 from pyboinc.analysis.job_files import ArchiveTooLarge
 from pyboinc.archive.bundle import Bundle
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor import archive_for_volunteers as packing
-from pyboinc.executor import simulation_hooks, trial_files
+from pyboinc.executor import trial_files
 from pyboinc.executor.archive_for_volunteers import Needs, PreparedJob, VolunteerArchive
 from pyboinc.executor.archive_updates import ArchiveUpdates
 from pyboinc.executor.call_reads import (
     ARGUMENTS,
-    MISSING,
     DependencyKind,
     dependency_of,
     first_change,
     inputs_to_send,
-    split_writes,
     state_of,
 )
 from pyboinc.executor.earlier_results import StoredArchive
@@ -50,33 +44,32 @@ from pyboinc.executor.host_reports import HostReports
 from pyboinc.executor.include_matches import IncludeMatches
 from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.executor.job_sizes import CallTime
-from pyboinc.executor.output_directories import OutputDirectories, next_moment
+from pyboinc.executor.output_directories import next_moment
 from pyboinc.executor.overruns import overrun_seconds
+from pyboinc.executor.remote.causes import explain_problem
+from pyboinc.executor.remote.comparison import CallComparer, CallComparison, TriedCalls
+from pyboinc.executor.remote.derived_outputs import extend
+from pyboinc.executor.remote.input_trials import add_derived_inputs, send_on_demand
+from pyboinc.executor.remote.job_inputs import JobInputs
+from pyboinc.executor.remote.output_settings import declared_outputs, returns_any_file
+from pyboinc.executor.remote.output_trials import OutputTrials
 from pyboinc.executor.replaced_functions import find_replaced
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.executor.trial_files import FileDifferences
-from pyboinc.executor.trials import Trial, TrialLauncher, TrialPair
+from pyboinc.executor.trial_files import LackedFiles
+from pyboinc.executor.trials import SAMPLE_SECONDS, Trial, TrialLauncher, TrialPair
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.calls import CallRegistrar
-from pyboinc.messages.formatting import Remark, shorten_list
+from pyboinc.messages.formatting import Alert, Remark, shorten_list
 from pyboinc.os_support import disk
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
-from pyboinc.reuse.record import EXISTS
 from pyboinc.reuse.recorder import may_be_data
-from pyboinc.slave.calls import FUNCTION_VERSION_FILE, MANIFEST_FILE
-from pyboinc.slave.calls.call_files import matches_outputs
-from pyboinc.slave.calls.portable_paths import relative_name
-from pyboinc.slave.file_report import FileReport
-
-_SAMPLE_SECONDS = 2.0
-"""The time budget for trying further calls after the first."""
 
 _MAX_SAMPLE_SIZE = 32
-_MAX_REPEATS = 8
 _MAX_NAMES_SHOWN = 3
+_MAX_PATTERNS_SHOWN = 8
 
 
 @dataclass
@@ -97,8 +90,6 @@ class ArchiveBuilder:
     call_time: CallTime = field(default_factory=CallTime)
     _has_told_of_initializer: bool = field(default=False, init=False)
     _has_told_of_named_files: bool = field(default=False, init=False)
-    # Without private files, a trial leaves its directories behind.  Its call must not find them.
-    _written_by_trials: set[str] = field(default_factory=set, init=False)
 
     @cached_property
     def reports(self) -> HostReports:
@@ -107,12 +98,37 @@ class ArchiveBuilder:
     @cached_property
     def updates(self) -> ArchiveUpdates:
         return ArchiveUpdates(
-            self.function, self.settings, self._included, self.reports, self._written_by_trials
+            self.function, self.settings, self._included, self.reports, self._jobs.written_by_trials
         )
 
     @cached_property
+    def comparer(self) -> CallComparer:
+        return CallComparer(
+            self.function,
+            self.settings,
+            self.launcher,
+            self._jobs,
+            self.store.archives,
+            self.reports,
+            self.writers,
+            self.call_time,
+        )
+
+    @cached_property
+    def output_trials(self) -> OutputTrials:
+        return OutputTrials(self.comparer)
+
+    @cached_property
+    def _jobs(self) -> JobInputs:
+        return JobInputs(self.function, self.settings, self.store.guard, self.launcher.max_output)
+
+    @cached_property
     def _included(self) -> IncludeMatches:
-        return IncludeMatches(self.function.program, self.settings)
+        return IncludeMatches(self.function, self.settings)
+
+    @cached_property
+    def _outputs(self) -> list[str]:
+        return declared_outputs(self.settings, self.function.program.job_directory)
 
     @property
     def _is_for_lab(self) -> bool:
@@ -163,76 +179,161 @@ class ArchiveBuilder:
     ) -> VolunteerArchive:
         # The program may submit further functions meanwhile, which this archive need not have.
         imported_values = self.function.imported_values
-        local = self._run_locally([first_call])
-        if local.output.results:  # empty if the call was killed
-            self.function.allow_classes_in(local.output.results[0])
-        for candidate in self._candidate_needs(first_call, local, other_calls):
-            needs = self._combined(candidate, inherited) if inherited else candidate
-            archive = self._pack(needs, shared_values)
-            trials, problem = self._compare(archive, local, [first_call])
-            if not problem:
-                break
-        # The program may have changed *package settings*: variables of installed packages.  Send
-        # those whose values differ in the sandbox.
-        while problem and self.function.add_package_settings(trials.differing_package_settings()):
-            archive = self._pack(needs, shared_values)
-            trials, problem = self._compare(archive, local, [first_call])
-        if problem:
-            for cause in self._causes_in_files(archive, first_call, trials):
-                problem += f"\nA possible cause: {cause}"
-        calls_within_budget = int(_SAMPLE_SECONDS / max(local.seconds, 0.01))
-        sample = _sample(other_calls, calls_within_budget)
-        if self.settings.outputs and not sample:  # however slow it is, see what another call reads
-            sample = [call for call in _sample(other_calls, 1) if call is not first_call]
-        unobserved = trial_files.unobserved_inputs(archive, first_call, local.output)
-        if sample and not problem and self.settings.backend != "simulated":
-            sample_trials, problem = self._compare(archive, self._run_locally(sample), sample)
-            if sample[0] is not first_call:  # what both calls read is a common input
-                other_output = sample_trials.local.output
-                unobserved -= trial_files.unobserved_inputs(archive, sample[0], other_output)
-            if problem or self.settings.outputs:
-                problem = self._with_unsent_inputs(problem, archive, sample, sample_trials.local)
-        replaced = find_replaced(imported_values, trials.remote.imports)
-        about_dates = self._notes_about_dates(archive, local)
-        if problem:
-            problem += "".join(f"\nA possible cause: {note}" for note in about_dates)
-            if needs.starts_program:
-                problem += (
-                    "\nIt starts a program or copies the environment, which is not sent: name the "
-                    "variables that it needs with --send-env"
-                )
-            if not system.CAN_WATCH_FILES and trials.remote.output.exceptions:
-                problem += (
-                    "\nThis system cannot see which files C code or a subprocess opens: name any "
-                    "that it needs with include=[...]"
-                )
-            advice = "create it in the pool's initializer, or outside the `if __name__` block"
-            if explanation := explain_unsendable(self.function.unsent_values(), advice):
-                problem += f"\nA possible cause: {explanation}"
-            for explanation in map(_explain_replaced, replaced):
-                problem += f"\nA possible cause: {explanation}"
-            raise self._refusal(problem)
-        removed = trial_files.removed_locally(self.function, local.output) if needs.outputs else []
-        digest = archive.bundle.digest
-        about_files = self.reports.of_trial(digest, trials.remote.stderr, removed)
-        if unobserved and self.settings.backend != "simulated":
-            about_files += self.reports.of_unobserved_reads(digest, archive.needs, unobserved)
+        archive, first = self._try_first_call(shared_values, first_call, other_calls, inherited)
+        tried = [TriedCalls([first_call], first)]
+        if not first.problem and (sample := self._try_sample(archive, tried[0], other_calls)):
+            tried.append(sample)
+        replaced = find_replaced(imported_values, first.trials.remote.imports)
+        about_dates = self._notes_about_dates(archive, first.trials.local)
+        if tried[-1].comparison.problem:
+            causes = [*about_dates, *self._other_causes(), *map(_explain_replaced, replaced)]
+            raise self._refusal(explain_problem(archive, tried[-1], self.reports, causes))
+        archive = self._generalise(archive, tried, shared_values)
+
         path = self._path_of_replaced_names(archive.bundle)
         if replaced or path.exists():  # a later run that reuses the archive makes no trial
             disk.make_directory(path.parent)
             disk.publish(path, "\n".join(replaced).encode())
-        notes = [*archive.bundle.notes, *self._notes(trials), *about_files, *about_dates]
+        notes = [*archive.bundle.notes, *self._notes(first.trials)]
+        notes += [*self._notes_about_files(archive, tried), *about_dates]
         notes += map(_explain_replaced, replaced)
-        if needs.outputs and needs.starts_program and len(other_calls) > len(sample) + 1:
+        has_untried_calls = len(other_calls) > sum(len(each.calls) for each in tried)
+        if archive.needs.outputs and archive.needs.starts_program and has_untried_calls:
             notes.append(
                 Remark(
                     f"{self.function.name}() starts a program, whose files cannot be observed on "
-                    "hosts: pass each call the paths of its files, or name them with "
-                    "include=[...], and let each call create the directories that it writes to"
+                    "hosts: pass each call the paths of its files, or name them with include=[...]"
                 )
             )
         archive.bundle = replace(archive.bundle, notes=tuple(notes))
         return archive
+
+    def _try_first_call(
+        self,
+        shared_values: Mapping[str, bytes],
+        call: VolunteerCall,
+        other_calls: Sequence[VolunteerCall],
+        inherited: Needs | None,
+    ) -> tuple[VolunteerArchive, CallComparison]:
+        """Add to an archive until *call* does the same with it as here, if anything helps."""
+        local = self.comparer.run_locally([call])
+        if local.output.results:  # empty if the call was killed
+            self.function.allow_classes_in(local.output.results[0])
+        supplied = LackedFiles.none()
+
+        def attempt(needs: Needs) -> tuple[VolunteerArchive, CallComparison]:
+            nonlocal supplied
+            archive = self._pack(needs, shared_values)
+            comparison = self.comparer.compare(archive, local, [call])
+            supplied = supplied.joined(comparison.supplied)
+            return archive, comparison._replace(supplied=supplied)
+
+        for candidate in self._candidate_needs(call, local, other_calls):
+            needs = self._combined(candidate, inherited) if inherited else candidate
+            archive, comparison = attempt(needs)
+            if not comparison.problem:
+                break
+        # The program may have changed *package settings*: variables of installed packages.  Send
+        # those whose values differ in the sandbox.
+        while comparison.problem and self.function.add_package_settings(
+            comparison.trials.differing_package_settings()
+        ):
+            archive, comparison = attempt(needs)
+        return archive, comparison
+
+    def _try_sample(
+        self, archive: VolunteerArchive, first: TriedCalls, other_calls: Sequence[VolunteerCall]
+    ) -> TriedCalls | None:
+        """Try the other calls that there is time for; if files are used, at least the last one."""
+        local = first.comparison.trials.local
+        calls = []
+        if self.settings.backend != "simulated":  # a simulation must not depend on real time
+            calls = _sample(other_calls, int(SAMPLE_SECONDS / max(local.seconds, 0.01)))
+        is_only_for_files = not calls
+        if is_only_for_files and (self._outputs or trial_files.uses_files(self.function, local)):
+            calls = _sample(other_calls, 1)
+        calls = [call for call in calls if call not in first.calls]
+        if not calls:
+            return None
+        local = self.comparer.run_locally(calls)
+        unsent = trial_files.data_files_read(self.function, local, 0) - archive.names_sent(calls)
+        has_news = unsent or self._outputs or trial_files.paths_written(self.function, local)
+        if is_only_for_files and not has_news:
+            trials = TrialPair(self.function.name, local, local._replace(stderr=""))
+            return TriedCalls(calls, CallComparison(trials, None, LackedFiles.none()))
+        # What the first call was given goes into the archive in the end, so these have it too.
+        calls[0].add_paths(first.calls[0].extra_paths)
+        return TriedCalls(calls, self.comparer.compare(archive, local, calls))
+
+    def _generalise(
+        self,
+        archive: VolunteerArchive,
+        tried: Sequence[TriedCalls],
+        shared_values: Mapping[str, bytes],
+    ) -> VolunteerArchive:
+        """Derive patterns from the *tried* calls; return an archive with all calls' inputs."""
+        if problem := self.output_trials.learn_from(archive, tried):
+            raise self._refusal(problem)
+        needs, problem = add_derived_inputs(archive, tried, self.comparer.is_for_strangers)
+        if problem:
+            raise self._refusal(problem)
+        if (
+            needs.reads == archive.needs.reads
+            and needs.input_patterns == archive.needs.input_patterns
+        ):
+            archive.needs = needs
+            return archive
+        try:
+            return self._repack(archive, needs, shared_values)
+        except ConfigurationError:  # the matches are too many, or one of them has a credential
+            if not self.function.derived_inputs.files():
+                raise
+        if problem := send_on_demand(archive, tried):
+            raise self._refusal(problem)
+        return self._repack(archive, needs, shared_values)
+
+    def _repack(
+        self, archive: VolunteerArchive, needs: Needs, shared_values: Mapping[str, bytes]
+    ) -> VolunteerArchive:
+        new = self._pack(needs, shared_values)
+        self.reports.carry_over(archive.bundle.digest, new.bundle.digest)
+        warnings = (note for note in archive.bundle.notes if isinstance(note, Alert))
+        new.bundle = replace(new.bundle, notes=(*new.bundle.notes, *warnings))
+        return new
+
+    def _notes_about_files(
+        self, archive: VolunteerArchive, tried: Sequence[TriedCalls]
+    ) -> list[str]:
+        function = self.function
+        digest = archive.bundle.digest
+        ([first_call], first), *_ = tried
+        removed = trial_files.removed_locally(function, first.trials.local)
+        notes = self.reports.of_trial(digest, first.trials.remote.stderr, removed)
+        unobserved = trial_files.unobserved_inputs(archive, first_call, first.trials.local)
+        for calls, comparison in tried[1:]:  # what both calls read is a common input
+            unobserved -= trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
+        if unobserved and self.settings.backend != "simulated":
+            notes += self.reports.of_unobserved_reads(digest, archive.needs, unobserved)
+        paths = function.named_directories.untranslated_paths(archive.needs.named_variables)
+        if paths and archive.needs.starts_program:
+            notes.append(
+                Alert(
+                    f"{function.name}() may give a program the path {paths[0]}, which hosts have "
+                    "only if they share your disk, so its results may be wrong; pass the path as "
+                    "an argument of its own, or use a relative one"
+                )
+            )
+        if archive.needs.returns_any_file and (patterns := function.derived_outputs.patterns):
+            shown = shorten_list(
+                [*map(function.program.display_name, patterns)], _MAX_PATTERNS_SHOWN
+            )
+            notes.append(Remark(f"{function.name}() brings back {shown}"))
+        return notes
+
+    def _other_causes(self) -> list[str]:
+        advice = "create it in the pool's initializer, or outside the `if __name__` block"
+        explanation = explain_unsendable(self.function.unsent_values(), advice)
+        return [explanation] if explanation else []
 
     def _notes_about_dates(self, archive: VolunteerArchive, local: Trial) -> list[Remark]:
         """Return a note if the first call examines what its function wrote in an earlier run.
@@ -242,7 +343,7 @@ class ArchiveBuilder:
         reads = {name for record in local.output.records for name in inputs_to_send(record.reads)}
         for name in sorted(reads & archive.files):
             path = self.function.program.path_of(name)
-            is_of_this_run = path in RETURNED_PATHS or path in self._written_by_trials
+            is_of_this_run = path in RETURNED_PATHS or path in self._jobs.written_by_trials
             if self.writers.get(path) == self.function.name and not is_of_this_run:
                 note = (
                     f"{self.function.name}() uses {name} of an earlier run, but files lose their "
@@ -252,81 +353,6 @@ class ArchiveBuilder:
                 return [Remark(note)]
         return []
 
-    def _causes_in_files(
-        self, archive: VolunteerArchive, call: VolunteerCall, trials: TrialPair
-    ) -> Iterator[str]:
-        """Describe the files whose absence may explain why the *trials* of *call* differ."""
-        report = FileReport.read(trials.remote.stderr)
-        if lacked := self.reports.describe_files_lacked(archive.needs, [call], report):
-            yield f"it {lacked}"
-        replaced = trial_files.replaced_unsent(archive, call, trials.remote.output)
-        unread = trial_files.overwritten_unread(self.function, trials.local.output)
-        if names := sorted(replaced - unread):
-            yield (
-                f"a host begins without your {shorten_list(names, _MAX_NAMES_SHOWN)}; if calls "
-                "continue such files, name them with include=[...]"
-            )
-
-    def _with_unsent_inputs(
-        self,
-        problem: str | None,
-        archive: VolunteerArchive,
-        calls: Sequence[VolunteerCall],
-        local: Trial,
-    ) -> str | None:
-        """Add to a *problem*, if any, the files that *calls* have read but would not get."""
-        unsent = trial_files.unsent_inputs(archive, calls, local.output)
-        if not unsent:
-            return problem
-        advice = (
-            f"another call of {self.function.name}() reads {shorten_list(unsent, _MAX_NAMES_SHOWN)}"
-            ", which would not be sent; pass each call the paths of its files, or name the files "
-            "of all calls with include=[...]"
-        )
-        path = self.function.program.path_of(unsent[0])
-        if matches_outputs(path, packing.output_roots(self.function), self.settings.outputs):
-            advice += "; if the calls only overwrite an earlier run's files, delete those instead"
-        return f"{problem}\nA possible cause: {advice}" if problem else advice
-
-    def _compare_files(
-        self, archive: VolunteerArchive, trials: TrialPair, calls: Sequence[VolunteerCall]
-    ) -> str | None:
-        """Describe the files that only the local trial writes; warn about those that differ."""
-        missing, different = self._file_differences(trials, calls)
-        name = self.function.name
-        if missing:
-            return (
-                f"{name}() writes {shorten_list(missing, _MAX_NAMES_SHOWN)} here, but not there; "
-                "use a relative path, create its directory in the call, and name any files that "
-                "the call needs with include=[...]"
-            )
-        if different:
-            notes = self.reports.of_different_files(archive.bundle.digest, different)
-            archive.bundle = replace(archive.bundle, notes=(*archive.bundle.notes, *notes))
-        return None
-
-    def _file_differences(
-        self, trials: TrialPair, calls: Sequence[VolunteerCall]
-    ) -> FileDifferences:
-        """Compare the first call's files, except those that differ between local runs too."""
-        local = trials.local.output
-        remote = trials.remote.output
-        are_complete = local.results and remote.results and not trials.local.was_cut_short
-        has_raised = 0 in local.exceptions or 0 in remote.exceptions
-        if not (self.settings.outputs and are_complete) or has_raised:
-            return FileDifferences([], [])
-        written = partial(trial_files.written_locally, self.function, outputs=self.settings.outputs)
-        directory = self.function.program.working_directory
-        expected = written(local)
-        returned = trial_files.returned_by_host(self.function, remote)
-        differences = FileDifferences.between(expected, returned, directory)
-        if any(differences):
-            again = written(self._run_locally(calls[:1]).output)
-            stable = {path: expected[path] for path in expected.keys() & again.keys()}
-            stable |= {path: None for path in stable if again[path] != expected[path]}
-            differences = FileDifferences.between(stable, returned, directory)
-        return differences
-
     def _path_of_replaced_names(self, bundle: Bundle) -> Path:
         return Path(self.function.state_directory, "parts", f"replaced-{bundle.digest}")
 
@@ -335,12 +361,19 @@ class ArchiveBuilder:
 
     def reload(self, stored: StoredArchive) -> VolunteerArchive | None:
         """Return the archive of an earlier run, unless it is out of date."""
-        needs = Needs(**stored.manifest["needs"])
+        # The code in an archive of an earlier release returns no messages, nor undeclared files.
+        if stored.manifest["needs"].get("returns_any_file") != returns_any_file(self.settings):
+            return None
+        needs = Needs(**stored.manifest["needs"], derived=self.function.derived_outputs)
+        inputs = self.function.derived_inputs
+        if needs.input_patterns and self.comparer.is_for_strangers:
+            return None
+        extend(inputs.patterns, needs.input_patterns)
         has_changed = first_change(needs.reads, self.function.program.job_directory, {})
         if has_changed or self._included_files(needs) != needs.included_files:
             return None
         has_large_files = self.store.archives.has_large_files(stored.path.stem)
-        if needs.outputs != list(self.settings.outputs) or not has_large_files:
+        if needs.outputs != self._outputs or not has_large_files:
             return None
         # The archive lists the user's files, so that hosts notice when a call looks for one.
         returned = JobPaths(Path(self.function.program.job_directory)).returned_files
@@ -371,7 +404,7 @@ class ArchiveBuilder:
     def prepare_job(self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]) -> PreparedJob:
         """Return the stored archive and the input of a job.  Unlike a trial, it may stop early."""
         limit = overrun_seconds(self.settings, calls, self.call_time.seconds)
-        job = self._prepare(archive, calls, limit)
+        job = self._jobs.for_hosts(archive, calls, limit)
         if job.bundle is not archive.bundle:
             self.store.archives.store(job.bundle)
         if notes := [*self._notes_about_job(archive, calls)]:
@@ -400,28 +433,9 @@ class ArchiveBuilder:
                 "because no trial was seen to read one; if it needs them, use include=[...]"
             )
 
-    def _prepare_trial(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall]
-    ) -> PreparedJob:
-        job = self._prepare(archive, calls, None)
-        self.store.archives.store_large_files(job.bundle)
-        return job
-
-    def _prepare(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], limit: float | None
-    ) -> PreparedJob:
-        existing = self._existing_directories.for_call(max(call.submitted_at for call in calls))
-        directories = [path for path in existing if path not in self._written_by_trials]
-        max_output = self.launcher.max_output
-        return archive.prepare_job(calls, self.store.guard, max_output, limit, directories)
-
-    @cached_property
-    def _existing_directories(self) -> OutputDirectories:
-        return OutputDirectories(packing.output_roots(self.function), self.settings.outputs)
-
     def time_sample(self, calls: Sequence[VolunteerCall]) -> None:
         """Run a sample of *calls* locally, only to measure how long a call takes."""
-        self._run_locally(_sample(calls, len(calls)))
+        self.comparer.run_locally(_sample(calls, len(calls)))
 
     def _candidate_needs(
         self, first_call: VolunteerCall, local: Trial, other_calls: Sequence[VolunteerCall]
@@ -431,24 +445,27 @@ class ArchiveBuilder:
         The first guess is what the *local* trial was observed to read.  Each further guess adds
         something that the call may have used without being observed.
         """
-        reads = inputs_to_send(local.output.records[0].reads) if local.output.records else {}
+        needs = Needs(
+            outputs=self._outputs,
+            returns_any_file=returns_any_file(self.settings),
+            input_patterns=list(self.function.derived_inputs.patterns),
+            derived=self.function.derived_outputs,
+        )
+        reads = trial_files.without_own_outputs(self.function, needs, local)
         use_counts = self.function.encoder.use_counts
         named_files = {self.function.program.recorded_name(path): path for path in first_call.files}
         # A file that only this call names is sent with the call, not in the archive.
         files_of_this_call = {name for name, path in named_files.items() if use_counts[path] == 1}
-        outputs = list(self.settings.outputs)
         roots = packing.output_roots(self.function)
-        for name in trial_files.overwritten_unread(self.function, local.output):
-            if matches_outputs(self.function.program.path_of(name), roots, outputs):
-                reads.pop(name, None)
+        folders = trial_files.directories_written_to(self.function, local)
         named_reads = (path for name, path in named_files.items() if name in reads)
-        needs = Needs(
-            outputs=outputs,
-            reads_outputs=any(matches_outputs(path, roots, outputs) for path in named_reads),
+        needs = replace(
+            needs,
+            reads_outputs=any(needs.is_output(path, roots) for path in named_reads),
             reads={name: state for name, state in reads.items() if name not in files_of_this_call},
-            output_folders=self._output_directories(local),
+            output_folders=sorted(map(self.function.program.name_of, folders)),
             # A program that consumes a file, as gzip does, is not seen to read it.
-            sends_named_files=bool(outputs) or not named_files.keys().isdisjoint(reads),
+            sends_named_files=bool(needs.outputs) or not named_files.keys().isdisjoint(reads),
             sends_arguments=ARGUMENTS in reads,
         )
         # The first call's file may be missing, or that call may have skipped it.
@@ -474,7 +491,7 @@ class ArchiveBuilder:
 
     def _reads_named_file(self, call: VolunteerCall) -> bool:
         names = set(map(self.function.program.recorded_name, call.files))
-        records = self._run_locally([call]).output.records
+        records = self.comparer.run_locally([call]).output.records
         return any(names.intersection(inputs_to_send(record.reads)) for record in records)
 
     def _combined(self, needs: Needs, inherited: Needs) -> Needs:
@@ -502,25 +519,6 @@ class ArchiveBuilder:
     def _open_files(self) -> list[str]:
         paths = {file.path for file in list_open_files(os.O_RDONLY, os.O_RDWR)}
         return sorted(map(self.function.program.recorded_name, filter(may_be_data, paths)))
-
-    def _output_directories(self, local: Trial) -> list[str]:
-        """Return the directories that the trial wrote to, except those that it created."""
-        roots = self.function.live.runner.writable_directories
-        kinds = {
-            os.path.join(roots[change.root], change.name): change.kind
-            for change in local.output.file_changes
-        }
-        # Without private files, the trial has written to the real ones.
-        job_directory = self.function.program.job_directory
-        prefixes = tuple(os.path.join(root, "") for root in roots)
-        for record in local.output.records:
-            for name, state in split_writes(record.reads)[1].items():
-                path = os.path.join(job_directory, dependency_of(name).subject)
-                if path.startswith(prefixes):
-                    kinds.setdefault(path, "folder" if state == EXISTS else "file")
-        created = {path for path, kind in kinds.items() if kind == "folder"}
-        existing = {os.path.dirname(path) for path in kinds} - created
-        return sorted(relative_name(path, job_directory) for path in existing)
 
     def _included_files(self, needs: Needs) -> list[str]:
         late = self.function.late_files(needs.reads) if self._is_for_lab else []
@@ -552,73 +550,6 @@ class ArchiveBuilder:
         bundle = packing.pack_bundle(self.function, needs, shared_values, self._destination)
         return VolunteerArchive(self.function, revision, needs, bundle, checked_at=moment)
 
-    def _run_locally(self, calls: Sequence[VolunteerCall]) -> Trial:
-        trial = self.launcher.run_in_fork([call.local_call for call in calls])
-        for path in map(self.function.program.path_of, trial_files.real_writes(trial.output)):
-            self._written_by_trials.add(path)
-            if self.settings.outputs:
-                self.writers.set(path, self.function.name)
-        if self.settings.backend != "simulated":  # a simulation must not depend on real time
-            self.call_time.record(max(1, len(trial.output.results)), trial.seconds)
-        return trial
-
-    def _compare(
-        self, archive: VolunteerArchive, local: Trial, calls: Sequence[VolunteerCall]
-    ) -> tuple[TrialPair, str | None]:
-        """Run *calls* in the sandbox; return both trials, and a description of any problem."""
-        job = self._prepare_trial(archive, calls)
-        marker = _passed_trial_marker(archive.needs, job)
-        if marker is not None and marker.exists():
-            return TrialPair(self.function.name, local, local._replace(stderr="")), None
-        sandboxed = self.launcher.run_in_sandbox(*job)
-        trials = TrialPair(self.function.name, local, sandboxed)
-        problem = trials.describe_difference()
-        if problem:
-            if repeat := self._find_differing_repeat(trials, calls):
-                # The results differ even between local runs, for example because they contain the
-                # time.  So only report calls that raise in the sandbox but not locally.
-                raise_locally = local.output.exceptions.keys() | repeat.output.exceptions.keys()
-                problem = trials.describe_difference(
-                    only_at=sandboxed.output.exceptions.keys() - raise_locally
-                )
-            elif self._varies_between_interpreters(archive, calls, trials):
-                problem += (
-                    "; a third interpreter gives yet another result, so it depends on hash() of a "
-                    "string or on the order of a set: sort the set, or use hashlib. The dates and "
-                    "absolute paths of its files vary too: pass those as arguments"
-                )
-        problem = problem or self._compare_files(archive, trials, calls)
-        if marker is not None and not problem:
-            # The marker is a directory, because the simulator would count a new file as one that
-            # the user's program has written.
-            marker.mkdir(parents=True, exist_ok=True)
-        return trials, problem
-
-    def _find_differing_repeat(
-        self, trials: TrialPair, calls: Sequence[VolunteerCall]
-    ) -> Trial | None:
-        """Run *calls* locally again; return the first trial that differs from the original, if any.
-
-        Several attempts are made, because a random result may be the same twice by chance.
-        """
-        repeats_within_budget = int(_SAMPLE_SECONDS / max(trials.local.seconds, 0.01))
-        # An exception in the sandbox is seldom caused by randomness, so one repeat is enough.
-        has_raised = bool(trials.remote.output.exceptions)
-        for _ in range(1 if has_raised else max(1, min(repeats_within_budget, _MAX_REPEATS))):
-            repeat = self._run_locally(calls)
-            if trials._replace(remote=repeat).describe_difference():
-                return repeat
-        return None
-
-    def _varies_between_interpreters(
-        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], trials: TrialPair
-    ) -> bool:
-        """Whether a second sandboxed trial differs from the first, as if it depended on hash()."""
-        if trials.remote.output.exceptions:
-            return False
-        again = self.launcher.run_in_sandbox(*self._prepare_trial(archive, calls))
-        return trials._replace(local=again).describe_difference() is not None
-
     def _notes(self, trials: TrialPair) -> Iterator[str]:
         """Yield the warnings and remarks for the user that follow from the *trials*."""
         name, local, sandboxed = trials
@@ -630,7 +561,8 @@ class ArchiveBuilder:
             yield from (f"calls of {name}() {warning}" for warning in record.warnings)
         if local.was_cut_short or not sandboxed.output.results:
             yield Remark(f"a call of {name}() takes long, so only its beginning was tried here")
-        if any(record.printed != ("", "") for record in local.output.records):
+        has_messages = any(any(each.printed) or each.logged for each in local.output.records)
+        if not self._jobs.returns_messages and (has_messages or self.function.loggers):
             yield Remark(f"what {name}() prints on other computers is shown by: pyboinc output JOB")
         if unsent := sorted(variable for _, variable in self.function.unsent_variables):
             yield (
@@ -646,25 +578,6 @@ def _explain_replaced(name: str) -> str:
         f"the program has replaced {name}, but hosts get what an import defines, so results may be "
         "wrong; change it outside the `if __name__` block, and then run once with PYBOINC_FRESH=1"
     )
-
-
-def _passed_trial_marker(needs: Needs, job: PreparedJob) -> Path | None:
-    """Return the path that is created when this trial passes; None outside a simulation.
-
-    A simulation starts the same program many times, and the trial takes most of each start.  The
-    marker lets later starts skip it.
-    """
-    if simulation_hooks.passed_trials is None:
-        return None
-    # Leave out the manifest and the version file, which differ in each run: they contain the names
-    # of temporary files and the state of the environment.  The archive's needs are hashed instead
-    # of the manifest.
-    with ZipFile(BytesIO(job.bundle.data)) as members:
-        checksums = {member.filename: member.CRC for member in members.infolist()}
-    del checksums[MANIFEST_FILE], checksums[FUNCTION_VERSION_FILE]
-    reads = {name: "" for name, state in needs.reads.items() if state != MISSING}
-    contents = checksums, replace(needs, reads=reads), job.input
-    return simulation_hooks.passed_trials / sha256(repr(contents).encode()).hexdigest()
 
 
 def _sample(calls: Sequence[VolunteerCall], count: int) -> list[VolunteerCall]:

@@ -17,10 +17,11 @@ These terms are used below:
 
 from __future__ import annotations
 
+import glob
 import os
 import time
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import dataclass, field, replace
 from fnmatch import fnmatchcase
 from hashlib import sha256
 from itertools import islice
@@ -51,22 +52,30 @@ from pyboinc.credentials import environment, hide_environment, kind_of_named_val
 from pyboinc.executor.call_reads import DependencyKind, Reads, state_of, variables_read_by_name
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.program_calls import encode_job_input
+from pyboinc.executor.remote.derived_outputs import DerivedOutputs
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.archive_store import ArchiveStore
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.slave_archives import credentials_in_large_files
-from pyboinc.messages.formatting import Remark, shell_quote, shorten_list
+from pyboinc.messages.formatting import Remark, pluralize, shell_quote, shorten_list
 from pyboinc.messages.log import replace_in_log
 from pyboinc.reuse.os_hooks import ALL_VARIABLES
 from pyboinc.slave import calls as layout
-from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments, matches_outputs
 from pyboinc.slave.calls.call_runner import FILE_PREFIX, LARGE_FILE_PREFIX
-from pyboinc.slave.calls.overrun_watch import overrun_attachments
+from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, covers, matches_outputs
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
-from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES, UNSENT_FILES_ATTACHMENT, hash_of_name
+from pyboinc.slave.calls.unsent_files import (
+    MAX_LOCAL_FILES,
+    UNSENT_FILES_ATTACHMENT,
+    hash_of_directory,
+    hash_of_name,
+)
+from pyboinc.worker.directory_watcher import walk_directories
 
 _MAX_FILES_SHOWN = 5
+_MAX_DIRECTORIES = 5_000
 _MAX_CHARACTERS_SHOWN = 30
 _LINE_WIDTH = 110
 _INDENT = 16
@@ -106,22 +115,38 @@ class Needs:
 
     If it did not, such files are taken to be what earlier runs have left, and are not sent.
     """
+    returns_any_file: bool = False
+    """Whether calls return whatever they write, because the setting ``outputs`` is not given."""
+    input_patterns: list[str] = field(default_factory=list)
+    """The derived patterns, whose matches are among the *included_files* if there is room."""
+    derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
+    """What trials have shown about the calls' files.  It grows, so no archive contains it."""
+
+    def is_output(self, path: str, roots: Sequence[str]) -> bool:
+        """Whether calls may return the file *path*; *roots* are those of ``outputs``."""
+        if self.returns_any_file and self.derived.patterns:
+            return self.derived.covers(relative_name(path, roots[JOB_DIRECTORY_ROOT]))
+        return matches_outputs(path, roots, self.outputs)
 
     @property
     def starts_program(self) -> bool:
         """Whether the first call has passed on its whole environment, as to a subprocess."""
         return DependencyKind.INHERITED_VARIABLE.name_of(ALL_VARIABLES) in self.reads
 
-    def sends_named_file(self, path: str, roots: Iterable[str]) -> bool:
+    def sends_named_file(self, path: str, roots: Sequence[str]) -> bool:
         """Whether a file goes with the calls that name it; *roots* are those of ``outputs``."""
-        is_input = self.reads_outputs or not matches_outputs(path, roots, self.outputs)
+        headers = self.derived.headers
+        if headers and relative_name(path, roots[JOB_DIRECTORY_ROOT]) in headers:
+            return False  # calls only append to it
+        is_input = self.reads_outputs or not self.is_output(path, roots)
         return (self.sends_named_files and is_input) or path in RETURNED_PATHS
 
 
 def output_roots(function: FunctionForVolunteers) -> list[str]:
-    """Return the working directory and the script's directory, to which ``outputs`` refers."""
+    """Return the directories to which ``outputs`` refers (``slave/calls/output_patterns.py``)."""
     program = function.program
-    return [program.working_directory, os.path.dirname(program.script) or program.job_directory]
+    script_directory = os.path.dirname(program.script) or program.job_directory
+    return [program.working_directory, script_directory, program.job_directory]
 
 
 class PreparedJob(NamedTuple):
@@ -165,16 +190,13 @@ class VolunteerArchive:
         self,
         calls: Sequence[VolunteerCall],
         guard: CredentialGuard,
-        max_output: int,
-        overrun_seconds: float | None = None,
-        directories: Sequence[str] = (),
+        options: JobOptions,
+        other_attachments: Mapping[str, bytes],
     ) -> PreparedJob:
         """Return the archive and the input of a job that runs *calls*.
 
         The input has the values and files that this archive lacks, which *guard* checks for
         credentials.  If those files do not fit, a variant of the archive lists the large ones.
-        The job stops early after *overrun_seconds*, or before its output exceeds *max_output*.
-        It begins by creating the user's *directories*.
         """
         attachments = {
             name: value.data
@@ -189,12 +211,13 @@ class VolunteerArchive:
         for path in files.large.values():
             name = self.function.program.recorded_name(str(path))
             attachments[LARGE_FILE_PREFIX + name] = state_of(name, directory).encode()
-        attachments |= directory_attachments(relative_name(path, directory) for path in directories)
-        attachments |= overrun_attachments(overrun_seconds)
-        attachments |= limit_attachments(max_output) if self.needs.outputs else {}
+        executable = [name for name in files.small if os.access(Path(directory, name), os.X_OK)]
+        attachments |= options._replace(executable=sorted(executable) or ()).as_attachments()
+        attachments |= other_attachments
         if returned := RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls)):
-            names = (relative_name(path, directory) for path in sorted(returned))
-            attachments[UNSENT_FILES_ATTACHMENT] = b"".join(map(hash_of_name, names))
+            names = {relative_name(path, directory) for path in returned}
+            names.difference_update(self.needs.derived.overwritten)
+            attachments[UNSENT_FILES_ATTACHMENT] = b"".join(map(hash_of_name, sorted(names)))
         job_input = encode_job_input(self.function.name, calls, attachments)
         return PreparedJob(self._bundle_with(files.large), job_input)
 
@@ -202,8 +225,7 @@ class VolunteerArchive:
         """Return the variant of the archive that also lists the large files at *paths*."""
         if not paths:
             return self.bundle
-        stored = JobPaths(Path(self.function.program.job_directory)).archives
-        data = self.bundle.data or ArchiveStore(stored).read(self.bundle.digest)
+        data = read_bundle(self.function, self.bundle)
         sources = _describe_large_files(self.function, paths, is_of_call=True)
         variant = replace(self.bundle, data=data).with_call_files(sources)
         return replace(variant, large={**self.bundle.large, **sources})
@@ -214,6 +236,14 @@ class VolunteerArchive:
         paths = (path for call in calls for path in call.files)
         sent = (path for path in paths if self.needs.sends_named_file(path, roots))
         return set(map(self.function.program.recorded_name, sent)) - self.needs.reads.keys()
+
+    def names_sent(self, calls: Sequence[VolunteerCall]) -> set[str]:
+        """Return the names that the files and directories of a job of *calls* have on a host."""
+        program = self.function.program
+        extra = (path for call in calls for path in call.extra_paths)
+        names = *self.files, *self.added_files, *self.named_files(calls), *extra
+        sent = {program.name_of(program.path_for(name)) for name in names}
+        return sent | {*program.sources, *self.needs.output_folders}
 
     def changed_files(self) -> set[str]:
         """Return the needed files that have changed or appeared since the archive was packed."""
@@ -226,15 +256,25 @@ class VolunteerArchive:
             if state_of(name, directory) != state and Path(directory, name).is_file()
         }
 
-    def _files_for(self, calls: Iterable[VolunteerCall]) -> dict[str, Path]:
-        """Return the files that *calls* name, and those that are newer than the archive."""
+    def _files_for(self, calls: Sequence[VolunteerCall]) -> dict[str, Path]:
+        """Return the files that *calls* name or need, and those that are newer than the archive."""
         directory = self.function.program.job_directory
         paths = {}
-        for name in self.changed_files() | self.added_files | self.named_files(calls):
+        extra = {
+            self.function.program.recorded_name(path) for call in calls for path in call.extra_paths
+        }
+        names = self.changed_files() | self.added_files | self.named_files(calls)
+        for name in sorted(names | (extra - self.files)):
             path = Path(directory, name)
             if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
                 paths[relative_name(str(path), directory)] = path
         return paths
+
+
+def read_bundle(function: FunctionForVolunteers, bundle: Bundle) -> bytes:
+    """Return the bytes of an archive, which are dropped from memory once they are stored."""
+    stored = JobPaths(Path(function.program.job_directory)).archives
+    return bundle.data or ArchiveStore(stored).read(bundle.digest)
 
 
 class _FilesToSend(NamedTuple):
@@ -284,25 +324,31 @@ def pack_bundle(
     # List the files near the script, sent or not, so that a host can notice when a call looks for
     # one that was not sent.  The names are hashed to keep them private.
     local_files = list(islice(program.local_files(), MAX_LOCAL_FILES))
-    manifest["local_files"] = b"".join(map(hash_of_name, local_files))
+    directories = _directory_names(function)
+    hashes = *map(hash_of_name, local_files), *map(hash_of_directory, directories)
+    manifest["local_files"] = b"".join(hashes)
     if len(local_files) == MAX_LOCAL_FILES:
         notes.append(
             f"there are more than {MAX_LOCAL_FILES:,} files near the script: a call that misses "
             "one on another computer may not be noticed, so name those it needs with include"
         )
-    sizes = {program.display_name(name): len(files[name]) for name in files}
-    sizes |= {program.display_name(name): size_of(path) for name, path in data_files.large.items()}
+    sizes = {name: len(files[name]) for name in files}
+    sizes |= {name: size_of(path) for name, path in data_files.large.items()}
     # Show only the types of captured values and initializer arguments, because any of them may be a
     # password.
     local_values = function.bound_values()
     variables = {name: f" ({type(value).__name__})" for name, value in local_values.items()}
     variables |= _describe_variables(function.sent_variables())
+    on_demand = [] if function.derived_inputs.are_sent_in_advance else needs.input_patterns
     sections = {
-        "files": [f"{name} ({format_size(sizes[name])})" for name in sorted(sizes)],
+        "files": _describe_files(function, needs, sizes),
         "variables": [name + description for name, description in variables.items()],
         "arguments": [redact(shell_quote(*manifest["arguments"]))],
         "environment": list(manifest["environment"]),
-        "each call": ["the files that it names"] if needs.sends_named_files else [],
+        "each call": [
+            *(["the files that it names"] if needs.sends_named_files else []),
+            *(f"what it reads of {program.display_name(pattern)}" for pattern in on_demand),
+        ],
         "they need": function.packages(needs.reads),
     }
     headline = f"{function.name}() takes this to {destination}"
@@ -336,6 +382,26 @@ def pack_bundle(
     data = uncompressed_zip(members | large_files.as_members(large))
     bundle = _bundle(function, needs, data, shared_values, Remark(summary), *notes)
     return replace(bundle, large=large)
+
+
+def _describe_files(
+    function: FunctionForVolunteers, needs: Needs, sizes: Mapping[str, int]
+) -> list[str]:
+    """Return an entry of the summary for each derived pattern, and for each other file."""
+    entries = {}
+    others = dict(sizes)
+    for pattern in filter(glob.has_magic, needs.input_patterns):
+        if matches := [others.pop(name) for name in list(others) if covers(pattern, name)]:
+            entries[pattern] = f"{pluralize(len(matches), 'file')}, {format_size(sum(matches))}"
+    entries |= {name: format_size(size) for name, size in others.items()}
+    shown = {function.program.display_name(name): text for name, text in entries.items()}
+    return [f"{name} ({shown[name]})" for name in sorted(shown)]
+
+
+def _directory_names(function: FunctionForVolunteers) -> list[str]:
+    """Return the user's directories, which a host creates when a call writes to one."""
+    directories = walk_directories(function.directories())
+    return sorted(set(map(function.program.name_of, islice(directories, _MAX_DIRECTORIES))))
 
 
 def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[FoundCredential]:
@@ -416,7 +482,8 @@ def _manifest(
         "arguments": program_arguments() if needs.sends_arguments else [],
         "environment": _environment(needs),
         "generator_states": dict(function.live.runner.random_streams.digests),
-        "needs": asdict(needs),  # only for later runs, which may reuse the archive
+        # Mainly for later runs, which may reuse the archive.
+        "needs": {name: value for name, value in vars(needs).items() if name != "derived"},
         # The variables of installed packages that the program has changed.
         "package_settings": list(function.package_settings),
         "output_folders": needs.output_folders,

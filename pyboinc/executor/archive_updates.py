@@ -26,10 +26,11 @@ from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, Volu
 from pyboinc.executor.host_reports import HostReports
 from pyboinc.executor.include_matches import IncludeMatches
 from pyboinc.executor.output_directories import next_moment
+from pyboinc.executor.remote.output_settings import declared_outputs
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.spool import SpooledCall as SpooledJob
 from pyboinc.os_support import disk
-from pyboinc.slave.calls.call_files import matches_outputs
+from pyboinc.slave.calls.output_patterns import matches_outputs
 
 _MAX_ADDED_BYTES = 1 << 20
 """New files go with each job up to this total, since a new archive costs a trial and a download."""
@@ -55,9 +56,10 @@ class ArchiveUpdates:
         archive.returned_count = returned_count
         directory = self.function.program.job_directory
         # A file that has changed is sent with each job, so only listings matter.  A later call may
-        # use another pattern than the first one, which only a new trial can show.
+        # use another pattern than the first one, which only a new trial can show.  That is not
+        # worth it for undeclared files, as a call that lacks those is reviewed and sent again.
         has_new_listing = any(
-            dependency_of(name).kind is DependencyKind.PATTERN
+            (dependency_of(name).kind is DependencyKind.PATTERN and archive.needs.outputs)
             or (state_of(name, directory) != state and not Path(directory, name).is_file())
             for name, state in archive.needs.reads.items()
         )
@@ -120,10 +122,11 @@ class ArchiveUpdates:
     ) -> bool:
         """Whether *call* would now get included files that its earlier *job* did not."""
         try:
-            included = self.included.for_call(call.submitted_at)
+            included = self.included.named_for_call(call.submitted_at)
         except ConfigurationError:
             return False  # building an archive reports that
         roots = packing.output_roots(self.function)
+        outputs = declared_outputs(self.settings, self.function.program.job_directory)
         has_lacked = self.reports.may_have_lacked_files(job.bundle)
         # A resumed run continues as the last one would have.  A new run starts with the files that
         # the last one has left, and nothing shows whether a subprocess would now find them.
@@ -131,7 +134,7 @@ class ArchiveUpdates:
 
         def is_new_input(name: str) -> bool:
             path = self.function.program.path_of(name)
-            if not matches_outputs(path, roots, self.settings.outputs):
+            if not matches_outputs(path, roots, outputs):
                 # A first `include` is usually for calls that have failed, and affects no others.
                 if has_lacked or not needs.included_files:
                     return has_lacked

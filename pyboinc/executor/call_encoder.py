@@ -43,6 +43,7 @@ from pyboinc.executor.program_calls import (
     WRAPPER_ATTRIBUTES,
     Arguments,
 )
+from pyboinc.executor.remote.named_directories import NamedDirectories
 from pyboinc.executor.variable_pickler import encode_users_path
 from pyboinc.introspection.sentinels import is_sentinel, variables_holding
 from pyboinc.slave.calls import CALLS_BUDGET, PLAIN_TYPES, portable_paths
@@ -96,13 +97,15 @@ class _PathRegistry(Registry):
     It also collects in ``files`` the paths that refer to existing files.
     """
 
-    def __init__(self, job_directory: str) -> None:
+    def __init__(self, job_directory: str, named_directories: NamedDirectories) -> None:
         super().__init__({})
         self._job_directory = job_directory
+        self._named_directories = named_directories
         self.files: set[str] = set()
 
     def persistent_id(self, item: Any) -> str | None:
         is_path = isinstance(item, Path) or (isinstance(item, str) and looks_like_path(item))
+        self._named_directories.note(item)
         if is_path and os.path.isfile(item):
             self.files.add(os.path.abspath(item))
         return encode_users_path(item, self._job_directory)
@@ -135,8 +138,9 @@ class CallEncoder(LoadedClassRegistry):
         self._large_by_id: dict[int, tuple[Any, LargeValue | None]] = {}
         # Likewise, each callable object that was tested, and whether the codec has refused it.
         self._refusals_by_id: dict[int, tuple[Any, bool]] = {}
+        self.named_directories = NamedDirectories(job_directory)
         # The files and the large values that the call being encoded refers to.
-        self._paths = _PathRegistry(job_directory)
+        self._paths = _PathRegistry(job_directory, self.named_directories)
         self._values_of_call: dict[str, LargeValue] = {}
 
     def encode(
@@ -271,7 +275,7 @@ class CallEncoder(LoadedClassRegistry):
         return name
 
     def _encode_large_value(self, item: Any) -> LargeValue | None:
-        paths = _PathRegistry(self._job_directory)
+        paths = _PathRegistry(self._job_directory, self.named_directories)
         try:
             data = codec.encode(item, "a part of the call", paths, CALLS_BUDGET)
         except EncodeError:  # the value contains instances of classes

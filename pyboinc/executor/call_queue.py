@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Callable, Iterable, Sequence, Set
 from dataclasses import replace
 from itertools import count
 from operator import attrgetter
@@ -32,6 +32,8 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.job_sizes import CallTime
 from pyboinc.executor.pickles import dumps, save_pickle
 from pyboinc.executor.program_calls import SHARED_FUNCTION, PoolCall, encode_job_input
+from pyboinc.executor.remote.call_review import CallReview
+from pyboinc.executor.remote.derived_outputs import DerivedOutputs, extend
 from pyboinc.executor.result_matcher import ResultMatcher
 from pyboinc.jobdir.archive_store import ListedFiles
 from pyboinc.jobdir.spool import SpooledCall as SpooledJob
@@ -130,6 +132,19 @@ class CallQueue:
         """Return what the *stderr* of a host's job shows about the files of its *calls*."""
         return []
 
+    @property
+    def derived_outputs(self) -> DerivedOutputs:
+        """What trials have shown about the files that the function's calls write."""
+        return DerivedOutputs()
+
+    def must_resend(self, call: PoolCall, needs: Needs, output: JobOutput, position: int) -> bool:
+        """Whether a host's *call* has missed a file that it would get with another job."""
+        return False
+
+    def give_up_files(self) -> bool:
+        """Stop asking for undeclared files, on which hosts disagree; return whether any were."""
+        return False
+
     def prepare_job(self, calls: Sequence[PoolCall]) -> tuple[Bundle, bytes]:
         """Return the archive and the encoded input for a job that runs *calls*."""
         # This empty entry in the input is a flag: the job may use one copy of the function, and of
@@ -163,7 +178,9 @@ class VolunteerCallQueue(CallQueue):
 
     jobs_need_copy = False
 
-    def __init__(self, builder: ArchiveBuilder, earlier: EarlierResults) -> None:
+    def __init__(
+        self, builder: ArchiveBuilder, earlier: EarlierResults, show_note: Callable[[str], None]
+    ) -> None:
         super().__init__(builder.function, earlier)
         self._builder = builder
         self._earlier = earlier
@@ -181,6 +198,24 @@ class VolunteerCallQueue(CallQueue):
         self._archives: list[VolunteerArchive] = []
         self._build_error: ConfigurationError | None = None
         self._follows_files = True
+        self._review = CallReview(
+            builder.comparer,
+            builder.output_trials,
+            lambda call: self._archive_for([call]),
+            show_note,
+        )
+
+    @property
+    def derived_outputs(self) -> DerivedOutputs:
+        return self._builder.function.derived_outputs
+
+    def must_resend(self, call: PoolCall, needs: Needs, output: JobOutput, position: int) -> bool:
+        return self._review.must_resend(cast(VolunteerCall, call), needs, output, position)
+
+    def give_up_files(self) -> bool:
+        derived = self.derived_outputs
+        extend(derived.varying, derived.patterns)
+        return bool(derived.patterns)
 
     def input_size(self, call: PoolCall) -> int:
         """Also count the files that the call's arguments name, if those may be sent with it."""
@@ -189,6 +224,7 @@ class VolunteerCallQueue(CallQueue):
             directory = self._builder.function.program.job_directory
             names = self._archives[-1].named_files([cast(VolunteerCall, call)])
             files = {os.path.join(directory, name) for name in names}
+        files = {*files, *cast(VolunteerCall, call).extra_paths}
         return super().input_size(call) + sum(map(os.path.getsize, filter(os.path.isfile, files)))
 
     def is_named_by_calls(self, path: str) -> bool:

@@ -21,7 +21,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from importlib.machinery import EXTENSION_SUFFIXES, PathFinder
 from itertools import zip_longest
 from pathlib import Path
@@ -39,6 +39,9 @@ from pyboinc.executor.function_snapshot import FunctionSnapshot, LiveFunction
 from pyboinc.executor.late_imports import LateImports
 from pyboinc.executor.output_directories import next_moment
 from pyboinc.executor.program_calls import Arguments, PoolCall, split_callable
+from pyboinc.executor.remote.derived_inputs import DerivedInputs
+from pyboinc.executor.remote.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.mirror import mirrored_path
 from pyboinc.executor.replaced_functions import describe_functions, describe_numbers
 from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.executor.unsendable_objects import explain_shared_object, explain_unsendable
@@ -52,6 +55,7 @@ from pyboinc.introspection.closures import closure_of
 from pyboinc.introspection.user_code import is_users_file, users_file
 from pyboinc.jobdir.paths import CHECKPOINT_FILE
 from pyboinc.reuse.object_keys import is_importable, is_users_module
+from pyboinc.slave.calls.log_records import describe_loggers
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.slave.calls.random_generators import generators_in
 from pyboinc.slave.calls.random_streams import state_digest
@@ -72,6 +76,13 @@ class VolunteerCall(PoolCall):
     returned_before: int = field(default_factory=lambda: len(RETURNED_PATHS))
     """How many files other calls had returned when it was submitted."""
     submitted_at: int = field(default_factory=next_moment)
+    extra_paths: frozenset[str] = frozenset()
+    """Further files and directories that go with it, because it has turned out to need them."""
+    was_tried_here: bool = False
+    """Whether it has been tried on this computer because of what a host has reported."""
+
+    def add_paths(self, paths: Iterable[str]) -> None:
+        self.extra_paths = self.extra_paths.union(paths)
 
 
 class ImportedFiles:
@@ -185,6 +196,14 @@ class ImportedFiles:
         """Return *path* as a call's dependencies name it: relative if in the job directory."""
         return path.removeprefix(os.path.join(self.job_directory, ""))
 
+    def name_of(self, path: str) -> str:
+        """Return *path* as a host names it: relative to the job directory, wherever it is."""
+        return relative_name(path, self.job_directory)
+
+    def path_for(self, name: str) -> str:
+        """Return the absolute path for a result of :meth:`name_of` or :meth:`recorded_name`."""
+        return absolute_path(name, self.job_directory)
+
     def display_name(self, name: str) -> str:
         """Return the file *name* as it is shown to the user: relative to the working directory."""
         return relative_name(absolute_path(name, self.job_directory), self.working_directory)
@@ -192,11 +211,13 @@ class ImportedFiles:
     def archive_path(self, name: str) -> str:
         """Return the path of the file *name* inside the archive.
 
-        The archive mirrors the parents of the job directory, so that ``../data.csv`` has a place
-        too.  Each directory on that path is renamed ``_``, to keep its name private.
+        The archive mirrors the job directory's parents, so that ``../data.csv`` has a place too.
         """
-        parents = "/".join("_" for _ in Path(self.job_directory).parts[1:])
-        return posixpath.normpath(posixpath.join(parents, name))
+        return posixpath.normpath(posixpath.join(self._mirror, self.name_of(self.path_for(name))))
+
+    @cached_property
+    def _mirror(self) -> str:
+        return mirrored_path(self.job_directory)
 
 
 class FunctionForVolunteers(FunctionSnapshot):
@@ -211,6 +232,10 @@ class FunctionForVolunteers(FunctionSnapshot):
         self.live = live  # kept, because later calls may need a new archive
         self.program = ImportedFiles(str(live.directory))
         self.encoder = CallEncoder(str(live.directory))
+        self.named_directories = self.encoder.named_directories
+        self.derived_outputs = DerivedOutputs.load(self.state_directory, self.version)
+        self.derived_inputs = DerivedInputs(str(live.directory), self.derived_outputs)
+        self.loggers = describe_loggers()
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
         # The *plain* function lacks the arguments that a partial or a method has bound to it.
@@ -249,7 +274,10 @@ class FunctionForVolunteers(FunctionSnapshot):
         functions = self._plain_function, self.live.runner.initializer
         try:
             return pickle_with_variables(
-                functions, self.live.dependencies, self.program.job_directory
+                functions,
+                self.live.dependencies,
+                self.program.job_directory,
+                self.named_directories,
             )
         except Exception as error:
             advice = "pass what it is made from, and create it in the initializer or in the call"
@@ -263,6 +291,12 @@ class FunctionForVolunteers(FunctionSnapshot):
             "the pool's initializer": self.live.runner.initializer,
             f"{self.name}()": self._plain_function,
         }
+
+    def directories(self) -> list[str]:
+        """Return the job and working directories, and the others that the function names."""
+        program = self.program
+        named = self.named_directories.outermost()
+        return list(dict.fromkeys([program.job_directory, program.working_directory, *named]))
 
     def unsent_values(self) -> dict[str, Any]:
         """Return the user's variables that calls use but hosts don't get, by name in messages."""
@@ -289,6 +323,7 @@ class FunctionForVolunteers(FunctionSnapshot):
         names = names_in_pickle(self.pickled_variables + self.pickled_definitions)
         names |= self.live.dependencies.packages | self.encoder.packages
         names = {name for name in names if name in sys.modules and not is_users_module(name)}
+        names = {name for name in names if not _is_users_namespace(sys.modules[name])}
         imported_by_calls = {
             name.partition(".")[0] for name in self.live.dependencies.unbound_names
         }
@@ -526,7 +561,10 @@ class FunctionForVolunteers(FunctionSnapshot):
                 if not (is_users_module(cls.__module__) or is_result_class(cls))
             ]
             self.pickled_definitions, unsent = pickle_with_variables(
-                (definitions, installed_classes), dependencies, self.program.job_directory
+                (definitions, installed_classes),
+                dependencies,
+                self.program.job_directory,
+                self.named_directories,
             )
             self._variables_of_definitions = {
                 name: value for name, value in dependencies.variables.items() if name not in unsent
@@ -559,3 +597,10 @@ def _positional_parameters(function: Any) -> list[str]:
         return []
     last_positional_kind = inspect.Parameter.POSITIONAL_OR_KEYWORD
     return [parameter.name for parameter in parameters if parameter.kind <= last_positional_kind]
+
+
+def _is_users_namespace(module: object) -> bool:
+    """Whether *module* is a package without ``__init__.py`` that has only the user's folders."""
+    attributes = getattr(module, "__dict__", {})
+    folders = [] if attributes.get("__file__") else list(attributes.get("__path__") or ())
+    return bool(folders) and all(is_users_file(os.path.abspath(folder)) for folder in folders)

@@ -23,7 +23,7 @@ from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.messages.formatting import Alert, excerpt_line, shorten_list
 from pyboinc.os_support import disk
-from pyboinc.slave.calls.call_files import matches_outputs
+from pyboinc.slave.calls.call_files import path_of
 from pyboinc.slave.calls.portable_paths import absolute_path
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.files_left import warning_in
@@ -44,12 +44,20 @@ class HostReports:
         """Return the warnings of earlier runs about the jobs of *archive*."""
         return self._not_given_yet(stored_warnings(self._function.state_directory, archive))
 
+    def carry_over(self, archive: str, replacement: str) -> None:
+        """Let the stored warnings about *archive* hold for its *replacement* too."""
+        for kind, text in stored_warnings(self._function.state_directory, archive).items():
+            disk.publish(self._path_of(kind, replacement), text.encode("utf-8", "replace"))
+
     def may_have_lacked_files(self, archive: str) -> bool:
         return any(self._path_of(kind, archive).exists() for kind in ("lacked", "unobserved"))
 
     def of_trial(self, archive: str, stderr: str, removed: Sequence[str]) -> list[str]:
         """Return the new warnings about a trial, whose local call has *removed* these files."""
         return self._store(archive, self._changes_not_returned(stderr, removed))
+
+    def of_missing_files(self, archive: str, warning: str) -> list[str]:
+        return self._store(archive, {"missing": warning})
 
     def of_different_files(self, archive: str, names: Sequence[str]) -> list[str]:
         """Return a warning about files that a trial writes otherwise under a host's conditions."""
@@ -73,7 +81,7 @@ class HostReports:
             (program.job_directory, program.working_directory),
             set(map(_pattern_of_similar_files, names)),
             [*needs.reads, *named],
-            lambda path: not matches_outputs(path, roots, needs.outputs),
+            lambda path: not needs.is_output(path, roots),
         )
         if not similar:
             return []
@@ -94,7 +102,7 @@ class HostReports:
     ) -> list[str]:
         """Return the new warnings about a job that has run *calls*, and written *stderr*."""
         report = FileReport.read(stderr)
-        warnings = self._changes_not_returned(stderr, [*report.removed] if needs.outputs else [])
+        warnings = self._changes_not_returned(stderr, [*report.removed])
         if extended := self._existing_outputs(needs, report.extended):
             warnings["extended"] = (
                 f"adds to {shorten_list(extended, _MAX_NAMES_SHOWN)}, but began with an empty file "
@@ -110,7 +118,7 @@ class HostReports:
         if calls and not is_known:
             roots = output_roots(self._function)
             files = chain.from_iterable(output.returned_files.values())
-            returned = {absolute_path(name, roots[root]) for root, name, _ in files}
+            returned = {path_of(file, roots) for file in files}
             if lacked := self.describe_files_lacked(needs, calls, report, returned):
                 warnings["lacked"] = lacked
         return self._store(archive, warnings)
@@ -133,7 +141,7 @@ class HostReports:
         return [
             name
             for name, path in paths.items()
-            if matches_outputs(path, roots, needs.outputs) and os.path.isfile(path)
+            if needs.is_output(path, roots) and os.path.isfile(path)
         ]
 
     def describe_files_lacked(
@@ -145,33 +153,7 @@ class HostReports:
     ) -> str | None:
         """Describe what a job's searches match here, except what it has got or has *returned*."""
         patterns = [*report.searched, *report.exact().absent]
-        if not patterns:
-            return None
-        program = self._function.program
-        roots = output_roots(self._function)
-        named = (path for call in calls for path in call.files)
-        on_host = [path for path in named if needs.sends_named_file(path, roots)]
-        on_host += [*needs.reads, *needs.output_folders, *returned]
-        returned_before = max(call.returned_before for call in calls)
-
-        def is_input(lists_own_files: bool, path: str) -> bool:
-            if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
-                return RETURNED_PATHS.is_among_first(returned_before, path)
-            if not matches_outputs(path, roots, needs.outputs):
-                return True
-            # A call that lists its own files also finds what earlier runs have left beside them.
-            writer = self._writers.get(path)
-            is_leftover = bool(writer) if lists_own_files else writer == self._function.name
-            # A widened pattern is likely to match the outputs of other functions.
-            return not is_leftover and "searched" not in report.widened
-
-        find = partial(find_missed_files, (program.job_directory, program.working_directory))
-        for_own_files = {
-            each for each in patterns if returned and find([each], (), returned.__contains__)
-        }
-        beside_own = find(for_own_files, on_host, partial(is_input, True))
-        others = find(set(patterns) - for_own_files, on_host, partial(is_input, False))
-        lacked = sorted({*beside_own, *others})
+        lacked = self.files_lacked(needs, calls, patterns, returned, "searched" in report.widened)
         if not lacked:
             return None
         text = (
@@ -183,6 +165,48 @@ class HostReports:
         if self._existing_outputs(needs, lacked[:1]):
             text += "; if they are only left from an earlier run, delete them before each run"
         return text
+
+    def files_lacked(
+        self,
+        needs: Needs,
+        calls: Sequence[VolunteerCall],
+        patterns: Sequence[str],
+        returned: Collection[str] = (),
+        are_widened: bool = False,
+        has_failed: bool = False,
+    ) -> list[str]:
+        """Return the user's files that a host's *patterns* match, and that *calls* would have used.
+
+        *returned* are the paths of their own files.  A call that *has_failed* may have needed even
+        what an earlier run has left.
+        """
+        if not patterns:
+            return []
+        roots = output_roots(self._function)
+        named = (path for call in calls for path in call.files)
+        on_host = [path for path in named if needs.sends_named_file(path, roots)]
+        on_host += [*needs.reads, *needs.output_folders, *(() if has_failed else returned)]
+        on_host += (path for call in calls for path in call.extra_paths)
+        returned_before = max(call.returned_before for call in calls)
+
+        def is_input(lists_own_files: bool, path: str) -> bool:
+            if path in RETURNED_PATHS:  # a call cannot rely on the files of those beside it
+                return RETURNED_PATHS.is_among_first(returned_before, path)
+            if has_failed or not needs.is_output(path, roots):
+                return True
+            # A call that lists its own files also finds what earlier runs have left beside them.
+            writer = self._writers.get(path)
+            is_leftover = bool(writer) if lists_own_files else writer == self._function.name
+            # A widened pattern is likely to match the outputs of other functions.
+            return not is_leftover and not are_widened
+
+        find = partial(find_missed_files, self._function.directories())
+        for_own_files = {
+            each for each in patterns if returned and find([each], (), returned.__contains__)
+        }
+        beside_own = find(for_own_files, on_host, partial(is_input, True))
+        others = find(set(patterns) - for_own_files, on_host, partial(is_input, False))
+        return sorted({*beside_own, *others})
 
     def _store(self, archive: str, warnings: dict[str, str]) -> list[str]:
         texts = {}
@@ -209,7 +233,16 @@ class HostReports:
 def stored_warnings(state_directory: str, archive: str) -> dict[str, str]:
     """Return the warnings about the jobs of *archive*, by kind."""
     warnings = {}
-    for kind in ("left", "removed", "extended", "different", "paths", "lacked", "unobserved"):
+    for kind in (
+        "left",
+        "removed",
+        "extended",
+        "missing",
+        "different",
+        "paths",
+        "lacked",
+        "unobserved",
+    ):
         with suppress(FileNotFoundError):
             warnings[kind] = _path_of_warning(state_directory, kind, archive).read_text("utf-8")
     return warnings

@@ -17,7 +17,7 @@ from pyboinc.analysis.missed_files import find_missed_files, with_directories
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.text_log import TextLog
-from pyboinc.slave.calls.call_files import matches_outputs
+from pyboinc.slave.calls.output_patterns import matches_outputs
 from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 from pyboinc.slave.calls.unsent_files import MAX_LOCAL_FILES, hash_of_name, split_hashes
 from pyboinc.slave.file_report import FileReport
@@ -81,7 +81,8 @@ class HostSearches:
 
     def _search(self, pattern: str, manifest: Mapping[str, Any]) -> _NewMatches:
         working_directory = absolute_path(manifest["working_directory"], self._root)
-        roots = working_directory, absolute_path(os.path.dirname(manifest["script"]), self._root)
+        script_directory = absolute_path(os.path.dirname(manifest["script"]), self._root)
+        roots = working_directory, script_directory, self._root
         outputs = manifest["needs"].get("outputs", ())
 
         def new_matches(counts: Callable[[str], bool]) -> set[str]:
@@ -89,7 +90,12 @@ class HostSearches:
             return {name for name in names if hash_of_name(name) not in self._old_hashes(manifest)}
 
         def is_input(path: str) -> bool:
-            return is_users_file(path) and not matches_outputs(path, roots, outputs)
+            is_returned = manifest["needs"].get("returns_any_file") and (
+                self._writers.get(path) == manifest["name"]
+            )
+            return is_users_file(path) and not (
+                is_returned or matches_outputs(path, roots, outputs)
+            )
 
         def is_unknown_output(path: str) -> bool:
             return not self._writers.get(path) and matches_outputs(path, roots, outputs)

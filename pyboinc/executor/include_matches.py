@@ -6,45 +6,81 @@ patterns are matched again for any call that was submitted after the last search
 
 from __future__ import annotations
 
-from collections.abc import Set
+import os
+from collections.abc import Iterable, Set
+from itertools import chain
+from operator import is_
 from pathlib import Path
 
 from pyboinc.analysis.include_patterns import IncludeSearch
 from pyboinc.config import Settings
-from pyboinc.executor.function_for_volunteers import ImportedFiles
+from pyboinc.executor.archive_for_volunteers import output_roots
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
 from pyboinc.executor.output_directories import next_moment
+from pyboinc.executor.remote.output_settings import declared_outputs
+from pyboinc.slave.calls.output_patterns import places_of
+from pyboinc.slave.calls.portable_paths import absolute_path, relative_name
 
 
 class IncludeMatches:
-    """The included files of *program*, by the names that a call's dependencies have.
+    """The files that ``include`` or a derived pattern matches, as a call's dependencies name them.
 
-    The methods raise ``ConfigurationError`` if a pattern matches nothing, or too much.
+    The methods raise ``ConfigurationError`` if ``include`` matches nothing, or too much.
     """
 
-    def __init__(self, program: ImportedFiles, settings: Settings) -> None:
-        self._program = program
-        script = program.script
-        root = Path(script).parent if script else Path(program.working_directory)
-        self._search = IncludeSearch(root, settings.include, settings.outputs)
-        self._paths: list[Path] = []
+    def __init__(self, function: FunctionForVolunteers, settings: Settings) -> None:
+        self._program = program = function.program
+        self._derived = function.derived_inputs
+        root = os.path.dirname(program.script) or program.working_directory
+        declared = declared_outputs(settings, program.job_directory)
+        outputs = places_of(output_roots(function), declared)
+        self._searches = [
+            IncludeSearch(Path(directory), patterns, outputs.get(directory, ()), directory == root)
+            for directory, patterns in _by_directory(root, settings.include).items()
+        ]
+        self._paths: list[list[Path]] = []
+        self._named: dict[str, None] = {}
         self._names: dict[str, None] = {}
         self._searched_at = 0
 
     def search(self) -> list[str]:
         """Return the files that match now, in the order of the patterns."""
         moment = next_moment()
-        if (paths := self._search.files()) is not self._paths:
+        program = self._program
+        paths = [search.files() for search in self._searches]
+        if not (self._paths and all(map(is_, paths, self._paths))):
             self._paths = paths
-            self._names = {self._program.recorded_name(str(path)): None for path in paths}
+            self._named = {program.recorded_name(str(path)): None for path in chain(*paths)}
+        derived = map(program.recorded_name, map(program.path_for, self._derived.files()))
+        self._names = self._named | dict.fromkeys(derived)
         self._searched_at = moment
         return list(self._names)
 
     def search_without_cache(self) -> list[str]:
         """Like :meth:`search`, but examine each file again, before it is sent."""
-        self._search.forget()
+        for search in self._searches:
+            search.forget()
         return self.search()
 
     def for_call(self, submitted_at: int) -> Set[str]:
         if submitted_at > self._searched_at:
             self.search()
         return self._names.keys()
+
+    def named_for_call(self, submitted_at: int) -> Set[str]:
+        """Like :meth:`for_call`, but only for the setting ``include``."""
+        self.for_call(submitted_at)
+        return self._named.keys()
+
+
+def _by_directory(root: str, patterns: Iterable[str]) -> dict[str, list[str]]:
+    """Rewrite the *patterns* that lead out of *root*, so that each is inside some directory."""
+    places: dict[str, list[str]] = {}
+    for pattern in patterns:
+        path = absolute_path(os.path.expanduser(pattern.replace("\\", "/")), root)
+        directory = os.path.commonpath([root, path])
+        if directory == root:
+            places.setdefault(root, []).append(path if pattern.startswith("~/") else pattern)
+        else:
+            places.setdefault(directory, []).append(relative_name(path, directory))
+    return places

@@ -8,11 +8,13 @@ The pool's master uses this module for new outputs and for cached ones.  The raw
 * bytes from a volunteer, which are a list that the codec has encoded;
 * bytes from a local job, which are a *sealed* (signed) pickle with a ``CallRecord`` for each call.
 
-The output of a volunteer has a third item if its calls have returned files.
+The output of a volunteer has a third item if its calls have returned files, and a fourth if they
+have reports.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 
@@ -27,8 +29,11 @@ from pyboinc.executor.program_calls import CallRecord
 from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.reuse.record import EXISTS
+from pyboinc.slave import MAX_OUTPUT
 from pyboinc.slave.calls import results_budget
-from pyboinc.slave.calls.call_files import ReturnedFile, are_files_by_call
+from pyboinc.slave.calls.call_files import WRITTEN, ReturnedFile, are_files_by_call
+from pyboinc.slave.calls.call_report import CallReport
+from pyboinc.slave.calls.output_patterns import split_parents
 from pyboinc.validation.shown_values import PICKLE_MARK
 
 
@@ -46,6 +51,11 @@ class JobOutput(NamedTuple):
     """
     returned_files: Mapping[int, Sequence[ReturnedFile]] = {}
     """The files that calls have written on another computer (``slave/calls/call_files.py``)."""
+    reports: Mapping[int, CallReport] = {}
+    """What they have printed, logged and searched for there."""
+
+    def report(self, position: int) -> CallReport:
+        return self.reports.get(position, CallReport())
 
     def result_or_error(self, position: int) -> Any:
         """Return a call's result, or the ``repr`` of the exception that it raised."""
@@ -120,10 +130,12 @@ def unpack_output(
     directory: JobDirectory, decode: Callable[..., Any], raw_output: Any
 ) -> JobOutput:
     """Validate and decode an untrusted *raw_output*; *decode* turns bytes into objects."""
-    pair_types = tuple(map(type, raw_output)) if type(raw_output) is tuple else None
-    if pair_types not in ((list, dict), (bytes, dict), (list, dict, dict), (bytes, dict, dict)):
+    types = tuple(map(type, raw_output)) if type(raw_output) is tuple else ()
+    if not (2 <= len(types) <= 4 and types[0] in (list, bytes) and set(types[1:]) == {dict}):
         raise RejectedResult("it is not the output of an Executor's job")
-    results, exceptions, *files = raw_output
+    results, exceptions, *others = raw_output
+    files = others[0] if others else {}
+    reports = others[1] if len(others) > 1 else {}
     for position, item in exceptions.items():
         if type(position) is not int or not is_encoded_exception(item):
             raise RejectedResult("it contains a malformed exception")
@@ -134,7 +146,18 @@ def unpack_output(
     if type(results) is not list or not results:
         raise RejectedResult("it has no result")
     errors = {position: decode_exception(item, decode) for position, item in exceptions.items()}
-    return JobOutput(results, errors, returned_files=_checked_files(*files or [{}]))
+    if reports:
+        reports = _checked_reports(reports, directory.run_record.max_output or MAX_OUTPUT)
+    return JobOutput(results, errors, returned_files=_checked_files(files), reports=reports)
+
+
+def _checked_reports(reports: dict[Any, Any], max_output: int) -> dict[int, CallReport]:
+    if not all(type(position) is int and type(reports[position]) is bytes for position in reports):
+        raise RejectedResult("a call's messages are malformed")
+    # A pickle can refer to one report many times, so its own size proves nothing.
+    if sum(map(len, reports.values())) > max_output:
+        raise RejectedResult(f"its messages have more than {max_output:,} bytes (max_output)")
+    return {position: CallReport.decode(data) for position, data in reports.items()}
 
 
 def _checked_files(files_by_call: dict[Any, Any]) -> dict[int, list[ReturnedFile]]:
@@ -142,8 +165,13 @@ def _checked_files(files_by_call: dict[Any, Any]) -> dict[int, list[ReturnedFile
     if not are_files_by_call(files_by_call):
         raise RejectedResult("its list of files is malformed")
     for files in files_by_call.values():
-        for root in (0, 1):
-            check_names([name for number, name, _ in files if number == root])
+        names_by_place = defaultdict(list)
+        for kind, name, _ in files:
+            levels, rest = split_parents(name) if kind >= WRITTEN else (0, name)
+            names_by_place[min(kind, WRITTEN), levels].append(rest)
+        # A hidden file is put in place only if a trial has written one like it.
+        for (root, _), names in names_by_place.items():
+            check_names(names, allows_hidden=root == WRITTEN)
     if sum(map(len, files_by_call.values())) > MAX_FILES:
         raise RejectedResult(f"it has more than {MAX_FILES:,} files")
     return files_by_call

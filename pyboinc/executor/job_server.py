@@ -17,6 +17,7 @@ import multiprocessing.util
 import os
 import signal
 import sys
+from collections.abc import Sequence
 from functools import partial
 from socket import socket
 from typing import Any, Protocol, TextIO
@@ -52,6 +53,9 @@ class JobRunner(Protocol):
     writable_directories: list[str]
     state_directory: str
 
+    def directories_to_overlay(self) -> Sequence[str]:
+        """Return the ``writable_directories``, followed by any others that should be private."""
+
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
         """Run *job*, and return the exit status; *view* is None if files can't be kept private."""
 
@@ -66,7 +70,10 @@ def serve_jobs(runner: JobRunner, connection: socket, pipes: PipeEnds, lifeline:
     scratch = f"{state}/{SCRATCH_DIRECTORY}"
     # The view is the overlay file systems that give jobs private files; None if the system has
     # none.  Without it, jobs can only report that they overwrite each other's files.
-    view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
+    directories = runner.directories_to_overlay()
+    view = create_private_view(directories, [STATE_DIRECTORY, state], scratch)
+    if view is None and directories != runner.writable_directories:  # as on some network disks
+        view = create_private_view(runner.writable_directories, [STATE_DIRECTORY, state], scratch)
     job_lifeline, job_lifeline_writer = os.pipe()
     connection.sendall(pack((os.getpid(), memory_used())))
     connection.close()

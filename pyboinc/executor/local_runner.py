@@ -14,8 +14,8 @@ import os
 import signal
 import sys
 import traceback
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field, replace
 from functools import cache, cached_property, partial
 from pathlib import Path
@@ -40,6 +40,8 @@ from pyboinc.executor.program_calls import (
     is_plain,
     split_callable,
 )
+from pyboinc.executor.remote.trial_options import TrialOptions
+from pyboinc.executor.remote.trial_writes import MAX_COPIED_BYTES, TrialWrites
 from pyboinc.executor.worker_variables import WorkerVariables
 from pyboinc.reuse.function_keys import function_dependencies
 from pyboinc.reuse.object_keys import is_users_module
@@ -50,9 +52,6 @@ from pyboinc.worker.run_request import RunRequest
 
 MAX_TRIAL_SECONDS = 30
 """A trial is interrupted after this time, and only its finished calls are compared."""
-
-_MAX_COPIED_BYTES = 64 << 20
-"""A trial would take long to copy a larger file, and hosts cannot change one anyway."""
 
 _MAX_SHOWN_BYTES = 1 << 14
 """When an output is too large and is saved to a file, a preview of the results takes its place,
@@ -132,11 +131,20 @@ class LocalRunner:
             alter = job.alter_output
             job.alter_output = None
             records = [_alter_result(record, alter) for record in records]
-        file_changes = view.take_changes() if view else []
+        file_changes = self._take_changes(view)
         if file_changes and not self.is_trial:
             records[-1] = self._without_reads_of_own_output(records[-1], file_changes)
         self._return_output(job, records, file_changes)
         return 0
+
+    def directories_to_overlay(self) -> Sequence[str]:
+        return self.writable_directories
+
+    def _has_written(self, view: PrivateView | None) -> bool:
+        return view is not None and view.has_written()
+
+    def _take_changes(self, view: PrivateView | None) -> list[Change]:
+        return view.take_changes() if view else []
 
     def _without_reads_of_own_output(self, record: CallRecord, changes: list[Change]) -> CallRecord:
         """Drop the reads of private files that the call's own subprocess had written."""
@@ -324,7 +332,7 @@ class LocalRunner:
             output_bytes += _size_of(record)
             # Changes to private files are collected per job.  If the job ends at the first call
             # that writes, they are known to belong to that call, its last one.
-            has_written = view is not None and view.has_written()
+            has_written = self._has_written(view)
             is_last = position == len(calls) - 1 or self.was_interrupted
             if is_last or has_written or lock or output_bytes > job.max_output // 2:
                 return call_log.finish(record)
@@ -400,17 +408,34 @@ class TrialRunner(LocalRunner):
     is_trial = True
     logs_calls = False
 
-    returns_files = False
-    """Whether hosts return the calls' changes to files, which a trial must then discard."""
+    _writes: TrialWrites
+
+    def directories_to_overlay(self) -> Sequence[str]:
+        return TrialOptions.load(self.state_directory).directories
 
     def run_job(self, job: slave.Instance, view: PrivateView | None, instance: str) -> int:
         signal.signal(signal.SIGALRM, self._interrupt)
-        signal.alarm(MAX_TRIAL_SECONDS)
-        if view and self.returns_files:
-            view.keep_private_if_smaller_than(_MAX_COPIED_BYTES)
+        signal.alarm(TrialOptions.load(self.state_directory).seconds)
+        if view:
+            view.keep_private_if_smaller_than(MAX_COPIED_BYTES)
         plain_function, _, _ = split_callable(self.function)
         write_dependency_hashes(plain_function, self.initializer, job.slot)
+        self._writes = TrialWrites(os.path.join(job.slot, "originals"), self._unrecorded)
+        self._writes.install()
         return super().run_job(job, view, instance)
+
+    def _unrecorded(self) -> AbstractContextManager[None]:
+        return self.process.recorder.paused() if self.process.recorder else nullcontext()
+
+    def _has_written(self, view: PrivateView | None) -> bool:
+        with self._unrecorded():
+            return super()._has_written(view) or self._writes.has_written()
+
+    def _take_changes(self, view: PrivateView | None) -> list[Change]:
+        signal.alarm(0)
+        with self._unrecorded():
+            undone = self._writes.undo()
+        return super()._take_changes(view) + undone
 
     def _interrupt(self, *_: object) -> None:
         self.was_interrupted = True

@@ -8,37 +8,80 @@ from __future__ import annotations
 
 import os
 from collections import deque
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from fnmatch import fnmatchcase
-from itertools import count, islice
+from itertools import chain, count, islice
 
+from pyboinc.executor.remote.derived_inputs import find_matches
+from pyboinc.executor.remote.derived_outputs import DerivedOutputs
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.jobdir.ownership import OUTCOME_DIRECTORIES
+from pyboinc.reuse.program_reads import PROGRAM_READS
+from pyboinc.slave.calls.output_patterns import JOB_DIRECTORY_ROOT, places_of
+from pyboinc.slave.calls.portable_paths import absolute_path
 from pyboinc.slave.files_left import walk_files
 from pyboinc.slave.output_files import parts_of
 
 MAX_DIRECTORIES = 100  # a host searches them all for files after each call
+_MAX_OTHERS = 2_000
 
 next_moment = count(1).__next__
 """Returns growing numbers, which tell whether a call was submitted after a search."""
 
 
 class OutputDirectories:
-    """The directories below *roots* to which the *patterns* of the setting ``outputs`` lead."""
+    """The directories that a job begins with, besides those in its archive.
 
-    def __init__(self, roots: Sequence[str], patterns: Sequence[str]) -> None:
+    They are those to which the *patterns* of the setting ``outputs`` lead from its *roots*, those
+    like the ones that trials have written to, and those that the program has created in the
+    function's *directories*.
+    """
+
+    def __init__(
+        self,
+        roots: Sequence[str],
+        patterns: Sequence[str],
+        derived: DerivedOutputs,
+        directories: Callable[[], Sequence[str]],
+    ) -> None:
         self._roots = roots
         self._patterns = patterns
+        self._derived = derived
+        self._directories = directories
         self._paths: list[str] = []
         self._searched_at = 0
+        self._searched_for: list[str] = []
 
     def for_call(self, submitted_at: int) -> list[str]:
         """Return their paths; search again only if the last search is older than the call."""
-        if self._patterns and submitted_at > self._searched_at:
+        if submitted_at > self._searched_at or self._derived.directories != self._searched_for:
             self._searched_at = next_moment()
-            found = find_output_directories(self._roots, self._patterns)
-            self._paths = list(islice(found, MAX_DIRECTORIES))
+            self._searched_for = list(self._derived.directories)
+            declared = find_output_directories(self._roots, self._patterns)
+            others = chain(self._like_those_of_trials(), self._made_by_program())
+            self._paths = [*islice(declared, MAX_DIRECTORIES), *islice(others, _MAX_OTHERS)]
         return self._paths
+
+    def _like_those_of_trials(self) -> list[str]:
+        job_directory = self._roots[JOB_DIRECTORY_ROOT]
+        names = find_matches(job_directory, self._searched_for)
+        paths = (
+            absolute_path(name, job_directory) for name in names if name not in OUTCOME_DIRECTORIES
+        )
+        return sorted(filter(os.path.isdir, paths))
+
+    def _made_by_program(self) -> list[str]:
+        made = sorted(PROGRAM_READS.new_directories.copy())
+        parents = [f"{directory}/" for directory in self._directories()] if made else []
+        return [
+            path
+            for path in made
+            if any(
+                f"{path}/".startswith(each) and "/." not in path[len(each) - 1 :]
+                for each in parents
+            )
+        ]
 
 
 def find_output_directories(roots: Sequence[str], patterns: Sequence[str]) -> Iterator[str]:
@@ -48,8 +91,12 @@ def find_output_directories(roots: Sequence[str], patterns: Sequence[str]) -> It
     call that finds it may assume that its work is done.
     """
     # A leading ** would show hosts the names of all the user's directories.
-    all_parts = [parts for parts in map(parts_of, patterns) if parts and parts[0] != "**"]
-    pending = deque((root, parts) for root in dict.fromkeys(roots) for parts in all_parts)
+    pending = deque(
+        (directory, parts)
+        for directory, its_patterns in places_of(roots, patterns).items()
+        for parts in map(parts_of, its_patterns)
+        if parts and parts[0] != "**"
+    )
     seen = set()
     while pending:  # breadth first, as there may be too many to send
         parent, parts = pending.popleft()

@@ -25,14 +25,15 @@ import math
 import os
 import sys
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from typing import Any, TextIO
 
 from pyboinc.backends import Failure, Job, failure_to_bytes
-from pyboinc.backends.attempts import NO_REPLY, stderr_of_success
+from pyboinc.backends.attempts import INCONCLUSIVE, NO_REPLY, stderr_of_success
+from pyboinc.errors import SlaveError
 from pyboinc.executor import effects
 from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.call_queue import CallQueue
@@ -40,6 +41,7 @@ from pyboinc.executor.call_reads import Reads
 from pyboinc.executor.earlier_results import EarlierCall, EarlierResults
 from pyboinc.executor.exceptions import JobsFailed
 from pyboinc.executor.finished_calls import CallLogReader, CallLogs
+from pyboinc.executor.host_reports import stored_warnings
 from pyboinc.executor.inherited_files import write_logs
 from pyboinc.executor.job_output import JobOutput, output_from_records
 from pyboinc.executor.job_server import SCRATCH_DIRECTORY
@@ -49,10 +51,13 @@ from pyboinc.executor.private_files.files_in_place import ChangeApplier
 from pyboinc.executor.private_files.own_files import Change
 from pyboinc.executor.private_files.unfinished_jobs import find_unfinished
 from pyboinc.executor.program_calls import CallRecord, PoolCall
+from pyboinc.executor.remote.messages import show_messages
+from pyboinc.executor.remote.output_settings import declared_outputs, returns_any_file
 from pyboinc.executor.returned_files import ReturnedFiles
 from pyboinc.executor.updated_files import paths_written
 from pyboinc.jobdir import OUTPUT, OutcomeFile
 from pyboinc.jobdir.previous import WRITTEN_BY_EXECUTORS_FILE
+from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.batch import MasterBatch
 from pyboinc.master.failures_text import group_by_cause
 from pyboinc.master.next_command import directory_suffix
@@ -60,12 +65,17 @@ from pyboinc.messages.formatting import Alert, pluralize
 from pyboinc.os_support import disk
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.slave.file_report import FileReport
+from pyboinc.slave.files_left import describe_loss, may_be_result
 
 _MAX_TIMEOUTS = 3
 """How often a local job with a single call may time out before the call fails."""
 
 _SHORT_JOB_SECONDS = 0.25
 """A job's call log is read only after this time.  The output of a shorter job comes soon enough."""
+
+# The verdicts on the calls of hosts, as they are logged.
+_KEPT = "kept"
+_RESENT = "resent"
 
 
 @dataclass(eq=False)
@@ -102,6 +112,9 @@ class PendingJobs:
         self._roots = writable_directories(directory.path)
         self._files = ChangeApplier(self._roots, directory.state / WRITTEN_BY_EXECUTORS_FILE)
         self._returned_files = ReturnedFiles(directory, batch.warn_once)
+        self.computed_jobs = 0
+        """How many results this run has had to wait for."""
+        self._reviews = TextLog(directory.paths.reviews)
         self._problems_with_files: dict[int, str | None] = {}  # by job, until new calls arrive
         self._scratch = directory.state / SCRATCH_DIRECTORY
         self._call_logs = CallLogs(directory.state)
@@ -210,6 +223,7 @@ class PendingJobs:
             position
         ] = call
         if sequence in self._outputs:
+            self._resend_calls_that_lacked_files(sequence, self._outputs[sequence])
             self._deliver_output(sequence, self._outputs[sequence])
         return True
 
@@ -230,7 +244,7 @@ class PendingJobs:
     def _needs_of(self, sequence: int) -> Needs | None:
         """Return what a host's job was sent with, counting included files outside its archive."""
         needs = self._returned_files.needs_of(sequence)
-        if needs is None or not self._batch.settings.include:
+        if needs is None or not (self._batch.settings.include or needs.input_patterns):
             return needs
         return replace(needs, reads=self._sent_with(sequence))
 
@@ -243,12 +257,17 @@ class PendingJobs:
         needs = self._needs_of(sequence)
         if needs is None:
             return None
-        if not set(self._batch.settings.outputs) <= set(needs.outputs):
+        outputs = declared_outputs(self._batch.settings, str(self._directory.path))
+        job = self._directory.spool.call(sequence)
+        is_given_up = bool(needs.outputs) and returns_any_file(self._batch.settings)
+        has_left_files = is_given_up and "left" in stored_warnings(
+            str(self._directory.state), job.bundle
+        )
+        if has_left_files or not set(outputs) <= set(needs.outputs):
             return (
                 f"the setting outputs has changed: calls of {queue.name}() that have left such "
                 "files on their hosts are recomputed"
             )
-        job = self._directory.spool.call(sequence)
         if queue.has_new_included_files(job, needs, call):
             return f"the setting include matches new files: calls of {queue.name}() are recomputed"
         for warning in queue.earlier_warnings(job.bundle):
@@ -336,6 +355,7 @@ class PendingJobs:
             self._resolve_held_back_jobs(queue, sequence)
             return
         job = self._jobs[sequence]
+        self.computed_jobs += not job.is_cached
         call_count = len(outcome.results)
         # The program may yet ask for the other calls of an earlier job.
         is_new = sequence >= self.earlier.job_count
@@ -344,6 +364,7 @@ class PendingJobs:
         name, _, _extension = arrival.file.rpartition(".")
         details = Job(index, name, self._batch.backend.describe, self._batch.calls.input_of)
         # The program may change its files as soon as it has a result.
+        self._resend_calls_that_lacked_files(sequence, outcome)
         self._warn_of_files_on_host(sequence, details, outcome)
         self._deliver_output(sequence, outcome)
         self._resolve_held_back_jobs(job.queue, sequence)
@@ -359,6 +380,35 @@ class PendingJobs:
             )
         job.queue.call_time.record_job(details, call_count)
 
+    def _resend_calls_that_lacked_files(self, sequence: int, output: JobOutput) -> None:
+        """Take such calls out of a host's job, and queue them again.
+
+        Each verdict is logged, because a later run finds other files.
+        """
+        job = self._jobs[sequence]
+        needs = None if job.queue.jobs_need_copy else self._returned_files.needs_of(sequence)
+        if needs is None:
+            return
+        with_attachments = cache(lambda: replace(needs, reads=self._sent_with(sequence)))
+        for position, call in list(job.calls.items()):
+            error = output.exceptions.get(position)
+            is_plain = not (
+                position in output.reports or position in output.returned_files or error
+            )
+            if is_plain or (call.is_reused and job.is_cached and error):
+                continue
+            key = self._key_of_review(sequence, position)
+            verdict = self._reviews.get(key)
+            if not verdict and job.queue.must_resend(call, with_attachments(), output, position):
+                verdict = _RESENT
+            if verdict or output.report(position).looked_for or position in output.returned_files:
+                self._reviews.set(key, verdict or _KEPT)
+            if verdict == _RESENT:
+                self._retry(job.queue, job.calls.pop(position))
+
+    def _key_of_review(self, sequence: int, position: int) -> str:
+        return f"{self._directory.run_record.token[:8]} {sequence} {position}"
+
     def _warn_of_files_on_host(self, sequence: int, details: Job, output: JobOutput) -> None:
         job = self._jobs[sequence]
         needs = None if job.queue.jobs_need_copy else self._needs_of(sequence)
@@ -370,7 +420,11 @@ class PendingJobs:
         self.earlier.searches.record(sequence, report)
         if report.extended:
             self._returned_files.keep_files_replaced_by(sequence)
-        calls = [*job.calls.values()]
+        if report.searched:
+            needs = replace(needs, reads=self._sent_with(sequence))
+        # The job's searches may be those of a call that has been sent again with its files.
+        keys = (self._key_of_review(sequence, position) for position in output.reports)
+        calls = [] if _RESENT in map(self._reviews.get, keys) else [*job.calls.values()]
         self._batch.show_notes(*job.queue.warnings_of_job(archive, needs, calls, output, stderr))
 
     def _deliver_output(self, sequence: int, output: JobOutput) -> None:
@@ -388,15 +442,38 @@ class PendingJobs:
         sent = cache(partial(self._sent_with, sequence))
         for position, call in job.calls.items():
             if position < len(output.results):
-                if not call.is_spot_check and (files := output.returned_files.get(position)):
-                    self._returned_files.put_in_place(
-                        sequence, job.queue, files, sent, is_new=not job.is_cached
-                    )
+                is_made_again = call.is_reused and position in output.exceptions
+                if position in output.returned_files and not (call.is_spot_check or is_made_again):
+                    output = self._put_files_in_place(sequence, job, output, position, sent)
                 self._deliver_result(job.queue, call, output, position)
             # The job ended before it reached this call, so the call's next job must be smaller.
             else:
                 call.max_calls_in_job = len(output.results) or call.max_calls_in_job
                 self._retry(job.queue, call)
+
+    def _put_files_in_place(
+        self,
+        sequence: int,
+        job: _PendingJob,
+        output: JobOutput,
+        position: int,
+        sent: Callable[[], Reads],
+    ) -> JobOutput:
+        """Return *output*, in which the call has failed if it has lost its only result."""
+        lost = self._returned_files.put_in_place(
+            sequence,
+            job.queue,
+            output.returned_files[position],
+            sent,
+            is_new=not job.is_cached,
+            position=position,
+        )
+        for name, problem in lost.items():
+            if output.result_or_error(position) is None and may_be_result(name):
+                error = SlaveError(describe_loss(job.queue.name, name, problem))
+                job.calls[position].is_reused = False  # another job would lose it too
+                return output._replace(exceptions={**output.exceptions, position: error})
+        return output
 
     def _without_refused_call(self, job: _PendingJob, output: JobOutput) -> JobOutput:
         """Drop the job's last call and its files, so that it is made again, but only once."""
@@ -493,6 +570,8 @@ class PendingJobs:
                     self._directory.writers.set(path, queue.name)
             if output.records:
                 _show_printed(output.records[position], call.is_reused)
+            if position in output.reports:
+                show_messages(output.reports[position], str(self._directory.path))
             if position in output.exceptions:
                 call.future.set_exception(output.exceptions[position])
             else:
@@ -538,8 +617,15 @@ class PendingJobs:
         if job.timeout_failure:  # the backend reports such a job as merely cancelled
             failure = job.timeout_failure
             self._directory.deliver(sequence, failure_to_bytes(failure))
+        has_disagreed = any(attempt.outcome == INCONCLUSIVE for attempt in failure.attempts)
+        # Hosts may differ in a file that was the same in each trial, as by their names.
+        may_be_due_to_files = has_disagreed and job.queue.give_up_files()
         for call in job.calls.values():
-            if len(job.calls) > 1:
+            if may_be_due_to_files and not call.has_disagreed:
+                call.has_disagreed = True
+                call.is_reused = False
+                job.queue.enqueue(call)
+            elif len(job.calls) > 1:
                 call.max_calls_in_job = len(job.calls) // 2
                 call.chunk = None
                 job.queue.enqueue(call)

@@ -291,6 +291,7 @@ class Pool(multiprocessing.pool.Pool):
         sys.audit("pyboinc.pool_join", self, self._results.is_idle)
         self._results.wait_until_idle()
         self._results.stop()
+        self._executor._refusals.raise_if_overlooked()
 
     def __exit__(self, error_type: Any, error: BaseException | None, trace: Any) -> None:
         try:
@@ -299,6 +300,7 @@ class Pool(multiprocessing.pool.Pool):
                 self._executor.__exit__(error_type, error, trace)
         finally:
             self.terminate()
+        self._executor._refusals.raise_if_overlooked()
 
 
 class _ResultHandler:
@@ -402,7 +404,7 @@ class _ResultHandler:
             self._changed.notify_all()
         if self._unfinished:
             self._executor.terminate_workers()
-        self._executor.shutdown(cancel_futures=True)
+        self._executor._shut_down(wait=True, cancel_futures=True)
 
     def _deliver_batch(self) -> None:
         """Wait briefly for finished calls, and deliver some; then wake the waiting threads."""

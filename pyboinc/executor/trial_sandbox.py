@@ -16,11 +16,18 @@ from typing import Any
 
 from pyboinc import file_events
 from pyboinc.executor.dependency_hashes import write_dependency_hashes
+from pyboinc.executor.remote.hidden_paths import forget_hidden_paths, record_hidden_path
 from pyboinc.executor.replaced_functions import write_import_listing
 from pyboinc.introspection.user_code import is_shared_folder, is_users_file
 from pyboinc.slave_detection import IN_SLOT
 
-_HIDDEN_OPERATIONS = file_events.OPEN, file_events.LIST
+_HIDDEN_OPERATIONS = (
+    file_events.OPEN,
+    file_events.LIST,
+    file_events.MAKE_DIRECTORY,
+    file_events.REMOVE,
+    file_events.RENAME,
+)
 _START_TIME = time.time()
 
 
@@ -32,12 +39,14 @@ def _audit_hook(event: str, arguments: tuple[Any, ...]) -> None:
         write_dependency_hashes(function, initializer, slot)
     elif event == "pyboinc.imported" and slot:  # before the pool's initializer can replace any
         write_import_listing(slot)
+        forget_hidden_paths(slot)  # the program's variables replace what the import has missed
     elif slot and (file_event := file_events.decode(event, arguments)):
         if file_event.operation not in _HIDDEN_OPERATIONS:
             return
         path = file_event.path
         own_directories = os.path.dirname(slot), os.environ.get("TMPDIR", slot)
         if not path.startswith(own_directories) and _is_missing_for_volunteers(path):
+            record_hidden_path(slot, path)
             raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 

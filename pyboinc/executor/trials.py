@@ -10,9 +10,9 @@ from __future__ import annotations
 import math
 import os
 import sys
-from collections.abc import Callable, Container, Sequence
-from contextlib import closing
-from dataclasses import dataclass
+from collections.abc import Callable, Container, Iterator, Sequence
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory, gettempdir
 from typing import Any, NamedTuple
@@ -22,25 +22,31 @@ from pyboinc.archive.bundle import Bundle
 from pyboinc.config import Settings
 from pyboinc.config.limits import limit_message
 from pyboinc.credentials import hide_environment, redact
-from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult
+from pyboinc.errors import ConfigurationError, EncodeError, RejectedResult, SlaveError
 from pyboinc.executor import simulation_hooks
 from pyboinc.executor.call_encoder import LoadedClassRegistry
 from pyboinc.executor.dependency_hashes import PACKAGE_SEPARATOR, read_dependency_hashes
-from pyboinc.executor.function_snapshot import FunctionSnapshot
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers
 from pyboinc.executor.job_output import JobOutput, Unpack
 from pyboinc.executor.job_server import SCRATCH_DIRECTORY
 from pyboinc.executor.local_runner import MAX_TRIAL_SECONDS
 from pyboinc.executor.program_calls import PoolCall, encode_job_input
+from pyboinc.executor.remote.hidden_paths import read_hidden_paths
+from pyboinc.executor.remote.trial_options import TrialOptions
 from pyboinc.executor.replaced_functions import ImportListing, read_import_listing
-from pyboinc.messages.formatting import excerpt, shorten_list
+from pyboinc.messages.formatting import excerpt, excerpt_line, shorten_list
 from pyboinc.os_support import disk
 from pyboinc.reuse.object_keys import key_of
 from pyboinc.slave import OUTPUT
 from pyboinc.slave.calls import results_budget
+from pyboinc.slave.calls.host_paths import restore
 from pyboinc.slave.large_files import LARGE_FILES_DIRECTORY
 from pyboinc.worker.run_request import RunRequest
 from pyboinc.worker.slots import read_stderr
 from pyboinc.worker.worker import EndedInstance, Worker, choose_isolation
+
+SAMPLE_SECONDS = 2.0
+"""The time budget for trying further calls after the first."""
 
 _MAX_NAMES_SHOWN = 3
 _POLL_SECONDS = 0.2
@@ -58,10 +64,11 @@ class Trial(NamedTuple):
     stderr: str
     imports: ImportListing
     """What the imports have created; empty for a local trial."""
-
-    @property
-    def was_cut_short(self) -> bool:
-        return self.seconds >= MAX_TRIAL_SECONDS
+    was_cut_short: bool = False
+    roots: Sequence[str] = ()
+    """The directories to which the ``root`` of a local trial's changes refers."""
+    hidden_paths: Sequence[str] = ()
+    """The absolute paths of the user's that a sandbox has kept its calls from using."""
 
 
 class TrialPair(NamedTuple):
@@ -89,6 +96,18 @@ class TrialPair(NamedTuple):
                 return self._describe_call(position)
         return None
 
+    def are_alike(self, job_directory: str) -> bool:
+        """Whether the calls are known to return, raise and print the same in both trials."""
+        local = self.local.output
+        remote = self.remote.output
+        are_complete = local.results and remote.results and not self.local.was_cut_short
+        if not are_complete or local.exceptions.keys() != remote.exceptions.keys():
+            return False
+        return self.describe_difference() is None and all(
+            record.printed[0] == restore(remote.report(position).stdout, job_directory)
+            for position, record in enumerate(local.records[: len(remote.results)])
+        )
+
     def differing_package_settings(self) -> list[tuple[str, str]]:
         """Return the module and name of each package variable that differs between the trials."""
         names = (name.partition(PACKAGE_SEPARATOR) for name in self._differing_dependencies())
@@ -98,8 +117,16 @@ class TrialPair(NamedTuple):
         error = self.remote.output.exceptions.get(position)
         if isinstance(error, EncodeError):
             return str(error)
-        if error and error.__cause__:
-            traceback_text = redact(error.__cause__.args[0].rstrip())
+        traceback_text = (
+            redact(error.__cause__.args[0].rstrip()) if error and error.__cause__ else ""
+        )
+        if isinstance(error, SlaveError):  # it names the cause itself
+            return f"{self.name}() fails there: {error}\n{traceback_text}"
+        if isinstance(error, OSError):  # no variable is to blame for a missing file
+            return (
+                f"{self.name}() fails there: {excerpt_line(redact(str(error)))}\n{traceback_text}"
+            )
+        if traceback_text:
             return f"{self.name}() fails there{self._likely_cause()}\n{traceback_text}"
         local_text = _result_text(self.local.output, position)
         remote_text = _result_text(self.remote.output, position)
@@ -155,16 +182,34 @@ class TrialLauncher:
     *unpack* turns a job's raw output into a :class:`JobOutput`.
     """
 
-    function: FunctionSnapshot
+    function: FunctionForVolunteers
     settings: Settings
     max_output: int
     unpack: Unpack
     stop_if_requested: Callable[[], object]
+    _has_time_limit: bool = field(default=True, init=False)
 
-    def run_in_fork(self, calls: Sequence[PoolCall]) -> Trial:
-        """Run *calls* in a fork of the program; it inherits all memory, so that is not limited."""
+    @contextmanager
+    def without_time_limit(self) -> Iterator[None]:
+        self._has_time_limit = False
+        try:
+            yield
+        finally:
+            self._has_time_limit = True
+
+    def run_in_fork(self, calls: Sequence[PoolCall], named_directories: Sequence[str]) -> Trial:
+        """Run *calls* in a fork of the program; it inherits all memory, so that is not limited.
+
+        Their writes are private in the job and working directories, and in *named_directories*.
+        """
+        overlaid = self.function.live.runner.writable_directories
+        overlaid = list(dict.fromkeys([*overlaid, *map(os.path.realpath, named_directories)]))
+        seconds = MAX_TRIAL_SECONDS if self._has_time_limit else 0
+        TrialOptions(overlaid, seconds).save(self.function.state_directory)
         job_input = encode_job_input(self.function.name, calls, {})
-        return self._run(self.function.local_archive, job_input, math.inf, is_sandboxed=False)
+        trial = self._run(self.function.local_archive, job_input, math.inf, is_sandboxed=False)
+        was_cut_short = self._has_time_limit and trial.seconds >= MAX_TRIAL_SECONDS
+        return trial._replace(was_cut_short=was_cut_short, roots=[*overlaid, os.sep])
 
     def run_in_sandbox(self, archive: Bundle, job_input: bytes) -> Trial:
         return self._run(archive, job_input, self.settings.memory, is_sandboxed=True)
@@ -183,6 +228,7 @@ class TrialLauncher:
         preload = sandbox if is_sandboxed else []
         isolation = choose_isolation(self.settings.isolation)
         variables = simulation_hooks.trial_variables
+        time_limit = 2.0 * MAX_TRIAL_SECONDS if self._has_time_limit else self.settings.delay_bound
         with (
             self._directory_for(archive) as temporary,
             closing(Worker(isolation, preload, variables=variables)) as worker,
@@ -203,7 +249,7 @@ class TrialLauncher:
                 archive=str(path),
                 slave=archive.slave,
                 input=job_input,
-                time_limit=2.0 * MAX_TRIAL_SECONDS,
+                time_limit=time_limit,
                 memory=memory,
                 disk=self.settings.disk,
                 max_output=self.max_output,
@@ -234,4 +280,5 @@ class TrialLauncher:
         )
         output = self.unpack(raw_output)
         hashes = read_dependency_hashes(slot)
-        return Trial(output, hashes, ended.elapsed, stderr, read_import_listing(slot))
+        trial = Trial(output, hashes, ended.elapsed, stderr, read_import_listing(slot))
+        return trial._replace(hidden_paths=read_hidden_paths(slot))

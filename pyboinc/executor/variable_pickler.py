@@ -33,6 +33,8 @@ from pyboinc.executor.function_pickling import (
     reduce_function,
     reduce_identity,
 )
+from pyboinc.executor.remote.named_directories import NamedDirectories
+from pyboinc.executor.remote.paths_in_text import mark_paths_in
 from pyboinc.introspection.closures import annotations_of, share_assigned_variable
 from pyboinc.introspection.user_code import is_users_file
 from pyboinc.reuse.object_keys import (
@@ -42,7 +44,7 @@ from pyboinc.reuse.object_keys import (
     is_importable,
 )
 from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
-from pyboinc.slave.calls.portable_paths import encode_path
+from pyboinc.slave.calls.portable_paths import encode_path, encode_text
 
 _MAX_PATH_LENGTH = 1000
 
@@ -68,13 +70,17 @@ VariableName = tuple[str, str]
 
 
 def pickle_with_variables(
-    value: Any, dependencies: Dependencies, job_directory: str
+    value: Any,
+    dependencies: Dependencies,
+    job_directory: str,
+    named: NamedDirectories | None = None,
 ) -> tuple[bytes, set[VariableName]]:
     """Pickle *value* together with the variables among its *dependencies*.
 
     Also return the names of unpicklable variables, which keep the values that importing the script
     gives them.  The pickle is for another computer: paths are encoded relative to *job_directory*,
-    and a copy of ``os.environ`` counts as unpicklable, as it may hold credentials.
+    and a copy of ``os.environ`` counts as unpicklable, as it may hold credentials.  The paths are
+    also noted in *named*.
     """
     variables = {
         name: item
@@ -82,7 +88,7 @@ def pickle_with_variables(
         if not is_copy_of_environment(item)
     }
     new_pickler = functools.partial(
-        VariablePickler, dependencies=dependencies, job_directory=job_directory
+        VariablePickler, dependencies=dependencies, job_directory=job_directory, named=named
     )
     data, unpicklable = pickle_what_is_possible(value, variables, new_pickler)
     return data, unpicklable | (dependencies.variables.keys() - variables.keys())
@@ -125,8 +131,12 @@ def origins_of_imports(names: Iterable[str]) -> dict[str, list[str]]:
 
 
 def encode_users_path(value: Any, job_directory: str) -> str | None:
-    """Return the portable form of *value* if it is an absolute path of the user's, or else None."""
-    return encode_path(value, job_directory, lambda text: _is_users_path(text, job_directory))
+    """Return the portable form of *value* if it is or has a path of the user's, or else None."""
+    path = encode_path(value, job_directory, lambda text: _is_users_path(text, job_directory))
+    if type(value) is str and (path is None or " /" in value or "=/" in value):
+        marked = mark_paths_in(value, job_directory)
+        return path if marked is value else encode_text(marked)
+    return path
 
 
 def _is_users_path(text: str, job_directory: str) -> bool:
@@ -157,13 +167,20 @@ class VariablePickler(pickle.Pickler):
     lack an annotation's type, and a lab that runs an older PyBOINC does not support shared cells.
     """
 
-    def __init__(self, file: Any, dependencies: Dependencies, job_directory: str | None) -> None:
+    def __init__(
+        self,
+        file: Any,
+        dependencies: Dependencies,
+        job_directory: str | None,
+        named: NamedDirectories | None = None,
+    ) -> None:
         super().__init__(file, protocol=4)
         self._generators = {id(item): name for name, item in dependencies.generators.items()}
         self._needs_annotations = dependencies.reads_annotations
         self._shares_cells = share_assigned_variable(dependencies.functions)
         self._generators_written: set[str] = set()  # generators whose attributes have been written
         self._job_directory = job_directory
+        self._named = named
 
     def persistent_id(self, value: Any) -> Any:
         """Return an ID for a module, a path or a random generator; None for other values.
@@ -173,6 +190,8 @@ class VariablePickler(pickle.Pickler):
         """
         if isinstance(value, ModuleType):
             return tuple(by_value.ModuleId(value.__name__))
+        if self._named:
+            self._named.note(value)
         if self._job_directory and (path := encode_users_path(value, self._job_directory)):
             return path
         if not random_generators.is_generator(value):

@@ -58,6 +58,10 @@ class JobPaths:
         self.creators = state / "creators"
         #: the log of the functions that have written a pool's output files
         self.writers = state / "writers"
+        #: the log of where each append of a host's call is in the user's file
+        self.appends = state / "appends"
+        #: the log of the hosts' calls that were examined for missed files, and of which were resent
+        self.reviews = state / "reviews"
         #: copies of the files that returned files have replaced
         self.replaced_files = state / "replaced"
         #: the log of the names and patterns for which jobs have searched on their hosts

@@ -21,7 +21,7 @@ current phase and has not been handled.
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from itertools import chain
 from pathlib import Path
@@ -33,7 +33,7 @@ from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialGuard
 from pyboinc.backends import Backend
 from pyboinc.backends.finding import find_backend
-from pyboinc.errors import Interrupted
+from pyboinc.errors import ConfigurationError, Interrupted
 from pyboinc.jobdir import JobDirectory, OutcomeFile, cleaning, locks
 from pyboinc.jobdir.compact import JobSet
 from pyboinc.jobdir.wrong_outputs import WRONG_OUTPUTS_ALERT, has_wrong_outputs
@@ -120,6 +120,8 @@ class MasterBatch:
         self.directory = JobDirectory(path)
         guard = CredentialGuard(self.settings.allow_credentials, self.sends_jobs)
         self.calls = CallRegistrar(self.directory, self.settings.include, guard)
+        if not is_pool:
+            _require_inside_working_directory(self.settings.outputs)
         self.calls.archives.outputs = self.settings.outputs
         self.display = Display(self.settings)
         self.directory.large_files.show_progress = self._show_transfer
@@ -424,3 +426,13 @@ class MasterBatch:
         if note not in self._notes_shown and not isinstance(note, Remark):
             sys.audit("pyboinc.warning", str(note))  # marshal refuses a subclass, such as Alert
         self.show_note_once(note)
+
+
+def _require_inside_working_directory(outputs: Iterable[str]) -> None:
+    """A slave has only a working directory, whereas a pool's call has the user's whole tree."""
+    for pattern in outputs:
+        if pattern.startswith(("/", "~")) or ".." in pattern.split("/"):
+            raise ConfigurationError(
+                f"outputs {pattern!r} leads out of a job's working directory; give a relative "
+                "path in it"
+            )

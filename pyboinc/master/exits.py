@@ -33,6 +33,13 @@ _FUTURES_MODULE = str(Path("concurrent", "futures", "_base.py"))
 _earlier_hook: list[Any] = []
 """Holds the previous ``sys.excepthook`` once :func:`show_errors_briefly` has replaced it."""
 
+_shown_errors: list[PyboincError] = []
+
+
+def has_shown_error() -> bool:
+    """Whether one of PyBOINC's errors has ended the program."""
+    return bool(_shown_errors)
+
 
 def show_errors_briefly() -> None:
     """Install an excepthook that shows PyBOINC errors without a traceback."""
@@ -53,6 +60,7 @@ def _show_error(
     with suppress(AttributeError, OSError, ValueError):  # stdout is closed or a broken pipe
         sys.stdout.flush()
     say(f"pyboinc: {error}")
+    _shown_errors.append(error)
     if frame := _frame_at_fault(error, trace):
         say(f"  at {frame.filename}, line {frame.lineno}, in {frame.name}")
     is_at_prompt = hasattr(sys, "ps1") or sys.flags.inspect

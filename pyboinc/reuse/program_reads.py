@@ -83,6 +83,8 @@ class ProgramReads(Recorder):
         }
         self.names: dict[ReadKind, set[str]] = {kind: set() for kind in ReadKind}
         """The paths, glob patterns and environment variables that were read."""
+        self.new_directories: set[str] = set()
+        """The directories that it has created, or would have if they had not existed."""
         self.terminal_input: list[str] = []
         self.incomparable_sources: set[str] = set()
         """A description of each source that a later run cannot compare, such as a server."""
@@ -125,6 +127,10 @@ class ProgramReads(Recorder):
             self.written.add(path)
         elif may_be_data(path):
             self._report_to_last_phase(path)
+
+    def on_new_directory(self, path: str) -> None:
+        super().on_new_directory(path)
+        self.new_directories.add(path)
 
     def on_write(self, path: str, also_reads: bool, appends: bool) -> None:
         super().on_write(path, also_reads, appends)

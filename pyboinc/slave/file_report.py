@@ -88,6 +88,8 @@ class FileSearches:
         self._directories = directories
         self._has_seen_glob = False
         self._patterns: set[str] = set()
+        self.latest: set[str] = set()
+        """The patterns since this set was last cleared."""
         self._looked_for: set[str] = set()
 
     def install(self) -> None:
@@ -132,6 +134,7 @@ class FileSearches:
                 if pattern.startswith(os.path.join(escape(root), "")):
                     relative = os.path.relpath(pattern, escape(directory))
                     self._patterns.add(relative.replace(os.sep, "/"))
+                    self.latest.add(relative.replace(os.sep, "/"))
                     return
 
 

@@ -43,6 +43,16 @@ READ_BY_SLAVES = "read_by_slaves"
 
 _MAX_COPY_BYTES = 1 << 20
 
+_WINDOWS_DEVICES = frozenset(
+    [
+        "CON",
+        "PRN",
+        "AUX",
+        "NUL",
+        *(port + digit for port in ("COM", "LPT") for digit in "123456789"),
+    ]
+)
+
 # Unpacked files stay writable on Windows, which could not delete them otherwise.
 _ADDED_PERMISSIONS = 0o222 if os.name == "nt" else 0
 
@@ -165,6 +175,7 @@ def unpack(archive: str | BinaryIO, directory: str, large_files: str = "") -> No
             for member in zip_file.infolist():
                 if member.is_dir() or member.filename.startswith(OUTSIDE_DIRECTORY + "/"):
                     continue
+                require_valid_name(member.filename)
                 earlier = by_folded_name.setdefault(_folded(member.filename), member)
                 if earlier.CRC != member.CRC:
                     _check_distinct(directory, earlier.filename, member.filename)
@@ -240,6 +251,25 @@ def member_path(directory: str, name: str) -> str:
     if has_drive or any(part in ("", ".", "..") for part in parts) or "\\" in name or "\0" in name:
         raise ValueError(f"a member named {name!r}")
     return os.path.join(directory, *parts)
+
+
+def problem_on_windows(name: str) -> str | None:
+    """Return why Windows cannot hold a file with this relative *name*, and what to do; or None."""
+    for part in name.split("/"):
+        forbidden = [character for character in part if character in '<>:"|?*\\' or character < " "]
+        if forbidden:
+            return f"Windows allows no {forbidden[0]!r} in a name; rename it"
+        if part.partition(".")[0].rstrip().upper() in _WINDOWS_DEVICES:
+            return f"Windows reserves the name {part!r} for a device; rename it"
+        if part.endswith((".", " ")) and part not in (".", ".."):
+            return "Windows allows no dot or space at the end of a name; rename it"
+    return None
+
+
+def require_valid_name(name: str) -> None:
+    """Raise ``ConfigurationError`` if this computer cannot hold the sent file *name*."""
+    if os.name == "nt" and (problem := problem_on_windows(name)):
+        raise ConfigurationError(f"the file {name!r} was sent with the job, but {problem}")
 
 
 def _unpack_file(directory: str, name: str, data: bytes, mode: int) -> None:

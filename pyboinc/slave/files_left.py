@@ -34,6 +34,25 @@ def is_log_file(name: str) -> bool:
     return re.search(_LOG_FILE_PATTERN, name) is not None
 
 
+def is_hidden(name: str) -> bool:
+    return any(part.startswith(".") and part != ".." for part in name.split("/"))
+
+
+def may_be_result(name: str) -> bool:
+    """Whether the loss of an undeclared file may fail a call: it is neither a log nor hidden."""
+    return not (is_hidden(name) or is_log_file(name))
+
+
+def describe_loss(function: str, name: str, problem: str) -> str:
+    """Describe a file that a call cannot return, although it has no other result."""
+    return f"{function}() returns None, and its file {name} {problem}"
+
+
+def is_idle_database_file(name: str, size: int) -> bool:
+    """SQLite creates these two files even for a connection that only reads."""
+    return name.endswith("-shm") or (name.endswith("-wal") and not size)
+
+
 def walk_files(
     directory: str, shows_hidden: Callable[[str], bool] = lambda name: False, prefix: str = ""
 ) -> Iterator[tuple[str, str]]:
@@ -47,10 +66,10 @@ def walk_files(
     except FileNotFoundError:  # the job has removed it
         return
     for entry in entries:
-        is_hidden = entry.name.startswith(".") and not (
+        is_skipped = entry.name.startswith(".") and not (
             prefix and shows_hidden(prefix + entry.name)
         )
-        if is_hidden or entry.name == "__pycache__":
+        if is_skipped or entry.name == "__pycache__":
             continue
         if entry.is_dir(follow_symlinks=False):
             yield from walk_files(entry.path, shows_hidden, f"{prefix}{entry.name}/")
@@ -83,10 +102,8 @@ def stamps_of_files(directory: str, excluded: Container[str] = ()) -> dict[str, 
             status = os.lstat(os.path.join(directory, name))
         except OSError:  # a subprocess or a thread has just removed it
             continue
-        # SQLite creates these two files even for a connection that only reads.
-        if name.endswith("-shm") or (name.endswith("-wal") and not status.st_size):
-            continue
-        stamps[name] = status.st_size, status.st_mtime_ns
+        if not is_idle_database_file(name, status.st_size):
+            stamps[name] = status.st_size, status.st_mtime_ns
     return stamps
 
 
@@ -176,14 +193,14 @@ def warning_in(stderr: str) -> str | None:
     return next((line for line in stderr.splitlines() if line.endswith(FILES_LEFT_ADVICE)), None)
 
 
-def report_files_left(written: Sequence[str]) -> None:
+def report_files_left(written: Sequence[str], is_slave: bool = True) -> None:
     """Print a warning on stderr about the files with these names, if there are any."""
     if written:
         not_shown = len(written) - _MAX_FILES_SHOWN
         listing = ", ".join(written[:_MAX_FILES_SHOWN])
         if not_shown > 0:
             listing += f" and {not_shown} more"
-        if written[0].startswith("../"):
+        if is_slave and written[0].startswith("../"):
             listing += " (outside the working directory, to which outputs is limited)"
         try:
             sys.stderr.write(f"wrote {listing}, {FILES_LEFT_ADVICE}\n")

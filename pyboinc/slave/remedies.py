@@ -58,7 +58,9 @@ def remedy(
             )
         if name is None or _is_about_a_command(not_found):
             return None
-        return _advice_on_writing(not_found) or _advice_on_sending(name, from_executor)
+        return _advice_on_writing(not_found, from_executor) or _advice_on_sending(
+            name, from_executor
+        )
     if isinstance(error, ModuleNotFoundError) and error.name:
         return _advice_on_module(error.name)
     sent_files = program_directory + os.sep
@@ -95,17 +97,19 @@ def _advice_on_module(name: str) -> str | None:
 
 def _advice_on_sending(name: str, from_executor: bool) -> str:
     """Return advice on sending the file *name*, a relative path where possible, with the job."""
-    if os.path.isabs(name) or name.startswith(os.pardir):
-        program = "script" if from_executor else "slave"
+    if from_executor and os.path.isabs(name):
+        return "hosts do not have this path: pass it as an argument, or put it into a variable"
+    if not from_executor and (os.path.isabs(name) or name.startswith(os.pardir)):
         advice = (
             f"{name} is outside the job directory, and a slave has only what is sent with it: put "
-            f"it, or a copy, beside the {program}, and name it {os.path.basename(name)}"
+            f"it, or a copy, beside the slave, and name it {os.path.basename(name)}"
         )
         if os.path.isabs(name):
             return advice
         return f"{advice}; or give its absolute path, which works only on your own computer"
     if from_executor:  # suggest the whole directory: other calls probably use other files in it
-        name = os.path.dirname(name) or name
+        directory = os.path.dirname(name)
+        name = name if os.path.basename(directory) in ("", os.pardir) else directory
         option = f"Executor(include=[{name!r}])"
     else:
         from shlex import quote
@@ -118,7 +122,7 @@ def _advice_on_sending(name: str, from_executor: bool) -> str:
     )
 
 
-def _advice_on_writing(error: FileNotFoundError) -> str | None:
+def _advice_on_writing(error: FileNotFoundError, from_executor: bool) -> str | None:
     """Return advice if a file could not be written because its directory is missing."""
     name = error.filename
     if not isinstance(name, str) or os.path.exists(os.path.dirname(name) or "."):
@@ -130,6 +134,8 @@ def _advice_on_writing(error: FileNotFoundError) -> str | None:
     lines = [frame.line or "" for frame in extract_tb(error.__traceback__)]
     if not re.search(_WRITE_MODE_PATTERN, "\n".join(lines)):
         return None
+    if from_executor:
+        return f"the host has no directory {os.path.dirname(name)}: create it with os.makedirs()"
     return (
         f"there is no directory {os.path.dirname(name)}: a slave works in a temporary directory of "
         "its own; create it with os.makedirs(), and name its files in the setting outputs"

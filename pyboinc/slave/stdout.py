@@ -14,13 +14,14 @@ HEAD_BYTES = 1 << 20  # passed on immediately
 TAIL_BYTES = 1 << 14
 
 
-class _ToStderr(io.RawIOBase):
-    """The raw file of ``sys.stdout``, which writes to the process's stderr."""
+class ToStderr(io.RawIOBase):
+    """The raw file of ``sys.stdout``, which writes to *descriptor*, the process's stderr."""
 
     name = "<stdout>"
 
-    def __init__(self) -> None:
+    def __init__(self, descriptor: int = 2) -> None:
         super().__init__()
+        self._descriptor = descriptor
         self._head_bytes_left = HEAD_BYTES
         self._tail = b""
         self._dropped_bytes = 0
@@ -37,7 +38,7 @@ class _ToStderr(io.RawIOBase):
         head = written[: self._head_bytes_left]
         rest = written[self._head_bytes_left :]
         self._head_bytes_left -= len(head)
-        _write_to_stderr(head)
+        self._pass_on(head)
         if rest:
             tail = self._tail + rest
             self._tail = tail[-TAIL_BYTES:]
@@ -47,23 +48,22 @@ class _ToStderr(io.RawIOBase):
     def write_tail(self) -> None:
         """Write the buffered tail, preceded by the number of bytes that were dropped."""
         if self._dropped_bytes:
-            _write_to_stderr(b"\n[... %d bytes left out ...]\n" % self._dropped_bytes)
-        _write_to_stderr(self._tail)
+            self._pass_on(b"\n[... %d bytes left out ...]\n" % self._dropped_bytes)
+        self._pass_on(self._tail)
         self._tail = b""
         self._dropped_bytes = 0
 
-
-def _write_to_stderr(data: bytes) -> None:
-    try:
-        while data:
-            data = data[os.write(2, data) :]
-    except OSError:
-        pass  # for example a full disk; losing log text must not fail the job
+    def _pass_on(self, data: bytes) -> None:
+        try:
+            while data:
+                data = data[os.write(self._descriptor, data) :]
+        except OSError:
+            pass  # for example a full disk; losing log text must not fail the job
 
 
 def send_to_stderr() -> None:
     sys.stdout = io.TextIOWrapper(
-        _ToStderr(),
+        ToStderr(),
         encoding="utf-8",
         errors="backslashreplace",
         newline="\n",  # on Windows, too
@@ -78,5 +78,5 @@ def flush_with_tail() -> None:
         raw_file = sys.stdout.buffer
     except (AttributeError, OSError, ValueError):
         return  # the program closed stdout, replaced it, or set it to None
-    if isinstance(raw_file, _ToStderr):
+    if isinstance(raw_file, ToStderr):
         raw_file.write_tail()

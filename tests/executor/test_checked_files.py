@@ -56,7 +56,7 @@ def test_local_spot_check_rejects_a_hosts_different_file(tmp_path, pool):
 def test_local_run_repeats_that_the_files_of_cached_calls_stayed_on_hosts(tmp_path):
     # The last call writes no file, so that a spot check of it passes.
     script = SCRIPT.format(pool="Pool", size=1, edit="pass").replace("Path(", "number or Path(")
-    workdir = Workdir(tmp_path, {"fit.py": script})
+    workdir = Workdir(tmp_path, {"fit.py": script, "pyboinc.toml": "outputs = []"})
     run(workdir, "fit.py")
     (workdir / "fit.py").write_text(script.replace("pass", "print('edited')"))
     ran = workdir.run(command=[sys.executable, "fit.py", "--quiet"])

@@ -333,7 +333,7 @@ def solved(pressure):
     return int(text)
 
 if __name__ == "__main__":
-    with Executor(include=["data"] if "--include" in sys.argv else []) as pool:
+    with Executor() as pool:
         names = sorted(glob("data/*.txt"))
         print(*pool.map(total, names, [2] * 3))
         found = list(pool.map(total, sorted(HERE.glob("data/*.txt")), [2] * 3))
@@ -348,32 +348,23 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_calls_can_read_and_write_files_on_hosts(tmp_path: Path) -> None:
     """Hosts get the files that the first call read or ran, and those that each call's arguments
-    name.
-
-    A function that builds file names itself is refused, until the user includes those files.
-    """
+    name.  For a function that builds file names itself, they get the files of a derived pattern."""
     (tmp_path / "data").mkdir()
     data = {f"data/{number}.txt": str(number) for number in range(3)}
     solver = "#!/bin/sh\necho $((10 * $(cat input.txt)))\n"
     workdir = Workdir(tmp_path, {"fit.py": FILES, "bias.txt": "100", "solver": solver, **data})
     (workdir / "solver").chmod(0o755)
 
-    ran = run(workdir, "fit.py", code=2)
+    ran = run(workdir, "fit.py")
     assert ran.stdout.splitlines() == [
         "('data/0.txt', 100) ('data/1.txt', 102) ('data/2.txt', 104)",
         "True 100 102 104",
         "('data/0.txt', 1000)",
         "10 20",
+        "0 1 2",
     ]
-    assert (
-        "pyboinc: solved() wrote input.txt, report.txt, which stays on the computer" in ran.stderr
-    )
-    assert "nothing was sent to volunteers' computers: by_number() fails there" in ran.stderr
-    assert "Executor(include=['data'])" in ran.stderr
-
-    (workdir / "bias.txt").write_text("100")
-    ran = run(workdir, "fit.py", "--include")
-    assert ran.stdout.splitlines()[4:] == ["0 1 2"]
+    assert "pyboinc: solved() brings back input.txt, report.txt" in ran.stderr
+    assert "data/[0-9]*.txt (3 files, 3 bytes)" in ran.stderr
 
 
 DIFFERS_ON_HOSTS = """
@@ -410,12 +401,12 @@ def test_difference_from_local_run_is_reported_before_sending(tmp_path: Path) ->
     script = DIFFERS_ON_HOSTS.replace("HOME", str(tmp_path))
     workdir = Workdir(tmp_path, {"fit.py": script, "table.txt": "1"})
     fitted, precise, read = re.split(
-        r"^(?:precise|read) ", run(workdir, "fit.py").stdout, flags=re.M
+        r"^(?:precise|read) ", run(workdir, "fit.py", code=2).stdout, flags=re.M
     )
     assert "nothing was sent" in fitted and "Model has its own __setstate__" in fitted
     assert "gives '0.33333' here, and '0.3333333333333333333333333333' there" in precise
     assert "decimal.getcontext() has another value: set it outside the `if __name__`" in precise
-    assert "read() fails there" in read and f"{tmp_path}/table.txt" in read
+    assert f"read() spells out the path {tmp_path}/table.txt" in read.splitlines()[0]
 
 
 BOUND_KEYWORD = """
@@ -488,7 +479,9 @@ if __name__ == "__main__":
 @pytest.mark.slow
 def test_lost_write_is_reported_although_the_file_exists(tmp_path: Path) -> None:
     workdir = Workdir(tmp_path, {"fit.py": OVERWRITES_A_FILE, "frame.txt": "0"})
-    assert "save() wrote frame.txt, which stays on" in run(workdir, "fit.py").stderr
+    stderr = run(workdir, "fit.py").stderr
+    assert "frame.txt on a host, which is left out: it would replace an input" in stderr
+    assert (workdir / "frame.txt").read_text() == "0"
 
 
 SLOW_CALLS = """
@@ -565,11 +558,13 @@ def test_function_that_fails_only_on_hosts_is_not_sent(tmp_path: Path) -> None:
     edit, and must fail with it.
     """
     workdir = Workdir(tmp_path, {"fit.py": FAILS_ELSEWHERE})
-    assert run(workdir, "fit.py", ONLY_HERE="1").stdout == "NoneType NoneType ConfigurationError\n"
+    ran = run(workdir, "fit.py", code=2, ONLY_HERE="1")
+    assert ran.stdout == "NoneType NoneType ConfigurationError\n"
     ending = 'if not ctypes.CDLL(None).getenv(b"ONLY_HERE"):\n    os._exit(3)\n'
     edited = FAILS_ELSEWHERE.replace("def double", f"{ending}def double")
     (workdir / "fit.py").write_text(edited)
-    assert run(workdir, "fit.py", ONLY_HERE="1").stdout.split() == ["ConfigurationError"] * 3
+    ran = run(workdir, "fit.py", code=2, ONLY_HERE="1")
+    assert ran.stdout.split() == ["ConfigurationError"] * 3
 
 
 LARGE_RESULT = """

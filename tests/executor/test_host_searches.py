@@ -70,11 +70,11 @@ def test_search_that_is_too_long_to_report_gives_a_note_but_keeps_the_results(tm
     assert stderr.count("data/1_fit.gain is new") == 1
 
 
-def test_file_that_is_newer_than_the_archive_is_reported_if_a_call_misses_it(tmp_path):
+def test_file_that_is_newer_than_the_archive_is_sent_if_a_call_misses_it(tmp_path):
     workdir = program(tmp_path, "int(path.exists() or Path(f'{path}.gain').exists())", "")
     with open(workdir / "fit.py", "a") as script:
-        script.write("        Path('d.gain').touch(); pool.apply(call, [Path('d')])\n")
-    assert "on a host that lacked d.gain" in run(workdir, "fit.py").stderr
+        script.write("        Path('d.gain').touch(); print(pool.apply(call, [Path('d')]))\n")
+    assert run(workdir, "fit.py").stdout.splitlines()[-1] == "1"
 
 
 READS_IN_C = "__import__('ctypes').CDLL(None).open(bytes(path), 0) >= 0"

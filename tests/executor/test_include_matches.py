@@ -101,13 +101,12 @@ def test_later_stage_is_recomputed_when_an_earlier_one_returns_more_files(tmp_pa
         assert ("are recomputed" in ran.stderr) == is_recomputed
 
 
-def test_including_the_returned_files_that_a_stage_lacked_recomputes_it(tmp_path):
+def test_untried_call_gets_the_returned_files_that_it_has_lacked(tmp_path):
     # With so many calls, the one that finds files is not among those that are tried.
     rounds = "pool.map(write, ['b/x'])\nprint(sum(pool.map(count, ['a', 'b/*'] + ['c'] * 99)))"
     workdir = program(tmp_path, rounds)
-    assert "lacked data/b/x" in run(workdir, "fit.py", PYBOINC_OUTPUTS="data/").stderr
-    ran = run(workdir, "fit.py", PYBOINC_OUTPUTS="data/", PYBOINC_INCLUDE="data/b")
-    assert (ran.stdout, "lacked" in ran.stderr) == ("1\n", False)
+    ran = run(workdir, "fit.py", PYBOINC_OUTPUTS="data/")
+    assert (ran.stdout, "host that lacked" in ran.stderr) == ("1\n", False)
 
 
 @pytest.mark.linux

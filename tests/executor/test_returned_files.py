@@ -5,73 +5,27 @@ from __future__ import annotations
 import os
 import sys
 from hashlib import sha256
-from types import SimpleNamespace
 
 import pytest
 from hostile_outputs import NAMES
 from masters import Workdir
-from served_pools import SERVED, run
+from pool_files import SCRIPT, Landing, script
+from served_pools import run
 
 import pyboinc
 from pyboinc import codec
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.archive_for_volunteers import Needs
 from pyboinc.executor.job_output import unpack_output
-from pyboinc.executor.returned_files import ReturnedFiles
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.jobdir import JobDirectory
 from pyboinc.reuse.program_reads import PROGRAM_READS
 from pyboinc.reuse.record import ReadKind
-
-SCRIPT = """
-import os
-from pathlib import Path
-from pyboinc import Executor, pyboinc_cores
-
-def call(argument):
-    {body}
-
-if __name__ == "__main__":
-    with Executor({settings}) as pool:
-        print(list(pool.map(call, {arguments})))
-"""
-
-
-def script(path, body, settings="", arguments="range(3)"):
-    return Workdir(
-        path, {"fit.py": SCRIPT.format(body=body, settings=settings, arguments=arguments)}
-    )
 
 
 @pytest.fixture(autouse=True)
 def forget_returned_paths():
     yield
     RETURNED_PATHS.clear()
-
-
-class Landing:
-    """The files of a job whose call has read ``input.txt``, for a script in *path*."""
-
-    def __init__(self, path, outputs=("*", "linked/")):
-        (path / ".pyboinc").mkdir(exist_ok=True)
-        self.warnings = []
-        RETURNED_PATHS.clear()  # as in a new run
-        directory = JobDirectory(path)
-        directory.record = SimpleNamespace(max_output=1000)
-        self.files = ReturnedFiles(directory, self.warnings.append)
-        needs = Needs(reads={"input.txt": ""}, outputs=list(outputs))
-        self.files._manifest_of = lambda sequence: {"needs": vars(needs), "script": "fit.py"}
-        self.queue = SimpleNamespace(
-            jobs_need_copy=False,
-            name="call",
-            working_directory=str(path),
-            is_named_by_calls=lambda path: False,
-        )
-
-    def receive(self, name, content=b"from a host"):
-        output = unpack_output(None, None, ([None], {}, {0: [(0, name, content)]}))
-        self.files.check(0, self.queue, output)
-        self.files.put_in_place(0, self.queue, output.returned_files[0])
 
 
 IN_THE_WAY = {
@@ -106,7 +60,7 @@ def test_hostile_file_is_refused_before_anything_is_written(tmp_path, monkeypatc
 
 
 @pytest.mark.parametrize(
-    "files", [{"0": []}, {0: ()}, {0: [("a", b"")]}, {0: [(2, "a", b"")]}, {0: [(0, "a", "")]}]
+    "files", [{"0": []}, {0: ()}, {0: [("a", b"")]}, {0: [(5, "a", b"")]}, {0: [(0, "a", "")]}]
 )
 def test_malformed_list_of_files_is_refused(files):
     with pytest.raises(RejectedResult, match="malformed"):
@@ -163,15 +117,13 @@ def step(number, previous):
 if __name__ == "__main__":
     with Executor(outputs=["*.state"]) as pool:
         print([pool.submit(step, number, f"{number - 1}.state").result() for number in range(3)])
-        print(pool.submit(step, 3, None).exception())
+        print(pool.submit(step, 3, None).result())
 """
 
 
 @pytest.mark.slow
-def test_call_gets_an_earlier_calls_file_if_it_names_it_and_otherwise_fails(tmp_path):
-    counts, error = run(Workdir(tmp_path, {"fit.py": CHAIN}), "fit.py").stdout.splitlines()
-    assert counts == "[1, 2, 3]"
-    assert error.startswith("the call looked for 2.state, which exists on your computer")
+def test_call_gets_an_earlier_calls_file_whether_it_names_it_or_looks_for_it(tmp_path):
+    assert run(Workdir(tmp_path, {"fit.py": CHAIN}), "fit.py").stdout == "[1, 2, 3]\n4\n"
 
 
 def test_file_may_go_through_a_link_that_the_setting_names(tmp_path):
@@ -246,8 +198,9 @@ def test_files_land_where_a_local_call_writes_them_and_come_back_from_the_cache(
 @pytest.mark.slow
 def test_calls_are_recomputed_once_their_files_are_declared(tmp_path):
     workdir = script(tmp_path, "Path(f'{argument}.out').write_text('x')", arguments="[0]")
+    (workdir / "pyboinc.toml").write_text("outputs = []")
     assert "name the file in the setting outputs" in run(workdir, "fit.py").stderr
-    (workdir / "0.out").unlink(missing_ok=True)
+    assert not (workdir / "0.out").exists()
     assert "in the setting outputs" in run(workdir, "fit.py").stderr, "also for cached results"
 
     run(workdir, "fit.py", PYBOINC_OUTPUTS="*.out")
@@ -285,23 +238,10 @@ def test_local_calls_get_a_thread_for_each_core(tmp_path):
     ("body", "code", "message"),
     [
         pytest.param(
-            "os.system(f'cat {argument}.in > {argument}.out')",
-            2,
-            "another call of call() reads 2.in, which would not be sent",
-            marks=pytest.mark.linux,
-            id="input of a subprocess",
-        ),
-        pytest.param(
             "os.system(f'test -d .pyboinc && touch {argument}.out'); return None",
             2,
             "call() writes 0.out here, but not there",
             id="missing file",
-        ),
-        pytest.param(
-            "Path(f'{argument}.out').write_text(os.getcwd())",
-            0,
-            "call() writes other bytes to 0.out on a host than here",
-            id="other bytes",
         ),
         pytest.param(
             "os.system(f'rm -f {argument}.in; touch {argument}.out')",
@@ -339,7 +279,7 @@ def test_refusal_is_shown_even_if_nobody_reads_the_results(tmp_path):
     source.write_text(
         source.read_text().replace("print(list(pool.map(call, [0])))", "pool.submit(call, 0)")
     )
-    assert "calls have failed: nothing was sent" in run(workdir, "fit.py").stderr
+    assert "nothing was sent" in run(workdir, "fit.py", code=2).stderr
 
 
 @pytest.mark.slow
@@ -456,9 +396,9 @@ def script_with_odd_call(path, statement):
         ("list(Path('.').rglob('*.csv'))", "on a host that lacked data/unsent.csv, so"),
         ("os.listdir('data')", "lacked data/notes.txt, data/unsent.csv, so its results"),
         ("Path('extra.txt').touch()", "call() wrote extra.txt, which stays on the computer"),
-        ("os.mkdir('../up'); Path('../up/a.csv').touch()", "call() wrote ../up/a.csv (outside"),
+        ("os.mkdir('../up'); Path('../up/a.csv').touch()", "call() wrote ../up/a.csv, which"),
         ("shutil.rmtree('data')", "call() removes or renames data"),
-        ("Path('2.out').write_text(os.path.abspath('a'))", "a path of its host into 2.out"),
+        ("Path('2.out').write_bytes(bytes(1) + os.getcwdb())", "a path of its host into 2.out"),
     ],
 )
 def test_call_that_no_trial_covers_is_reported_also_when_cached(tmp_path, statement, message):
@@ -489,15 +429,14 @@ def test_search_that_misses_a_file_with_the_name_of_an_output_is_reported(tmp_pa
 
 
 @pytest.mark.slow
-def test_following_the_advice_recomputes_the_call_that_lacked_files(tmp_path):
+def test_untried_call_that_lacked_files_is_sent_again_with_them(tmp_path):
     statement = "return len(glob.glob('*.csv'))"
     workdir = script(tmp_path, ONLY_THE_MIDDLE_CALL.format(statement), "", "range(4)")
     (workdir / "a.csv").write_text("1")
     (workdir / "b.csv").write_text("2")
-    assert "give the pool include=['a.csv']" in run(workdir, "fit.py").stderr
-    ran = run(workdir, "fit.py", PYBOINC_INCLUDE="*.csv")
-    assert "lacked" not in ran.stderr
-    assert ran.stdout == "[0, 1, 2, 3]\n"
+    for _ in ("computed", "cached"):
+        ran = run(workdir, "fit.py")
+        assert (ran.stdout, "host that lacked" in ran.stderr) == ("[0, 1, 2, 3]\n", False)
 
 
 def test_files_that_are_returned_again_do_not_crowd_out_others():
@@ -568,12 +507,13 @@ if __name__ == "__main__":
     ],
     ids=["rewritten", "appended"],
 )
-def test_call_does_not_silently_start_over_without_its_restart_file(tmp_path, step):
+@pytest.mark.parametrize("environ", [{}, {"PYBOINC_INCLUDE": "state"}], ids=["found", "included"])
+def test_call_continues_from_its_restart_file(tmp_path, step, environ):
     files = {"fit.py": ROUNDS_WITH_RESTART_FILES.format(step=step)}
-    refused = run(Workdir(tmp_path / "without", files), "fit.py", code=1)
-    assert "give the pool include=['state']" in refused.stderr
-    ran = run(Workdir(tmp_path / "with", files), "fit.py", PYBOINC_INCLUDE="state")
+    ran = run(Workdir(tmp_path, files), "fit.py", **environ)
     assert ran.stdout == "[[1, 2], [2, 4], [3, 6]]\n"
+    assert (tmp_path / "state/2.txt").read_text() == "xxxxxx"
+    assert "two calls have returned" not in ran.stderr
 
 
 def test_two_calls_with_one_file_name_are_reported_even_if_the_files_are_equal(tmp_path):
@@ -587,7 +527,7 @@ def test_two_calls_with_one_file_name_are_reported_even_if_the_files_are_equal(t
 @pytest.mark.parametrize(
     ("statement", "is_reported"),
     [
-        ("open('2.out', 'a').close()", True),
+        ("open('2.out', 'a').close()", False),
         ("__import__('sqlite3').connect('2.out').execute('create table t(x)').close()", True),
         ("Path('2.out').write_text('header'); open('2.out', 'a').close()", False),
         ("Path('2.out').unlink(missing_ok=True); open('2.out', 'a').close()", False),
@@ -603,7 +543,7 @@ def test_call_that_extends_an_earlier_runs_file_without_it_is_reported(
 
 
 READS_THROUGH_C = """import ctypes, subprocess, time
-    time.sleep(2.1 * (argument == 0))  # so slow that only the first call is tried
+    time.sleep(2.1 * (argument == 0))  # so slow that only the first and the last call are tried
     name = f"data/{argument}.h5"
     return """
 
@@ -612,22 +552,33 @@ READS_THROUGH_C = """import ctypes, subprocess, time
 @pytest.mark.linux
 @pytest.mark.parametrize(
     "read",
-    ["ctypes.CDLL(None).open(name.encode(), 0) >= 0", "subprocess.call(['cat', name]) == 0"],
+    [
+        "ctypes.CDLL(None).open(name.encode(), 0) >= 0",
+        "subprocess.call(['grep', '-q', '1', name]) == 0",
+    ],
     ids=["C code", "subprocess"],
 )
-def test_files_that_c_code_may_miss_are_reported_until_they_are_included(tmp_path, read):
+def test_files_that_c_code_reads_are_sent(tmp_path, read):
     workdir = script(tmp_path, READS_THROUGH_C + read)
     (workdir / "data").mkdir()
     for number in range(3):
         (workdir / f"data/{number}.h5").write_text("1")
+    ran = run(workdir, "fit.py", "--quiet")
+    assert (ran.stdout, ran.stderr) == ("[True, True, True]\n", "")
+
+
+@pytest.mark.slow
+@pytest.mark.linux
+def test_files_that_c_code_may_miss_are_reported_if_only_one_call_can_be_tried(tmp_path):
+    workdir = script(tmp_path, "return os.system(f'cat data/{argument}.h5')", arguments="[0]")
+    (workdir / "data").mkdir()
+    for number in range(3):
+        (workdir / f"data/{number}.h5").write_text("")
     for _ in ("computed", "cached"):
         stderr = run(workdir, "fit.py", "--quiet").stderr
         assert "reads data/0.h5 in C code or a subprocess" in stderr
         assert "data/1.h5, data/2.h5" in stderr
-
-    ran = run(workdir, "fit.py", "--quiet", PYBOINC_INCLUDE="data")
-    assert ran.stdout == "[True, True, True]\n"
-    assert "C code" not in ran.stderr
+    assert "C code" not in run(workdir, "fit.py", "--quiet", PYBOINC_INCLUDE="data").stderr
 
 
 @pytest.mark.slow
@@ -660,7 +611,7 @@ def test_file_that_a_job_meant_to_extend_outlasts_later_versions(tmp_path):
 
 @pytest.mark.slow
 def test_simulation_reports_a_file_that_is_left_behind_as_a_warning(tmp_path):
-    workdir = script(tmp_path, "return Path(f'{argument}.txt').write_text('x')")
+    workdir = script(tmp_path, "return Path(f'{argument}.txt').write_text('x')", "outputs=[]")
     command = [sys.executable, "-m", "pyboinc", "simulate", "fit.py", "--select=baseline"]
     ran = workdir.run(command=command)
     assert ran.code == 0, ran
@@ -699,8 +650,7 @@ def test_input_of_a_function_that_returns_no_files_is_protected_too(tmp_path):
     (tmp_path / "input.txt").write_text("input")
     landing = Landing(tmp_path)
     landing.files.check(0, landing.queue, unpack_output(None, None, ([None], {})))
-    other_needs = vars(Needs(outputs=["*"]))
-    landing.files._manifest_of = lambda sequence: {"needs": other_needs, "script": "fit.py"}
+    landing.sent_with(Needs(outputs=["*"]))
     with pytest.raises(RejectedResult, match="would replace an input"):
         landing.receive("input.txt")
 
@@ -771,9 +721,7 @@ def test_large_argument_resolves_to_its_own_name(tmp_path):
 
 @pytest.mark.slow
 def test_failed_trial_does_not_blame_a_function_of_pyboinc(tmp_path):
-    workdir = script(
-        tmp_path, "return pyboinc_cores(), os.path.basename(os.getcwd())", arguments="[0]"
-    )
+    workdir = script(tmp_path, "return pyboinc_cores(), len(os.getcwd())", arguments="[0]")
     stderr = run(workdir, "fit.py", code=2).stderr
     assert " there" in stderr
     assert "pyboinc_cores has another value" not in stderr
@@ -866,12 +814,11 @@ def test_trial_does_not_update_an_output_file_in_place(tmp_path, function):
 
 
 @pytest.mark.slow
-def test_trial_that_fails_for_a_listing_advises_include(tmp_path):
-    workdir = script(tmp_path, "return os.listdir('hits')", "outputs=['hits/']")
+def test_call_that_lists_earlier_outputs_gets_them(tmp_path):
+    workdir = script(tmp_path, "return os.listdir('hits')", "outputs=['hits/']", "[0]")
     (workdir / "hits").mkdir()
     (workdir / "hits/1.txt").write_text("1")
-    ran = workdir.run(command=[sys.executable, "fit.py"], environ=SERVED)
-    assert (ran.code, "include=['hits']" in ran.stderr) == (2, True)
+    assert run(workdir, "fit.py").stdout == "[['1.txt']]\n"
 
 
 @pytest.mark.slow
@@ -886,7 +833,8 @@ def test_simulation_lets_a_round_overwrite_the_files_of_the_one_before(tmp_path)
 
 @pytest.mark.slow
 def test_warning_of_other_bytes_is_repeated_with_the_cached_files(tmp_path):
-    workdir = script(tmp_path, "Path(f'{argument}.out').write_text(os.getcwd())", "outputs=['*']")
+    body = "Path(f'{argument}.out').write_text(str(len(os.getcwd())))"
+    workdir = script(tmp_path, body, "outputs=['*']")
     for _ in ("computed", "cached"):
         assert run(workdir, "fit.py").stderr.count("writes other bytes to 0.out") == 1
 

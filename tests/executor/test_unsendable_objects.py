@@ -120,17 +120,17 @@ if __name__ == "__main__":
 """
 
 
-def outcome_of(call: str, directory: Path, settings: str = "") -> tuple[str, str]:
+def outcome_of(call: str, directory: Path, settings: str = "", code: int = 2) -> tuple[str, str]:
     """Submit one *call* of the script above; return its result or error, and the stderr."""
     script = GLOBALS.replace("CALL", call).replace("SETTINGS", settings)
-    ran = run(Workdir(directory, {"fit.py": script}), "fit.py")
+    ran = run(Workdir(directory, {"fit.py": script}), "fit.py", code=code)
     return ran.stdout, ran.stderr
 
 
 @pytest.mark.slow
 @pytest.mark.unmeasured
 def test_lock_that_hosts_create_by_importing_the_script_only_warns(tmp_path: Path) -> None:
-    result, stderr = outcome_of("locked, 3", tmp_path)
+    result, stderr = outcome_of("locked, 3", tmp_path, code=0)
     assert result == "3\n"
     assert "the variable lock is a multiprocessing Lock" in stderr
     assert "each job creates its own" in stderr

@@ -6,9 +6,8 @@ import os
 
 import pytest
 
-from pyboinc.errors import EncodeError, SlaveError
+from pyboinc.errors import SlaveError
 from pyboinc.slave import output_files
-from pyboinc.slave.calls.call_files import CallFiles, limit_attachments
 from pyboinc.slave.files import mark_as_unchanged
 from pyboinc.slave.output_files import find_written, is_declared, require_closed
 
@@ -79,30 +78,3 @@ def test_file_that_is_still_being_written_fails_the_job(tmp_path):
         require_closed(paths)
     with open(paths["a.txt"]):
         require_closed(paths)
-
-
-def test_each_file_belongs_to_the_call_that_wrote_it(tmp_path):
-    files = CallFiles([str(tmp_path)], ["*.txt"], (), limit_attachments(1000))
-    for index in range(2):
-        write(tmp_path, "a.txt", content=b"%d" % index)
-        assert files.collect(index)
-
-    assert files.by_call == {0: [(0, "a.txt", b"0")], 1: [(0, "a.txt", b"1")]}
-
-
-def test_call_whose_files_do_not_fit_is_left_for_another_job(tmp_path):
-    files = CallFiles([str(tmp_path)], ["*.txt"], (), limit_attachments(1000))
-    write(tmp_path, "a.txt", content=bytes(600))
-    assert files.collect(0)
-    assert files.may_outgrow
-
-    write(tmp_path, "b.txt", content=bytes(600))
-    assert not files.collect(1)
-    assert files.discard()
-    assert (list(files.by_call), os.listdir(tmp_path)) == ([0], [])
-
-
-def test_call_with_ten_times_the_limit_names_the_setting(tmp_path):
-    write(tmp_path, "a.txt", content=bytes(10_000))
-    with pytest.raises(EncodeError, match=r"10,000 bytes.* --max-output 1MB"):
-        CallFiles([str(tmp_path)], ["*.txt"], (), limit_attachments(1000)).collect(0)

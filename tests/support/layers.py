@@ -27,6 +27,7 @@ SLAVE_HALF = {
     "pyboinc.codec",
     "pyboinc.errors",
     "pyboinc.file_events",
+    "pyboinc.concurrent",
     "pyboinc.multiprocessing",
     "pyboinc.system",
 }

@@ -1,10 +1,12 @@
-"""Collects the files that each of a pool's calls writes on a host, as the setting ``outputs`` asks.
+"""Collects the files that each of a pool's calls writes on a host.
 
-A call may write relative to its working directory, or to the directory of the script.  These are
-the two *roots*, and a returned file is ``(number of its root, relative name, content)``.
+A returned file is ``(kind, name, content)``.  The kind is :data:`WRITTEN`, :data:`APPENDED` or
+:data:`BEGUN` (``file_writes.py``), and the name is relative to the job directory.  Outputs of
+earlier releases have the kinds 0 and 1, for a whole file whose name is relative to the working
+directory or to the script's.
 
-Each file is removed once it is collected.  So it belongs to exactly one call, and no call depends
-on which others share its job.
+:class:`DeclaredFiles` collects the files that the setting ``outputs`` names.  Without that setting,
+``written_files.py`` collects them all.
 """
 
 from __future__ import annotations
@@ -12,27 +14,37 @@ from __future__ import annotations
 import json
 import os
 from itertools import chain
-from typing import Any, Collection, Iterable, Mapping, Sequence, Tuple
+from typing import TYPE_CHECKING, Any, Iterable, Mapping, Sequence, Tuple
 
+from pyboinc import slave
 from pyboinc.codec.output_files import MAX_FILES
 from pyboinc.errors import EncodeError
 from pyboinc.slave.files import read_bytes
-from pyboinc.slave.files_left import is_log_file
-from pyboinc.slave.output_files import find_written, is_declared, require_closed
+from pyboinc.slave.files_left import WrittenFiles, is_log_file
+from pyboinc.slave.output_files import find_written, require_closed
 
-from .portable_paths import relative_name
+from .file_writes import FileWrites, Stamp
+from .output_patterns import JOB_DIRECTORY_ROOT, places_of
+from .portable_paths import absolute_path, relative_name
+
+if TYPE_CHECKING:
+    from .script import ImportedProgram
 
 ReturnedFile = Tuple[int, str, bytes]
+
+WRITTEN = JOB_DIRECTORY_ROOT
+APPENDED = 3
+BEGUN = 4
 
 _ATTACHMENT = "max output"
 _DIRECTORIES_ATTACHMENT = "output directories"
 _SHARE_FOR_FILES = 0.99  # of the output; the results need room too
 
 
-def matches_outputs(path: str, roots: Iterable[str], outputs: Collection[str]) -> bool:
-    """Whether the patterns *outputs* match the absolute *path*, relative to any of *roots*."""
-    names = (relative_name(path, root) for root in roots if outputs)
-    return any(not name.startswith("../") and is_declared(name, outputs) for name in names)
+def path_of(file: ReturnedFile, roots: Sequence[str]) -> str:
+    """Return where a returned *file* belongs; *roots* are those of the setting ``outputs``."""
+    kind, name, _ = file
+    return absolute_path(name, roots[min(kind, JOB_DIRECTORY_ROOT)])
 
 
 def limit_attachments(max_output: int) -> dict[str, bytes]:
@@ -61,66 +73,69 @@ def are_files_by_call(value: Any) -> bool:
 
 def _is_file(item: Any) -> bool:
     has_types = type(item) is tuple and tuple(map(type, item)) == (int, str, bytes)
-    return has_types and item[0] in (0, 1)
+    return has_types and 0 <= item[0] <= BEGUN
 
 
 def files_in_output(output: Any) -> object:
     """Return the files in the decoded *output* of a pool's job; None for any other value."""
-    has_files = type(output) is tuple and len(output) == 3 and are_files_by_call(output[2])
+    has_files = type(output) is tuple and len(output) in (3, 4) and are_files_by_call(output[2])
     return (output[2] or None) if has_files else None
 
 
 class CallFiles:
-    """The files of a job's calls.  *given* has the paths of the files that came with the job."""
+    """The files that the calls of *program* return.  Create it before the initializer runs."""
 
     def __init__(
-        self,
-        roots: Sequence[str],
-        patterns: Sequence[str],
-        given: Mapping[str, str | bytes],
-        attachments: Mapping[str, bytes],
+        self, program: ImportedProgram, writes: FileWrites, attachments: Mapping[str, bytes]
     ) -> None:
-        self._roots = roots
-        self._patterns = patterns
-        self._given = given
-        self._max_bytes = float(attachments.get(_ATTACHMENT, b"inf")) * _SHARE_FOR_FILES
+        self._program = program
+        self._writes = writes
+        self.max_bytes = int(attachments.get(_ATTACHMENT, slave.MAX_OUTPUT)) * _SHARE_FOR_FILES
         self.by_call: dict[int, list[ReturnedFile]] = {}
-        self.has_taken_input = False
-        """Whether a file that came with the job was collected, so that later calls lack it."""
+        self.left_by_call: dict[str, str] = {}
+        """Why each of the last call's files stays on the host, where that does not fail it."""
+        self.must_end_job = False
+        """Whether later calls would not find the files as the job began with them."""
         self._count = 0
-        self._bytes = 0
+        self.size = 0
 
-    def _find(self) -> dict[str, tuple[int, str]]:
-        """Return the root and the name of each declared file, by its path."""
-        found: dict[str, tuple[int, str]] = {}
-        for number, root in enumerate(self._roots if self._patterns else ()):
-            for name, path in find_written(root, self._patterns, self._given).items():
-                found.setdefault(path, (number, name))
-        return found
+    def begin_calls(self) -> None:
+        """Note which files there are after the initializer."""
+        raise NotImplementedError
 
-    def collect(self, index: int) -> bool:
+    def collect(self, index: int, result: object) -> bool:
         """Take the files of the call *index*; return False if they only fit into another job."""
-        found = self._find()
-        require_closed({name: path for path, (_, name) in found.items()})
-        size = sum(map(os.path.getsize, found))
-        if size > self._max_bytes:
-            raise EncodeError(
-                f"the files of this call have {size:,} bytes, more than max_output allows; write "
-                f"less, or give --max-output {2 * size // 10**6 + 1}MB"
-            )
-        if self._bytes + size > self._max_bytes or self._count + len(found) > MAX_FILES:
-            return not self._count
-        for path, (root, name) in found.items():
-            self.by_call.setdefault(index, []).append((root, name, read_bytes(path)))
-            os.unlink(path)
-            self.has_taken_input |= path in self._given
-        self._count += len(found)
-        self._bytes += size
-        return True
+        raise NotImplementedError
 
-    def names_containing(self, directory: str) -> set[str]:
-        """Return the collected files that contain the path of *directory*, except logs."""
-        paths = directory, os.path.realpath(directory)
+    def collect_after_error(self, index: int) -> None:
+        """Deal with the files of a call that has raised."""
+        raise NotImplementedError
+
+    def names_left(self) -> list[str]:
+        """Return the files that stay on the host, relative to the working directory."""
+        raise NotImplementedError
+
+    def limit_to(self, max_bytes: float) -> None:
+        """Give up the files that the user has not asked for, if they exceed *max_bytes*."""
+
+    def _has_room_for(self, count: int, size: int) -> bool:
+        return self.size + size <= self.max_bytes and self._count + count <= MAX_FILES
+
+    def _take(self, index: int, path: str, is_append: bool) -> None:
+        content = self._writes.take_appended(path) if is_append else read_bytes(path)
+        if is_append and not content and path not in self._writes.opened:
+            return
+        name = relative_name(path, self._program.directory)
+        content = self._program.paths.mark_file(content)
+        kind = BEGUN if path in self._writes.begun else WRITTEN
+        self._writes.begun.discard(path)
+        self.by_call.setdefault(index, []).append((APPENDED if is_append else kind, name, content))
+        self._count += 1
+        self.size += len(content)
+
+    def names_with_host_paths(self) -> set[str]:
+        """Return the collected files in which a path of the host remains, except logs."""
+        paths = self._program.root, os.path.realpath(self._program.root)
         spellings = {os.fsencode(text) for path in paths for text in (path, json.dumps(path)[1:-1])}
         return {
             name
@@ -131,13 +146,75 @@ class CallFiles:
     @property
     def may_outgrow(self) -> bool:
         """Whether twice as many files might not fit into the job's output."""
-        return 4 * self._bytes > self._max_bytes or 2 * self._count > MAX_FILES
+        return 4 * self.size > self.max_bytes or 2 * self._count > MAX_FILES
 
-    def discard(self) -> bool:
-        """Remove the declared files that no call has returned; return whether that worked."""
-        try:
-            for path in self._find():
-                os.unlink(path)
-        except Exception:  # noqa: BLE001  # the call's own error is the one to report
-            return False
+
+class DeclaredFiles(CallFiles):
+    """Collects the files that the setting ``outputs`` names; a call fails if that is impossible.
+
+    Each file is removed once it is collected, unless it is appended to.  So it belongs to exactly
+    one call, and no call depends on which others share its job.
+    """
+
+    def __init__(
+        self, program: ImportedProgram, writes: FileWrites, attachments: Mapping[str, bytes]
+    ) -> None:
+        super().__init__(program, writes, attachments)
+        self._places = places_of(program.output_roots, program.outputs)
+        self._working_directory = os.getcwd()
+        self._written = WrittenFiles(os.path.realpath(program.root), self._working_directory)
+        self._appended: set[str] = set()
+
+    def begin_calls(self) -> None:
+        self._writes.found = {path: Stamp.of(path) for path in self._find()}
+
+    def _find(self) -> list[str]:
+        """Return the paths of the declared files."""
+        given = self._program.given_files
+        found = (find_written(*place, given).values() for place in self._places.items())
+        return list(dict.fromkeys(chain.from_iterable(found)))
+
+    def _is_append(self, path: str) -> bool:
+        # A file that came with the job goes back whole, as the new version of what was sent.
+        return path in self._writes.offsets and path not in self._program.given_files
+
+    def collect(self, index: int, result: object) -> bool:
+        paths = self._find()
+        whole = [path for path in paths if not self._is_append(path)]
+        require_closed({relative_name(path, self._working_directory): path for path in whole})
+        offsets = (self._writes.offsets[path] for path in paths if self._is_append(path))
+        size = sum(map(os.path.getsize, paths)) - sum(offsets)
+        if size > self.max_bytes:
+            raise EncodeError(
+                f"the files of this call have {size:,} bytes, more than max_output allows; write "
+                f"less, or give --max-output {2 * size // 10**6 + 1}MB"
+            )
+        if not self._has_room_for(len(paths), size):
+            self._discard()
+            return not self._count
+        for path in paths:
+            self._take(index, path, self._is_append(path))
+        self._appended.update(set(paths).difference(whole))
+        for path in whole:
+            os.unlink(path)
+            self.must_end_job |= path in self._program.given_files
         return True
+
+    def collect_after_error(self, index: int) -> None:
+        try:
+            self._discard()
+        except Exception:  # noqa: BLE001  # the call's own error is the one to report
+            self.must_end_job = True
+
+    def _discard(self) -> None:
+        for path in self._find():
+            if self._is_append(path):
+                self._writes.take_appended(path)
+                self._appended.add(path)
+            else:
+                self._writes.begun.discard(path)
+                os.unlink(path)
+
+    def names_left(self) -> list[str]:
+        appended = {relative_name(path, self._working_directory) for path in self._appended}
+        return [name for name in self._written.names() if name not in appended]

@@ -4,7 +4,8 @@ The output is a pair (results, exceptions by call index); a call that raised has
 
     ([4, None], {1: ("builtins", "ValueError", ("too large",), {}, "Traceback ...")})
 
-If calls have returned files, a third item has them by call index (see ``call_files.py``).
+If calls have returned files, a third item has them by call index (``call_files.py``).  If they have
+reports, such as what they have printed, a fourth item has those (``call_report.py``).
 
 An exception is (module, class name, arguments, attributes, traceback).  A validator must be able to
 read the output without the user's classes.  If the results contain instances of such classes, the
@@ -106,6 +107,10 @@ class CallResults:
             self._replace_unsendable_results()
             return self._encode_results(), self._exceptions
 
+    def size_of(self, output: object) -> int:
+        """Return the number of bytes to which a result of :meth:`output` is encoded."""
+        return len(codec.encode(output, "the results", codec.Registry({}), _ANY_SIZE))
+
     def _encode_results(self) -> list[Any] | bytes:
         results = self._results
         if _can_encode(results, self._plain_registry):
@@ -134,7 +139,7 @@ class CallResults:
 
     def _encode_exception(self, error: BaseException) -> EncodedException:
         """Encode *error* so that it can be raised again; parts that cannot be sent are left out."""
-        traceback = _format_traceback(error, self._program.directory)
+        traceback = _format_traceback(error, self._program)
         args = self._arguments_of(error)
         if not _can_encode(args, self._object_registry):
             args = (str(error),)
@@ -182,7 +187,7 @@ def _copy_of(result: Any) -> Any:
         return result
 
 
-def _format_traceback(error: BaseException, program_directory: str) -> str:
+def _format_traceback(error: BaseException, program: ImportedProgram) -> str:
     """Return the traceback of *error* without our frames and long paths, followed by any advice."""
     from traceback import format_exception
 
@@ -190,8 +195,8 @@ def _format_traceback(error: BaseException, program_directory: str) -> str:
     while trace is not None and trace.tb_frame.f_globals.get("__package__") == __package__:
         trace = trace.tb_next
     text = "".join(format_exception(type(error), error, trace))
-    text = text.replace(program_directory + os.sep, "")
-    advice = remedy(error, program_directory, os.getcwd(), from_executor=True)
+    text = program.paths.make_relative(text)
+    advice = remedy(error, program.directory, os.getcwd(), from_executor=True)
     # A NameError or AttributeError may mean that a definition failed when the script was imported.
     if skipped_statements and isinstance(error, (NameError, AttributeError)):
         advice = "these lines failed on this computer: " + "; ".join(skipped_statements)

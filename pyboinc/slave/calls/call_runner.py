@@ -6,8 +6,8 @@ random numbers.  The calls come in one of two forms:
     [[1, 2, 3], ["a", "b", "c"]]    one list per argument, if all calls have plain arguments
     (calls, attachments)            otherwise; a call is a tuple of plain arguments, or bytes
 
-*Attachments* are files and large values that the calls refer to by name, and the job's limit for
-`overrun_watch`.  The user's code, and large values that many calls share, are in the signed archive
+*Attachments* are files and large values that the calls refer to by name, and the job's limits and
+`job_options`.  The user's code, and large values that many calls share, are in the signed archive
 instead.  `call_results` describes the job's output.
 """
 
@@ -16,7 +16,7 @@ from __future__ import annotations
 import operator
 import os
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from types import SimpleNamespace
 from typing import Any, Callable, Mapping, Sequence, Tuple, Union
 
@@ -24,8 +24,14 @@ from pyboinc import slave
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import SlaveError
 from pyboinc.slave import ModuleRegistry
-from pyboinc.slave.files import mark_as_unchanged, read_bytes, write_atomically
-from pyboinc.slave.files_left import WrittenFiles, report_files_left
+from pyboinc.slave.files import (
+    mark_as_unchanged,
+    read_bytes,
+    require_valid_name,
+    write_atomically,
+    write_bytes,
+)
+from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave_detection import IN_SLOT
 
 from . import (
@@ -37,13 +43,19 @@ from . import (
     portable_paths,
 )
 from .by_value import VariableReader
-from .call_files import CallFiles, attached_directories
+from .call_files import DeclaredFiles, attached_directories
+from .call_messages import CallMessages
+from .call_report import CallReport
 from .call_results import CallResults
+from .calls_output import CallsOutput
+from .file_writes import FileWrites
+from .job_options import JobOptions
 from .overrun_watch import OverrunWatch
 from .random_generators import generators_in
 from .random_streams import seed_for_call
 from .script import ImportedProgram
 from .unsent_files import UNSENT_FILES_ATTACHMENT, UnsentFiles
+from .written_files import AllWrittenFiles
 
 Call = Union[Tuple[Any, ...], bytes]
 
@@ -66,61 +78,95 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)
+    options = JobOptions.of(attachments)
+    # A job of several calls has no checkpoints, so after a restart it begins again with no files.
+    program.deal_with_leftovers(may_resume=len(calls) == 1)
     returned = attachments.get(UNSENT_FILES_ATTACHMENT, b"")
     unsent = UnsentFiles(program.manifest["local_files"], program.directory, program.root, returned)
     unsent.install()
-    program.import_modules()  # first, because the pickles refer to these modules
-    reader = VariableReader(program.directory)
-    function, initializer = reader.load_and_assign(read_bytes(f"{archive}/{VARIABLES_FILE}"))
-    # *installed* are the classes of installed packages that arguments and results may contain.
-    definitions, installed = reader.load_and_assign(read_bytes(f"{archive}/{DEFINITIONS_FILE}"))
-    # `streams` reseeds the program's random generators before each call, from that call's key.
-    streams = reader.streams(program.manifest["generator_states"])
+    has_checkpoint = os.path.exists(os.path.join(job.slot, slave.CHECKPOINT))
+    writes = FileWrites(program.root, unsent.was_looked_for, program.leftovers, has_checkpoint)
+    writes.install()
+    with closing(CallMessages(job.slot, options, program.paths)) as messages:
+        program.import_modules()  # first, because the pickles refer to these modules
+        reader = VariableReader(program.directory)
+        function, initializer = reader.load_and_assign(read_bytes(f"{archive}/{VARIABLES_FILE}"))
+        # *installed* are the classes of installed packages that arguments and results may contain.
+        definitions, installed = reader.load_and_assign(read_bytes(f"{archive}/{DEFINITIONS_FILE}"))
+        # `streams` reseeds the program's random generators before each call, from that call's key.
+        streams = reader.streams(program.manifest["generator_states"])
+        messages.configure_logging()
 
-    _write_files(attachments, program)
-    _make_directories(attached_directories(attachments), program)
-    decoder = _CallDecoder(program, installed, definitions, attachments)
-    results = CallResults(program, installed, job.max_output)
+        _write_files(attachments, options.executable, program)
+        _make_directories(attached_directories(attachments), program)
+        _write_headers(options.headers, program, writes, unsent)
+        decoder = _CallDecoder(program, installed, definitions, attachments)
+        collector = AllWrittenFiles if options.returns_any_file else DeclaredFiles
+        files = collector(program, writes, attachments)
+        output = CallsOutput(CallResults(program, installed, job.max_output), files)
 
-    files = CallFiles(program.output_roots, program.outputs, program.given_files, attachments)
-    if len(calls) > 1:  # it has no checkpoints, so a restarted job begins again with no files
-        files.discard()
-    written = WrittenFiles(os.path.realpath(program.root), os.getcwd())
-    sys.audit("pyboinc.imported")  # a trial now lists what exists; see replaced_functions.py
-    if initializer is not None:
-        with unsent.checking():
-            streams.run_initializer(initializer, program.module_names)
-    # Nothing listens to this event on a host.  In a trial (a test run on the user's computer), an
-    # audit hook records the variables that the function and the initializer see here, so that they
-    # can be compared with those in the submitting program.
-    sys.audit("pyboinc.function", function, initializer)
-    watch = OverrunWatch(attachments)
-    for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
-        slave.set_current(CallInstance(job, index, len(calls), decoder))
-        streams.begin(key)
-        is_clean = True
-        try:
-            own_function, args, kwargs = decoder.decode_call(call, key)
-            # The function comes with the call, or with the archive, or as the first argument.
+        sys.audit("pyboinc.imported")  # a trial now lists what exists; see replaced_functions.py
+        writes.begin_initializer()
+        if initializer is not None:
             with unsent.checking():
-                result = (own_function or function or _call_first_argument)(*args, **kwargs)
-            if not files.collect(index):
-                files.discard()
+                streams.run_initializer(initializer, program.module_names)
+        writes.end_initializer()
+        # Nothing listens to this event on a host.  In a trial (a test run on the user's computer),
+        # an audit hook records the variables that the function and the initializer see here, so
+        # that they can be compared with those in the submitting program.
+        sys.audit("pyboinc.function", function, initializer)
+        files.begin_calls()
+        watch = OverrunWatch(attachments)
+        for index, (key, call) in enumerate(zip(split_keys(keys), calls)):
+            slave.set_current(CallInstance(job, index, len(calls), decoder))
+            streams.begin(key)
+            writes.begin_call()
+            messages.begin_call()
+            try:
+                own_function, args, kwargs = decoder.decode_call(call, key)
+                # The function comes with the call, or with the archive, or as the first argument.
+                with unsent.checking():
+                    result = (own_function or function or _call_first_argument)(*args, **kwargs)
+                is_added = output.add_result(index, result)
+            except _HOST_ERRORS:
+                raise
+            except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
+                output.add_exception(index, error)
+                is_added = True
+            finally:
+                report = messages.end_call()
+            writes.require_valid_names()
+            if not is_added:
                 break  # the submitting program puts this call into a new job
-            results.add_result(result)
-        except _HOST_ERRORS:
-            raise
-        except BaseException as error:  # noqa: BLE001  # sent back to the caller, as in any pool
-            results.add_exception(error)
-            is_clean = files.discard()
-        if len(calls) > 1:
-            job.fraction_done((index + 1) / len(calls))
-            may_outgrow = files.may_outgrow or results.may_outgrow(job.max_output)
-            if watch.end_call() or may_outgrow or files.has_taken_input or not is_clean:
-                break  # the submitting program puts the remaining calls into new jobs
-    unsent.report()._replace(with_host_paths=files.names_containing(program.root)).write()
-    report_files_left(written.names())
-    return (*results.output(), files.by_call) if files.by_call else results.output()
+            report = report._replace(left=files.left_by_call if options.is_trial else {})
+            output.add_report(index, _with_files(report, options, program, writes, unsent))
+            if len(calls) > 1:
+                job.fraction_done((index + 1) / len(calls))
+                if watch.end_call() or output.must_end_job(job.max_output):
+                    break  # the submitting program puts the remaining calls into new jobs
+    value = output.finish()
+    unsent.report()._replace(with_host_paths=files.names_with_host_paths()).write()
+    report_files_left(files.names_left(), is_slave=False)
+    return value
+
+
+def _with_files(
+    report: CallReport,
+    options: JobOptions,
+    program: ImportedProgram,
+    writes: FileWrites,
+    unsent: UnsentFiles,
+) -> CallReport:
+    """Add to the *report* of the last call what it may have missed, and has overwritten."""
+    if not options.reports:
+        return report._replace(looked_for=unsent.missed_by_call())
+    report = report._replace(looked_for=unsent.searches_of_call(counts_created=options.is_trial))
+    if not options.is_trial:
+        return report
+    paths = sorted(path for path in writes.overwritten if not unsent.was_looked_for(path))
+    files = filter(os.path.isfile, paths)
+    names = [portable_paths.relative_name(path, program.directory) for path in files]
+    return report._replace(overwritten=names)
 
 
 def split_keys(keys: bytes) -> list[bytes]:
@@ -133,18 +179,46 @@ def calls_and_attachments(packed_calls: Any) -> tuple[Sequence[Call], Mapping[st
     return (list(zip(*packed_calls)), {}) if type(packed_calls) is list else packed_calls
 
 
-def _write_files(attachments: Mapping[str, bytes], program: ImportedProgram) -> None:
+def _write_files(
+    attachments: Mapping[str, bytes], executable: Sequence[str], program: ImportedProgram
+) -> None:
     """Write the *attachments* that are files to the paths where the calls expect them."""
-    for name, content in attachments.items():
-        if name.startswith(FILE_PREFIX):
-            path = program.path_of(name[len(FILE_PREFIX) :])
-            if not path.startswith(program.root + os.sep):
-                raise SlaveError("a file of a call is outside the job's directory: " + name)
-            os.makedirs(os.path.dirname(path), exist_ok=True)
+    for key, content in attachments.items():
+        if key.startswith(FILE_PREFIX):
+            name = key[len(FILE_PREFIX) :]
+            path = _place_for(name, program)
             write_atomically(path, content)
             program.given_files[path] = content
+            program.leftovers.discard(path)
+            if name in executable:
+                os.chmod(path, 0o755)
             if program.outputs:
                 mark_as_unchanged(path)
+
+
+def _write_headers(
+    headers: Mapping[str, str], program: ImportedProgram, writes: FileWrites, unsent: UnsentFiles
+) -> None:
+    """Create the files that all calls append to, so that no call takes itself for the first."""
+    for name, header in headers.items():
+        path = _place_for(name, program)
+        if path in program.given_files:
+            writes.offsets.setdefault(path, 0)
+            continue
+        if path not in program.leftovers:
+            write_bytes(path, header.encode("latin-1"))
+        writes.offsets[path] = len(header)
+        unsent.partial_files.add(path)
+
+
+def _place_for(name: str, program: ImportedProgram) -> str:
+    """Return the path of a file that came in the job's input, and create its directory."""
+    require_valid_name(name)
+    path = program.path_of(name)
+    if not path.startswith(program.root + os.sep):
+        raise SlaveError("a file of a call is outside the job's directory: " + name)
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    return path
 
 
 def _make_directories(names: Sequence[str], program: ImportedProgram) -> None:

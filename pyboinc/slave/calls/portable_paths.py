@@ -1,7 +1,8 @@
 """Encodes paths so that they refer to the same files on the user's and a volunteer's computer.
 
 A path is encoded relative to the program's directory, after a prefix that gives its type:
-``"path data/a.csv"`` for a ``str``, and ``"Path ../tools"`` for a ``Path``.
+``"path data/a.csv"`` for a ``str``, and ``"Path ../tools"`` for a ``Path``.  A longer text with
+paths inside has the first prefix too (``host_paths.py``).
 """
 
 from __future__ import annotations
@@ -10,6 +11,8 @@ import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+
+from .host_paths import has_marks, restore
 
 _STR_PREFIX = "path "
 _PATH_PREFIX = "Path "
@@ -44,12 +47,18 @@ def encode_path(value: Any, directory: str, is_sent: Callable[[str], bool]) -> s
     return _STR_PREFIX + relative_name(path, directory) + ending
 
 
+def encode_text(marked_text: str) -> str:
+    return _STR_PREFIX + marked_text
+
+
 def is_encoded_path(text: str) -> bool:
     return text.startswith((_STR_PREFIX, _PATH_PREFIX))
 
 
 def decode_path(text: str, directory: str) -> str | Path:
     """Return the local path for *text*, a result of :func:`encode_path`."""
+    if has_marks(text):
+        return restore(text.partition(" ")[2], directory)
     path = absolute_path(text.partition(" ")[2], directory)
     if text.startswith(_PATH_PREFIX):
         return Path(path)

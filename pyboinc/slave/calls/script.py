@@ -31,8 +31,11 @@ from pyboinc.slave.masters_file import compiled_statements
 from pyboinc.slave.program import compile_file
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
-from .call_files import matches_outputs
-from .portable_paths import absolute_path, encode_path, relative_name
+from .host_paths import HostPaths
+from .output_patterns import matches_outputs
+from .portable_paths import absolute_path, encode_path, encode_text, relative_name
+
+_MAX_TEXT_WITH_PATHS = 10_000
 
 
 class ImportedProgram:
@@ -54,23 +57,42 @@ class ImportedProgram:
         self.outputs: list[str] = self.manifest.get("needs", {}).get("outputs", [])
         #: the paths of the files that came with the job, each with its original's path or content
         self.given_files: dict[str, str | bytes] = {}
+        #: the paths of the files that a killed attempt at the job has written
+        self.leftovers: set[str] = set()
+        self.paths = HostPaths(root, self.directory)
 
     @property
     def output_roots(self) -> list[str]:
-        """The working directory and the script's directory, to which ``outputs`` refers."""
+        """The directories to which ``outputs`` refers; see ``output_patterns.py``."""
         script_directory = os.path.dirname(self.manifest["script"]) or "."
-        return [self.path_of(self.manifest["working_directory"]), self.path_of(script_directory)]
+        names = self.manifest["working_directory"], script_directory, "."
+        return [self.path_of(name) for name in names]
 
     def path_of(self, name: str) -> str:
         """Return the absolute path of *name*, which is relative to the program's directory."""
         return absolute_path(name, self.directory)
 
     def encode_path(self, value: Any) -> str | None:
-        """Return the portable form of *value* if it is a path within ``root``, otherwise None."""
-        return encode_path(value, self.directory, self._is_within_root)
+        """Return the portable form of *value* if it has a path within ``root``, otherwise None."""
+        if path := encode_path(value, self.directory, self._is_within_root):
+            return path
+        if type(value) is not str or len(value) > _MAX_TEXT_WITH_PATHS:
+            return None
+        marked = self.paths.mark(value)
+        return None if marked is value else encode_text(marked)
 
     def _is_within_root(self, path: str) -> bool:
         return (path + "/").startswith((self.root + "/", self.root + os.sep))
+
+    def deal_with_leftovers(self, may_resume: bool) -> None:
+        """Note the files of an attempt that was killed if the job *may_resume*, or remove them."""
+        sent = os.path.join(self.archive, FILES_DIRECTORY)
+        for directory, _, names in os.walk(self.root):
+            for path in (os.path.join(directory, name) for name in names):
+                if not may_resume:
+                    os.unlink(path)
+                elif not os.path.lexists(os.path.join(sent, os.path.relpath(path, self.root))):
+                    self.leftovers.add(path)
 
     def import_modules(self) -> None:
         """Make this process resemble the user's, and import the script and the user's modules."""
@@ -87,6 +109,8 @@ class ImportedProgram:
             for module in modules:
                 __import__(module)
             add_late_imports(manifest["imports"])
+        # The script may have changed it, but the program's is the one that its calls had.
+        os.chdir(self.path_of(manifest["working_directory"]))
 
     def _copy_files(self) -> None:
         source = os.path.join(self.archive, FILES_DIRECTORY)

@@ -1,8 +1,9 @@
 """Fails a call that looks for a file which exists on the user's computer but was not sent.
 
 A call that treats such a file as optional would silently return another result.  The archive lists
-the user's files by hash, so volunteers are not shown their names.  Listings, removals and appends
-cannot be judged here, so they are collected for a ``FileReport``.
+the user's files by hash, so volunteers are not shown their names.  Listings and removals cannot be
+judged here, so they are collected for a ``FileReport``.  A directory of the user's is created as
+soon as a call writes to it.
 """
 
 from __future__ import annotations
@@ -44,6 +45,10 @@ def hash_of_name(name: str) -> bytes:
     return sha256(name.encode("utf-8", "backslashreplace")).digest()[:_HASH_BYTES]
 
 
+def hash_of_directory(name: str) -> bytes:
+    return hash_of_name(name + "/")
+
+
 def split_hashes(hashes: bytes) -> set[bytes]:
     return {hashes[start : start + _HASH_BYTES] for start in range(0, len(hashes), _HASH_BYTES)}
 
@@ -73,6 +78,9 @@ class UnsentFiles:
         self._extended: set[str] = set()
         self._root = os.path.join(root or directory, "")
         self._absent: set[str] = set()
+        self._absent_in_call: set[str] = set()
+        self.partial_files: set[str] = set()
+        """The user's files of which this host has only what its calls have appended."""
 
     def install(self) -> None:
         """Observe lookups from now on.
@@ -82,7 +90,8 @@ class UnsentFiles:
         """
         if not self._hashes:
             return
-        file_events.add_hook(self._on_file_event, file_events.MATCH, *_AUDITED_LOOKUPS, *_REMOVALS)
+        others = file_events.MATCH, file_events.MAKE_DIRECTORY
+        file_events.add_hook(self._on_file_event, *others, *_AUDITED_LOOKUPS, *_REMOVALS)
         for owner, names in _OTHER_LOOKUPS:
             for name in names:
                 setattr(owner, name, self._wrap_lookup(getattr(owner, name)))
@@ -95,6 +104,8 @@ class UnsentFiles:
         it would have continued from that.
         """
         self._missed.clear()
+        self._absent_in_call.clear()
+        self._searches.latest.clear()
         self._removed_by_call.clear()
         self._is_in_call = True
         try:
@@ -102,11 +113,38 @@ class UnsentFiles:
         finally:
             self._is_in_call = False
         self._removed.update(path for path in self._removed_by_call if not _exists(path))
-        for path, traceback in list(self._missed.items()):
+        for path in self._needed_paths():
             name = relative_name(path, self._directory)
-            is_created = path in self._created or os.path.lexists(path)
-            if not is_created or hash_of_name(name) in self._returned:
-                raise SlaveError(self._describe_miss(path, name)).with_traceback(traceback)
+            raise SlaveError(self._describe_miss(path, name)).with_traceback(self._missed[path])
+
+    def _needed_paths(self) -> list[str]:
+        """Return the missed files that the call has not simply created again."""
+
+        def is_needed(path: str) -> bool:
+            is_created = path in self._created or _exists(path)
+            is_continued = path in self.partial_files or self._is_among(self._returned, path)
+            return is_continued or not is_created
+
+        return list(filter(is_needed, list(self._missed)))
+
+    def was_looked_for(self, path: str) -> bool:
+        """Whether the current call has found *path* missing."""
+        return path in self._missed or path in self._absent_in_call
+
+    def missed_by_call(self) -> list[str]:
+        """Return patterns for the user's files whose absence has failed the last call."""
+        return sorted(map(self._pattern_of, self._needed_paths()))
+
+    def searches_of_call(self, counts_created: bool) -> list[str]:
+        """Return patterns for all that the last call may have missed."""
+        paths = {*self._missed, *self._absent_in_call}
+        if not counts_created:
+            absent = (path for path in self._absent_in_call - self._created if not _exists(path))
+            paths = {*self._needed_paths(), *absent}
+        return sorted({*map(self._pattern_of, paths), *self._searches.latest})
+
+    def _pattern_of(self, path: str) -> str:
+        return file_events.escape_wildcards(relative_name(path, self._directory))
 
     def _describe_miss(self, path: str, name: str) -> str:
         if (path + os.sep).startswith(tuple(removed + os.sep for removed in self._removed)):
@@ -124,7 +162,7 @@ class UnsentFiles:
         extended = [relative_name(path, self._directory) for path in self._extended]
         data_files = [name for name in extended if not is_log_file(name)]
         absent = [
-            file_events.escape_wildcards(relative_name(path, self._directory))
+            self._pattern_of(path)
             for path in self._absent - self._created
             if not (_exists(path) or path.endswith((".py", ".pyc")))
         ]
@@ -147,9 +185,12 @@ class UnsentFiles:
         return observed
 
     def _on_file_event(self, event: file_events.FileEvent) -> None:
+        is_new_directory = event.operation == file_events.MAKE_DIRECTORY
+        if event.flags & os.O_CREAT or event.target or is_new_directory:
+            self._make_users_directory(os.path.dirname(event.target or event.path))
+        if event.operation == file_events.OPEN:
+            self._follow_partial_file(event)
         if event.operation in _AUDITED_LOOKUPS:
-            if event.flags & os.O_APPEND and self._is_among(self._returned, event.path):
-                self._on_lookup(event.path, creates=False)
             self._on_lookup(event.path, creates=bool(event.flags & os.O_CREAT))
         if not self._is_in_call:
             return
@@ -161,14 +202,35 @@ class UnsentFiles:
             is_tree = event.operation == file_events.REMOVE_TREE
             (self._removed if is_tree else self._removed_by_call).add(event.path)
 
-    def _extends_unsent_file(self, event: file_events.FileEvent) -> bool:
-        keeps_content = bool(event.flags & os.O_APPEND) or event.operation == file_events.DATABASE
-        return (
-            keeps_content
+    def _make_users_directory(self, path: str) -> None:
+        if path.startswith(self._root) and not _exists(path):
+            name = relative_name(path, self._directory)
+            with suppress(OSError):  # the call's own operation reports it
+                if hash_of_directory(name) in self._hashes:
+                    os.mkdir(path)  # this event makes its parents first
+
+    def _follow_partial_file(self, event: file_events.FileEvent) -> None:
+        """Count it as a miss if a call reads a file of which it has only the end."""
+        is_blind_append = event.flags & os.O_APPEND and event.path not in self._missed
+        if event.flags & os.O_TRUNC:
+            self.partial_files.discard(event.path)
+        elif is_blind_append and self._is_unsent(event.path):
+            self.partial_files.add(event.path)
+        is_read = self._is_in_call and not event.flags & os.O_WRONLY
+        if (
+            is_read
+            and event.path in self.partial_files
             and self._is_among(self._hashes, event.path)
-            and event.path not in self._removed_by_call
-            and not _exists(event.path)
-        )
+        ):
+            self._missed.setdefault(event.path, _traceback_to(calling_frame()))
+
+    def _extends_unsent_file(self, event: file_events.FileEvent) -> bool:
+        """Python's appends do not count, because they arrive as appends."""
+        return event.operation == file_events.DATABASE and self._is_unsent(event.path)
+
+    def _is_unsent(self, path: str) -> bool:
+        is_users = self._is_among(self._hashes, path) and path not in self._removed_by_call
+        return is_users and not _exists(path)
 
     def _is_among(self, hashes: set[bytes], path: str) -> bool:
         with suppress(ValueError):  # no usable path, or one on another drive
@@ -185,6 +247,7 @@ class UnsentFiles:
         elif not self._is_among(self._hashes, path):
             if not _exists(path):
                 self._absent.add(path)
+                self._absent_in_call.add(path)
         elif path not in self._missed and not _exists(path):
             caller = calling_frame()
             # Ignore the import system, which looks for files while it searches sys.path.

@@ -35,7 +35,7 @@ def returned_files(output: bytes) -> Contents:
 def has_files_of_calls(value: Any) -> bool:
     """Whether *value* is the decoded output of a pool's job whose calls have returned files."""
     match value:
-        case (list() | bytes(), dict(), dict(files_by_call)) if files_by_call:
+        case (list() | bytes(), dict(), dict(files_by_call), *_) if files_by_call:
             return are_files_by_call(files_by_call) and all(files_by_call.values())
     return False
 

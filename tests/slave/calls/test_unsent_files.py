@@ -47,18 +47,16 @@ if __name__ == "__main__":
 
 
 @pytest.mark.slow
-def test_call_fails_if_it_looks_for_a_file_that_was_not_sent(tmp_path: Path) -> None:
+def test_call_is_sent_again_with_a_file_that_it_has_missed(tmp_path: Path) -> None:
     files = [f"corrections/{number}.txt" for number in (1, 2, 3)]
     workdir = Workdir(tmp_path / "job", {"fit.py": READS_OPTIONAL_FILES, "output.txt": ""})
     (workdir / "corrections").mkdir()
     for name in files:
         (workdir / name).write_text("5")
-    errors = [
-        f"the call looked for {name}, which exists on your computer but was not sent: "
-        "give the pool include=['corrections']"
-        for name in files
-    ]
-    assert run(workdir, "fit.py").stdout.splitlines() == ["False", *errors, "False", "False"]
+    assert run(workdir, "fit.py").stdout.split() == ["False", "True", "True", "5", "False", "False"]
+
+    (workdir / files[-1]).write_text("6")
+    assert run(workdir, "fit.py").stdout.split()[3] == "6"
 
 
 LATE_IMPORTS = """

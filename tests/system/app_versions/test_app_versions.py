@@ -533,6 +533,7 @@ def test_app_version_contains_only_slave_side_modules(python3_form: BuiltVersion
     data = (python3_form.directory / python3_form.main).read_bytes()
     members = set(zipfile.ZipFile(io.BytesIO(data)).namelist()) - {
         "pyboinc/",
+        "pyboinc/concurrent/",
         "pyboinc/multiprocessing/",
         "pyboinc/codec/",
         "pyboinc/slave/",

@@ -1,0 +1,123 @@
+"""Looks at each call that comes back from a host, for files that the trials did not foresee.
+
+A call that has missed a file which the derived patterns cover is sent again with it.  Anything else
+that a host says is only a reason to try that call on this computer, to its end.  The patterns then
+grow by what it is seen to do here.  So no host can obtain a file, or write one, by asking for it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection
+from dataclasses import dataclass, field
+
+from pyboinc.errors import ConfigurationError, EncodeError
+from pyboinc.executor import trial_files
+from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
+from pyboinc.executor.function_for_volunteers import VolunteerCall
+from pyboinc.executor.job_output import JobOutput
+from pyboinc.executor.remote.comparison import CallComparer
+from pyboinc.executor.remote.derived_outputs import extend
+from pyboinc.executor.remote.output_trials import OutputTrials, SandboxedCall
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+
+_MAX_FRUITLESS_TRIALS = 3
+"""No more calls of a function are tried once this many have shown nothing new."""
+
+_MAX_PATTERNS = 200  # of one call; each costs a search
+
+
+@dataclass
+class CallReview:
+    """*archive_for* returns an archive that can run a call, and *show_note* tells the user."""
+
+    comparer: CallComparer
+    outputs: OutputTrials
+    archive_for: Callable[[VolunteerCall], VolunteerArchive]
+    show_note: Callable[[str], None]
+    _fruitless_trials: int = field(default=0, init=False)
+
+    def must_resend(
+        self, call: VolunteerCall, needs: Needs, output: JobOutput, position: int
+    ) -> bool:
+        """Review the *call* at *position* in the *output* of a job that was sent with *needs*."""
+        function = self.comparer.function
+        error = output.exceptions.get(position)
+        written = [name for _, name, _ in output.returned_files.get(position, ())]
+        lacked = self.comparer.reports.files_lacked(
+            needs,
+            [call],
+            output.report(position).looked_for[:_MAX_PATTERNS],
+            returned=set(map(function.program.path_for, written)),
+            has_failed=error is not None,
+        )
+        if granted := list(filter(self._may_be_asked_for, lacked)):
+            call.add_paths(map(function.program.path_for, granted))
+            return True
+        if call.was_tried_here or self._fruitless_trials >= _MAX_FRUITLESS_TRIALS:
+            return False
+        # C code does not tell which file it has missed, but its library raises an OSError.
+        is_about_a_file = type(error) in (FileNotFoundError, OSError)
+        may_lack_file = any(map(self._may_be_sent, lacked)) or is_about_a_file
+        has_unknown_file = needs.returns_any_file and bool(self._uncovered(needs, written))
+        if not (may_lack_file or has_unknown_file):
+            return False
+
+        # A call with unusual outputs may have unusual inputs too, which a subprocess misses unseen.
+        may_lack_file |= needs.starts_program
+        call.was_tried_here = True
+        self.show_note(f"running a call of {function.name}() here too, to see which files it uses")
+        try:
+            with self.comparer.launcher.without_time_limit():
+                must_resend = self._try_here(call, may_lack_file, has_failed=error is not None)
+        except (ConfigurationError, EncodeError):  # the host's own result stands
+            must_resend = False
+        is_covered_now = has_unknown_file and not self._uncovered(needs, written)
+        self._fruitless_trials += not (must_resend or is_covered_now)
+        return must_resend
+
+    def _uncovered(self, needs: Needs, names: Collection[str]) -> list[str]:
+        current = self.comparer.function.derived_outputs
+        known = needs.derived, current
+        return [
+            name
+            for name in names
+            if not (any(each.covers(name) for each in known) or name in current.skipped)
+        ]
+
+    def _may_be_sent(self, name: str) -> bool:
+        """Strangers get no file on a guess, except for one that a stranger has returned."""
+        path = self.comparer.function.program.path_for(name)
+        return not self.comparer.is_for_strangers or path in RETURNED_PATHS
+
+    def _may_be_asked_for(self, name: str) -> bool:
+        inputs = self.comparer.function.derived_inputs
+        return self._may_be_sent(name) and inputs.may_be_asked_for(name)
+
+    def _try_here(self, call: VolunteerCall, may_lack_file: bool, has_failed: bool) -> bool:
+        """Learn from a trial of *call*; return whether a host would do better with another job."""
+        comparer = self.comparer
+        archive = self.archive_for(call)
+        if not may_lack_file:
+            trial = comparer.run_in_sandbox(archive, [call])
+            self.outputs.learn(archive, list(SandboxedCall.all_of(trial, [call])))
+            return False
+
+        function = comparer.function
+        paths_before = call.extra_paths
+        local = comparer.run_locally([call])
+        trials, problem, supplied = comparer.compare(archive, local, [call])
+        if (
+            problem
+            or trials.remote.output.exceptions
+            or (comparer.is_for_strangers and supplied.listed)
+        ):
+            call.extra_paths = paths_before
+            if not trials.remote.output.exceptions:
+                self.outputs.learn(archive, list(SandboxedCall.all_of(trials.remote, [call])))
+            return False
+        inputs = function.derived_inputs
+        inputs.observe(supplied.names | trial_files.data_files_read(function, local, 0))
+        extend(inputs.patterns, inputs.patterns_for(supplied.names))
+        self.outputs.learn_directories(local)
+        self.outputs.learn(archive, list(SandboxedCall.all_of(trials.remote, [call])))
+        return bool(supplied.names) or (has_failed and call.extra_paths != paths_before)

@@ -1,0 +1,102 @@
+"""Puts together the input of a job or a sandboxed trial: its calls, options and directories."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cached_property
+
+from pyboinc.archive.credential_guard import CredentialGuard
+from pyboinc.config import Settings
+from pyboinc.executor.archive_for_volunteers import PreparedJob, VolunteerArchive, output_roots
+from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
+from pyboinc.executor.output_directories import OutputDirectories
+from pyboinc.executor.remote.output_settings import declared_outputs
+from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments
+from pyboinc.slave.calls.call_runner import FILE_PREFIX
+from pyboinc.slave.calls.job_options import JobOptions
+from pyboinc.slave.calls.overrun_watch import overrun_attachments
+
+
+@dataclass
+class JobInputs:
+    """Prepares the jobs of *function*, whose outputs may have *max_output* bytes."""
+
+    function: FunctionForVolunteers
+    settings: Settings
+    guard: CredentialGuard
+    max_output: int
+    written_by_trials: set[str] = field(default_factory=set)
+    """What trials have left among the real files.  Their calls must not find it on a host."""
+
+    @property
+    def has_quorum(self) -> bool:
+        return self.settings.limits.quorum > 1
+
+    @property
+    def returns_messages(self) -> bool:
+        """Messages often tell the time, which would keep two outputs from agreeing."""
+        return not self.has_quorum and self.settings.backend != "simulated"
+
+    def for_hosts(
+        self, archive: VolunteerArchive, calls: Sequence[VolunteerCall], seconds: float | None
+    ) -> PreparedJob:
+        """Return a job that stops early once it has run for *seconds*."""
+        derived = self.function.derived_outputs
+        options = self._options(archive)
+        if self.has_quorum and options.returns_any_file:
+            stable = [pattern for pattern in derived.patterns if pattern not in derived.varying]
+            options = options._replace(only=stable)
+        if self.returns_messages:
+            options = options._replace(reports=True, loggers=self.function.loggers)
+        return self._prepare(archive, calls, options, overrun_attachments(seconds))
+
+    def for_trial(
+        self,
+        archive: VolunteerArchive,
+        calls: Sequence[VolunteerCall],
+        files: Mapping[str, bytes] = {},
+    ) -> PreparedJob:
+        """Return a job that reports all that its calls do, and also begins with these *files*."""
+        options = self._options(archive)._replace(
+            skipped=(),
+            expects_files=True,
+            headers={},
+            reports=True,
+            loggers=self.function.loggers,
+            is_trial=True,
+        )
+        attachments = {FILE_PREFIX + name: content for name, content in files.items()}
+        return self._prepare(archive, calls, options, attachments)
+
+    def _options(self, archive: VolunteerArchive) -> JobOptions:
+        derived = self.function.derived_outputs
+        return JobOptions(
+            returns_any_file=archive.needs.returns_any_file,
+            skipped=derived.skipped or (),
+            expects_files=bool(derived.patterns or derived.headers),
+            headers=derived.headers,
+        )
+
+    def _prepare(
+        self,
+        archive: VolunteerArchive,
+        calls: Sequence[VolunteerCall],
+        options: JobOptions,
+        attachments: Mapping[str, bytes],
+    ) -> PreparedJob:
+        existing = self._existing_directories.for_call(max(call.submitted_at for call in calls))
+        directories = {*existing, *(path for call in calls for path in call.extra_paths)}
+        directories = set(filter(os.path.isdir, directories - self.written_by_trials))
+        names = sorted(map(self.function.program.name_of, directories))
+        all_attachments = {**directory_attachments(names), **limit_attachments(self.max_output)}
+        return archive.prepare_job(calls, self.guard, options, {**all_attachments, **attachments})
+
+    @cached_property
+    def _existing_directories(self) -> OutputDirectories:
+        function = self.function
+        outputs = declared_outputs(self.settings, function.program.job_directory)
+        return OutputDirectories(
+            output_roots(function), outputs, function.derived_outputs, function.directories
+        )

@@ -1,0 +1,46 @@
+"""Collects what each call of a job prints and logs, for its report."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from .call_report import CallReport, records_left_out
+from .host_paths import HostPaths
+from .job_options import JobOptions
+from .printed_output import PrintedOutput
+
+if TYPE_CHECKING:
+    from .log_records import RecordCollector
+
+
+class CallMessages:
+    """The messages of the job in *slot*.  Create it before the user's script is imported."""
+
+    def __init__(self, slot: str, options: JobOptions, paths: HostPaths) -> None:
+        self._options = options
+        self._paths = paths
+        self._printed = PrintedOutput(slot) if options.reports else None
+        self._log: RecordCollector | None = None
+
+    def configure_logging(self) -> None:
+        """Replace the handlers that the script's import has set up."""
+        if self._options.loggers:  # otherwise the job need not wait for this import
+            from .log_records import RecordCollector
+
+            self._log = RecordCollector(self._options.loggers, self._paths.mark)
+
+    def begin_call(self) -> None:
+        if self._printed:
+            self._printed.begin_call()
+        if self._log:
+            self._log.take()
+
+    def end_call(self) -> CallReport:
+        stdout, stderr = self._printed.end_call() if self._printed else ("", "")
+        records, dropped = self._log.take() if self._log else ([], 0)
+        stderr += records_left_out(dropped)
+        return CallReport(self._paths.mark(stdout), self._paths.mark(stderr), records)
+
+    def close(self) -> None:
+        if self._printed:
+            self._printed.close()

@@ -1,0 +1,69 @@
+"""Puts the results, files and reports of a job's calls together, within the size of its output."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from .call_files import CallFiles
+from .call_report import CallReport
+from .call_results import CallResults
+
+_BYTES_PER_REPORT = 16  # for its index and its length
+_BYTES_PER_FILE = 32  # besides its name
+
+
+class CallsOutput:
+    """The output of a job, in the format that ``call_results.py`` describes."""
+
+    def __init__(self, results: CallResults, files: CallFiles) -> None:
+        self._results = results
+        self._files = files
+        self._reports: dict[int, bytes] = {}
+        self._report_bytes = 0
+
+    def add_result(self, index: int, result: Any) -> bool:
+        """Add a call's *result* and files; return False if they only fit into another job."""
+        fits = self._files.collect(index, result)
+        if fits:
+            self._results.add_result(result)
+        return fits
+
+    def add_exception(self, index: int, error: BaseException) -> None:
+        self._results.add_exception(error)
+        self._files.collect_after_error(index)
+
+    def add_report(self, index: int, report: CallReport) -> None:
+        if data := report.encode():
+            self._reports[index] = data
+            self._report_bytes += len(data) + _BYTES_PER_REPORT
+
+    def must_end_job(self, max_output: int) -> bool:
+        """Whether further calls might not fit, or would not begin as the earlier ones have."""
+        files = self._files
+        if files.must_end_job or files.may_outgrow or 8 * self._report_bytes > files.max_bytes:
+            return True
+        return self._results.may_outgrow(max_output)
+
+    def finish(self) -> tuple[Any, ...]:
+        """Return the output.  The results come first, then the files, and then the messages."""
+        results = self._results.output()
+        files = self._files
+        if not (files.by_call or self._reports):
+            return results
+        names = (name for of_call in files.by_call.values() for _, name, _ in of_call)
+        overhead = sum(len(name.encode()) + _BYTES_PER_FILE for name in names)
+        room = files.max_bytes - self._results.size_of(results) - overhead
+        files.limit_to(room)
+        reports = self._reports_within(room - files.size)
+        if reports:
+            return (*results, files.by_call, reports)
+        return (*results, files.by_call) if files.by_call else results
+
+    def _reports_within(self, max_bytes: float) -> dict[int, bytes]:
+        if self._report_bytes <= max_bytes or not self._reports:
+            return self._reports
+        share = max_bytes / len(self._reports) - _BYTES_PER_REPORT
+        shortened = {
+            index: CallReport.decode(data).encode(share) for index, data in self._reports.items()
+        }
+        return {index: data for index, data in shortened.items() if data}

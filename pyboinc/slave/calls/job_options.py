@@ -1,0 +1,44 @@
+"""Defines what the submitting program tells a job about its calls' files and messages.
+
+The options travel in the job's input, not in its signed archive, so the program can change them
+without a new signature.  They only say what a job is to return.  The program checks all of that
+again when it arrives.
+"""
+
+from __future__ import annotations
+
+import json
+from typing import Mapping, NamedTuple, Sequence
+
+_ATTACHMENT = "options"
+
+
+class JobOptions(NamedTuple):
+    """The options of one job.  Names and patterns are relative to the job directory."""
+
+    #: whether calls return whatever they write, because the setting ``outputs`` is not given
+    returns_any_file: bool = False
+    #: if given, the patterns to which that is limited; a quorum needs files that never vary
+    only: Sequence[str] | None = None
+    #: the names of files that stay on the host all the same
+    skipped: Sequence[str] = ()
+    #: whether the tried calls have written files, so that each call is expected to
+    expects_files: bool = False
+    #: for each file that all calls append to, the text with which the host's copy begins
+    headers: Mapping[str, str] = {}
+    #: the executable ones among the files in the job's input
+    executable: Sequence[str] = ()
+    #: whether calls report what they print, log and search for; that too may vary
+    reports: bool = False
+    #: the program's logging configuration, as ``log_records.describe_loggers`` returns it
+    loggers: Mapping[str, Sequence[int]] = {}
+    is_trial: bool = False
+
+    def as_attachments(self) -> dict[str, bytes]:
+        defaults = self._field_defaults
+        changed = {name: value for name, value in self._asdict().items() if value != defaults[name]}
+        return {_ATTACHMENT: json.dumps(changed, sort_keys=True).encode()} if changed else {}
+
+    @classmethod
+    def of(cls, attachments: Mapping[str, bytes]) -> JobOptions:
+        return cls(**json.loads(attachments.get(_ATTACHMENT, b"{}")))

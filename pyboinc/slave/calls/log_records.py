@@ -1,0 +1,113 @@
+"""Carries what calls log on a host to the handlers of the submitting program.
+
+In a forked worker, a call's loggers have the program's levels and handlers, wherever those were set
+up.  On a host they get the same levels, and one collecting handler in place of the program's.
+Handlers that a call or the initializer adds work on the host, as they would in a worker.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections import deque
+from contextlib import suppress
+from typing import Any, Callable, Mapping, Sequence
+
+from .call_report import MAX_REPORT_BYTES, shorten_text
+
+HANDLING_LOGGER = "pyboinc_logger"
+"""The key of a record that names the logger whose handlers get it; "" for the root logger."""
+
+_DISABLED_LEVEL = " disabled"  # a key beside the loggers' names
+_MAX_CHARACTERS = 20_000
+_BYTES_FOR_ATTRIBUTES = 400
+_LAST_RECORDS = 100  # kept however many there are, since they tell how the call has ended
+_LOCAL_ATTRIBUTES = frozenset({"args", "exc_info", "message", "asctime", "relativeCreated"})
+
+
+def loggers_by_name() -> dict[str, logging.Logger]:
+    named = dict(logging.root.manager.loggerDict).items()
+    loggers = {name: logger for name, logger in named if isinstance(logger, logging.Logger)}
+    return {**loggers, "": logging.root}
+
+
+def describe_loggers() -> dict[str, Sequence[int]]:
+    """Return each configured logger's level, ``propagate``, and the lowest level of its handlers.
+
+    The last is -1 if it has none that do anything.
+    """
+    descriptions: dict[str, Sequence[int]] = {}
+    for name, logger in loggers_by_name().items():
+        handlers = [each for each in logger.handlers if type(each) is not logging.NullHandler]
+        lowest = min((handler.level for handler in handlers), default=-1)
+        description = logger.level, logger.propagate, lowest
+        if description != (logging.NOTSET if name else logging.WARNING, True, -1):
+            descriptions[name] = description
+    if logging.root.manager.disable:
+        descriptions[_DISABLED_LEVEL] = (logging.root.manager.disable,)
+    return descriptions
+
+
+class RecordCollector:
+    """Configures the *loggers* as described.  *mark_paths* is applied to each text of a record."""
+
+    def __init__(
+        self, loggers: Mapping[str, Sequence[int]], mark_paths: Callable[[str], str]
+    ) -> None:
+        self._mark_paths = mark_paths
+        self._records: list[dict[str, Any]] = []
+        self._last: deque[dict[str, Any]] = deque(maxlen=_LAST_RECORDS)
+        self._bytes = 0
+        self._dropped = 0
+        for name, description in loggers.items():
+            if name == _DISABLED_LEVEL:
+                logging.disable(*description)
+                continue
+            level, propagates, lowest = description
+            logger = logging.getLogger(name)
+            logger.setLevel(level)
+            logger.propagate = bool(propagates)
+            if lowest >= 0:
+                logger.handlers = [_Handler(name, lowest, self._add)]
+
+    def _add(self, logger: str, record: logging.LogRecord) -> None:
+        attributes = {**vars(record), "msg": record.getMessage(), HANDLING_LOGGER: logger}
+        if record.exc_info and not record.exc_text:
+            attributes["exc_text"] = logging.Formatter().formatException(record.exc_info)
+        plain = {
+            name: self._plain(value)
+            for name, value in attributes.items()
+            if name not in _LOCAL_ATTRIBUTES
+        }
+        if self._bytes > MAX_REPORT_BYTES // 2:
+            self._dropped += len(self._last) == _LAST_RECORDS
+            self._last.append(plain)
+            return
+        self._records.append(plain)
+        self._bytes += _BYTES_FOR_ATTRIBUTES + len(plain["msg"]) + len(plain["exc_text"] or "")
+
+    def _plain(self, value: object) -> Any:
+        if value is None or type(value) in (bool, int, float):
+            return value
+        return shorten_text(self._mark_paths(str(value)), _MAX_CHARACTERS)
+
+    def take(self) -> tuple[list[dict[str, Any]], int]:
+        """Return the records since the last time, and the number of further ones."""
+        taken = [*self._records, *self._last], self._dropped
+        self._last.clear()
+        self._records = []
+        self._bytes = 0
+        self._dropped = 0
+        return taken
+
+
+class _Handler(logging.Handler):
+    def __init__(
+        self, logger: str, level: int, add: Callable[[str, logging.LogRecord], None]
+    ) -> None:
+        super().__init__(level)
+        self._logger = logger
+        self._add = add
+
+    def emit(self, record: logging.LogRecord) -> None:
+        with suppress(Exception):  # as with any handler, a bad format must not fail the call
+            self._add(self._logger, record)

@@ -1,0 +1,77 @@
+"""Matches a file against the patterns of a pool's outputs, on a host and in the program.
+
+The patterns of the setting ``outputs`` refer to *roots*: the working directory, the script's
+directory and the job directory.  A relative pattern applies in the first two.  An absolute one is
+rewritten as "/" followed by its path from the third.  *Derived* patterns, which a trial has found,
+are relative to the job directory.  Any pattern may begin with ``../``.
+"""
+
+from __future__ import annotations
+
+import os
+from fnmatch import fnmatchcase
+from typing import Collection, Iterable, Iterator, Sequence
+
+from pyboinc.slave.output_files import is_declared
+
+from .portable_paths import relative_name
+
+JOB_DIRECTORY_ROOT = 2
+
+
+def split_parents(name: str) -> tuple[int, str]:
+    """Return how many levels a relative *name* leads up, and the rest of it."""
+    levels = 0
+    while name.startswith("../"):
+        name = name[len("../") :]
+        levels += 1
+    return levels, name
+
+
+def places_of(roots: Sequence[str], outputs: Iterable[str]) -> dict[str, list[str]]:
+    """Return the directories in which *outputs* apply, each with its patterns."""
+    places: dict[str, list[str]] = {}
+    for pattern in outputs:
+        is_absolute = pattern.startswith("/")
+        levels, rest = split_parents(pattern.lstrip("/"))
+        for root in roots[JOB_DIRECTORY_ROOT:] if is_absolute else roots[:JOB_DIRECTORY_ROOT]:
+            directory = os.path.normpath(os.path.join(root, *[os.pardir] * levels))
+            places.setdefault(directory, []).append(rest)
+    return places
+
+
+def declared_as(
+    path: str, roots: Sequence[str], outputs: Iterable[str]
+) -> Iterator[tuple[str, str]]:
+    """Yield each pattern that matches the absolute *path*, with the name that it matches."""
+    for directory, patterns in places_of(roots, outputs).items():
+        name = relative_name(path, directory)
+        for pattern in () if name.startswith("../") else patterns:
+            if is_declared(name, [pattern]):
+                yield pattern, name
+
+
+def matches_outputs(path: str, roots: Sequence[str], outputs: Collection[str]) -> bool:
+    """Whether the setting *outputs* matches the absolute *path*."""
+    return any(declared_as(path, roots, outputs))
+
+
+def covers(pattern: str, name: str) -> bool:
+    """Whether a derived *pattern* matches the file *name*.
+
+    It never matches what is below a directory.  A wildcard never begins a hidden name or "..", and
+    never adds a suffix to a pattern that has none.
+
+    >>> [covers("out/*.txt", name) for name in ("out/a.txt", "out/a.txt/run.sh", "out/.a.txt")]
+    [True, False, False]
+    """
+    parts = name.split("/")
+    pattern_parts = pattern.split("/")
+    if "." not in pattern_parts[-1] and os.path.splitext(parts[-1])[1][1:2].isalpha():
+        return False
+    return len(parts) == len(pattern_parts) and all(
+        fnmatchcase(part, wanted)
+        and (wanted.startswith(".") or not part.startswith("."))
+        and (part == "..") == (wanted == "..")
+        for part, wanted in zip(parts, pattern_parts)
+    )

@@ -1,0 +1,185 @@
+"""Tests that a host gains nothing from derived patterns, nor from the messages that it returns."""
+
+from __future__ import annotations
+
+import json
+import logging
+from types import SimpleNamespace
+from zipfile import ZipFile
+
+import pytest
+from pool_files import Landing, script
+from served_pools import run
+
+from pyboinc.errors import RejectedResult
+from pyboinc.executor.archive_for_volunteers import Needs
+from pyboinc.executor.job_output import unpack_output
+from pyboinc.executor.remote.derived_inputs import DerivedInputs
+from pyboinc.executor.remote.derived_outputs import DerivedOutputs
+from pyboinc.executor.remote.messages import show_messages
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.slave.calls.call_files import APPENDED, BEGUN, WRITTEN
+from pyboinc.slave.calls.call_report import MAX_REPORT_BYTES, CallReport
+from pyboinc.slave.calls.log_records import HANDLING_LOGGER
+
+
+@pytest.fixture
+def landing(tmp_path):
+    """A job whose tried calls have written ``*.txt`` and ``../results/*.csv``."""
+    job = tmp_path / "job"
+    job.mkdir()
+    (job / "input.txt").write_text("input")
+    (job / "run.txt").write_text("#!/bin/sh\n")
+    (job / "link.txt").symlink_to("input.txt")
+    landing = Landing(job)
+    landing.sent_with(Needs(reads={"input.txt": ""}, returns_any_file=True))
+    landing.queue.derived_outputs = DerivedOutputs(
+        ["*.txt", "*/a.dat", "../results/*.csv", "[0-9]*"], appended=["*.txt"]
+    )
+    yield landing
+    RETURNED_PATHS.clear()
+
+
+UNLIKE = "is unlike any file that the calls have written here"
+
+
+@pytest.mark.parametrize("kind", [WRITTEN, APPENDED, BEGUN], ids=["written", "appended", "begun"])
+@pytest.mark.parametrize(
+    ("name", "reason"),
+    [
+        ("notes.md", UNLIKE),
+        ("1.sh", UNLIKE),
+        ("x.txt/run.sh", UNLIKE),
+        (".hidden.txt", UNLIKE),
+        (".git/a.dat", UNLIKE),
+        ("../a.dat", UNLIKE),
+        ("../a.txt", UNLIKE),
+        ("../../results/a.csv", UNLIKE),
+        ("input.txt", "would replace an input"),
+        ("run.txt", "would replace a program"),
+        ("link.txt", "would replace a link"),
+    ],
+)
+def test_file_that_no_trial_has_allowed_is_left_out(tmp_path, landing, name, reason, kind):
+    [problem] = landing.receive(name, kind=kind).values()
+    assert reason in problem
+    files = (path for path in tmp_path.rglob("*") if path.is_file())
+    assert not any(b"from a host" in path.read_bytes() for path in files)
+
+
+@pytest.mark.parametrize("name", ["../results/../../a.csv", "/a.txt", "a.py", "\x1b[2J.txt"])
+def test_output_with_a_forbidden_name_is_refused(landing, name):
+    with pytest.raises(RejectedResult):
+        landing.receive(name, kind=WRITTEN)
+
+
+def test_users_file_is_kept_before_an_append_that_no_trial_has_made(tmp_path, landing):
+    (tmp_path / "job/7").write_text("mine")
+    landing.files.put_in_place(0, landing.queue, [(APPENDED, "7", b"!")], is_new=True)
+    [copy] = (tmp_path / "job/.pyboinc/replaced").iterdir()
+    assert copy.read_text() == "mine"
+    assert landing.warnings[0].startswith("call() has appended to your file 7")
+
+
+def test_file_that_a_derived_pattern_covers_arrives(tmp_path, landing):
+    assert landing.receive("../results/a.csv", kind=WRITTEN) == {}
+    assert (tmp_path / "results/a.csv").read_bytes() == b"from a host"
+
+
+@pytest.mark.parametrize(
+    ("name", "is_sent"),
+    [
+        ("data/7.csv", True),
+        ("data/salaries.csv", False),
+        ("data/7.csv/../../notes.csv", False),
+        ("data/8.csv", False),  # it does not exist
+        ("notes.csv", False),
+    ],
+)
+def test_host_gets_a_file_on_request_only_if_a_pattern_covers_it(tmp_path, name, is_sent):
+    (tmp_path / "data").mkdir()
+    for existing in ("data/7.csv", "data/salaries.csv", "notes.csv"):
+        (tmp_path / existing).write_text("1")
+    inputs = DerivedInputs(str(tmp_path), DerivedOutputs(), ["data/[0-9]*.csv"])
+    assert inputs.may_be_asked_for(name) is is_sent
+
+
+ASKS_ONLY_ON_A_HOST = """is_host = not os.path.exists(".pyboinc") and "-try-" not in os.getcwd()
+    return open("diary.txt").read() if is_host else 0"""
+
+
+@pytest.mark.slow
+def test_host_does_not_get_a_file_that_the_same_call_does_not_need_here(tmp_path):
+    workdir = script(tmp_path, ASKS_ONLY_ON_A_HOST, arguments="[0]")
+    (workdir / "diary.txt").write_text("dear diary")
+    ran = run(workdir, "fit.py", code=1)
+    assert "running a call of call() here too" in ran.stderr
+    assert "No such file or directory: 'diary.txt'" in ran.stderr
+    for path in filter(lambda path: path.is_file(), (tmp_path / ".pyboinc").rglob("*")):
+        assert b"dear diary" not in path.read_bytes()
+        if path.suffix == ".zip":
+            with ZipFile(path) as archive:
+                assert not any(name.endswith("diary.txt") for name in archive.namelist())
+
+
+def reports_in(reports):
+    directory = SimpleNamespace(run_record=SimpleNamespace(max_output=64_000_000))
+    return unpack_output(directory, None, ([None], {}, {}, reports)).reports
+
+
+def encoded(**fields):
+    return json.dumps(fields).encode()
+
+
+LARGEST = encoded(records=[{"msg": "x" * (MAX_REPORT_BYTES - 100)}])
+
+
+@pytest.mark.parametrize(
+    ("reports", "reason"),
+    [
+        pytest.param(dict.fromkeys(range(125), LARGEST), "max_output", id="gigabyte of records"),
+        pytest.param({0: LARGEST + b" " * 100}, "more than 8,000,000 bytes", id="one too large"),
+        pytest.param({0: b"[" * 100_000}, "malformed", id="deep nesting"),
+        pytest.param({0: encoded(stdout=1)}, "malformed", id="no text"),
+        pytest.param({0: encoded(records=["x"])}, "malformed", id="no record"),
+        pytest.param({0: encoded(other="x")}, "malformed", id="unknown field"),
+        pytest.param({0: "{}"}, "malformed", id="no bytes"),
+    ],
+)
+def test_output_with_excessive_or_malformed_messages_is_refused(reports, reason):
+    with pytest.raises(RejectedResult, match=reason):
+        reports_in(reports)
+
+
+ESCAPES = "\x1b]0;title\x07\x1b[2J\x9b1m\x08\u202e"
+
+
+def test_terminal_escapes_reach_neither_the_terminal_nor_the_log(capsys, caplog):
+    record = dict.fromkeys(["msg", "name", "funcName", "exc_text"], ESCAPES)
+    record |= {HANDLING_LOGGER: "", "levelno": logging.ERROR}
+    show_messages(CallReport(ESCAPES, ESCAPES, [record]), "/job")
+    for text in (*capsys.readouterr(), caplog.text):
+        assert "title" in text
+        assert text.replace("\n", "").isprintable()
+
+
+@pytest.mark.parametrize(
+    "attributes",
+    [
+        {"args": ["x"], "msg": "%s %d"},
+        {"getMessage": "x"},
+        {"created": 1e300, "msecs": float("nan")},
+        {"exc_info": "x", "lineno": "x"},
+        {"__class__": "x", "extra": [[]]},
+    ],
+)
+def test_no_attribute_of_a_record_makes_a_handler_fail(caplog, attributes):
+    record = {HANDLING_LOGGER: "", "levelno": logging.ERROR, **attributes}
+    show_messages(CallReport(records=[record]), "/job")
+    [received] = caplog.records
+    assert logging.Formatter("%(asctime)s %(lineno)d %(message)s").format(received)
+
+
+def test_host_cannot_create_loggers():
+    show_messages(CallReport(records=[{HANDLING_LOGGER: "made.up"}]), "/job")
+    assert "made.up" not in logging.root.manager.loggerDict
