@@ -119,7 +119,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int) -> None:
-    if terminalreporter.config.getoption("--record-costs") and exitstatus == pytest.ExitCode.OK:
+    config = terminalreporter.config
+    is_worker = hasattr(config, "workerinput")  # it has seen only a part of the tests
+    if config.getoption("--record-costs") and exitstatus == pytest.ExitCode.OK and not is_worker:
         # pytest files the reports of a passing test's setup and teardown under "".
         reports = [*terminalreporter.getreports("passed"), *terminalreporter.getreports("")]
         tiers.save_costly(tiers.find_costly((each.nodeid, each.duration) for each in reports))
