@@ -14,6 +14,8 @@ from pyboinc import ProcessPoolExecutor as ProcessPoolExecutor  # noqa: PLC0414 
 
 
 def __getattr__(name: str) -> Any:
+    if name == "__path__":  # with it, Python would import second copies of the submodules
+        raise AttributeError(name)
     return getattr(concurrent.futures, name)
 
 

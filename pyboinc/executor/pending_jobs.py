@@ -392,16 +392,23 @@ class PendingJobs:
         with_attachments = cache(lambda: replace(needs, reads=self._sent_with(sequence)))
         for position, call in list(job.calls.items()):
             error = output.exceptions.get(position)
-            is_plain = not (
-                position in output.reports or position in output.returned_files or error
-            )
+            has_news = position in output.reports or position in output.returned_files or error
+            is_plain = not (has_news or (needs.starts_program and not job.is_cached))
             if is_plain or (call.is_reused and job.is_cached and error):
                 continue
             key = self._key_of_review(sequence, position)
             verdict = self._reviews.get(key)
-            if not verdict and job.queue.must_resend(call, with_attachments(), output, position):
-                verdict = _RESENT
-            if verdict or output.report(position).looked_for or position in output.returned_files:
+            try:
+                if not verdict and job.queue.must_resend(
+                    call, with_attachments(), output, position
+                ):
+                    verdict = _RESENT
+            except SlaveError as loss:
+                self._reviews.set(key, _RESENT)  # by the next run, the hosts may have been mended
+                failed = JobOutput([None], {0: loss})
+                self._deliver_result(job.queue, job.calls.pop(position), failed, 0)
+                continue
+            if verdict or not error:
                 self._reviews.set(key, verdict or _KEPT)
             if verdict == _RESENT:
                 self._retry(job.queue, job.calls.pop(position))

@@ -258,13 +258,18 @@ class ReturnedFiles:
                     lost[relative_name(str(path), queue.working_directory)] = problem
                 continue
             self._record_creator(path, sequence)
-            if landing.is_append:
-                key = f"{self._directory.run_record.token[:8]} {sequence} {position} {name}"
+            key = f"{self._directory.run_record.token[:8]} {sequence} {position} {name}"
+            may_continue = file[0] in (APPENDED, BEGUN)
+            if may_continue and self._appends.is_still_start(key, path, landing.content):
+                pass  # what other calls have appended since must stay
+            elif landing.is_append or (may_continue and self._appends.has_logged(key)):
                 self._append(key, queue, landing, name, file[0] == BEGUN, is_new)
             else:
                 self._appends.forget(path)
                 is_scratch = name in derived.overwritten or name in needs.derived.overwritten
                 is_expected = needs.returns_any_file and is_scratch and self._was_returned(path)
+                if may_continue:
+                    self._appends.note_start(key, path)
                 self._write(sequence, queue, landing, sent, is_new, is_expected)
             sys.audit("pyboinc.returned", str(path))  # for the simulator, even if it is unchanged
             RETURNED_PATHS.add(str(path), sequence)
@@ -294,13 +299,13 @@ class ReturnedFiles:
         if is_new and not is_expected and str(path) not in RETURNED_PATHS:
             self._report(queue, name, self._keep(path), is_collision=False, verb="appended to")
 
-        headers = derived[0].headers | derived[1].headers
-        if name in headers or not is_begun:
-            header = headers.get(name, "").encode("latin-1")
-            header = restore_in_bytes(header, str(self._directory.path))
-            rows = file.content.removeprefix(header)
-        else:
-            header, rows = split_header(path, file.content)
+        known = (each.header_for(name) for each in derived)
+        text = next((header for header in known if header is not None), None)
+        header = restore_in_bytes((text or "").encode("latin-1"), str(self._directory.path))
+        rows = file.content.removeprefix(header)
+        # A host whose copy was given the header returns only rows.
+        if rows == file.content and not any(name in each.headers for each in derived):
+            header, rows = split_header(path, rows) if is_begun else (b"", rows)
         self._appends.append(key, path, rows, header)
         self._directory.writers.set(str(path), queue.name)
         if is_all_from_hosts:  # hashing it after each append would take quadratic time

@@ -22,6 +22,7 @@ import threading
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from enum import EnumType
+from pathlib import Path
 from types import CodeType, FunctionType, MemberDescriptorType, ModuleType, NoneType
 from typing import Any
 
@@ -42,8 +43,9 @@ from pyboinc.reuse.object_keys import (
     Dependencies,
     defining_module,
     is_importable,
+    is_users_module,
 )
-from pyboinc.slave.calls import SIGNED_BUDGET, by_value, random_generators
+from pyboinc.slave.calls import PLAIN_TYPES, SIGNED_BUDGET, by_value, random_generators
 from pyboinc.slave.calls.portable_paths import encode_path, encode_text
 
 _MAX_PATH_LENGTH = 1000
@@ -87,11 +89,31 @@ def pickle_with_variables(
         for name, item in dependencies.variables.items()
         if not is_copy_of_environment(item)
     }
+    variables |= _defaults_with_paths(dependencies.functions, job_directory)
     new_pickler = functools.partial(
         VariablePickler, dependencies=dependencies, job_directory=job_directory, named=named
     )
     data, unpicklable = pickle_what_is_possible(value, variables, new_pickler)
     return data, unpicklable | (dependencies.variables.keys() - variables.keys())
+
+
+def _defaults_with_paths(functions: Iterable[Any], job_directory: str) -> dict[VariableName, Any]:
+    """Return default arguments as variables, if a host's import would give them the user's paths.
+
+    Only plain ones qualify, because a function may compare any other default by its identity.
+    """
+    variables: dict[VariableName, Any] = {}
+    for function in functions:
+        module, name = function.__module__, function.__qualname__
+        if not is_users_module(module) or imported_attribute(module, name) is not function:
+            continue
+        for attribute in ("__defaults__", "__kwdefaults__"):
+            defaults = getattr(function, attribute) or ()
+            values = list(defaults.values() if isinstance(defaults, dict) else defaults)
+            are_plain = all(type(each) in PLAIN_TYPES or isinstance(each, Path) for each in values)
+            if are_plain and any(encode_users_path(each, job_directory) for each in values):
+                variables[module, f"{name}.{attribute}"] = defaults
+    return variables
 
 
 def pickle_what_is_possible(

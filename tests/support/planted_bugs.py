@@ -150,7 +150,7 @@ POOL_READS_UNSENT_FILES = """\
 import os
 from pyboinc import Executor
 def count(night):
-    name = os.path.join("nights", str(night) + ".txt")
+    name = os.path.join("nights", str(night) + "_secret.txt")
     return os.path.getsize(name) if os.path.exists(name) else 0
 if __name__ == "__main__":
     with Executor() as pool:
@@ -257,8 +257,8 @@ BUGS = {
     "pool misses a file": Bug(
         "baseline",
         "error",
-        {"app_master.py": POOL_READS_UNSENT_FILES, "nights/2.txt": "12345"},
-        ("Executor()", 'Executor(include=["nights"])'),
+        {"app_master.py": POOL_READS_UNSENT_FILES, "nights/2_secret.txt": "12345"},
+        ("Executor()", 'Executor(include=["nights/2_secret.txt"])'),
         "",
         "getsize",
     ),

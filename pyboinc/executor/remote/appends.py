@@ -16,6 +16,8 @@ from pyboinc.executor.inherited_files import list_open_files
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.os_support import disk
 
+_START = "start"
+
 
 class Appends:
     """*positions* is the log, which has the offset of each append by its key."""
@@ -41,13 +43,31 @@ class Appends:
                 disk.crash_point("append output", path)
                 _write(path, file.fileno(), missing)
 
+    def note_start(self, key: str, path: Path) -> None:
+        """Note that the append *key* has replaced the file, and so is now its beginning."""
+        self._positions.set(key, _START)
+        self._used_offsets[path].add(0)
+
+    def is_still_start(self, key: str, path: Path, content: bytes) -> bool:
+        """Whether an earlier run has begun the file with this append, which is still there."""
+        if self._positions.get(key) != _START or 0 in self._used_offsets[path]:
+            return False
+        if not path.is_file() or _start_of(path, len(content)) != content:
+            return False
+        self._used_offsets[path].add(0)
+        return True
+
+    def has_logged(self, key: str) -> bool:
+        """Whether an earlier run has delivered *key* as an append."""
+        return self._positions.get(key) not in ("", _START)
+
     def forget(self, path: Path) -> None:
         """Note that the file has been replaced, so that it has none of the logged appends."""
         self._first_new_offset[path] = 0
 
     def _part_to_write(self, key: str, path: Path, descriptor: int, content: bytes) -> bytes:
         logged = self._positions.get(key)
-        if not logged or (offset := int(logged)) in self._used_offsets[path]:
+        if logged in ("", _START) or (offset := int(logged)) in self._used_offsets[path]:
             return content
         if offset + len(content) > self._first_new_offset.get(path, offset + len(content)):
             return content
@@ -66,10 +86,14 @@ def split_header(path: Path, content: bytes) -> tuple[bytes, bytes]:
     """Split off the first line of a call's new file, unless the file *path* begins otherwise."""
     line, newline, rows = content.partition(b"\n")
     header = line + newline
+    has_header = rows and _start_of(path, len(header)) in (header, b"")
+    return (header, rows) if has_header else (b"", content)
+
+
+def _start_of(path: Path, size: int) -> bytes:
     with disk.wrap_os_errors("read", path), suppress(FileNotFoundError), open(path, "rb") as file:
-        if file.read(len(header)) not in (header, b""):
-            return b"", content
-    return (header, rows) if rows else (b"", content)
+        return file.read(size)
+    return b""
 
 
 def _write(path: Path, descriptor: int, content: bytes) -> None:

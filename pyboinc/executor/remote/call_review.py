@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 
-from pyboinc.errors import ConfigurationError, EncodeError
+from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
 from pyboinc.executor import trial_files
 from pyboinc.executor.archive_for_volunteers import Needs, VolunteerArchive
 from pyboinc.executor.function_for_volunteers import VolunteerCall
@@ -18,7 +18,9 @@ from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.remote.comparison import CallComparer
 from pyboinc.executor.remote.derived_outputs import extend
 from pyboinc.executor.remote.output_trials import OutputTrials, SandboxedCall
+from pyboinc.executor.remote.refusals import own_copy
 from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.slave.files_left import may_be_result
 
 _MAX_FRUITLESS_TRIALS = 3
 """No more calls of a function are tried once this many have shown nothing new."""
@@ -35,11 +37,15 @@ class CallReview:
     archive_for: Callable[[VolunteerCall], VolunteerArchive]
     show_note: Callable[[str], None]
     _fruitless_trials: int = field(default=0, init=False)
+    _loss: SlaveError | None = field(default=None, init=False)
 
     def must_resend(
         self, call: VolunteerCall, needs: Needs, output: JobOutput, position: int
     ) -> bool:
-        """Review the *call* at *position* in the *output* of a job that was sent with *needs*."""
+        """Review the *call* at *position* in the *output* of a job that was sent with *needs*.
+
+        Raise ``SlaveError`` if hosts do not write the files that the calls write here.
+        """
         function = self.comparer.function
         error = output.exceptions.get(position)
         written = [name for _, name, _ in output.returned_files.get(position, ())]
@@ -53,13 +59,17 @@ class CallReview:
         if granted := list(filter(self._may_be_asked_for, lacked)):
             call.add_paths(map(function.program.path_for, granted))
             return True
+        # A subprocess that lacks its program or its input often just writes nothing.
+        is_empty = not (written or error) and self._expects_files(needs)
+        if is_empty and self._loss:
+            raise own_copy(self._loss)
         if call.was_tried_here or self._fruitless_trials >= _MAX_FRUITLESS_TRIALS:
             return False
         # C code does not tell which file it has missed, but its library raises an OSError.
         is_about_a_file = type(error) in (FileNotFoundError, OSError)
         may_lack_file = any(map(self._may_be_sent, lacked)) or is_about_a_file
         has_unknown_file = needs.returns_any_file and bool(self._uncovered(needs, written))
-        if not (may_lack_file or has_unknown_file):
+        if not (may_lack_file or has_unknown_file or is_empty):
             return False
 
         # A call with unusual outputs may have unusual inputs too, which a subprocess misses unseen.
@@ -68,12 +78,17 @@ class CallReview:
         self.show_note(f"running a call of {function.name}() here too, to see which files it uses")
         try:
             with self.comparer.launcher.without_time_limit():
-                must_resend = self._try_here(call, may_lack_file, has_failed=error is not None)
+                must_resend = self._try_here(call, may_lack_file, error is not None, is_empty)
         except (ConfigurationError, EncodeError):  # the host's own result stands
             must_resend = False
         is_covered_now = has_unknown_file and not self._uncovered(needs, written)
         self._fruitless_trials += not (must_resend or is_covered_now)
         return must_resend
+
+    def _expects_files(self, needs: Needs) -> bool:
+        derived = self.comparer.function.derived_outputs
+        has_patterns = needs.returns_any_file and bool(derived.patterns)
+        return has_patterns and needs.starts_program and not derived.varying
 
     def _uncovered(self, needs: Needs, names: Collection[str]) -> list[str]:
         current = self.comparer.function.derived_outputs
@@ -93,7 +108,9 @@ class CallReview:
         inputs = self.comparer.function.derived_inputs
         return self._may_be_sent(name) and inputs.may_be_asked_for(name)
 
-    def _try_here(self, call: VolunteerCall, may_lack_file: bool, has_failed: bool) -> bool:
+    def _try_here(
+        self, call: VolunteerCall, may_lack_file: bool, has_failed: bool, is_empty: bool
+    ) -> bool:
         """Learn from a trial of *call*; return whether a host would do better with another job."""
         comparer = self.comparer
         archive = self.archive_for(call)
@@ -120,4 +137,16 @@ class CallReview:
         extend(inputs.patterns, inputs.patterns_for(supplied.names))
         self.outputs.learn_directories(local)
         self.outputs.learn(archive, list(SandboxedCall.all_of(trials.remote, [call])))
+        files = trials.remote.output.returned_files.get(0, ())
+        derived = function.derived_outputs
+        names = [
+            name for _, name, _ in files if derived.covers(name) and name not in derived.skipped
+        ]
+        if is_empty and not supplied.names and (name := next(filter(may_be_result, names), None)):
+            self._loss = SlaveError(
+                f"{function.name}() writes {function.program.display_name(name)} here, but has "
+                "written nothing on a host, which may lack a program that it starts; install that "
+                "on the hosts, or put it into your project and start it by a relative path"
+            )
+            raise own_copy(self._loss)
         return bool(supplied.names) or (has_failed and call.extra_paths != paths_before)

@@ -6,11 +6,12 @@ import os
 from collections.abc import Iterable, Iterator
 
 from pyboinc import system
+from pyboinc.credentials import redact
 from pyboinc.executor import trial_files
 from pyboinc.executor.archive_for_volunteers import VolunteerArchive
 from pyboinc.executor.host_reports import HostReports
 from pyboinc.executor.remote.comparison import TriedCalls
-from pyboinc.messages.formatting import printable_line, shorten_list
+from pyboinc.messages.formatting import excerpt_line, printable_line, shorten_list
 from pyboinc.slave.file_report import FileReport
 from pyboinc.slave.remedies import without_advice
 
@@ -27,9 +28,13 @@ def explain_problem(
     causes = [*_causes_in_files(archive, tried, reports), *others]
     lines = [str(problem), *(f"A possible cause: {cause}" for cause in causes)]
     if archive.needs.starts_program:
+        if printed := trials.remote.output.report(0).stderr.strip():
+            lines.append(
+                f"There, its stderr ends with: {excerpt_line(redact(printed.splitlines()[-1]))}"
+            )
         lines.append(
-            "It starts a program or copies the environment, which is not sent: name the variables "
-            "that it needs with --send-env"
+            "It starts a program or copies the environment, which is not sent: hosts need that "
+            "program installed, and get only the variables that you name with --send-env"
         )
     if not system.CAN_WATCH_FILES and trials.remote.output.exceptions:
         lines.append(

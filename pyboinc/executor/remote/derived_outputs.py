@@ -44,6 +44,12 @@ class DerivedOutputs:
     def is_appended(self, name: str) -> bool:
         return name in self.headers or any(covers(pattern, name) for pattern in self.appended)
 
+    def header_for(self, name: str) -> str | None:
+        """Return the header of the file *name*, or else of a file like it, if one is known."""
+        patterns = [pattern for pattern in self.patterns if covers(pattern, name)]
+        similar = (other for other in self.headers if any(covers(p, other) for p in patterns))
+        return self.headers.get(name if name in self.headers else next(similar, ""))
+
     def is_rewritten(self, name: str) -> bool:
         return any(covers(pattern, name) for pattern in self.rewritten)
 

@@ -61,7 +61,6 @@ class JobInputs:
         """Return a job that reports all that its calls do, and also begins with these *files*."""
         options = self._options(archive)._replace(
             skipped=(),
-            expects_files=True,
             headers={},
             reports=True,
             loggers=self.function.loggers,
@@ -75,7 +74,7 @@ class JobInputs:
         return JobOptions(
             returns_any_file=archive.needs.returns_any_file,
             skipped=derived.skipped or (),
-            expects_files=bool(derived.patterns or derived.headers),
+            starts_program=archive.needs.starts_program,
             headers=derived.headers,
         )
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from glob import escape
 from typing import NamedTuple
@@ -89,16 +89,21 @@ class OutputTrials:
         for calls, comparison in tried:
             _, local, remote = comparison.trials
             self.learn_directories(local)
-            sandboxed += SandboxedCall.all_of(remote, calls)
+            there = list(SandboxedCall.all_of(remote, calls))
+            sandboxed += there
             existing = trial_files.changed_existing(function, local)
             appended = {name for name, is_append in existing.items() if is_append}
             appended_by_call.append(appended)
-            rewritten_by_call.append(existing.keys() - appended)
+            # It matters only for the files that a host would take for appends.
+            whole = {
+                name for each in there for name in each.files if not each.files[name].is_append
+            }
+            rewritten_by_call.append(existing.keys() - appended - whole)
             if archive.needs.returns_any_file and (problem := self._describe_update(local)):
                 return problem
         extend(self._derived.appended, derive_patterns(appended_by_call))
         extend(self._derived.rewritten, derive_patterns(rewritten_by_call))
-        return self.learn(archive, sandboxed)
+        return self.learn(archive, sandboxed, set().union(*appended_by_call))
 
     def _describe_update(self, local: Trial) -> str | None:
         """Describe an input that a call updates, if that is all that the call leaves."""
@@ -111,8 +116,16 @@ class OutputTrials:
                 return describe_loss(function.name, function.program.display_name(name), _INPUT)
         return None
 
-    def learn(self, archive: VolunteerArchive, tried: Sequence[SandboxedCall]) -> str | None:
-        """Learn from the *tried* calls; describe a lost file that is a call's only result."""
+    def learn(
+        self,
+        archive: VolunteerArchive,
+        tried: Sequence[SandboxedCall],
+        continued: Collection[str] = (),
+    ) -> str | None:
+        """Learn from the *tried* calls; describe a lost file that is a call's only result.
+
+        On this computer, they have *continued* some existing files.
+        """
         derived = self._derived
         lost = {name: problem for each in tried for name, problem in each.report.left.items()}
         derives = archive.needs.returns_any_file
@@ -123,6 +136,8 @@ class OutputTrials:
         if derives:
             self._names_by_call += (each.files.keys() - lost.keys() for each in tried)
             extend(derived.patterns, derive_patterns(self._names_by_call))
+            alike = (p for p in derived.patterns for name in continued if covers(p, name))
+            extend(derived.appended, alike)
             lost |= self._find_varying(archive, tried) if self.comparer.jobs.has_quorum else {}
         derived.save(self.comparer.function.state_directory, self.comparer.function.version)
         return self._describe_loss(tried, lost) if derives else None
@@ -160,9 +175,15 @@ class OutputTrials:
         for name, (first, *others) in sorted(writers.items()):
             file = first.files.get(name)
             is_overwritten = name in first.report.overwritten
-            # If only one call is tried, any of its files may be common to all.
             may_continue = file is not None and file.kind != WRITTEN
-            if not (others or (len(tried) == 1 and (may_continue or is_overwritten))):
+            # If only one call is tried, any of its files may be common to all.  Otherwise, the
+            # first call's appends show whether files like its own have a header.
+            is_sample = first is tried[0] and (may_continue or (is_overwritten and len(tried) == 1))
+            if not (others or is_sample):
+                continue
+            if file and file.is_append and name in archive.names_sent([first.call]):
+                # It had the file, so nothing shows how it would begin one.
+                extend(self._derived.appended, [escape(name)])
                 continue
             if file is None:
                 skipped |= {name: ""} if others else {}
@@ -196,8 +217,9 @@ class OutputTrials:
         Return False if it neither appends to the file nor overwrites it.
         """
         alone = first.files[name]
-        added = _added_to(given, again.files.get(name), name in again.report.overwritten)
-        if added or alone.is_append:
+        is_rewritten = name in again.report.overwritten
+        added = _added_to(given, again.files.get(name), is_rewritten)
+        if added or (alone.is_append and not is_rewritten):
             self._derived.headers[name] = header_of(alone.content, added).decode("latin-1")
             return True
         content = again.files.get(name, Written(given, WRITTEN)).content

@@ -15,6 +15,7 @@ import builtins
 import io
 import os
 import shutil
+import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
 from functools import wraps
@@ -57,6 +58,7 @@ class TrialWrites:
         self._inodes: dict[str, int] = {}  # of the user's files that the trial has used
         self._busy_threads: set[int] = set()
         self._is_active = True
+        self._began_at = time.time_ns()
         self._open = builtins.open
         self._caches = os.path.join(os.path.expanduser("~"), ".")  # such as ~/.cache
 
@@ -139,7 +141,9 @@ class TrialWrites:
 
     def _note_inode(self, path: str) -> None:
         if path not in self._inodes and path not in self._originals and self._is_exposed(path):
-            self._inodes[path] = os.stat(path).st_ino
+            status = os.stat(path)
+            if status.st_mtime_ns <= self._began_at:  # otherwise, a subprocess has just written it
+                self._inodes[path] = status.st_ino
 
     def _has_lost_a_file(self) -> bool:
         return any(

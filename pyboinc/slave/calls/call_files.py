@@ -111,6 +111,9 @@ class CallFiles:
         """Deal with the files of a call that has raised."""
         raise NotImplementedError
 
+    def end_calls(self, index: int) -> None:
+        """Note that the call *index* was the last."""
+
     def names_left(self) -> list[str]:
         """Return the files that stay on the host, relative to the working directory."""
         raise NotImplementedError

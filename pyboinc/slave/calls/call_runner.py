@@ -144,6 +144,7 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
                 job.fraction_done((index + 1) / len(calls))
                 if watch.end_call() or output.must_end_job(job.max_output):
                     break  # the submitting program puts the remaining calls into new jobs
+    files.end_calls(index)
     value = output.finish()
     unsent.report()._replace(with_host_paths=files.names_with_host_paths()).write()
     report_files_left(files.names_left(), is_slave=False)

@@ -28,7 +28,7 @@ class HostPaths:
                 self._marks[spelling] = f"{_MARK_START}{levels}\0"
         # The spellings are in order of depth, so the longest matches first.
         directories = "|".join(map(re.escape, self._marks))
-        self._pattern = re.compile(rf"({directories})(?![\w-])([^\s\"']*)")
+        self._pattern = re.compile(rf"(?<![\w.-])({directories})(?![\w-])([^\s\"']*)")
 
     def mark(self, text: str) -> str:
         return self._pattern.sub(self._marked, text) if self._may_be_in(text) else text

@@ -22,8 +22,8 @@ class JobOptions(NamedTuple):
     only: Sequence[str] | None = None
     #: the names of files that stay on the host all the same
     skipped: Sequence[str] = ()
-    #: whether the tried calls have written files, so that each call is expected to
-    expects_files: bool = False
+    #: whether calls start programs, whose writes only a search after each call can attribute
+    starts_program: bool = False
     #: for each file that all calls append to, the text with which the host's copy begins
     headers: Mapping[str, str] = {}
     #: the executable ones among the files in the job's input

@@ -10,7 +10,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, Iterator, Mapping
+from typing import TYPE_CHECKING, Iterable, Iterator, Mapping
 
 from pyboinc.codec.output_files import check_names, problem_with_name
 from pyboinc.errors import RejectedResult, SlaveError
@@ -41,6 +41,9 @@ class AllWrittenFiles(CallFiles):
         self._working_directory = os.getcwd()
         self._stamps: dict[str, Stamp] = {}
         self._next_search_at = 0.0
+        self._has_unseen_writes = self._options.starts_program
+        self._has_deferred_call = False
+        self._early_streams: set[str] | None = None  # those that the first call has left
         self._left: dict[str, None] = {}
 
     def begin_calls(self) -> None:
@@ -63,9 +66,24 @@ class AllWrittenFiles(CallFiles):
         """Return them too, because they often tell what went wrong."""
         self._collect(index)
 
+    def end_calls(self, index: int) -> None:
+        """Return with the last call what was written unseen since the last search."""
+        if self._has_deferred_call:  # its files must not count for another
+            return
+        self._writes.begin_call()
+        changes = self._find_changes(searches=True)
+        taken = {self._program.path_of(name) for _, name, _ in self.by_call.get(index, ())}
+        fresh = {path: size for path, size in changes.items() if path not in taken}
+        left = changes.keys() & taken if self._take_all(index, fresh) else changes
+        self._left.update(dict.fromkeys(map(self._shown, left)))
+
     def _collect(self, index: int) -> bool:
+        fits = self._take_all(index, self._find_changes(self._must_search()))
+        self._has_deferred_call = not fits
+        return fits
+
+    def _take_all(self, index: int, changes: Mapping[str, int]) -> bool:
         """Take the files that can be returned; return False if they only fit into another job."""
-        changes = self._find_changes() if self._may_have_changes() else {}
         problems = {path: self._problem_with(path) for path in changes}
         sizes = {path: changes[path] for path in changes if problems[path] is None}
         if self.by_call and not self._has_room_for(len(sizes), sum(sizes.values())):
@@ -86,26 +104,38 @@ class AllWrittenFiles(CallFiles):
         self._left.update(dict.fromkeys(map(self._shown, left)))
         return True
 
-    def _may_have_changes(self) -> bool:
-        if self._options.expects_files or self._writes.opened or self._writes.streams:
+    def _must_search(self) -> bool:
+        """Whether to examine the whole tree, which would take too long after each short call."""
+        if self._early_streams is None or self._has_unseen_writes or self._options.is_trial:
+            return True
+        if any(map(os.path.isdir, self._writes.opened)):  # the call has renamed it
             return True
         # Hosts that must agree cannot decide this by the clock.
-        return self._options.only is not None or monotonic() >= self._next_search_at
+        return self._options.only is None and monotonic() >= self._next_search_at
 
-    def _find_changes(self) -> dict[str, int]:
+    def _find_changes(self, searches: bool) -> dict[str, int]:
         """Return the changed files, each with the number of bytes that would be returned."""
-        began_at = monotonic()
-        before = self._stamps
-        self._writes.found = self._stamps = dict(_stamps_below(self._program.root))
-        self._next_search_at = began_at + (monotonic() - began_at) / _SEARCH_SHARE
         writes = self._writes
+        if self._early_streams is None:
+            self._early_streams = set(writes.streams)
+        if searches:
+            began_at = monotonic()
+            before = self._stamps
+            writes.found = self._stamps = stamps = dict(_stamps_below(self._program.root))
+            self._next_search_at = began_at + (monotonic() - began_at) / _SEARCH_SHARE
+        else:
+            paths = sorted(writes.opened | self._early_streams)
+            before = {path: self._stamps.pop(path) for path in paths if path in self._stamps}
+            stamps = dict(_stamps_of(paths))
+            self._stamps.update(stamps)
         # Opening a file to append creates it, which the host's own copy may not show.
         touched = writes.overwritten | (writes.opened & writes.offsets.keys())
         changed = {
             path: stamp
-            for path, stamp in self._stamps.items()
+            for path, stamp in stamps.items()
             if stamp != before.get(path) or path in touched
         }
+        self._has_unseen_writes |= bool(changed.keys() - writes.opened - writes.streams)
         # A file that was opened earlier, as at the top of the script, grows by each call's part.
         kept_open = changed.keys() & before.keys() & (writes.streams - writes.opened - writes.begun)
         for path in kept_open if os.name == "nt" else find_open({path: path for path in kept_open}):
@@ -139,10 +169,7 @@ class AllWrittenFiles(CallFiles):
                 self.size -= len(content)
 
     def names_left(self) -> list[str]:
-        self._writes.begin_call()  # the last call's files are dealt with
-        unnoticed = map(self._shown, self._find_changes())
-        names = {**self._left, **dict.fromkeys(unnoticed)}
-        return [name for name in names if not is_hidden(name)]
+        return [name for name in self._left if not is_hidden(name)]
 
 
 def _problem_with_names(names: Iterator[str]) -> str | None:
@@ -156,9 +183,12 @@ def _problem_with_names(names: Iterator[str]) -> str | None:
 def _stamps_below(directory: str) -> Iterator[tuple[str, Stamp]]:
     with suppress(OSError):  # a subprocess has just removed it, or it is not readable
         for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):
-            if entry.is_dir(follow_symlinks=False):
-                yield from _stamps_below(entry.path) if entry.name != "__pycache__" else ()
-                continue
-            stamp = Stamp.of(entry.path)
-            if stamp and not is_idle_database_file(entry.name, stamp.size):
-                yield entry.path, stamp
+            is_directory = entry.is_dir(follow_symlinks=False)
+            yield from _stamps_below(entry.path) if is_directory else _stamps_of([entry.path])
+
+
+def _stamps_of(paths: Iterable[str]) -> Iterator[tuple[str, Stamp]]:
+    for path in paths:
+        stamp = None if f"{os.sep}__pycache__{os.sep}" in path else Stamp.of(path)
+        if stamp and not is_idle_database_file(path, stamp.size):
+            yield path, stamp

@@ -68,3 +68,14 @@ def test_trials_decide_what_two_calls_make_of_an_existing_file(tmp_path, kind, d
             landing.receive("a", b"h\n%d\n" % number, kind, sequence=number)
         RETURNED_PATHS.clear()
         assert (tmp_path / "a").read_text().split() == expected.split()
+
+
+@pytest.mark.parametrize("order", [(1, 2), (2, 1)])
+def test_cached_rows_are_not_repeated_once_a_trial_has_seen_the_file_continued(tmp_path, order):
+    for numbers, derived in [((1, 2), DerivedOutputs()), (order, DerivedOutputs(appended=["a"]))]:
+        landing = Landing(tmp_path)
+        landing.queue.derived_outputs = derived
+        for number in numbers:
+            landing.receive("a", b"h\n%d\n" % number, BEGUN, sequence=number)
+        RETURNED_PATHS.clear()
+        assert (tmp_path / "a").read_text().split() == ["h", "1", "2"]

@@ -336,3 +336,55 @@ def test_cached_results_do_not_make_the_next_job_seem_stalled(tmp_path):
     workdir = Workdir(tmp_path, {"fit.py": RESUMES})
     run(workdir, "fit.py", "0")
     assert "may never end" not in run(workdir, "fit.py", "0", "1.5").stderr
+
+
+APPENDS_BY_GROUP = """
+import itertools, os, sys, time
+from pyboinc import Pool
+
+def call(group, day):
+    time.sleep(2.1 * (group == "iron"))  # so that the second group is not tried
+    path = f"{group}.csv"
+    is_new = IS_NEW
+    with open(path, "a") as file:
+        file.write("day\\nunit\\n" * (is_new or not file.tell()) + f"{day}\\n")
+
+if __name__ == "__main__":
+    with Pool() as pool:
+        pool.starmap(call, itertools.product(["iron", "tin", "zinc"], sys.argv[1:]))
+"""
+
+
+@pytest.mark.parametrize("is_new", ["not os.path.exists(path)", "False"], ids=["exists", "tell"])
+def test_file_of_each_group_gets_one_header_in_two_runs(tmp_path, is_new):
+    workdir = Workdir(tmp_path, {"fit.py": APPENDS_BY_GROUP.replace("IS_NEW", is_new)})
+    run(workdir, "fit.py", "mon")
+    run(workdir, "fit.py", "tue")
+    tables = [path.read_text().split() for path in tmp_path.glob("*.csv")]
+    assert tables == [["day", "unit", "mon", "tue"]] * 3
+
+
+@pytest.mark.linux
+def test_call_whose_subprocess_has_missed_its_input_is_sent_again(tmp_path):
+    body = "os.system(f'cp train.{argument} {argument}.out; sleep {2.1 * (argument == \"de\")}')"
+    workdir = script(tmp_path, body, arguments="['de', 'en', 'it']")
+    for language in ("de", "en", "it"):
+        (workdir / f"train.{language}").write_text(language)
+    run(workdir, "fit.py")
+    assert (workdir / "en.out").read_text() == "en"
+
+
+def test_calls_fail_if_only_hosts_write_nothing(tmp_path):
+    body = """is_host = not os.path.exists(".pyboinc") and "-try-" not in os.getcwd()
+    os.system(f"{'missing-tool' if is_host else 'touch'} {argument}.out")"""
+    workdir = script(tmp_path, body)
+    for _ in ("first run", "not reused"):
+        assert "here, but has written nothing on a host" in run(workdir, "fit.py", code=1).stderr
+
+
+def test_default_argument_may_be_an_absolute_path(tmp_path):
+    workdir = script(tmp_path, "return Path(path).read_text()", arguments="[0]")
+    source = workdir / "fit.py"
+    source.write_text(source.read_text().replace("(argument)", f"(_, path='{tmp_path}/a.txt')"))
+    (workdir / "a.txt").write_text("found")
+    assert run(workdir, "fit.py").stdout == "['found']\n"

@@ -54,6 +54,7 @@ def try_out(tmp_path, monkeypatch):
         "Path('part').write_text('new'); os.replace('part', 'small.txt')",
         "os.makedirs('a/b'); Path('a/b/new.txt').touch()",
         "open('deck', 'a').close(); subprocess.run(['test', '-f', 'deck'], check=True)",
+        "os.system('touch -t 209901010000 a'); shutil.copyfile('a', 'b'); os.system('rm a')",
     ],
 )
 def test_files_are_as_they_were(try_out, statement):

@@ -45,7 +45,7 @@ class Host:
             path_of=lambda name: os.path.normpath(self.directory / name),
         )
         self.writes = FileWrites(str(root), lambda path: looks_first, program.leftovers, False)
-        attachments = JobOptions(expects_files=True, **options).as_attachments()
+        attachments = JobOptions(**options).as_attachments()
         self.files = collector(program, self.writes, attachments | limit_attachments(1000))
         self.files.begin_calls()
 
@@ -136,6 +136,19 @@ def test_undeclared_file_that_cannot_return_fails_only_a_call_without_a_result(
 
     with pytest.raises(SlaveError, match=f"returns None, and its file {name} .*{reason}"):
         host.call(1, {name: content}, result=None)
+
+
+def test_unseen_file_of_a_later_short_call_returns_with_the_last_call(tmp_path):
+    host = Host(tmp_path, AllWrittenFiles, only=["*.txt"])
+    host.call(0, {})
+    (host.directory / "by_c_code.txt").write_bytes(b"x")
+    host.call(1, {"a.txt": b"y"})
+    host.call(2, {})
+    host.files.end_calls(2)
+    assert host.files.by_call == {
+        1: [(WRITTEN, "a.txt", b"y")],
+        2: [(WRITTEN, "by_c_code.txt", b"x")],
+    }
 
 
 def test_scratch_file_stays_behind_without_failing_its_call(tmp_path):
