@@ -13,10 +13,13 @@ from pyboinc.executor.archive_for_volunteers import PreparedJob, VolunteerArchiv
 from pyboinc.executor.function_for_volunteers import FunctionForVolunteers, VolunteerCall
 from pyboinc.executor.output_directories import OutputDirectories
 from pyboinc.executor.remote.output_settings import declared_outputs
+from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.calls.call_files import directory_attachments, limit_attachments
 from pyboinc.slave.calls.call_runner import FILE_PREFIX
 from pyboinc.slave.calls.job_options import JobOptions
 from pyboinc.slave.calls.overrun_watch import overrun_attachments
+
+_MAX_HEADERS = 100
 
 
 @dataclass
@@ -44,7 +47,7 @@ class JobInputs:
     ) -> PreparedJob:
         """Return a job that stops early once it has run for *seconds*."""
         derived = self.function.derived_outputs
-        options = self._options(archive)
+        options = self._options(archive)._replace(headers=self._headers_for(calls))
         if self.has_quorum and options.returns_any_file:
             stable = [pattern for pattern in derived.patterns if pattern not in derived.varying]
             options = options._replace(only=stable)
@@ -61,7 +64,6 @@ class JobInputs:
         """Return a job that reports all that its calls do, and also begins with these *files*."""
         options = self._options(archive)._replace(
             skipped=(),
-            headers={},
             reports=True,
             loggers=self.function.loggers,
             is_trial=True,
@@ -75,8 +77,17 @@ class JobInputs:
             returns_any_file=archive.needs.returns_any_file,
             skipped=derived.skipped or (),
             starts_program=archive.needs.starts_program,
-            headers=derived.headers,
         )
+
+    def _headers_for(self, calls: Sequence[VolunteerCall]) -> dict[str, str]:
+        """Add the returned files that are like one with a header, or *calls* would miss them."""
+        derived = self.function.derived_outputs
+        if not any(derived.headers.values()):
+            return derived.headers
+        paths = RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls))
+        names = map(self.function.program.name_of, filter(os.path.isfile, paths[-_MAX_HEADERS:]))
+        similar = {name: header for name in names if (header := derived.header_for(name))}
+        return similar | derived.headers
 
     def _prepare(
         self,

@@ -339,11 +339,11 @@ def test_cached_results_do_not_make_the_next_job_seem_stalled(tmp_path):
 
 
 APPENDS_BY_GROUP = """
-import itertools, os, sys, time
+import os, sys, time
 from pyboinc import Pool
 
 def call(group, day):
-    time.sleep(2.1 * (group == "iron"))  # so that the second group is not tried
+    time.sleep(2.1 * (group == "iron" and day == "mon"))  # so that the second group is not tried
     path = f"{group}.csv"
     is_new = IS_NEW
     with open(path, "a") as file:
@@ -351,17 +351,19 @@ def call(group, day):
 
 if __name__ == "__main__":
     with Pool() as pool:
-        pool.starmap(call, itertools.product(["iron", "tin", "zinc"], sys.argv[1:]))
+        for day in sys.argv[1:]:
+            pool.starmap(call, [(group, day) for group in ("iron", "tin", "zinc")])
 """
 
 
 @pytest.mark.parametrize("is_new", ["not os.path.exists(path)", "False"], ids=["exists", "tell"])
-def test_file_of_each_group_gets_one_header_in_two_runs(tmp_path, is_new):
+def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_new):
     workdir = Workdir(tmp_path, {"fit.py": APPENDS_BY_GROUP.replace("IS_NEW", is_new)})
-    run(workdir, "fit.py", "mon")
-    run(workdir, "fit.py", "tue")
+    for _ in ("computed", "cached"):
+        assert "here too" not in run(workdir, "fit.py", "mon", "tue").stderr
+    run(workdir, "fit.py", "wed")
     tables = [path.read_text().split() for path in tmp_path.glob("*.csv")]
-    assert tables == [["day", "unit", "mon", "tue"]] * 3
+    assert tables == [["day", "unit", "mon", "tue", "wed"]] * 3
 
 
 @pytest.mark.linux
