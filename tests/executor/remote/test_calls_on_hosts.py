@@ -390,3 +390,18 @@ def test_default_argument_may_be_an_absolute_path(tmp_path):
     source.write_text(source.read_text().replace("(argument)", f"(_, path='{tmp_path}/a.txt')"))
     (workdir / "a.txt").write_text("found")
     assert run(workdir, "fit.py").stdout == "['found']\n"
+
+
+def test_inputs_that_are_too_large_for_each_host_go_only_to_the_calls_that_miss_them(tmp_path):
+    body = """__import__("time").sleep(2.1 * (argument == 0))  # so that one call is not tried
+    return Path(f"{argument}.in").read_text()"""
+    workdir = script(tmp_path, body)
+    source = workdir / "fit.py"
+    limit = "from pyboinc.executor.remote import input_trials as t; t.MAX_BYTES_FOR_EACH_HOST = 2"
+    source.write_text(source.read_text().replace("    with Exec", f"    {limit}\n    with Exec"))
+    for number in range(4):
+        (workdir / f"{number}.in").write_text(str(number))
+    ran = run(workdir, "fit.py")
+    assert ran.stdout == "['0', '1', '2']\n"
+    assert "what it reads of [0-9]*.in" in ran.stderr
+    assert "here too" not in ran.stderr
