@@ -68,16 +68,24 @@ def add_derived_inputs(
 def _widened_where_unobserved(
     archive: VolunteerArchive, tried: Sequence[TriedCalls], patterns: Sequence[str]
 ) -> list[str]:
-    """Let numbers be any text where a host could not report a miss: ``chrX`` follows ``chr22``."""
+    """Widen the *patterns* where a host could not report a miss.
+
+    A number may then be any text, since ``chrX`` follows ``chr22``.  So may a suffix in which the
+    tried calls differ, as in ``train.de`` and ``train.en``.
+    """
     unobserved = {
         name
         for calls, comparison in tried[1:]
         for name in trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
     }
-    return [
+    of_first = trial_files.data_files_read(archive.function, tried[0].comparison.trials.local, 0)
+    first_stems = {posixpath.splitext(name)[0] for name in of_first - unobserved}
+    stems = {posixpath.splitext(name)[0] for name in unobserved - of_first} & first_stems
+    widened = [
         with_any_words(pattern) if any(covers(pattern, name) for name in unobserved) else pattern
         for pattern in patterns
     ]
+    return [*widened, *(f"{glob.escape(stem)}.*" for stem in sorted(stems) if patterns)]
 
 
 def _is_file_of(function: FunctionForVolunteers) -> Callable[[str], bool]:

@@ -367,13 +367,17 @@ def test_file_of_each_group_gets_one_header_in_all_rounds_and_runs(tmp_path, is_
 
 
 @pytest.mark.linux
-def test_call_whose_subprocess_has_missed_its_input_is_sent_again(tmp_path):
-    body = "os.system(f'cp train.{argument} {argument}.out; sleep {2.1 * (argument == \"de\")}')"
-    workdir = script(tmp_path, body, arguments="['de', 'en', 'it']")
-    for language in ("de", "en", "it"):
-        (workdir / f"train.{language}").write_text(language)
-    run(workdir, "fit.py")
-    assert (workdir / "en.out").read_text() == "en"
+@pytest.mark.parametrize(("other", "is_foreseen"), [("train.en", True), ("odd.en", False)])
+def test_subprocess_of_an_untried_call_gets_its_input(tmp_path, other, is_foreseen):
+    body = """__import__("time").sleep(2.1 * (argument == "train.de"))
+    os.system(f"cp data/{argument} {argument[-2:]}.out")"""
+    names = ["train.de", other, "train.it"]
+    workdir = script(tmp_path, body, arguments=names)
+    (workdir / "data").mkdir()
+    for name in names:
+        (workdir / "data" / name).write_text(name)
+    assert ("here too" not in run(workdir, "fit.py").stderr) is is_foreseen
+    assert (workdir / "en.out").read_text() == other
 
 
 def test_calls_fail_if_only_hosts_write_nothing(tmp_path):
