@@ -30,7 +30,9 @@ class DerivedOutputs:
     varying: list[str] = field(default_factory=list)
     """Those of the *patterns* whose files differ from run to run, so that no quorum would agree."""
     headers: dict[str, str] = field(default_factory=dict)
-    """The files that all calls append to, each with what the first call writes before its rows."""
+    """The files that calls append to, each with what the first call writes before its rows."""
+    common: list[str] = field(default_factory=list)
+    """Those of them that several tried calls have shared, and that each host creates in advance."""
     overwritten: list[str] = field(default_factory=list)
     """The files that every call overwrites."""
     skipped: list[str] = field(default_factory=list)

@@ -82,12 +82,13 @@ class JobInputs:
     def _headers_for(self, calls: Sequence[VolunteerCall]) -> dict[str, str]:
         """Add the returned files that are like one with a header, or *calls* would miss them."""
         derived = self.function.derived_outputs
+        common = {name: derived.headers[name] for name in derived.common}
         if not any(derived.headers.values()):
-            return derived.headers
+            return common
         paths = RETURNED_PATHS.latest_of_first(max(call.returned_before for call in calls))
         names = map(self.function.program.name_of, filter(os.path.isfile, paths[-_MAX_HEADERS:]))
         similar = {name: header for name in names if (header := derived.header_for(name))}
-        return similar | derived.headers
+        return similar | common
 
     def _prepare(
         self,

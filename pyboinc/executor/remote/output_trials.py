@@ -203,6 +203,8 @@ class OutputTrials:
                     is_clear = self._classify(name, writers[name][0], again, given[name])
                     if not is_clear and len(writers[name]) > 1:
                         skipped[name] = _UPDATED
+                    elif name in self._derived.headers and len(writers[name]) > 1:
+                        extend(self._derived.common, [name])
         for name in self._derived.overwritten:
             sizes = [len(each.files[name].content) for each in tried if name in each.files]
             if len(sizes) > 1 and sizes[0] > MAX_COMMON_BYTES:

@@ -409,3 +409,11 @@ def test_inputs_that_are_too_large_for_each_host_go_only_to_the_calls_that_miss_
     assert ran.stdout == "['0', '1', '2']\n"
     assert "what it reads of [0-9]*.in" in ran.stderr
     assert "here too" not in ran.stderr
+
+
+def test_call_that_appends_in_a_new_directory_does_not_find_it_there_already(tmp_path):
+    body = """os.mkdir(str(argument))
+    with open(f"{argument}/trace.txt", "a") as file:
+        file.write("row")"""
+    run(script(tmp_path, body), "fit.py")
+    assert [path.read_text() for path in tmp_path.glob("?/trace.txt")] == ["row"] * 3
