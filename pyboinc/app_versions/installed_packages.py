@@ -261,7 +261,8 @@ def _read_distribution(name: str, distribution: Distribution) -> InstalledPackag
             files |= SourceTree.read(module).files
         if sample := _sample_if_compiled(files, distribution):
             package.files |= files
-            package.tags, package.sample = [], sample
+            package.tags = []
+            package.sample = sample
         return package
 
     is_edited = False

@@ -404,7 +404,7 @@ class PendingJobs:
                 ):
                     verdict = _RESENT
             except SlaveError as loss:
-                self._reviews.set(key, _RESENT)  # by the next run, the hosts may have been mended
+                self._reviews.set(key, _RESENT)  # by the next run, the hosts may have been fixed
                 failed = JobOutput([None], {0: loss})
                 self._deliver_result(job.queue, job.calls.pop(position), failed, 0)
                 continue

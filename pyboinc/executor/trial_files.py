@@ -314,7 +314,7 @@ def returned_by_host(function: FunctionForVolunteers, output: JobOutput) -> Dige
 
 
 def replaced_unsent(archive: VolunteerArchive, call: VolunteerCall, trials: TrialPair) -> set[str]:
-    """Return the user's files that *call* may continue here, but has begun anew in the sandbox."""
+    """Return the user's files that *call* may continue here, but has recreated in the sandbox."""
     function = archive.function
     paths = filter(os.path.isfile, returned_by_host(function, trials.remote.output))
     names = set(map(function.program.name_of, paths))

@@ -104,7 +104,8 @@ def _defaults_with_paths(functions: Iterable[Any], job_directory: str) -> dict[V
     """
     variables: dict[VariableName, Any] = {}
     for function in functions:
-        module, name = function.__module__, function.__qualname__
+        module = function.__module__
+        name = function.__qualname__
         if not is_users_module(module) or imported_attribute(module, name) is not function:
             continue
         for attribute in ("__defaults__", "__kwdefaults__"):

@@ -26,7 +26,7 @@ class DerivedOutputs:
     appended: list[str] = field(default_factory=list)
     """Patterns for the existing files to which the tried calls have appended on this computer."""
     rewritten: list[str] = field(default_factory=list)
-    """Patterns for those that they have begun anew, which a host without them cannot notice."""
+    """Patterns for those that they have overwritten, which a host without them cannot notice."""
     varying: list[str] = field(default_factory=list)
     """Those of the *patterns* whose files differ from run to run, so that no quorum would agree."""
     headers: dict[str, str] = field(default_factory=dict)

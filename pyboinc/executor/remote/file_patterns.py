@@ -119,7 +119,8 @@ def _merged_part(text: str, other: str) -> str:
     """Return a pattern for two names, which keeps the words that both begin and end with."""
     if _any_numbers(text) == _any_numbers(other):
         return _any_numbers(text)
-    words, other_words = _WORD_PATTERN.findall(text), _WORD_PATTERN.findall(other)
+    words = _WORD_PATTERN.findall(text)
+    other_words = _WORD_PATTERN.findall(other)
     start = [*_common_start(words, other_words)]
     rests = words[len(start) :], other_words[len(start) :]
     end = [*_common_start(*map(reversed, rests))]

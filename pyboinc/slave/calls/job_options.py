@@ -1,6 +1,6 @@
 """Defines what the submitting program tells a job about its calls' files and messages.
 
-The options travel in the job's input, not in its signed archive, so the program can change them
+The options are sent in the job's input, not in its signed archive, so the program can change them
 without a new signature.  They only say what a job is to return.  The program checks all of that
 again when it arrives.
 """

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import logging
 from collections import deque
-from contextlib import suppress
 from typing import Any, Callable, Mapping, Sequence
 
 from .call_report import MAX_REPORT_BYTES, shorten_text
@@ -109,5 +108,7 @@ class _Handler(logging.Handler):
         self._add = add
 
     def emit(self, record: logging.LogRecord) -> None:
-        with suppress(Exception):  # as with any handler, a bad format must not fail the call
+        try:
             self._add(self._logger, record)
+        except Exception:  # noqa: BLE001  # as in any handler, a bad format is printed, not raised
+            self.handleError(record)
