@@ -51,6 +51,7 @@ from pyboinc.parsing.spelling import find_misspelt, suggest_name
 __all__ = [
     "FILE_NAME",
     "FlagSharing",
+    "PoolSize",
     "Settings",
     "as_argv",
     "asks_for_help",
@@ -64,6 +65,7 @@ __all__ = [
 ]
 
 _DEFAULT_ORIGIN = "default"
+_POOL_SIZE_ORIGIN = "the pool's size"
 
 _PREFIX = "PYBOINC_"
 
@@ -87,6 +89,13 @@ _INTERNAL_PREFIXES = (
     "PYBOINC_TEST_",
     "PYBOINC_SOAK_",
 )
+
+
+class PoolSize(int):
+    """A value for ``workers`` that is the size of a pool, as in ``Pool(4)``.
+
+    It says how much of this computer a script may use, but does not ask for jobs to run here.
+    """
 
 
 class SettingDescription(NamedTuple):
@@ -160,6 +169,8 @@ class Settings:
     notes: tuple[str, ...]
     #: Whether colours may be used: NO_COLOR is unset and TERM is not "dumb".
     color: bool
+    #: Whether ``workers`` was given other than as a pool's size.
+    asks_for_workers: bool
     _runs_in_ci: bool
     _origins: Mapping[str, str]
 
@@ -202,6 +213,11 @@ class Settings:
     def with_values(self, values: Mapping[str, Any], origin: str) -> Settings:
         """Return a copy with the already parsed *values*, which come from *origin*."""
         return replace(self, **values, _origins={**self._origins, **dict.fromkeys(values, origin)})
+
+    @property
+    def has_pool_size(self) -> bool:
+        """Whether the value of ``workers`` is a :class:`PoolSize`."""
+        return self.origin("workers") == _POOL_SIZE_ORIGIN
 
     @property
     def is_served(self) -> bool:
@@ -264,10 +280,12 @@ def load(
             origins[name] = given.origin
     values["backend"], origins["backend"] = _choose_backend(values, origins)
     check_probabilities(values["fault"], values["failure_rate"])
+    origins_of_workers = {source["workers"].origin for source in sources if "workers" in source}
     return Settings(
         **values,
         notes=(*notes_on_flags, *_notes_on_variables(environ), *notes_on_files),
         color=not environ.get("NO_COLOR") and environ.get("TERM") != "dumb",
+        asks_for_workers=bool(origins_of_workers - {_POOL_SIZE_ORIGIN}),
         _runs_in_ci=environ.get("CI", "").lower() not in ("", "0", "false"),
         _origins=origins,
     )
@@ -297,10 +315,14 @@ def _settings_from_arguments(arguments: Mapping[str, object]) -> dict[str, Given
         if name not in BY_NAME:
             raise ConfigurationError(f"there is no setting {name!r}; {suggest_name(name, BY_NAME)}")
     return {
-        name: GivenValue(value, "argument", f"argument {name}")
-        for name, value in arguments.items()
-        if value is not None
+        name: _given_argument(name, value) for name, value in arguments.items() if value is not None
     }
+
+
+def _given_argument(name: str, value: object) -> GivenValue:
+    if isinstance(value, PoolSize):
+        return GivenValue(int(value), _POOL_SIZE_ORIGIN, _POOL_SIZE_ORIGIN)
+    return GivenValue(value, "argument", f"argument {name}")
 
 
 def _unknown_variables(environ: Mapping[str, str]) -> list[str]:

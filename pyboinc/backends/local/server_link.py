@@ -155,6 +155,8 @@ class ServerLink:
     def _join_shared_server(self) -> bool:
         settings = self._settings
         explicit = [name for name in SERVER_SETTINGS if settings.origin(name) != "default"]
+        if settings.has_pool_size:
+            explicit.remove("workers")  # the script has not asked for anything of the server
         introduction = Introduction(
             os.getpid(),
             copies.inode_of(self._directory.state),

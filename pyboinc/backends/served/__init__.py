@@ -9,6 +9,7 @@ emulator's, extended with a web server and a BOINC scheduler.  Either flag selec
 
 from __future__ import annotations
 
+from dataclasses import replace
 from importlib.util import find_spec
 
 from pyboinc.backends.local import LocalBackend
@@ -20,6 +21,7 @@ from pyboinc.messages.log import say
 from pyboinc.server.serve.attaching import AddressAnnouncer, ManagedClients, ProjectAccess
 from pyboinc.server.serve.client_supervisor import cores_of_each
 from pyboinc.server.serve.options import ServedOptions
+from pyboinc.worker.local_gpus import device_for
 
 
 class ServedBackend(LocalBackend):
@@ -34,7 +36,24 @@ class ServedBackend(LocalBackend):
         """The project's URLs and account keys, once the server has sent them."""
 
     def options(self) -> ServedOptions:
-        return ServedOptions.extend(super().options(), self._settings)
+        options = ServedOptions.extend(super().options(), self._settings)
+        # Workers would take every job before a client has started.
+        if options.clients and not self._settings.asks_for_workers and not self._unmet_need():
+            return replace(options, workers=0)
+        return options
+
+    def _unmet_need(self) -> str:
+        """Name what the jobs need and this master's own clients lack; empty if there is nothing."""
+        clients = self._settings.boinc_clients
+        record = self._directory.record  # a resumed batch remembers its limits
+        limits = self._settings.limits.replace(**(record.limits if record else {}))
+        if limits.quorum > clients:
+            return f"{limits.quorum} hosts for its quorum"
+        if limits.cores > cores_of_each(clients):
+            return f"{limits.cores} cores"
+        if limits.gpus and not device_for(limits):
+            return "a GPU"
+        return ""
 
     def start(self) -> None:
         """Let the emulated hosts start working, and get BOINC clients attached."""
@@ -49,13 +68,17 @@ class ServedBackend(LocalBackend):
             self._clients.attach(self.access, bool(self.options().workers))
 
     def _mention_workers(self) -> None:
-        """Warn that the clients may get no job, since a pool's size counts as ``--workers``."""
+        """Warn that the clients may get no job, since workers are quicker to take them."""
         settings = self._settings
         is_first_start = settings.boinc_clients and not self._clients.are_running
         if is_first_start and self.options().workers and not settings.quiet:
+            if settings.asks_for_workers:
+                ending = "to use clients alone, leave out the setting workers"
+            else:
+                ending = f"the clients alone cannot give a job {self._unmet_need()}"
             say(
                 "pyboinc: workers on this computer take jobs too, and sooner than BOINC's clients; "
-                "to use clients alone, give no number of workers, as in Pool()"
+                f"{ending}"
             )
 
     def wait(self, timeout: float) -> None:
