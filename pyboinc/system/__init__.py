@@ -10,6 +10,7 @@ Other packages ask for a capability, never for the name of the system::
 * ``process_table.py``: other processes, their memory and their threads.
 * ``lifetimes.py``: ends processes when their parent dies.
 * ``storage.py``: durable writes, and facts about file systems.
+* ``short_paths.py``: paths that are short enough for a Unix socket.
 * ``inotify.py`` and ``overlays.py``: Linux's file events and overlay file systems.
 * ``task.py``: the processes of a BOINC task on a host (``posix_task.py``, ``windows_task.py``).
 

@@ -16,7 +16,7 @@ import socket
 from contextlib import suppress
 
 from pyboinc.errors import BackendError
-from pyboinc.filesystem.short_paths import MAX_SOCKET_PATH_BYTES, new_short_paths
+from pyboinc.system.short_paths import MAX_SOCKET_PATH_BYTES, new_short_paths
 from pyboinc.worker.framing import Receiver
 from pyboinc.worker.processes import close_all
 from pyboinc.worker.server_pipes import ServerHandle, open_pipes

@@ -13,8 +13,7 @@ import pytest
 from mac import IMITATION, MacWorkdir
 
 from pyboinc.errors import BackendError
-from pyboinc.filesystem import short_paths
-from pyboinc.system import process_table, storage
+from pyboinc.system import process_table, short_paths, storage
 from pyboinc.worker import copy_socket, processes
 
 DIFFERENCES = """

@@ -34,9 +34,9 @@ from starter import Process
 
 from pyboinc import codec, system
 from pyboinc.filesystem import disk
-from pyboinc.filesystem.short_paths import MAX_SOCKET_PATH_BYTES, ShortPath
 from pyboinc.server.scheduler.catalogue import Catalogue
 from pyboinc.server.serve.options import ServedOptions
+from pyboinc.system.short_paths import MAX_SOCKET_PATH_BYTES, ShortPath
 from pyboinc.worker import processes
 
 if TYPE_CHECKING:

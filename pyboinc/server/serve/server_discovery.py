@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 
 from pyboinc.errors import DirectoryBusy
 from pyboinc.filesystem import disk
-from pyboinc.filesystem.short_paths import MAX_SOCKET_PATH_BYTES, ShortPath
 from pyboinc.jobdir import locks
 from pyboinc.jobdir.paths import JobPaths
+from pyboinc.system.short_paths import MAX_SOCKET_PATH_BYTES, ShortPath
 from pyboinc.worker.channel import Channel
 
 SERVER_SETTINGS = (
