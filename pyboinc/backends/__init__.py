@@ -27,6 +27,7 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from pyboinc.backends.attempts import WITHDRAWN, Attempt
+from pyboinc.backends.hosts import Hosts
 from pyboinc.backends.jobs import Failure, Job, failure_from_bytes, failure_to_bytes
 from pyboinc.backends.measurements import BatchMeasurements
 from pyboinc.backends.waiting import WaitReason
@@ -39,6 +40,7 @@ __all__ = [
     "Backend",
     "Counts",
     "Failure",
+    "Hosts",
     "Job",
     "WaitReason",
     "failure_from_bytes",
@@ -248,6 +250,10 @@ class Backend(Protocol):
         """Stop working and release all resources; the batch can be resumed later."""
 
     # Optional steps in a run.
+
+    def describe_hosts(self) -> Hosts:
+        """Say whose computers run the jobs; called often, also before :meth:`begin_batch`."""
+        return Hosts()
 
     def check_settings(self) -> None:
         """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""

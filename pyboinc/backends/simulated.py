@@ -19,6 +19,7 @@ from typing import Any
 
 from pyboinc import errors
 from pyboinc.backends import Attempt, Backend, Counts
+from pyboinc.backends.hosts import SIMULATED, Hosts
 from pyboinc.config import Settings
 from pyboinc.errors import BackendError, ConfigurationError
 from pyboinc.jobdir import JobDirectory
@@ -45,6 +46,9 @@ class SimulatedBackend(Backend):
         self._channel = _connect()
         self._call("directory", str(self._directory.path), self._max_output)
         return self._channel
+
+    def describe_hosts(self) -> Hosts:
+        return SIMULATED
 
     def begin_batch(self, token: str) -> str:
         return str(self._call("batch", token))

@@ -152,6 +152,7 @@ class Settings:
     include: tuple[str, ...]
     outputs: tuple[str, ...]
     send_env: tuple[str, ...]
+    public_hosts: bool
     allow_credentials: tuple[str, ...]
     reuse: str
     fresh: bool

@@ -56,6 +56,7 @@ class SettingKeywords(LimitKeywords, total=False):
     include: Iterable[PurePath | str] | PurePath | None
     outputs: Iterable[PurePath | str] | PurePath | None
     send_env: Iterable[str] | None
+    public_hosts: bool | str | None
     allow_credentials: Iterable[PurePath | str] | PurePath | None
     reuse: str | None
     fresh: bool | str | None

@@ -331,6 +331,11 @@ SETTINGS: tuple[Setting, ...] = (
         multiple=True,
         default_text="those that the function reads by name",
     ),
+    _switch(
+        "public_hosts",
+        "treat your own or a lab's computers like volunteers, who get no file on a guess",
+        yields_to_program=True,
+    ),
     Setting(
         "allow_credentials",
         readers.file_names,

@@ -15,6 +15,7 @@ import os
 from collections.abc import Callable
 
 from pyboinc.backends import Job
+from pyboinc.backends.hosts import THIS_COMPUTER, Hosts
 from pyboinc.config import Settings
 from pyboinc.config.limits import estimate_fpops
 from pyboinc.config.table import physical_memory
@@ -103,7 +104,8 @@ class CallTime:
 class JobSizes:
     """Chooses the sizes and limits of jobs for remote computers.
 
-    *count_cores* returns the total number of cores of those computers, or 0 if it is unknown.
+    *hosts* describes those, and *count_cores* returns their total number of cores, or 0 if that is
+    unknown.  Neither is called before the first job is sized, when the backend is open.
     """
 
     max_wait = math.inf
@@ -123,15 +125,22 @@ class JobSizes:
     _CORES_IF_UNKNOWN = 32
     _MIN_CORES_IF_OPEN = 8  # where more hosts may be about to attach
 
-    def __init__(self, settings: Settings, count_cores: Callable[[], int] = lambda: 0) -> None:
+    def __init__(
+        self,
+        settings: Settings,
+        hosts: Callable[[], Hosts],
+        count_cores: Callable[[], int] = lambda: 0,
+    ) -> None:
+        self._hosts = hosts
         self._settings = settings
         self._count_cores = count_cores
-        # Whether calls are timed to estimate a job's `fpops`.  A simulation must not depend on
-        # measured times.
-        self._estimates_work = settings.backend != "simulated"
         # The jobs of the current round so far, and how many calls the last of them has left.
         self._jobs_in_round = 0
         self._calls_left = 0
+
+    def _estimates_work(self) -> bool:
+        """Whether calls are timed to estimate a job's ``fpops``."""
+        return not self._hosts().are_simulated
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         """Whether another job may be created while *pending_jobs* jobs are unfinished."""
@@ -139,7 +148,7 @@ class JobSizes:
 
     def needs_timing(self, waiting: int) -> bool:
         """Whether this many *waiting* calls justify timing some locally before creating jobs."""
-        return self._estimates_work and waiting >= self._MIN_CALLS_FOR_TIMING
+        return self._estimates_work() and waiting >= self._MIN_CALLS_FOR_TIMING
 
     def calls_in_job(self, call_time: CallTime, waiting: int, pending_jobs: int) -> int:
         """Return how many of the *waiting* calls go into the next job.
@@ -149,13 +158,13 @@ class JobSizes:
         of a few seconds takes all: 120 calls of one second make jobs of 30, 30, 15, 15, 8, 8, 7
         and 7 for two cores.
         """
-        if self._settings.backend == "simulated":
+        hosts = self._hosts()
+        if hosts.are_simulated:
             # The last call gets a job of its own.  Checkpoints are disabled in a job with several
             # calls, so the simulator could not test them otherwise.
             jobs_left = max(1, JOBS_OF_A_POOL - 1 - pending_jobs)
             return min(max(1, math.ceil((waiting - 1) / jobs_left)), _MAX_CALLS)
-        is_lab = self._settings.backend == "lab"
-        target = self._LAB_JOB_SECONDS if is_lab else self._VOLUNTEER_JOB_SECONDS
+        target = self._LAB_JOB_SECONDS if hosts.are_managed else self._VOLUNTEER_JOB_SECONDS
         longest = self._settings.delay_bound / self._JOBS_PER_DEADLINE
         most = call_time.calls_within(min(target, longest))
         if call_time.seconds is None or call_time.seconds < self._MIN_CALL_SECONDS:
@@ -174,7 +183,7 @@ class JobSizes:
         settings = self._settings
         cores = self._count_cores() or self._CORES_IF_UNKNOWN
         has_only_own_clients = settings.boinc_clients and settings.serve is None
-        are_all_known = settings.backend == "lab" or has_only_own_clients
+        are_all_known = self._hosts().are_managed or has_only_own_clients
         return cores if are_all_known else max(cores, self._MIN_CORES_IF_OPEN)
 
     def limits(self, call_time: CallTime, call_count: int) -> dict[str, float]:
@@ -184,13 +193,13 @@ class JobSizes:
         """
         if self._settings.origin("fpops") != "default":
             return {"fpops": call_count * self._settings.fpops} if call_count > 1 else {}
-        if call_time.seconds is None or not self._estimates_work:
+        if call_time.seconds is None or not self._estimates_work():
             return {}
         return {"fpops": estimate_fpops(call_count * call_time.seconds, self._settings.delay_bound)}
 
 
 class LocalJobSizes(JobSizes):
-    """The sizes and limits of jobs for *workers* processes on this computer."""
+    """The sizes and limits of jobs on this computer; *workers* overrides that setting."""
 
     max_wait = 0.1
 
@@ -201,10 +210,13 @@ class LocalJobSizes(JobSizes):
     _OVERRUN_SECONDS = 2 * _JOB_SECONDS
     _MAX_ERRORS = 2  # a local failure is likely to recur, so give up early
 
-    def __init__(self, settings: Settings, workers: int) -> None:
-        super().__init__(settings)
-        self._workers = workers
-        self._estimates_work = False
+    def __init__(self, settings: Settings, workers: int | None = None) -> None:
+        super().__init__(settings, lambda: THIS_COMPUTER)
+        cores = workers or settings.workers or os.cpu_count() or 1
+        self._workers = max(1, cores // settings.cores)
+
+    def _estimates_work(self) -> bool:
+        return False
 
     def has_room(self, call_time: CallTime, pending_jobs: int) -> bool:
         """Allow a few jobs per worker, but only one until *call_time* is reliable."""
@@ -244,13 +256,3 @@ class LocalJobSizes(JobSizes):
             defaults["max_errors"] = self._MAX_ERRORS
         unset = {name: defaults[name] for name in defaults if settings.origin(name) == "default"}
         return unset or super().limits(call_time, call_count)
-
-
-def choose_job_sizes(
-    settings: Settings, workers: int | None = None, count_cores: Callable[[], int] = lambda: 0
-) -> JobSizes:
-    """Return the policy for the backend in *settings*; *workers* overrides that setting."""
-    if settings.backend != "local" or settings.is_served:
-        return JobSizes(settings, count_cores)
-    cores = workers or settings.workers or os.cpu_count() or 1
-    return LocalJobSizes(settings, max(1, cores // settings.cores))

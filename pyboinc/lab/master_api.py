@@ -273,9 +273,10 @@ class MasterApi:
         return _stream(pack(updates), chunks)
 
     async def _describe_hosts(self) -> dict[str, Any]:
-        """Return the cores and the GPUs of each computer, with the time of its last contact."""
+        """Return whether jobs go on to a project, and each computer's cores, GPUs and contact."""
         hosts = await self._batches.list_hosts()
         return {
+            "forwards": self._batches.has_real_project,
             "hosts": {host.name: (host.cpus, host.last_rpc) for host in hosts},
             "gpu_hosts": {host.name: (host.gpus, host.last_rpc) for host in hosts if host.gpus},
         }

@@ -23,6 +23,7 @@ from __future__ import annotations
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 from traceback import format_exception_only
@@ -31,7 +32,7 @@ from typing import Any, Protocol
 from pyboinc import config
 from pyboinc.archive import large_files
 from pyboinc.archive.credential_guard import CredentialGuard
-from pyboinc.backends import Backend
+from pyboinc.backends import Backend, Hosts
 from pyboinc.backends.finding import find_backend
 from pyboinc.errors import ConfigurationError, Interrupted
 from pyboinc.filesystem.disk import crash_point
@@ -140,11 +141,20 @@ class MasterBatch:
         assert self._backend is not None, "the batch is not open"
         return self._backend
 
+    def hosts(self) -> Hosts:
+        """Describe the hosts of the open batch, as the user wants them to be treated."""
+        hosts = self.backend.describe_hosts()
+        return replace(hosts, are_private=False) if self.settings.public_hosts else hosts
+
+    def is_emulated(self) -> bool:
+        """Whether only the emulator's workers run jobs.  The batch need not be open."""
+        if self.settings.backend != "local" or self.settings.is_served:
+            return False
+        return not locks.has_shared_server(self.directory.paths)
+
     def sends_jobs(self) -> bool:
-        """Whether jobs may run on other computers."""
-        if self.settings.backend != "local":
-            return self.settings.backend != "simulated"
-        return self.settings.is_served or locks.has_shared_server(self.directory.paths)
+        """Whether jobs may run on other computers.  The batch need not be open."""
+        return not self.is_emulated() and self.settings.backend != "simulated"
 
     # Beginning and ending a phase.
 

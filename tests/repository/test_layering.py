@@ -115,6 +115,12 @@ def test_masters_and_pools_import_no_particular_backend() -> None:
     assert violations == []
 
 
+def test_pools_compare_no_backends_name() -> None:
+    """They ask the backend about its hosts, so that a third party's is treated rightly too."""
+    pools = [each for each in MODULES if each.name.startswith(POOLS)]
+    assert [each.name for each in pools if "settings.backend" in each.path.read_text("utf-8")] == []
+
+
 def test_pools_are_above_every_layer_of_the_core() -> None:
     lowest = max(layer for package, layer in LAYERS.items() if package.startswith(POOLS))
     assert [module.name for module in CORE if LAYERS[package_of(module.name)] <= lowest] == []

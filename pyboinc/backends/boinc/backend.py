@@ -44,6 +44,7 @@ from pyboinc.backends.boinc.project import PYBOINC_SUBFOLDERS, find_project
 from pyboinc.backends.boinc.quorum_check import check_batch_quorum, check_quorum
 from pyboinc.backends.boinc.watch import BatchWatcher
 from pyboinc.backends.causes import FirstErrors
+from pyboinc.backends.hosts import VOLUNTEERS, Hosts
 from pyboinc.backends.measurements import BatchMeasurements
 from pyboinc.config import Settings
 from pyboinc.config.limits import Limits
@@ -154,6 +155,9 @@ class BoincBackend(Backend):
             batch_table.find_app_id(self._database, self._project.app)
             batch_table.find_owner_id(self._database, self._settings.batch_user)
             self._needs.require(ListedFiles(), self._settings.limits)
+
+    def describe_hosts(self) -> Hosts:
+        return VOLUNTEERS
 
     def begin_batch(self, token: str) -> str:
         if not self._is_master:

@@ -30,6 +30,7 @@ from pyboinc.app_versions.wheels import UNKNOWN_PACKAGE, packages_of
 from pyboinc.archive.job_kind import JobKind
 from pyboinc.backends import Attempt, Backend, Counts, WaitReason, waiting
 from pyboinc.backends.attempts import is_any_in_progress
+from pyboinc.backends.hosts import FORWARDING_LAB, LAB, Hosts
 from pyboinc.backends.lab.api_client import (
     LabApiClient,
     LabUnreachable,
@@ -111,6 +112,7 @@ class LabBackend(Backend):
         self._max_backups = settings.given(["max_backups"]).get("max_backups")
         self._inbox = FileReceiver(directory)
         self._session: _BeginReply | None = None
+        self._hosts: Hosts | None = None
         self._allowed_credentials = settings.allow_credentials
         # None unless the lab can provide the packages that a program needs.
         self._packages: PackageSender | None = None
@@ -130,6 +132,15 @@ class LabBackend(Backend):
     def check_settings(self) -> None:
         load_user_rules(self._directory.path)  # raises if app_types.py is broken
         self._client.request("/", {"protocol": PROTOCOL})
+
+    def describe_hosts(self) -> Hosts:
+        if self._hosts is None:
+            client = self._client
+            # For a new batch, fail instead of retrying: the lab's address may be wrong.
+            has_begun = self._directory.batch_number
+            request = client.request_with_retries if has_begun else client.request
+            self._hosts = hosts_of_lab(request("/", {"protocol": PROTOCOL}).fields)
+        return self._hosts
 
     def begin_batch(self, token: str) -> str:
         return str(self._in_session(partial(self._ensure_session, token))["batch"])
@@ -548,6 +559,13 @@ class FileReceiver:
         fields, outputs = unpack(question)
         first_size = fields["sizes"][0]
         return self._validator.same(outputs[:first_size], outputs[first_size:])
+
+
+def hosts_of_lab(greeting: Mapping[str, Any]) -> Hosts:
+    """Return the hosts of a lab, given its reply to a *greeting*."""
+    # A lab of an earlier release does not say whether it forwards, but only one that does has
+    # advice on installing app versions at a project.
+    return FORWARDING_LAB if greeting.get("forwards", "after_adding" in greeting) else LAB
 
 
 def _check_not_expired(fields: Any) -> Any:

@@ -20,6 +20,7 @@ from dataclasses import replace
 from socket import socket
 
 from pyboinc.backends import Counts, WaitReason
+from pyboinc.backends.hosts import OWN_COMPUTERS, THIS_COMPUTER, Hosts
 from pyboinc.backends.local.server_link import Message, ServerLink
 from pyboinc.config import Settings
 from pyboinc.filesystem import disk
@@ -173,6 +174,10 @@ class LocalBackend(DatabaseBackend):
 
     def left_at_clients(self) -> int:
         return 0 if self._has_any_server() else len(self._sequences_at_clients())
+
+    def describe_hosts(self) -> Hosts:
+        is_open = self._settings.serve or self._settings.public_url or self._has_shared_server()
+        return OWN_COMPUTERS if is_open else THIS_COMPUTER
 
     def platforms(self) -> tuple[list[str], bool]:
         """Return the platforms that have an app version, and whether one job may run on several.

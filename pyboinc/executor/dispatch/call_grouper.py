@@ -13,7 +13,7 @@ from pyboinc.errors import ConfigurationError, EncodeError, PyboincError
 from pyboinc.executor.dispatch.call_queue import CallQueue, VolunteerCallQueue
 from pyboinc.executor.dispatch.inbox import Submission
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
-from pyboinc.executor.job_sizes import JobSizes, LocalJobSizes, choose_job_sizes
+from pyboinc.executor.job_sizes import JobSizes, LocalJobSizes
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.recording.unwatched_files import FolderListing
 from pyboinc.executor.program_calls import PoolCall
@@ -21,7 +21,6 @@ from pyboinc.executor.remote.archive_builder import ArchiveBuilder
 from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
 from pyboinc.executor.remote.refusals import own_copy
 from pyboinc.executor.remote.trials.launcher import TrialLauncher
-from pyboinc.jobdir import locks
 
 _ACTIVE_HOST_SECONDS = 3_600.0
 """A host counts as available if it has contacted the project within this time."""
@@ -63,9 +62,10 @@ class CallGrouper:
 
     def _choose_sizes(self, workers: int | None = None) -> JobSizes:
         """Return the policy for job sizes.  Under ``pyboinc serve``, jobs count as remote."""
-        if locks.has_shared_server(self._batch.directory.paths):
-            return JobSizes(self._batch.settings, self._count_cores)
-        return choose_job_sizes(self._batch.settings, workers, self._count_cores)
+        batch = self._batch
+        if batch.is_emulated():
+            return LocalJobSizes(batch.settings, workers)
+        return JobSizes(batch.settings, batch.hosts, self._count_cores)
 
     def _count_cores(self) -> int:
         """Return how many jobs the backend's hosts can run at once, or 0 if that is unknown."""
@@ -134,7 +134,7 @@ class CallGrouper:
             function, batch.settings, max_output, batch.unpack, batch.stop_if_requested
         )
         builder = ArchiveBuilder(
-            function, batch.settings, batch.calls, launcher, batch.directory.writers
+            function, batch.settings, batch.hosts(), batch.calls, launcher, batch.directory.writers
         )
         return VolunteerCallQueue(builder, batch.jobs.earlier, batch.show_note_once)
 

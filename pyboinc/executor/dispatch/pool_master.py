@@ -160,7 +160,7 @@ class PoolMaster:
         """Submit jobs for new calls; return False once no job is left and no call arrives."""
         batch = self.batch
         while True:
-            if batch.settings.backend == "simulated":
+            if batch.hosts().are_simulated:
                 self._inbox.wait_for_pause(_SUBMIT_PAUSE_SECONDS, cpu_is_activity=True)
             jobs_before = batch.calls.position
             self._record_jobs()

@@ -24,6 +24,7 @@ from pathlib import Path
 
 from pyboinc.analysis.job_files import ArchiveTooLarge
 from pyboinc.archive.bundle import Bundle
+from pyboinc.backends import Hosts
 from pyboinc.config import Settings
 from pyboinc.errors import ConfigurationError
 from pyboinc.executor.cache.stored_jobs import StoredArchive
@@ -89,16 +90,18 @@ class ArchiveBuilder:
         self,
         function: FunctionForVolunteers,
         settings: Settings,
+        hosts: Hosts,
         store: CallRegistrar,
         launcher: TrialLauncher,
         writers: TextLog,
     ) -> None:
         self.function = function
         self.settings = settings
+        self.hosts = hosts
         self.store = store
         self.call_time = CallTime()
         self.reports = reports = HostReports(function, writers)
-        self._jobs = jobs = JobInputs(function, settings, store.guard, launcher.max_output)
+        self._jobs = jobs = JobInputs(function, settings, hosts, store.guard, launcher.max_output)
         self._included = included = IncludeMatches(function, settings)
         self._outputs = declared_outputs(settings, function.program.job_directory)
         self.updates = ArchiveUpdates(function, settings, included, reports, jobs.written_by_trials)
@@ -108,14 +111,6 @@ class ArchiveBuilder:
         self.output_trials = OutputTrials(self.comparer)
         self._has_told_of_initializer = False
         self._has_told_of_named_files = False
-
-    @property
-    def _is_for_lab(self) -> bool:
-        return self.settings.backend == "lab"
-
-    @property
-    def _destination(self) -> str:
-        return "the lab's computers" if self._is_for_lab else "volunteers' computers"
 
     def build(
         self,
@@ -139,7 +134,7 @@ class ArchiveBuilder:
                 raise self._refusal(explanation) from error
             # The user's compiled modules rule out hosts of other platforms, so they are sent only
             # if the calls fail without them.  Only a lab chooses hosts accordingly.
-            if not (self._is_for_lab and self._change_contents(error)):
+            if not (self.hosts.are_managed and self._change_contents(error)):
                 raise
         return self.build(shared_values, first_call, other_calls, inherited)
 
@@ -180,7 +175,7 @@ class ArchiveBuilder:
         archive = self._generalise(archive, tried, shared_values)
         # A simulation's hosts are like this computer, and its later runs skip the sandbox.
         imported = list(first.trials.remote.imported_variables)
-        if imported and self.settings.backend != "simulated":
+        if imported and not self.hosts.are_simulated:
             needs = replace(archive.needs, imported_variables=imported)
             archive = self._repack(archive, needs, shared_values)
 
@@ -238,7 +233,7 @@ class ArchiveBuilder:
         """Try the other calls that there is time for; if files are used, at least the last one."""
         local = first.comparison.trials.local
         calls = []
-        if self.settings.backend != "simulated":  # a simulation must not depend on real time
+        if not self.hosts.are_simulated:  # a simulation must not depend on real time
             calls = _sample(other_calls, int(SAMPLE_SECONDS / max(local.seconds, 0.01)))
         is_only_for_files = not calls
         if is_only_for_files and (self._outputs or trial_files.uses_files(self.function, local)):
@@ -268,7 +263,7 @@ class ArchiveBuilder:
         """Derive patterns from the *tried* calls; return an archive with all calls' inputs."""
         if problem := self.output_trials.learn_from(archive, tried):
             raise self._refusal(problem)
-        needs, problem = add_derived_inputs(archive, tried, self.comparer.is_for_strangers)
+        needs, problem = add_derived_inputs(archive, tried, not self.hosts.are_private)
         if problem:
             raise self._refusal(problem)
         if (
@@ -306,7 +301,7 @@ class ArchiveBuilder:
         unobserved = trial_files.unobserved_inputs(archive, first_call, first.trials.local)
         for calls, comparison in tried[1:]:  # what both calls read is a common input
             unobserved -= trial_files.unobserved_inputs(archive, calls[0], comparison.trials.local)
-        if unobserved and self.settings.backend != "simulated":
+        if unobserved and not self.hosts.are_simulated:
             notes += self.reports.of_unobserved_reads(digest, archive.needs, unobserved)
         paths = function.named_directories.untranslated_paths(archive.needs.named_variables)
         if paths and archive.needs.starts_program:
@@ -350,7 +345,7 @@ class ArchiveBuilder:
         return Path(self.function.state_directory, "parts", f"replaced-{bundle.digest}")
 
     def _refusal(self, problem: str) -> ConfigurationError:
-        return ConfigurationError(f"nothing was sent to {self._destination}: {problem}")
+        return ConfigurationError(f"nothing was sent to {self.hosts.destination}: {problem}")
 
     def reload(self, stored: StoredArchive) -> VolunteerArchive | None:
         """Return the archive of an earlier run, unless it is out of date."""
@@ -361,7 +356,7 @@ class ArchiveBuilder:
         if (needs.imported_variables is not None) != bool(self.settings.gpus):
             return None
         inputs = self.function.derived_inputs
-        if needs.input_patterns and self.comparer.is_for_strangers:
+        if needs.input_patterns and not self.hosts.are_private:
             return None
         extend(inputs.patterns, needs.input_patterns)
         has_changed = first_change(needs.reads, self.function.program.job_directory, {})
@@ -384,7 +379,7 @@ class ArchiveBuilder:
         # here too, or the comparison with the current pickles would fail.
         self.function.definitions.add_package_settings(stored.manifest["package_settings"])
         if self.function.program.compiled_modules.keys() & stored.manifest["modules"].keys():
-            if not self._is_for_lab:
+            if not self.hosts.are_managed:
                 return None
             self.function.program.add_compiled_modules()
         self.store.guard.check(find_credentials(self.function, needs))
@@ -520,7 +515,7 @@ class ArchiveBuilder:
         return sorted(map(self.function.program.recorded_name, filter(may_be_data, paths)))
 
     def _included_files(self, needs: Needs) -> list[str]:
-        late = self.function.find_late_files(needs.paths) if self._is_for_lab else []
+        late = self.function.find_late_files(needs.paths) if self.hosts.are_managed else []
         return [
             *self._included.search_without_cache(),
             *map(self.function.program.recorded_name, map(str, late)),
@@ -544,7 +539,7 @@ class ArchiveBuilder:
         self.store.classes.add_installed(self.function.definitions.classes())
         needs = replace(needs, reads=current, included_files=included, named_variables=variables)
         self.store.guard.check(find_credentials(self.function, needs))
-        bundle = pack_bundle(self.function, needs, shared_values, self._destination)
+        bundle = pack_bundle(self.function, needs, shared_values, self.hosts.destination)
         return VolunteerArchive(self.function, revision, needs, bundle, checked_at=moment)
 
     def _notes(self, trials: TrialPair) -> Iterator[str]:

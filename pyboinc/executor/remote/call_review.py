@@ -104,7 +104,7 @@ class CallReview:
     def _may_be_sent(self, name: str) -> bool:
         """Strangers get no file on a guess, except for one that a stranger has returned."""
         path = self.comparer.function.program.path_for(name)
-        return not self.comparer.is_for_strangers or path in RETURNED_PATHS
+        return self.comparer.hosts.are_private or path in RETURNED_PATHS
 
     def _may_be_asked_for(self, name: str) -> bool:
         inputs = self.comparer.function.derived_inputs
@@ -128,7 +128,7 @@ class CallReview:
         if (
             problem
             or trials.remote.output.exceptions
-            or (comparer.is_for_strangers and supplied.listed)
+            or (not comparer.hosts.are_private and supplied.listed)
         ):
             call.extra_paths = paths_before
             if not trials.remote.output.exceptions:

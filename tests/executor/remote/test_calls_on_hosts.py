@@ -173,7 +173,7 @@ def test_run_stops_before_the_first_job_if_the_only_result_cannot_come_home(tmp_
     workdir = script(tmp_path, body, "max_output='2MB'")
     (workdir / "a.txt").write_text("input")
     stderr = run(workdir, "fit.py", code=2).stderr
-    assert f"nothing was sent to volunteers' computers: call() returns None, and {cause}" in stderr
+    assert f"nothing was sent to your computers: call() returns None, and {cause}" in stderr
     assert (workdir / "a.txt").read_text() == "input"
 
 

@@ -11,28 +11,34 @@ from masters import Workdir
 from served_pools import run
 
 from pyboinc import config
+from pyboinc.backends.hosts import OWN_COMPUTERS, SIMULATED, VOLUNTEERS
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.packing.job_inputs import overrun_seconds
 from pyboinc.slave.calls.overrun_watch import OverrunWatch, overrun_attachments
 
 
 def limit_for(
-    directory: Path, calls: int, seconds: float | None, chunk: object = None, **settings: Any
+    directory: Path,
+    calls: int,
+    seconds: float | None,
+    chunk: object = None,
+    hosts=VOLUNTEERS,
+    **settings: Any,
 ) -> float | None:
     """Return the limit of a job of this many *calls*, which are estimated at *seconds* each."""
-    loaded = config.load(directory, arguments={"backend": "boinc", **settings})
-    return overrun_seconds(loaded, [PoolCall((), b"", chunk=chunk)] * calls, seconds)
+    loaded = config.load(directory, arguments=settings)
+    return overrun_seconds(loaded, hosts, [PoolCall((), b"", chunk=chunk)] * calls, seconds)
 
 
 def test_limit_is_a_multiple_of_the_plan_and_worth_a_new_job(tmp_path: Path) -> None:
     assert limit_for(tmp_path, 300, 1.0) == 1200
     assert limit_for(tmp_path, 2000, 1e-5) == 60
-    assert limit_for(tmp_path, 2000, 1e-5, backend="local", serve="127.0.0.1:0") == 10
+    assert limit_for(tmp_path, 2000, 1e-5, hosts=OWN_COMPUTERS) == 10
 
 
 def test_some_jobs_must_run_all_their_calls(tmp_path: Path) -> None:
     assert limit_for(tmp_path, 300, 1.0, quorum=2) is None
-    assert limit_for(tmp_path, 300, 1.0, backend="simulated") is None
+    assert limit_for(tmp_path, 300, 1.0, hosts=SIMULATED) is None
     assert limit_for(tmp_path, 300, 1.0, chunk=object()) is None
     assert limit_for(tmp_path, 300, None) is None
     assert limit_for(tmp_path, 1, 1.0) is None

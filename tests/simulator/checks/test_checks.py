@@ -33,6 +33,7 @@ from quick_simulations import quick_simulations
 from variants import sweep_only, sweep_only_except
 
 from pyboinc import config
+from pyboinc.backends.hosts import SIMULATED
 from pyboinc.executor.job_sizes import JobSizes
 
 
@@ -178,7 +179,7 @@ if __name__ == "__main__":
 
 
 def test_simulated_pool_groups_calls_regardless_of_their_run_time(tmp_path: Path) -> None:
-    sizes = JobSizes(config.load(tmp_path, arguments={"backend": "simulated"}, environ={}))
+    sizes = JobSizes(config.load(tmp_path, environ={}), lambda: SIMULATED)
     unknown_time: Any = None
     assert sizes.calls_in_job(unknown_time, waiting=4, pending_jobs=0) == 1
     assert sizes.calls_in_job(unknown_time, waiting=20_000, pending_jobs=0) >= 100

@@ -21,7 +21,8 @@ from boinc_project.world import World
 from cli_apps import run_cli
 
 from pyboinc import config
-from pyboinc.executor.job_sizes import CallTime, JobSizes, choose_job_sizes
+from pyboinc.backends.hosts import LAB, VOLUNTEERS
+from pyboinc.executor.job_sizes import CallTime, JobSizes, LocalJobSizes
 
 # Calls that are timed as quicker than _MIN_CALL_SECONDS are packed into jobs as large as allowed.
 # The program raises that threshold, so that its calls count as quick even on a busy machine.
@@ -80,7 +81,7 @@ def call_time(job_seconds: dict[int, float]) -> CallTime:
 
 def test_job_size_targets_minutes_of_work_within_limits(tmp_path: Path) -> None:
     def sizes(**settings: object) -> JobSizes:
-        return choose_job_sizes(config.load(tmp_path, arguments={"backend": "boinc", **settings}))
+        return JobSizes(config.load(tmp_path, arguments=settings), lambda: VOLUNTEERS)
 
     default_sizes = sizes()
     assert default_sizes.needs_timing(100) and not default_sizes.needs_timing(99)
@@ -107,7 +108,7 @@ def test_job_size_targets_minutes_of_work_within_limits(tmp_path: Path) -> None:
 def test_a_short_round_makes_one_job_for_each_core(
     tmp_path: Path, seconds: float, jobs: list[int]
 ) -> None:
-    sizes = JobSizes(config.load(tmp_path, arguments={"backend": "lab"}), count_cores=lambda: 6)
+    sizes = JobSizes(config.load(tmp_path), lambda: LAB, count_cores=lambda: 6)
     made: list[int] = []
     while waiting := 10 - sum(made):
         made.append(sizes.calls_in_job(call_time({2: 2 * seconds}), waiting, len(made)))
@@ -115,7 +116,7 @@ def test_a_short_round_makes_one_job_for_each_core(
 
 
 def test_last_idle_core_does_not_get_the_rest_of_a_round(tmp_path: Path) -> None:
-    sizes = JobSizes(config.load(tmp_path, arguments={"backend": "lab"}), count_cores=lambda: 32)
+    sizes = JobSizes(config.load(tmp_path), lambda: LAB, count_cores=lambda: 32)
     assert sizes.calls_in_job(call_time({2: 2.0}), waiting=6, pending_jobs=31) == 1
 
 
@@ -126,9 +127,7 @@ def test_call_time_excludes_per_job_startup(tmp_path: Path) -> None:
     # Noise has made the larger job faster, so the estimate is the lowest that is allowed.
     assert call_time({1: 2.0, 5: 1.9}).seconds == pytest.approx(1e-5)
     assert call_time({1: 0.0, 2: 2.0}).seconds == 1.0
-    local_sizes = choose_job_sizes(
-        config.load(tmp_path, arguments={"backend": "local", "workers": 2})
-    )
+    local_sizes = LocalJobSizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
     assert [
         local_sizes.calls_in_job(call_time(times), 1000, 0)
         for times in ({2: 4.0}, {1: 2.0}, {1: 60.0})
@@ -137,9 +136,7 @@ def test_call_time_excludes_per_job_startup(tmp_path: Path) -> None:
 
 def test_local_jobs_group_short_calls_and_spread_long_ones(tmp_path: Path) -> None:
     """Each job has some milliseconds of overhead, but grouping must not leave a worker idle."""
-    local_sizes = choose_job_sizes(
-        config.load(tmp_path, arguments={"backend": "local", "workers": 2})
-    )
+    local_sizes = LocalJobSizes(config.load(tmp_path, arguments={"backend": "local", "workers": 2}))
     assert [
         local_sizes.calls_in_job(call_time({40: 0.001}), waiting, pending_jobs)
         for waiting, pending_jobs in ((40, 0), (20, 1), (2, 0))

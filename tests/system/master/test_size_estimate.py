@@ -21,6 +21,7 @@ from boinc_project.world import World
 
 from pyboinc import config
 from pyboinc.backends import Attempt
+from pyboinc.backends.hosts import LAB, VOLUNTEERS, Hosts
 from pyboinc.config.limits import Limits, estimate_fpops
 from pyboinc.errors import BackendError
 from pyboinc.executor.job_sizes import CallTime, JobSizes
@@ -127,9 +128,9 @@ def test_small_estimate_does_not_shorten_a_jobs_time() -> None:
     assert bound == Limits().workunit()["rsc_fpops_bound"]
 
 
-def calls_per_job(path: Path, backend: str, calls: int, seconds: float, cores: int) -> list[int]:
+def calls_per_job(path: Path, hosts: Hosts, calls: int, seconds: float, cores: int) -> list[int]:
     """Group *calls* calls of *seconds* each for hosts with *cores*; return each job's count."""
-    sizes = JobSizes(config.load(path, arguments={"backend": backend}, environ={}), lambda: cores)
+    sizes = JobSizes(config.load(path, environ={}), lambda: hosts, lambda: cores)
     call_time = CallTime()
     call_time.record(2, 2 * seconds)
     jobs: list[int] = []
@@ -138,10 +139,10 @@ def calls_per_job(path: Path, backend: str, calls: int, seconds: float, cores: i
     return jobs
 
 
-@pytest.mark.parametrize("backend", ["boinc", "lab"])
+@pytest.mark.parametrize("hosts", [VOLUNTEERS, LAB])
 @pytest.mark.parametrize("cores", [0, 10, 500])
-def test_few_calls_get_a_job_each(tmp_path: Path, backend: str, cores: int) -> None:
-    assert calls_per_job(tmp_path, backend, 10, 2.0, cores) == [1] * 10
+def test_few_calls_get_a_job_each(tmp_path: Path, hosts: Hosts, cores: int) -> None:
+    assert calls_per_job(tmp_path, hosts, 10, 2.0, cores) == [1] * 10
 
 
 @pytest.mark.parametrize(
@@ -154,15 +155,15 @@ def test_few_calls_get_a_job_each(tmp_path: Path, backend: str, cores: int) -> N
     ],
 )
 def test_each_round_of_jobs_takes_half_of_the_calls(tmp_path, calls, seconds, cores, jobs):
-    assert calls_per_job(tmp_path, "lab", calls, seconds, cores) == jobs
+    assert calls_per_job(tmp_path, LAB, calls, seconds, cores) == jobs
 
 
 def test_jobs_leave_room_for_hosts_that_may_yet_attach(tmp_path):
-    assert max(calls_per_job(tmp_path, "boinc", 1000, 1.0, cores=2)) == 63
+    assert max(calls_per_job(tmp_path, VOLUNTEERS, 1000, 1.0, cores=2)) == 63
 
 
 def test_call_that_outlasts_its_trial_gets_a_job_of_its_own(tmp_path):
-    sizes = JobSizes(config.load(tmp_path, arguments={"backend": "boinc"}, environ={}), lambda: 2)
+    sizes = JobSizes(config.load(tmp_path, environ={}), lambda: VOLUNTEERS, lambda: 2)
     call_time = CallTime()
     call_time.record_trial(1, 30.0, was_cut_short=True)
     assert not call_time.is_unknown, "another trial would be interrupted too"
@@ -171,11 +172,11 @@ def test_call_that_outlasts_its_trial_gets_a_job_of_its_own(tmp_path):
 
 @pytest.mark.parametrize("cores", [10, 500])
 def test_every_core_gets_jobs(tmp_path: Path, cores: int) -> None:
-    jobs = calls_per_job(tmp_path, "boinc", 20_000, 1.0, cores)
+    jobs = calls_per_job(tmp_path, VOLUNTEERS, 20_000, 1.0, cores)
     assert 2 * cores <= len(jobs) <= 20 * cores
     assert max(jobs) <= 20_000 / cores / 2
 
 
 def test_very_short_calls_share_a_job(tmp_path: Path) -> None:
-    assert calls_per_job(tmp_path, "boinc", 2_500, 0.001, 500) == [2_000, 500]
-    assert calls_per_job(tmp_path, "boinc", 20, 0.1, 500) == [10, 10]
+    assert calls_per_job(tmp_path, VOLUNTEERS, 2_500, 0.001, 500) == [2_000, 500]
+    assert calls_per_job(tmp_path, VOLUNTEERS, 20, 0.1, 500) == [10, 10]

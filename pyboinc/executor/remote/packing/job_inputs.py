@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 
 from pyboinc.archive.credential_guard import CredentialGuard
+from pyboinc.backends import Hosts
 from pyboinc.config import Settings
 from pyboinc.executor.program_calls import PoolCall
 from pyboinc.executor.remote.packing.archive_for_volunteers import PreparedJob, VolunteerArchive
@@ -37,6 +38,7 @@ class JobInputs:
 
     function: FunctionForVolunteers
     settings: Settings
+    hosts: Hosts
     guard: CredentialGuard
     max_output: int
     written_by_trials: set[str] = field(default_factory=set)
@@ -49,7 +51,7 @@ class JobInputs:
     @property
     def returns_messages(self) -> bool:
         """Messages often tell the time, which would keep two outputs from agreeing."""
-        return not self.has_quorum and self.settings.backend != "simulated"
+        return not self.has_quorum and not self.hosts.are_simulated
 
     def for_hosts(
         self,
@@ -65,7 +67,7 @@ class JobInputs:
             options = options._replace(only=stable)
         if self.returns_messages:
             options = options._replace(reports=True, loggers=self.function.loggers)
-        seconds = overrun_seconds(self.settings, calls, seconds_per_call)
+        seconds = overrun_seconds(self.settings, self.hosts, calls, seconds_per_call)
         return self._prepare(archive, calls, options, overrun_attachments(seconds))
 
     def for_trial(
@@ -127,7 +129,7 @@ class JobInputs:
 
 
 def overrun_seconds(
-    settings: Settings, calls: Sequence[PoolCall], seconds_per_call: float | None
+    settings: Settings, hosts: Hosts, calls: Sequence[PoolCall], seconds_per_call: float | None
 ) -> float | None:
     """Return after how long a job of *calls* stops early, or None if it must run all of them.
 
@@ -136,11 +138,10 @@ def overrun_seconds(
     """
     # Where a job stops depends on its host's speed.  Two instances would not agree, and a
     # simulation would not be repeatable.
-    if settings.limits.quorum > 1 or settings.backend == "simulated":
+    if settings.limits.quorum > 1 or hosts.are_simulated:
         return None
     has_chunksize = calls[0].chunk is not None
     if has_chunksize or len(calls) == 1 or seconds_per_call is None:
         return None
-    is_nearby = settings.backend in ("local", "lab")
-    minimum = _MIN_SECONDS_NEARBY if is_nearby else _MIN_SECONDS_ON_A_PROJECT
+    minimum = _MIN_SECONDS_NEARBY if hosts.are_nearby else _MIN_SECONDS_ON_A_PROJECT
     return max(minimum, _OVERRUN_FACTOR * len(calls) * seconds_per_call)

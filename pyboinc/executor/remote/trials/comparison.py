@@ -20,6 +20,7 @@ from zipfile import ZipFile
 
 from pyboinc.analysis.job_files import MAX_MEMBERS
 from pyboinc.archive.bundle import Bundle
+from pyboinc.backends import Hosts
 from pyboinc.config import Settings
 from pyboinc.config.table import count_cores, physical_memory
 from pyboinc.errors import ConfigurationError, EncodeError
@@ -86,9 +87,8 @@ class CallComparer:
     call_time: CallTime
 
     @property
-    def is_for_strangers(self) -> bool:
-        """Whether anybody may get the files that are sent, so that none may be sent on a guess."""
-        return self.settings.backend == "boinc"
+    def hosts(self) -> Hosts:
+        return self.jobs.hosts
 
     def early_sandbox(
         self, calls: Sequence[VolunteerCall], guess: Callable[[], VolunteerArchive]
@@ -108,14 +108,15 @@ class CallComparer:
     ) -> Trial:
         named = self.function.named_directories.outermost()
         run = partial(self.launcher.run_in_fork, [call.local_call for call in calls], named)
-        trial = run(beside.start_or_restart) if beside and _may_overlap(self.settings) else run()
+        may_overlap = _may_overlap(self.settings, self.hosts)
+        trial = run(beside.start_or_restart) if beside and may_overlap else run()
         for path in trial_files.lasting_writes(self.function, trial):
             self.jobs.written_by_trials.add(path)
             if self.settings.outputs:
                 self.writers.set(path, self.function.name)
         if self.launcher.lacks_gpu and not trial.has_only_results:
             self.call_time.was_tried = True  # the time until it misses the GPU says nothing
-        elif self.settings.backend != "simulated":  # a simulation must not depend on real time
+        elif not self.hosts.are_simulated:  # a simulation must not depend on real time
             self.call_time.record_trial(
                 len(trial.output.results), trial.seconds, trial.was_cut_short
             )
@@ -197,7 +198,7 @@ class CallComparer:
             self._file_differences(archive, trials)
         ):
             return False
-        if not self.is_for_strangers:
+        if self.hosts.are_private:
             return True
         # More files may stop the run, so a search or a cache that was made again is not enough.
         made_again = trial_files.returned_by_host(self.function, trials.remote.output)
@@ -321,10 +322,10 @@ class CallComparer:
         )
 
 
-def _may_overlap(settings: Settings) -> bool:
+def _may_overlap(settings: Settings, hosts: Hosts) -> bool:
     """Whether a sandbox may run beside a local trial.  A simulation must not depend on timing."""
     fits = 2 * settings.cores <= count_cores() and 2 * settings.memory <= physical_memory()
-    return fits and not settings.gpus and settings.backend != "simulated"
+    return fits and not settings.gpus and not hosts.are_simulated
 
 
 def _passed_trial_marker(needs: Needs, job: PreparedJob) -> Path | None:

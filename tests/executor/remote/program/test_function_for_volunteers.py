@@ -262,7 +262,7 @@ def test_everything_sent_is_reported_once(tmp_path: Path) -> None:
     environ = {"RATE": "5", "TZ": "Asia/Tokyo", "PYBOINC_ALLOW_CREDENTIALS": "fit.py,password"}
     first = run(workdir, "fit.py", "1", **environ)
     assert stderr_messages(first) == [
-        "pyboinc: look() takes this to volunteers' computers, where others can read it:",
+        "pyboinc: look() takes this to your computers, where others can read it:",
         "  files         fit.py (453 bytes), prices.csv (4 bytes)",
         "  variables     names (ada, bob), password (text, 11 characters), table (100 x 3 float64)",
         "  environment   RATE, TZ",

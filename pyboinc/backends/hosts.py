@@ -1,0 +1,59 @@
+"""Describes the computers that run a backend's jobs, so that no caller needs the backend's name."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, kw_only=True)
+class Hosts:
+    """What a backend says about its hosts.  The defaults assume that anybody may own them.
+
+    A backend for the user's own cluster might return::
+
+        Hosts(label="the cluster", destination="the cluster's nodes", are_private=True)
+    """
+
+    label: str = "other computers"
+    """Where jobs are computed, for the first line of a run."""
+    destination: str = "other computers"
+    """Completes "sent to ..." in messages."""
+    are_private: bool = False
+    """Whether they are the user's own or a lab's.  Only such hosts get files on a guess."""
+    are_nearby: bool = False
+    """Whether a new job reaches them within seconds."""
+    are_managed: bool = False
+    """Whether a lab's server knows them all, and matches each program to their platforms."""
+    are_simulated: bool = False
+    """Whether they work in virtual time, so that nothing may depend on a measured duration."""
+
+
+THIS_COMPUTER = Hosts(
+    label="this computer",
+    destination="BOINC clients on this computer",
+    are_private=True,
+    are_nearby=True,
+)
+OWN_COMPUTERS = Hosts(
+    label="your computers", destination="your computers", are_private=True, are_nearby=True
+)
+LAB = Hosts(
+    label="the lab",
+    destination="the lab's computers",
+    are_private=True,
+    are_nearby=True,
+    are_managed=True,
+)
+VOLUNTEERS = Hosts(label="volunteers", destination="volunteers' computers")
+FORWARDING_LAB = Hosts(
+    label="volunteers, through the lab",
+    destination=VOLUNTEERS.destination,
+    are_nearby=True,
+    are_managed=True,
+)
+SIMULATED = Hosts(
+    label="simulated volunteers",
+    destination=VOLUNTEERS.destination,
+    are_private=True,  # nothing leaves this computer
+    are_simulated=True,
+)
