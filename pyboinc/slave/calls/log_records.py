@@ -2,7 +2,8 @@
 
 In a forked worker, a call's loggers have the program's levels and handlers, wherever those were set
 up.  On a host they get the same levels, and one collecting handler in place of the program's.
-Handlers that a call or the initializer adds work on the host, as they would in a worker.
+Handlers that a call or the initializer adds work on the host, as they would in a worker.  So do the
+filters that a logger has there; the submitting program applies the others.
 """
 
 from __future__ import annotations
@@ -12,9 +13,16 @@ from collections import deque
 from typing import Any, Callable, Mapping, Sequence
 
 from .call_report import MAX_REPORT_BYTES, shorten_text
+from .log_values import encode_value
 
 HANDLING_LOGGER = "pyboinc_logger"
 """The key of a record that names the logger whose handlers get it; "" for the root logger."""
+
+APPLIED_FILTERS = "pyboinc_filters"
+"""The key of a record that names the filters which it has passed on the host."""
+
+LAST_RESORT = " last resort"
+"""Stands for a logger's name if no logger has a handler, so that Python prints the record."""
 
 _DISABLED_LEVEL = " disabled"  # a key beside the loggers' names
 _MAX_CHARACTERS = 20_000
@@ -29,6 +37,12 @@ def loggers_by_name() -> dict[str, logging.Logger]:
     return {**loggers, "": logging.root}
 
 
+def filter_name(log_filter: object) -> str:
+    """Return a name that a logger's filter has both on a host and in the submitting program."""
+    code = getattr(log_filter, "__code__", None)
+    return f"{code.co_name}:{code.co_firstlineno}" if code else type(log_filter).__qualname__
+
+
 def describe_loggers() -> dict[str, Sequence[int]]:
     """Return each configured logger's level, ``propagate``, and the lowest level of its handlers.
 
@@ -41,6 +55,8 @@ def describe_loggers() -> dict[str, Sequence[int]]:
         description = logger.level, logger.propagate, lowest
         if description != (logging.NOTSET if name else logging.WARNING, True, -1):
             descriptions[name] = description
+        if (logger.filters or logger.disabled) and logging.lastResort and not logger.hasHandlers():
+            descriptions[LAST_RESORT] = (logging.lastResort.level,)
     if logging.root.manager.disable:
         descriptions[_DISABLED_LEVEL] = (logging.root.manager.disable,)
     return descriptions
@@ -61,6 +77,9 @@ class RecordCollector:
             if name == _DISABLED_LEVEL:
                 logging.disable(*description)
                 continue
+            if name == LAST_RESORT:
+                logging.lastResort = _Handler(name, description[0], self._add)
+                continue
             level, propagates, lowest = description
             logger = logging.getLogger(name)
             logger.setLevel(level)
@@ -72,22 +91,24 @@ class RecordCollector:
         attributes = {**vars(record), "msg": record.getMessage(), HANDLING_LOGGER: logger}
         if record.exc_info and not record.exc_text:
             attributes["exc_text"] = logging.Formatter().formatException(record.exc_info)
+        origin = logging.root.manager.loggerDict.get(record.name, logging.root)
         plain = {
-            name: self._plain(value)
+            str(name): encode_value(value, self._convert_text)
             for name, value in attributes.items()
             if name not in _LOCAL_ATTRIBUTES
         }
+        if isinstance(origin, logging.Logger) and origin.filters:
+            plain[APPLIED_FILTERS] = list(map(filter_name, origin.filters))
         if self._bytes > MAX_REPORT_BYTES // 2:
             self._dropped += len(self._last) == _LAST_RECORDS
             self._last.append(plain)
             return
         self._records.append(plain)
         self._bytes += _BYTES_FOR_ATTRIBUTES + len(plain["msg"]) + len(plain["exc_text"] or "")
+        self._bytes += sum(len(str(value)) for value in plain.values() if type(value) is list)
 
-    def _plain(self, value: object) -> Any:
-        if value is None or type(value) in (bool, int, float):
-            return value
-        return shorten_text(self._mark_paths(str(value)), _MAX_CHARACTERS)
+    def _convert_text(self, text: str) -> str:
+        return shorten_text(self._mark_paths(text), _MAX_CHARACTERS)
 
     def take(self) -> tuple[list[dict[str, Any]], int]:
         """Return the records since the last time, and the number of further ones."""

@@ -171,6 +171,8 @@ def test_terminal_escapes_reach_neither_the_terminal_nor_the_log(capsys, caplog)
         {"created": 1e300, "msecs": float("nan")},
         {"exc_info": "x", "lineno": "x"},
         {"__class__": "x", "extra": [[]]},
+        {"a": [], "b": ["dict", 1], "c": ["set", ["list"]], "d": ["eval", "1"], "e": {}},
+        {"msg": ["list"], "name": ["dict"], "pyboinc_filters": 1},
     ],
 )
 def test_no_attribute_of_a_record_makes_a_handler_fail(caplog, attributes):

@@ -1,4 +1,4 @@
-"""Shows what a call has printed on a host, and passes what it has logged to the program's handlers.
+"""Shows what a call has printed on a host, and passes what it has logged to the program's loggers.
 
 All of it comes from a stranger, so it is escaped: a log may be read on a terminal too.
 """
@@ -8,16 +8,26 @@ from __future__ import annotations
 import logging
 import re
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from typing import Any
 
-from pyboinc.messages.formatting import printable
+from pyboinc.executor.remote.results.imitated_lines import mark_imitated_lines
+from pyboinc.messages.formatting import excerpt_line, printable, printable_line
+from pyboinc.messages.log import say
 from pyboinc.slave.calls.call_report import CallReport
-from pyboinc.slave.calls.log_records import HANDLING_LOGGER, loggers_by_name
+from pyboinc.slave.calls.log_records import (
+    APPLIED_FILTERS,
+    HANDLING_LOGGER,
+    LAST_RESORT,
+    filter_name,
+    loggers_by_name,
+)
+from pyboinc.slave.calls.log_values import decode_value
 from pyboinc.slave.host_paths import restore
 
 _COLOUR_PATTERN = re.compile(r"\x1b\[[0-9;]*m")
-_PLAIN_TYPES = str, int, float, bool, type(None)
+_MULTILINE_ATTRIBUTES = "msg", "exc_text", "stack_info"
 _FIXED_ATTRIBUTES = frozenset({*dir(logging.LogRecord), "args", "exc_info", "message", "asctime"})
 _MAX_NUMBER = 1e11  # as a time, the year 5138
 
@@ -29,14 +39,91 @@ def show_messages(report: CallReport, job_directory: str) -> None:
             readable = readable_text(restore(text, job_directory))
             stream.write(readable.encode(encoding, "backslashreplace").decode(encoding))
             stream.flush()
-    loggers = loggers_by_name() if report.records else {}
-    for attributes in report.records:
-        name = attributes.get(HANDLING_LOGGER)
-        if type(name) is str and name in loggers:
-            record = _record_of(attributes, job_directory)
-            for handler in list(loggers[name].handlers):
-                if record.levelno >= handler.level:
-                    handler.handle(record)
+    if report.records:
+        dispatcher = _RecordDispatcher(job_directory)
+        for attributes, handling_loggers in _merge_copies(report.records):
+            dispatcher.handle(attributes, handling_loggers)
+
+
+def _merge_copies(records: Iterable[dict[str, Any]]) -> list[tuple[dict[str, Any], list[str]]]:
+    """Return each record once, with the loggers whose handlers have collected a copy of it."""
+    known = {*loggers_by_name(), LAST_RESORT}
+    merged: list[tuple[dict[str, Any], list[str]]] = []
+    previous = None
+    loggers: list[str] = []
+    for attributes in records:
+        logger = attributes.get(HANDLING_LOGGER)
+        if type(logger) is not str or logger not in known:
+            continue
+        values = [attributes.get(name) for name in ("name", "created", "msg")]
+        identity = [value for value in values if isinstance(value, str | float)]
+        if identity != previous or logger in loggers:
+            loggers = []
+            merged.append((attributes, loggers))
+        loggers.append(logger)
+        previous = identity
+    return merged
+
+
+class _RecordDispatcher:
+    """Does for the records of one call what is left of ``Logger.handle``.
+
+    That method would repeat the filters that have run on the host, and would ignore that the call
+    has taken handlers away or turned ``propagate`` off.
+    """
+
+    def __init__(self, job_directory: str) -> None:
+        self._job_directory = job_directory
+        self._loggers = {**loggers_by_name(), logging.root.name: logging.root}
+        self._has_warned = False
+
+    def handle(self, attributes: Mapping[str, Any], handling_loggers: Iterable[str]) -> None:
+        record = _record_of(attributes, self._job_directory)
+        with self._reporting_errors(record.name):
+            if passed := self._filter(record, attributes.get(APPLIED_FILTERS)):
+                for name in handling_loggers:
+                    self._call_handlers(name, passed)
+
+    def _filter(self, record: logging.LogRecord, applied: object) -> logging.LogRecord | None:
+        logger = self._loggers.get(record.name)
+        if logger is None:  # only the call has created it
+            return record
+        if logger.disabled:
+            return None
+        names = list(applied) if type(applied) is list else []
+        remaining = logging.Filterer()
+        for log_filter in logger.filters:
+            if filter_name(log_filter) in names:
+                names.remove(filter_name(log_filter))
+            else:
+                remaining.addFilter(log_filter)
+        verdict: object = remaining.filter(record)
+        if isinstance(verdict, logging.LogRecord):  # since Python 3.12, a filter may replace it
+            return verdict
+        return record if verdict else None
+
+    def _call_handlers(self, logger: str, record: logging.LogRecord) -> None:
+        is_last_resort = logger == LAST_RESORT
+        handlers = [logging.lastResort] if is_last_resort else [*self._loggers[logger].handlers]
+        for handler in handlers:
+            if handler is not None and record.levelno >= handler.level:
+                with self._reporting_errors(record.name):
+                    handler.handle(mark_imitated_lines(record, handler))
+
+    @contextmanager
+    def _reporting_errors(self, logger: str) -> Iterator[None]:
+        """Report an error without the record's text, which a filter may have meant to hide."""
+        try:
+            yield
+        except BaseException as error:  # noqa: BLE001  # even sys.exit() must not stop the pool
+            if not self._has_warned:
+                self._has_warned = True
+                cause = excerpt_line(f"{type(error).__name__}: {error}")
+                say(
+                    f"pyboinc: warning: a record of the logger '{excerpt_line(logger)}' is lost, "
+                    f"because a filter or handler raised {cause}; let it expect a host's records, "
+                    "which have no args, and text in place of objects"
+                )
 
 
 def readable_text(text: str) -> str:
@@ -56,14 +143,19 @@ def _record_of(attributes: Mapping[str, Any], job_directory: str) -> logging.Log
     record = logging.LogRecord("root", logging.NOTSET, "", 0, "", (), None, "")
     record.exc_text = record.stack_info = ""
     defaults = dict(vars(record))
-    for name, value in attributes.items():
-        if name in _FIXED_ATTRIBUTES or name == HANDLING_LOGGER or type(value) not in _PLAIN_TYPES:
+    for name, encoded in attributes.items():
+        if name in _FIXED_ATTRIBUTES or name in (HANDLING_LOGGER, APPLIED_FILTERS):
+            continue
+        try:
+            value = decode_value(encoded, lambda text: readable_text(restore(text, job_directory)))
+        except ValueError:
             continue
         is_standard = defaults.get(name) is not None
         if is_standard and type(value) is not type(defaults[name]):
             continue
         if type(value) is str:
-            setattr(record, name, readable_text(restore(value, job_directory)))
+            is_one_line = name in defaults and name not in _MULTILINE_ATTRIBUTES
+            setattr(record, name, printable_line(value) if is_one_line else value)
         elif not is_standard or name == "thread" or 0 <= value < _MAX_NUMBER:
             setattr(record, name, value)
     return record
