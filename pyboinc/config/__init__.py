@@ -28,6 +28,7 @@ from typing import Any, NamedTuple
 
 from pyboinc.config.command_line import (
     FlagSharing,
+    arguments_for_program,
     as_argv,
     asks_for_help,
     flags_of_run,
@@ -53,6 +54,7 @@ __all__ = [
     "FlagSharing",
     "PoolSize",
     "Settings",
+    "arguments_for_program",
     "as_argv",
     "asks_for_help",
     "flags_of_run",

@@ -24,6 +24,9 @@ flags too, PyBOINC also reads it, except in these cases:
 * the setting leaves its flag to any program that defines it (``yields_to_program``), as
   ``--verbose`` does.
 
+A program may also hand its command line on to another one.  Training scripts have had ``--gpus``
+for longer than PyBOINC, so the GPU's flags then stay in it (:func:`_handed_on_flags`).
+
 One of our flags with other punctuation or case, such as ``--failure_rate``, is an error unless it
 may be the program's.  Any other flag that resembles one of ours gets a warning.
 """
@@ -47,6 +50,7 @@ from pyboinc.parsing.characters import plain_characters, unquoted
 from pyboinc.parsing.spelling import find_misspelt, find_respelt
 
 _FLAG_PATTERN = re.compile(r"--?[^\W\d_]")  # a letter must follow, because -5 is a number
+_GPU_FLAGS = frozenset(BY_NAME[name].flag for name in GPU_LIMITS)
 
 #: The FLAGS in ``pyboinc run FLAGS PROGRAM``, set by that command.  The program does not see them.
 flags_of_run: list[str] = []
@@ -158,6 +162,36 @@ def _settings_from_flags(flags: Iterable[GivenFlag]) -> dict[str, GivenValue]:
     return settings
 
 
+def _handed_on_flags(argv: Sequence[str], program_flags: frozenset[str]) -> frozenset[str]:
+    """Return the GPU's flags if *argv* is meant for another program, and otherwise none.
+
+    It is if it has a flag that is neither ours nor among the *program_flags*, or a value for a GPU
+    that PyBOINC does not accept.
+    """
+    flags, others = split_argv(argv, program_flags, may_lack_value=BY_FLAG)
+    has_foreign_flag = any(_is_foreign(word, program_flags) for word in _before_double_dash(others))
+    try:
+        for setting, text in flags:
+            if setting.flag in _GPU_FLAGS:
+                setting.read(unquoted(text))
+    except ValueError:
+        return _GPU_FLAGS
+    return _GPU_FLAGS if has_foreign_flag else frozenset()
+
+
+def _is_foreign(word: str, program_flags: Iterable[str]) -> bool:
+    """Return whether *word* is a long flag that no parser would take for one of *program_flags*."""
+    name = word.partition("=")[0].replace("_", "-")
+    spellings = name, re.sub("^--no-?", "--", name)
+    is_known = any(flag.replace("_", "-").startswith(spellings) for flag in program_flags)
+    return name.startswith("--") and not is_known
+
+
+def arguments_for_program(argv: Sequence[str], program_flags: frozenset[str]) -> list[str]:
+    """Return *argv* without the flags that only PyBOINC reads."""
+    return split_argv(argv, program_flags | _handed_on_flags(argv, program_flags)).others
+
+
 class _WatchedArgv(list[str]):
     """A replacement for ``sys.argv`` that hides our flags, except those that the program uses.
 
@@ -181,14 +215,14 @@ class _WatchedArgv(list[str]):
             # A library, not the user's code, is searching sys.argv.  Don't put the flag back for
             # it, because the program's own parser might reject the flag.
             wanted = None
-        flags = {wanted, *flags_of_running_parsers(_argv_before_stripping)}
-        names = {*BY_FLAG, *_flags_like_ours(_argv_before_stripping)}
-        observed_flags.update(name for name in names if name in flags)
+        flags = {str(wanted), *flags_of_running_parsers(_argv_before_stripping)}
+        like_ours = _flags_like_ours(_argv_before_stripping)
+        observed_flags.update(flag for flag in flags if flag.startswith("--") or flag in like_ours)
         # Leave the list alone if the program has edited it.
         if super().__getitem__(slice(1, None)) == _argv_after_stripping:
             not_ours = self.kept_flags | observed_flags
             with suppress(ConfigurationError):  # reported later, when the settings are loaded
-                words = split_argv(_argv_before_stripping, not_ours).others
+                words = arguments_for_program(_argv_before_stripping, not_ours)
                 self[1:] = _argv_after_stripping[:] = words
 
     def __getitem__(self, index: Any) -> Any:
@@ -276,19 +310,29 @@ def settings_from_command_line(
     accepted = split_argv(flags_of_run).flags
     already_set = {*already_set, *(flag.setting.name for flag in accepted)}
     notes = list(_notes_on_typos(argv, program))
-    for flag in split_argv(argv, may_lack_value=program.flags).flags:
+    handed_on = _handed_on_flags(argv, program.flags) if program.name else frozenset()
+    for flag in split_argv(argv, may_lack_value=program.flags | handed_on).flags:
         # Training scripts often generate such flags, and parse them before they import a pool.
         is_gpu_flag_of_pool = sharing.yields_observed_flags and flag.setting.name in GPU_LIMITS
         if is_gpu_flag_of_pool and program.may_derive(flag.setting.flag):
             continue
-        if flag.setting.flag not in program.flags:
+        is_defined = flag.setting.flag in program.flags
+        is_yielded = is_defined and flag.setting.yields_to_program
+        if not is_defined and flag.setting.flag not in handed_on:
             accepted.append(flag)
-        elif flag.setting.name not in already_set and not flag.setting.yields_to_program:
+            notes += _notes_on_taken_gpu_flag(flag.setting.flag, program)
+        elif flag.setting.name not in already_set and not is_yielded:
             is_valid, note = _check_shared_flag(flag, program.name, sharing)
             notes.append(note)
             if is_valid:
                 accepted.append(flag)
     return _settings_from_flags(accepted), notes
+
+
+def _notes_on_taken_gpu_flag(flag: str, program: ProgramFlags) -> Iterator[str]:
+    """Warn if *program* might hand on *flag*, although its command line shows no sign of that."""
+    if flag in _GPU_FLAGS and re.search(r"\bargv\b|\bparse_known_args\b", program.source):
+        yield f"{flag} was taken as PyBOINC's flag; if {program.name} needs it, put it after --"
 
 
 def _check_shared_flag(

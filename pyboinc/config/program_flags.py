@@ -24,9 +24,9 @@ _MAX_MODULES_PER_DIRECTORY = 200
 """Keeps the scan of unimported modules short in a huge directory; any others are ignored."""
 
 observed_flags: set[str] = set()
-"""Those of PyBOINC's flags that the running program was seen to define or to look for itself.
+"""The flags that the running program was seen to define or to look for itself.
 
-``command_line.py`` fills this set.  It includes other spellings that resemble these flags.
+``command_line.py`` fills this set.
 """
 
 

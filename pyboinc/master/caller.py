@@ -12,7 +12,7 @@ from pathlib import Path
 from traceback import walk_stack
 from typing import NamedTuple
 
-from pyboinc.config import original_arguments, split_argv
+from pyboinc.config import arguments_for_program, original_arguments
 from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.introspection.user_code import is_users_file, main_namespace
 
@@ -103,4 +103,4 @@ def arguments_if_running(program: str) -> list[str]:
 def program_arguments() -> list[str]:
     """Return the program's arguments without the flags that only PyBOINC reads."""
     arguments = original_arguments()
-    return split_argv(arguments, not_ours=scan_program_flags().flags).others if arguments else []
+    return arguments_for_program(arguments, scan_program_flags().flags) if arguments else []

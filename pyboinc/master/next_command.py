@@ -19,7 +19,7 @@ from pyboinc.config import flags_of_run, original_arguments, split_argv
 from pyboinc.config.limits import Limits
 from pyboinc.config.program_flags import scan_program_flags
 from pyboinc.config.readers import format_list_item, format_value
-from pyboinc.config.table import BY_NAME
+from pyboinc.config.table import BY_FLAG, BY_NAME
 from pyboinc.errors import ConfigurationError
 from pyboinc.jobdir import JobDirectory
 from pyboinc.jobdir.invocation import Invocation, write_invocation
@@ -132,7 +132,7 @@ def _location_flags_on_command_line() -> list[str]:
     """Return the flags of this run that say where jobs run; see :data:`_LOCATION_SETTINGS`."""
     # Flags may have been given to `pyboinc run` or to the program.
     words = [*flags_of_run, *original_arguments()]
-    given_flags = split_argv(words, not_ours=scan_program_flags().flags).flags
+    given_flags = split_argv(words, scan_program_flags().flags, may_lack_value=BY_FLAG).flags
     is_served = any(setting.name in SERVING_SETTINGS for setting, _ in given_flags)
     # A project served to BOINC clients has no local workers unless --workers is given, so that flag
     # then also decides where jobs run.

@@ -20,6 +20,7 @@ from pyboinc import config
 from pyboinc.backends.finding import find_backend
 from pyboinc.config import command_line
 from pyboinc.config.program_flags import observed_flags
+from pyboinc.master.caller import program_arguments
 
 # Programs that read --seed with different parsers.  None has the flag as a string literal, so
 # PyBOINC cannot find it in the source, and has to ask the parser.
@@ -197,3 +198,40 @@ def test_master_removes_our_flags_after_a_pool_was_imported(
 
     config.strip_flags_from_argv()
     assert (sys.argv[1:], config.original_arguments()) == ([], ["--hosts", "3"])
+
+
+HANDS_ON = "import sys\nrest = sys.argv[1:]"
+HANDS_ON_UNKNOWN = "import argparse\nrest = argparse.ArgumentParser().parse_known_args()[1]"
+PARSES_ALL = """
+import argparse
+parser = argparse.ArgumentParser()
+parser.add_argument("--" + "epochs")
+rest = [parser.parse_args().epochs]
+"""
+FIRES = "import fire\nrest = fire.Fire(lambda max_epochs, plot=True: [str(max_epochs)])"
+
+
+@pytest.mark.parametrize("is_pool", [False, True])
+@pytest.mark.parametrize(
+    ("source", "arguments", "rest", "gpus", "has_note"),
+    [
+        (HANDS_ON, "--quiet --epochs 3 --gpus 1", "--epochs 3 --gpus 1", 1, True),
+        (HANDS_ON, "--epochs=3 --gpu-memory=8GB", "--epochs=3 --gpu-memory=8GB", 0, True),
+        (HANDS_ON, "--gpus 2", "--gpus 2", 0, True),
+        (HANDS_ON, "--gpus=0,1", "--gpus=0,1", 0, True),
+        (HANDS_ON, "--epochs 3 --gpus", "--epochs 3 --gpus", 0, False),
+        (HANDS_ON, "--gpus 1 a.csv", "a.csv", 1, True),
+        (HANDS_ON, "--gpus 1 -- --gpus 2", "-- --gpus 2", 1, True),
+        (HANDS_ON_UNKNOWN, "--epochs 3 --gpus 1", "--epochs 3 --gpus 1", 1, True),
+        (PARSES_ALL, "--epochs 3 --gpus 1", "3", 1, False),
+        (PARSES_ALL, "--gpus 1 --epo 3", "3", 1, False),
+        (FIRES, "--max_epochs 3 --noplot --gpus 1", "3", 1, False),
+    ],
+)
+def test_gpu_flag_stays_in_a_command_line_for_another_program(
+    run, tmp_path, is_pool, source, arguments, rest, gpus, has_note
+):
+    assert run(source, *arguments.split())["rest"] == rest.split()
+    settings = load(tmp_path, is_pool)
+    assert (settings.gpus, bool(settings.notes)) == (gpus, has_note)
+    assert program_arguments() == sys.argv[1:]  # which is what a pool's hosts get
