@@ -25,11 +25,13 @@ from queue import Empty, SimpleQueue
 from typing import Any, NamedTuple, Self, Unpack, cast
 
 from pyboinc.config.keywords import SettingKeywords
+from pyboinc.errors import PyboincError
 from pyboinc.executor.dispatch.inbox import FEEDER_THREAD_NAME
 from pyboinc.executor.executor import ProcessPoolExecutor
 from pyboinc.executor.local import job_server
 from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
 from pyboinc.executor.program_calls import Arguments, PoolCall
+from pyboinc.executor.remote.refusals import note_seen, peek_exception
 
 _MAX_CALLS_AHEAD = 10_000
 """``imap`` stops reading its iterable, which may be endless, at this many unfinished calls."""
@@ -65,6 +67,22 @@ class _FinishedCall(NamedTuple):
     position: int
     argument_bytes: int
     future: Future[Any]
+
+
+class ApplyResult(multiprocessing.pool.ApplyResult[Any]):
+    """Python's class, which also notes that the program has asked whether its call has failed."""
+
+    _value: object
+    _set: _Deliver
+
+    def successful(self) -> bool:
+        is_successful = super().successful()
+        note_seen(self._value)
+        return is_successful
+
+
+class MapResult(multiprocessing.pool.MapResult[Any], ApplyResult):
+    """Likewise, for the calls of a map."""
 
 
 class Pool(multiprocessing.pool.Pool):
@@ -141,9 +159,7 @@ class Pool(multiprocessing.pool.Pool):
         """Schedule ``func(*args, **kwds)``; return an ``AsyncResult``."""
         _stdlib.Pool._check_running(self)
         calls = self._submit(func, [args], 1, kwds)
-        result = _stdlib.ApplyResult(
-            self, _log_exceptions(callback), _log_exceptions(error_callback)
-        )
+        result = ApplyResult(self, _log_exceptions(callback), _log_exceptions(error_callback))
         self._results.watch(calls, result._set)
         return result
 
@@ -203,7 +219,7 @@ class Pool(multiprocessing.pool.Pool):
         calls = self._submit(func, rows, None if chunksize is None else max(chunksize, 1))
         callbacks = _log_exceptions(callback), _log_exceptions(error_callback)
         # Tell the result object that each chunk has one item, as each call is delivered separately.
-        result = _stdlib.MapResult(self, min(len(rows), 1), len(rows), *callbacks)
+        result = MapResult(self, min(len(rows), 1), len(rows), *callbacks)
         self._results.watch(calls, partial(_set_as_chunk, result))
         return result
 
@@ -255,6 +271,8 @@ class Pool(multiprocessing.pool.Pool):
                     is_small = batch_bytes < max_bytes // 16 and len(rows) < _MAX_BATCH_CALLS
                     chunks = chunks * 2 if is_small else max(1, chunks // 2)
         except BaseException as error:  # noqa: BLE001  # raised again by the iterator
+            if isinstance(error, PyboincError):
+                error.__traceback__ = None  # it would count as met by the program; see `Refusals`
             self._results.watch([PoolCall.failed(error)], result._set, submitted)
             submitted += 1
         if not self._results.is_stopped:
@@ -429,7 +447,7 @@ class _ResultHandler:
             self._changed.notify_all()
 
     def _deliver(self, deliver: _Deliver, index: int, size: int, future: Future[Any]) -> None:
-        error = future.exception()
+        error = peek_exception(future)
         with self._changed:
             self._unfinished -= 1
             self._unfinished_bytes -= size
@@ -464,6 +482,7 @@ def _log_exceptions(callback: _Callback) -> _Callback:
     def call(value: Any) -> None:
         try:
             if callback is not None:
+                note_seen(value)
                 callback(value)
         except BaseException:  # even sys.exit() must not end the thread
             logging.getLogger("multiprocessing").exception("exception in callback %r", callback)

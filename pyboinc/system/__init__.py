@@ -9,6 +9,7 @@ Other packages ask for a capability, never for the name of the system::
 * ``polling.py``: waits until pipes or sockets are ready.
 * ``process_table.py``: other processes, their memory and their threads.
 * ``lifetimes.py``: ends processes when their parent dies.
+* ``exit_code.py``: changes the exit code of a Python that is exiting.
 * ``storage.py``: durable writes, and facts about file systems.
 * ``short_paths.py``: paths that are short enough for a Unix socket.
 * ``inotify.py`` and ``overlays.py``: Linux's file events and overlay file systems.

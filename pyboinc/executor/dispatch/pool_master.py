@@ -23,6 +23,7 @@ from pyboinc.executor.dispatch.call_grouper import CallGrouper
 from pyboinc.executor.dispatch.inbox import CallInbox
 from pyboinc.executor.dispatch.pool_batch import PoolBatch
 from pyboinc.executor.job_sizes import LocalJobSizes
+from pyboinc.executor.remote.refusals import peek_exception
 from pyboinc.master.batch import WAIT_SECONDS
 from pyboinc.master.caller import Caller
 from pyboinc.master.stall_watch import StallWatch
@@ -323,7 +324,7 @@ class CallProgress:
         """Count a finished future; runs in the program's thread if the program cancels it."""
         self.unfinished.discard(future)
         try:
-            error = future.exception()
+            error = peek_exception(future)
         except CancelledError as cancellation:
             error = cancellation
         if type(error) in (CancelledError, BrokenProcessPool):  # the latter after a termination

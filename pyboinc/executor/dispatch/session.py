@@ -20,13 +20,13 @@ from typing import Any
 from weakref import WeakSet
 
 from pyboinc.config.limits import GPU_LIMITS
-from pyboinc.errors import ConfigurationError, Interrupted
+from pyboinc.errors import ConfigurationError, Interrupted, PyboincError
 from pyboinc.executor.dispatch.call_replay import SLOT_VARIABLE, PoolReplay
 from pyboinc.executor.dispatch.inbox import AbandonedPool, Announcement, CallInbox, Submission
 from pyboinc.executor.dispatch.pool_master import PoolMaster
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot
 from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
-from pyboinc.executor.remote.refusals import Refusals, show_first_if_hidden
+from pyboinc.executor.remote.refusals import Refusals, own_copy, report_at_exit
 from pyboinc.master.background_work import run_before_master
 from pyboinc.master.caller import Caller
 from pyboinc.reuse.listener import LISTENER
@@ -59,8 +59,9 @@ class Session:
         self._lock = threading.Lock()  # keeps the thread from ending while calls are being added
         self._thread: threading.Thread | None = None
         self._thread_ended = threading.Event()
-        self.refusals: list[Refusals] = []
-        """Those of each pool whose calls go to other computers."""
+        self._refused_by_master = Refusals()
+        self.refusals = [self._refused_by_master]
+        """Also those of each pool whose calls go to other computers."""
         self.was_interrupted = False
         """Whether the program was told to exit while calls were unfinished."""
         # Unlike `atexit`, this also works if the program is itself a child of `multiprocessing`.
@@ -79,8 +80,11 @@ class Session:
         if not isinstance(uncaught, KeyboardInterrupt):
             self._record_finished_run(is_exiting=True)
             is_at_prompt = self.caller.program is None or hasattr(sys, "ps1")
-            self.master.batch.record_exit(has_failed=uncaught is not None and not is_at_prompt)
-            show_first_if_hidden(self.refusals)
+            # A test runner or IPython has an exit code of its own.
+            is_main = self.caller.run_token is vars(sys.modules["__main__"])
+            is_script = is_main and not hasattr(sys, "ps1")
+            has_failed = report_at_exit(self.refusals, is_script and uncaught is None)
+            self.master.batch.record_exit(has_failed or (uncaught is not None and not is_at_prompt))
 
     def _record_finished_run(self, is_exiting: bool = False) -> None:
         if self.error is None and not self.was_interrupted:
@@ -129,7 +133,7 @@ class Session:
             return
         with self._lock:
             if self.error is not None:
-                raise self.error
+                raise self._error_for_call(self.error)
             self._inbox.put(submissions)
             if self._thread is None:
                 self._start_thread()
@@ -178,9 +182,18 @@ class Session:
             not_taken = [call.future for _, call in self._inbox.take()]
             for future in [*self.master.progress.unfinished, *not_taken]:
                 with suppress(InvalidStateError):  # it has finished, or has just been cancelled
-                    future.set_exception(error)
+                    future.set_exception(self._error_for_call(error))
         finally:
             ended.set()
+
+    def _error_for_call(self, error: BaseException) -> BaseException:
+        """Return what one call raises after *error* has ended the master."""
+        if isinstance(error, KeyboardInterrupt):
+            return error
+        # Any other error needs its traceback, and may not survive being copied.
+        refusal = own_copy(error) if isinstance(error, PyboincError) else error
+        self._refused_by_master.add(refusal)
+        return refusal
 
     def finish(self) -> None:
         """Wait until the master has finished all calls and released the job directory."""

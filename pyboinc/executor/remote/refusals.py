@@ -1,60 +1,139 @@
-"""Keeps a program from overlooking that PyBOINC could not run its calls on other computers.
+"""Keeps a program from overlooking that PyBOINC or its hosts could not run its calls.
 
-Such a *refusal* reaches the program as the exception of each affected call.  But many scripts catch
-the errors of single calls and go on, or never look at their futures.  So the pool raises the
-refusal again when it is shut down.  It does not if the program has met just one, because then it
-has given up the rest, as ``map`` does.  A refusal that has not ended the program is shown at exit.
+That reaches the program as the exception of each affected call.  But many scripts catch the errors
+of single calls and go on, or never look at their futures.
+
+* A *refusal* means that PyBOINC would not run a call.  It is overlooked unless the program has met
+  just one, because then it has given up the rest, as ``map`` does.  The pool raises an overlooked
+  refusal again when it is shut down.
+* Jobs that have *failed* on their hosts are overlooked if the program has looked at none of them.
+  It may still do so after the pool has ended, so nothing is raised.
+
+Whatever is still overlooked when a script exits becomes its exit code.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Iterable
+from collections.abc import Sequence
 from concurrent.futures import Future
 from copy import copy
 from types import TracebackType
-from typing import Any
+from typing import Any, TypeVar
+from weakref import WeakSet
 
-from pyboinc.errors import ConfigurationError, EncodeError, SlaveError
+from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
 from pyboinc.master.exits import has_shown_error
 from pyboinc.messages.formatting import printable
 from pyboinc.messages.log import say
+from pyboinc.system.exit_code import replace_exit_code
+
+_Error = TypeVar("_Error", bound=BaseException)
+
+_seen_failures: WeakSet[JobsFailed] = WeakSet()
+
+
+def note_seen(outcome: object) -> None:
+    """Note that the program has learned of a call's *outcome* without having it raised."""
+    if isinstance(outcome, JobsFailed):
+        _seen_failures.add(outcome)
+
+
+def peek_exception(future: Future[Any]) -> BaseException | None:
+    """Return ``future.exception()`` for PyBOINC's own use, which is no look by the program."""
+    return Future.exception(future)
+
+
+class _WatchedFuture(Future[Any]):
+    """A future that tells *refusals* of its error, and knows whether the program has seen it."""
+
+    refusals: Refusals
+    was_asked = False
+
+    def set_exception(self, exception: BaseException | None) -> None:
+        # A callback could run too late, when a waiting thread has raised the exception already.
+        if not self.done():
+            self.refusals.note_error(self, exception)
+        super().set_exception(exception)
+
+    # A method would hide from the simulator that it is the user's code that waits.
+    @property
+    def exception(self) -> Any:
+        self.was_asked = True
+        return super().exception
+
+    def was_looked_at(self) -> bool:
+        error = peek_exception(self)
+        was_raised = error is not None and error.__traceback__ is not None
+        return self.was_asked or was_raised or error in _seen_failures
 
 
 class Refusals:
-    """The refusals among the outcomes of one pool's calls."""
+    """The refusals and the failed jobs among the outcomes of some calls."""
 
     def __init__(self) -> None:
         self.first: BaseException | None = None
+        """The first refusal."""
         # Raising an exception extends its traceback, which shows that the program has met it.
-        self._unchecked: dict[int, tuple[BaseException, TracebackType | None]] = {}
+        self._refusals: dict[int, tuple[BaseException, TracebackType | None]] = {}
+        self._checked_at_shutdown = 0
+        self._failed: list[_WatchedFuture] = []
 
     def watch(self, future: Future[Any]) -> None:
-        future.add_done_callback(self._on_done)
+        future.__class__ = _WatchedFuture
+        assert isinstance(future, _WatchedFuture)
+        future.refusals = self
+        if future.done():  # its call could not be encoded
+            self.note_error(future, peek_exception(future))
 
-    def _on_done(self, future: Future[Any]) -> None:
-        error = None if future.cancelled() else future.exception()
+    def note_error(self, future: _WatchedFuture, error: BaseException | None) -> None:
         if isinstance(error, ConfigurationError | EncodeError | SlaveError):
-            self.first = self.first or error
-            self._unchecked.setdefault(id(error), (error, error.__traceback__))
+            self.add(error)
+        elif isinstance(error, JobsFailed):
+            self._failed.append(future)
+
+    def add(self, refusal: BaseException) -> None:
+        self.first = self.first or refusal
+        self._refusals.setdefault(id(refusal), (refusal, refusal.__traceback__))
+
+    def _overlooked_refusal(self) -> BaseException | None:
+        refusals = list(self._refusals.values())
+        met = sum(error.__traceback__ is not traceback for error, traceback in refusals)
+        return None if met == 1 else self.first
 
     def raise_if_overlooked(self) -> None:
-        errors = list(self._unchecked.values())
-        self._unchecked = {}
-        met = sum(error.__traceback__ is not traceback for error, traceback in errors)
+        has_news = len(self._refusals) > self._checked_at_shutdown
+        self._checked_at_shutdown = len(self._refusals)
         is_leaving_by_error = sys.exc_info()[1] is not None
-        if errors and met != 1 and not is_leaving_by_error:
-            raise errors[0][0].with_traceback(None)
+        if has_news and not is_leaving_by_error and (refusal := self._overlooked_refusal()):
+            raise refusal.with_traceback(None)
+
+    def overlooked(self) -> BaseException | None:
+        """Return the error of a refused or failed call, if the program has overlooked these."""
+        if self.first:
+            return self._overlooked_refusal()
+        if self._failed and not any(future.was_looked_at() for future in self._failed):
+            return peek_exception(self._failed[0])
+        return None
 
 
-def own_copy(error: Exception) -> Exception:
+def own_copy(error: _Error) -> _Error:
     """Return a copy of a refusal for one call, so that it shows whether that call's was raised."""
     duplicate = copy(error)
     duplicate.__cause__ = error.__cause__
     return duplicate
 
 
-def show_first_if_hidden(pools: Iterable[Refusals]) -> None:
-    first = next(filter(None, (refusals.first for refusals in pools)), None)
-    if first is not None and not has_shown_error():
-        say(f"pyboinc: calls have failed: {printable(str(first))}")
+def report_at_exit(groups: Sequence[Refusals], may_set_exit_code: bool) -> bool:
+    """Show an error that has not ended the program; return whether it now fails the run."""
+    overlooked = next(filter(None, (refusals.overlooked() for refusals in groups)), None)
+    error = overlooked or next(filter(None, (refusals.first for refusals in groups)), None)
+    if error is None or has_shown_error():
+        return False
+    say(f"pyboinc: calls have failed: {printable(str(error))}")
+    if not (overlooked and may_set_exit_code):
+        return False
+    code = getattr(overlooked, "exit_code", 1)
+    say(f"pyboinc: the script has gone on without their results, so the exit code is {code}")
+    replace_exit_code(code)
+    return True

@@ -1,13 +1,17 @@
-"""Tests when a pool raises a refusal again at its shutdown."""
+"""Tests when a pool raises a refusal again at its shutdown, and when the run fails at exit."""
 
 from __future__ import annotations
 
+import subprocess
+import sys
 from concurrent.futures import Future
 from contextlib import nullcontext, suppress
 
 import pytest
+from masters import TIMEOUT, Workdir
+from served_masters import install_keys
 
-from pyboinc.errors import ConfigurationError
+from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.executor.remote.refusals import Refusals
 
 
@@ -33,3 +37,88 @@ def test_refusal_is_raised_again_if_the_program_has_gone_on(error, caught, is_ra
     with pytest.raises(error, match="the cause") if is_raised_again else nullcontext():
         refusals.raise_if_overlooked()
     refusals.raise_if_overlooked()
+
+
+@pytest.mark.parametrize(
+    ("error", "look", "looked_at", "fails_the_run"),
+    [
+        (JobsFailed, "result", 0, True),
+        (JobsFailed, "done", 3, True),
+        (JobsFailed, "result", 1, False),
+        (JobsFailed, "result", 3, False),
+        (JobsFailed, "exception", 1, False),
+        (ConfigurationError, "result", 0, True),
+        (ConfigurationError, "result", 1, False),
+        (ConfigurationError, "result", 3, True),
+        (ConfigurationError, "exception", 3, True),
+        (ValueError, "result", 0, False),
+    ],
+)
+def test_overlooked_error_fails_the_run(error, look, looked_at, fails_the_run):
+    refusals = Refusals()
+    futures = [Future() for _ in range(3)]
+    for future in futures:
+        refusals.watch(future)
+        future.set_exception(error("the cause"))
+    if error is JobsFailed:
+        refusals.raise_if_overlooked()  # results may be read after the pool has ended
+    for future in futures[:looked_at]:
+        with suppress(error):
+            getattr(future, look)()
+    assert (refusals.overlooked() is not None) == fails_the_run
+
+
+SCRIPT = """
+import atexit
+atexit.register(print, "handler")
+from contextlib import suppress
+from pyboinc import Executor, Pool, ProcessPoolExecutor
+
+def fit(number):
+    return number
+
+if __name__ == "__main__":
+    unclosed = open("unclosed", "w")
+    unclosed.write("kept")
+"""
+BAD_HOSTS = "--serve=127.0.0.1:0", "--workers=1", "--fault=error=1", "--max-errors=1"
+NO_BACKEND = ("--backend=absent",)
+JOINS = "pool = Pool(); result = pool.map_async(fit, [1]{}); pool.close(); pool.join()"
+CATCHES_EACH = """pool = Pool()
+    for number in range(3):
+        with suppress(Exception): pool.apply(fit, [number])"""
+FALLS_BACK = "with suppress(Exception), Pool() as pool: list(pool.{}(fit, range(50)))"
+
+
+def rarely(*values):
+    return pytest.param(*values, marks=pytest.mark.sweep)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("flags", "main", "code"),
+    [
+        (BAD_HOSTS, JOINS.format(""), 1),
+        (BAD_HOSTS, JOINS.format("") + "; result.successful()", 0),
+        (BAD_HOSTS, JOINS.format(", error_callback=id"), 0),
+        (BAD_HOSTS, "ProcessPoolExecutor().submit(fit, 1)", 1),
+        rarely(BAD_HOSTS, "with Executor() as pool: pool.map(fit, [1])", 1),
+        rarely(BAD_HOSTS, "with Pool() as pool: pool.apply_async(fit, [1]).wait()", 1),
+        rarely(BAD_HOSTS, "pool = Pool(); pool.imap(fit, [1]); pool.close(); pool.join()", 1),
+        rarely(BAD_HOSTS, CATCHES_EACH, 0),
+        (NO_BACKEND, CATCHES_EACH, 2),
+        (NO_BACKEND, FALLS_BACK.format("imap"), 0),
+        rarely(NO_BACKEND, FALLS_BACK.format("map"), 0),
+        rarely(NO_BACKEND, "ProcessPoolExecutor().submit(fit, 1)", 2),
+    ],
+)
+def test_exit_code_tells_of_calls_that_the_script_has_overlooked(tmp_path, flags, main, code):
+    workdir = Workdir(tmp_path / "job", {"fit.py": f"{SCRIPT}    {main}\n"})
+    install_keys(workdir / ".pyboinc/local")
+    command = [sys.executable, "fit.py", *flags]  # a fork would not exit as Python does
+    ran = subprocess.run(
+        command, cwd=workdir.path, capture_output=True, text=True, check=False, timeout=TIMEOUT
+    )
+    assert (ran.returncode, ran.stdout) == (code, "handler\n"), ran.stderr
+    assert (f"so the exit code is {code}" in ran.stderr) == bool(code)
+    assert (workdir / "unclosed").read_text() == "kept"
