@@ -12,6 +12,9 @@ from pathlib import Path
 from pyboinc.analysis.send_policy import is_pyboinc_file
 from pyboinc.slave.portable_paths import absolute_path, relative_name
 
+_MAX_NAME_LENGTH = 255
+"""No file has a longer name, and a host's longer pattern would be slow to compile."""
+
 
 def find_missed_files(
     directories: Sequence[str],
@@ -50,6 +53,8 @@ def with_directories(paths: Iterable[str]) -> set[str]:
 
 def _matches(directories: Sequence[str], patterns: Iterable[str]) -> Iterator[str]:
     for pattern in patterns:
+        if max(map(len, pattern.split("/"))) > _MAX_NAME_LENGTH:
+            continue
         absolute = absolute_path(pattern, glob.escape(directories[0]))
         for directory in dict.fromkeys(directories):
             prefix = os.path.join(glob.escape(directory), "")

@@ -1,24 +1,22 @@
-"""Decides which of the user's files may be sent to volunteers.
+"""Decides whether one of the user's data files may leave this computer.
 
-Anyone who attaches a computer to the project can read what is sent, so a riskier file needs a more
-explicit request.  A file can be requested in three ways:
+Whoever owns a host can read what is sent, so a riskier file needs a more explicit request.  The
+table shows what :func:`reason_not_to_send` allows for each member of :class:`RequestedBy`.
+"Private" means that only private hosts get the file.
 
-* *name*: the ``include`` setting gives its exact name;
-* *pattern*: the ``include`` setting gives a pattern or a directory that matches it;
-* *source*: the source code of the slave refers to it.
+==================================  ====  ====  =======  ======  =======  =======
+kind of file                        name  call  pattern  source  package  guess
+==================================  ====  ====  =======  ======  =======  =======
+PyBOINC's own, or a private key     no    no    no       no      no       no
+named like a password, or in .git   yes   no    no       no      no       no
+hidden                              yes   yes   no       no      private  private
+perhaps a secret (token.json)       yes   yes   yes      no      private  no
+a log, or large                     yes   yes   yes      no      private  private
+any other file                      yes   yes   yes      yes     private  private
+==================================  ====  ====  =======  ======  =======  =======
 
-The table shows whether each kind of file is sent, depending on how it is requested.  "pattern +
-source" means that it is requested in both of these ways.
-
-===================================  ====  =======  ================  ======
-kind of file                         name  pattern  pattern + source  source
-===================================  ====  =======  ================  ======
-PyBOINC's own, or a private key      no    no       no                no
-named like a password, or in .git    yes   no       no                no
-hidden                               yes   no       yes               no
-perhaps private (*.log), or large    yes   yes      yes               no
-any other file                       yes   yes      yes               yes
-===================================  ====  =======  ================  ======
+A hidden file is also sent if both a pattern and the source request it.  A guess or a package has
+a hidden part in its path only if the program has used that very directory, or such a name.
 """
 
 from __future__ import annotations
@@ -50,9 +48,7 @@ _SECRET_NAME_PATTERN = re.compile(
 )
 
 #: Names used for secrets, but just as often for data such as certificates or vocabularies.
-_POSSIBLY_SECRET_PATTERN = re.compile(
-    r".*\.(pem|key|log)|(.*[._ -])?tokens?([._ -].*)?", re.IGNORECASE
-)
+_POSSIBLY_SECRET_PATTERN = re.compile(r".*\.(pem|key)|(.*[._ -])?tokens?([._ -].*)?", re.IGNORECASE)
 
 _PROGRAM_BEGINNINGS = b"#!/", b"#! /", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe"
 """How scripts begin, and the binaries of Linux and macOS."""
@@ -72,15 +68,29 @@ class Withheld(NamedTuple):
 
 
 class RequestedBy(Flag):
-    """How a file is requested: by a name or a pattern in ``include``, or by the slave's source."""
+    """Why a file is wanted on hosts."""
 
     NAME = auto()
+    """The setting ``include`` gives its exact name, or it is code that the program may import."""
+    CALL = auto()
+    """A pool's call has read it on this computer, has it as an argument, or has returned it."""
     PATTERN = auto()
+    """The setting ``include`` gives a pattern or a directory that matches it."""
     SOURCE = auto()
+    """The source code of the slave refers to it."""
+    PACKAGE = auto()
+    """It lies in one of the user's packages that a pool's function uses."""
+    GUESS = auto()
+    """Any other reason: it resembles a file that a call has read, or a host has asked for it."""
 
 
 def reason_not_to_send(
-    name: str, path: Path, requested_by: RequestedBy, prefix: str = ""
+    name: str,
+    path: Path,
+    requested_by: RequestedBy,
+    prefix: str = "",
+    *,
+    are_hosts_private: bool = False,
 ) -> Withheld | None:
     """Return why the file *path* must not be sent, or None if it may be.
 
@@ -93,18 +103,31 @@ def reason_not_to_send(
     # Check this first, because the reasons below lead to advice on how to send the file anyway.
     if has_private_key(path):
         return Withheld("it is a private key", is_private_key=True)
-    if RequestedBy.NAME not in requested_by:
-        if _has_secret_name(name, path):
+    if RequestedBy.NAME in requested_by:
+        return None
+    if _has_secret_name(name, path):
+        return Withheld("it may hold a secret")
+    if RequestedBy.CALL in requested_by or RequestedBy.PATTERN | RequestedBy.SOURCE in requested_by:
+        return None
+
+    may_be_secret = _POSSIBLY_SECRET_PATTERN.fullmatch(path.name)
+    if requested_by == RequestedBy.GUESS:
+        if may_be_secret:
             return Withheld("it may hold a secret")
-        is_requested_twice = requested_by == RequestedBy.PATTERN | RequestedBy.SOURCE
-        if is_hidden(name.removeprefix(prefix)) and not is_requested_twice:
-            return Withheld("it is hidden")
+    elif RequestedBy.PACKAGE not in requested_by and is_hidden(name.removeprefix(prefix)):
+        return Withheld("it is hidden")
     if requested_by == RequestedBy.SOURCE:
-        if _POSSIBLY_SECRET_PATTERN.fullmatch(path.name):
+        if may_be_secret or _is_log(path):
             return Withheld("it may be private")
         if path.stat().st_size > MAX_AUTOMATIC_BYTES:
             return Withheld(f"it has {path.stat().st_size:,} bytes")
+    elif RequestedBy.PATTERN not in requested_by and not are_hosts_private:
+        return Withheld("no call has read it here, and the hosts are public")
     return None
+
+
+def _is_log(path: Path) -> bool:
+    return path.name.lower().endswith(".log")
 
 
 def is_pyboinc_file(name: str, path: Path) -> bool:
@@ -121,6 +144,7 @@ def is_secret(path: Path) -> bool:
     return (
         _has_secret_name(path.as_posix(), path)
         or _POSSIBLY_SECRET_PATTERN.fullmatch(path.name) is not None
+        or _is_log(path)
         or has_private_key(path)
     )
 

@@ -23,6 +23,7 @@ from functools import partial
 from pathlib import Path
 
 from pyboinc.analysis.job_files import ArchiveTooLarge
+from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.archive.bundle import Bundle
 from pyboinc.backends import Hosts
 from pyboinc.config import Settings
@@ -38,6 +39,7 @@ from pyboinc.executor.remote.packing.archive_for_volunteers import (
     VolunteerArchive,
     find_credentials,
     load_bundle,
+    names_in_archive,
     pack_bundle,
     variables_matching,
 )
@@ -98,6 +100,7 @@ class ArchiveBuilder:
         self.function = function
         self.settings = settings
         self.hosts = hosts
+        function.outgoing.are_hosts_private = hosts.are_private
         self.store = store
         self.call_time = CallTime()
         self.reports = reports = HostReports(function, writers)
@@ -263,7 +266,7 @@ class ArchiveBuilder:
         """Derive patterns from the *tried* calls; return an archive with all calls' inputs."""
         if problem := self.output_trials.learn_from(archive, tried):
             raise self._refusal(problem)
-        needs, problem = add_derived_inputs(archive, tried, not self.hosts.are_private)
+        needs, problem = add_derived_inputs(archive, tried)
         if problem:
             raise self._refusal(problem)
         if (
@@ -356,7 +359,7 @@ class ArchiveBuilder:
         if (needs.imported_variables is not None) != bool(self.settings.gpus):
             return None
         inputs = self.function.derived_inputs
-        if needs.input_patterns and not self.hosts.are_private:
+        if needs.are_hosts_private != self.hosts.are_private:
             return None
         extend(inputs.patterns, needs.input_patterns)
         has_changed = first_change(needs.reads, self.function.program.job_directory, {})
@@ -382,6 +385,10 @@ class ArchiveBuilder:
             if not self.hosts.are_managed:
                 return None
             self.function.program.add_compiled_modules()
+        # A file that changes during this run is sent again, if the earlier run has sent it.
+        self.function.outgoing.request(
+            names_in_archive(self.function, needs, stored.path), RequestedBy.CALL
+        )
         self.store.guard.check(find_credentials(self.function, needs))
         revision = self.function.definitions.revision
         bundle = load_bundle(self.function, needs, stored.path)
@@ -434,6 +441,7 @@ class ArchiveBuilder:
             returns_any_file=returns_any_file(self.settings),
             input_patterns=list(self.function.derived_inputs.patterns),
             imported_variables=[] if self.settings.gpus else None,
+            are_hosts_private=self.hosts.are_private,
             derived=self.function.derived_outputs,
         )
 

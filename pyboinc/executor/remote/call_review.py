@@ -21,7 +21,6 @@ from pyboinc.executor.remote.refusals import own_copy
 from pyboinc.executor.remote.trials import trial_files
 from pyboinc.executor.remote.trials.comparison import CallComparer
 from pyboinc.executor.remote.trials.output_trials import OutputTrials, SandboxedCall
-from pyboinc.executor.returned_paths import RETURNED_PATHS
 from pyboinc.slave.files_left import may_be_result
 
 _MAX_FRUITLESS_TRIALS = 3
@@ -58,7 +57,7 @@ class CallReview:
             returned=set(map(function.program.path_for, written)),
             has_failed=error is not None,
         )
-        if granted := list(filter(self._may_be_asked_for, lacked)):
+        if granted := list(filter(function.derived_inputs.may_be_asked_for, lacked)):
             call.add_paths(map(function.program.path_for, granted))
             return True
         # A subprocess that lacks its program or its input often just writes nothing.
@@ -69,7 +68,8 @@ class CallReview:
             return False
         # C code does not tell which file it has missed, but its library raises an OSError.
         is_about_a_file = type(error) in (FileNotFoundError, OSError)
-        may_lack_file = any(map(self._may_be_sent, lacked)) or is_about_a_file
+        may_get_file = self.comparer.hosts.are_private or function.outgoing.select(lacked).sent
+        may_lack_file = bool(lacked and may_get_file) or is_about_a_file
         has_unknown_file = needs.returns_any_file and bool(self._uncovered(needs, written))
         if not (may_lack_file or has_unknown_file or is_empty):
             return False
@@ -100,15 +100,6 @@ class CallReview:
             for name in names
             if not (any(each.covers(name) for each in known) or name in current.skipped)
         ]
-
-    def _may_be_sent(self, name: str) -> bool:
-        """Strangers get no file on a guess, except for one that a stranger has returned."""
-        path = self.comparer.function.program.path_for(name)
-        return self.comparer.hosts.are_private or path in RETURNED_PATHS
-
-    def _may_be_asked_for(self, name: str) -> bool:
-        inputs = self.comparer.function.derived_inputs
-        return self._may_be_sent(name) and inputs.may_be_asked_for(name)
 
     def _try_here(
         self, call: VolunteerCall, may_lack_file: bool, has_failed: bool, is_empty: bool

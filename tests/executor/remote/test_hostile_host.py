@@ -13,6 +13,7 @@ from served_pools import run
 
 from pyboinc.errors import RejectedResult
 from pyboinc.executor.job_output import unpack_output
+from pyboinc.executor.remote.outgoing_files import OutgoingFiles
 from pyboinc.executor.remote.packing.archive_for_volunteers import Needs
 from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
@@ -100,7 +101,8 @@ def test_host_gets_a_file_on_request_only_if_a_pattern_covers_it(tmp_path, name,
     (tmp_path / "data").mkdir()
     for existing in ("data/7.csv", "data/salaries.csv", "notes.csv"):
         (tmp_path / existing).write_text("1")
-    inputs = DerivedInputs(str(tmp_path), DerivedOutputs(), ["data/[0-9]*.csv"])
+    outgoing = OutgoingFiles(str(tmp_path), are_hosts_private=True)
+    inputs = DerivedInputs(outgoing, DerivedOutputs(), ["data/[0-9]*.csv"])
     assert inputs.may_be_asked_for(name) is is_sent
 
 

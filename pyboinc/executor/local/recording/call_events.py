@@ -87,6 +87,9 @@ class CallEvents(Recorder):
         elif kind is ReadKind.LINK_TARGET:
             if overlay is None or not overlay.is_shared(name):
                 self.reads.add(name, kind)
+        elif self._is_trial and (path := _file_examined(kind, name)):
+            # Hashing would open the file, as if C code had read it.  Packing adds its state.
+            self.reads.states.setdefault(self.reads.dependency_on(path), "")
         elif kind is ReadKind.MATCHES:
             self.reads.add_pattern(name)
         elif kind is ReadKind.LISTING and overlay is not None and overlay.is_handling_event:
@@ -95,6 +98,8 @@ class CallEvents(Recorder):
         else:
             if kind is ReadKind.LISTING and not self._is_trial:  # files lose their dates on hosts
                 self.reads.note_listing(name)
+            if kind is ReadKind.CONTENT and self._is_trial:  # public hosts get only what is read
+                self.reads.states[self.reads.dependency_on(name, kind)] = ""
             self.reads.files.add(name)
             self.reads.add(name)
 
@@ -210,6 +215,12 @@ class CallEvents(Recorder):
                 self.reads.add(word, ReadKind.PROGRAM)
             elif path not in self._native.named_files:
                 self.reads.add(call_reads.name_of_program(path, self._root), ReadKind.PROGRAM)
+
+
+def _file_examined(kind: ReadKind, name: str) -> str | None:
+    """Return the path of the file whose existence or status a call has asked for, if it has."""
+    path = unescape(name) if kind is ReadKind.MATCHES else name
+    return path if kind in (ReadKind.MATCHES, ReadKind.METADATA) and os.path.isfile(path) else None
 
 
 class _OpenChannel(NamedTuple):

@@ -20,7 +20,7 @@ from __future__ import annotations
 import glob
 import os
 import time
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Set
 from dataclasses import dataclass, field, fields, replace
 from fnmatch import fnmatchcase
 from functools import cached_property
@@ -39,7 +39,7 @@ from pyboinc.analysis.job_files import (
     read_to_send,
     size_of,
 )
-from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.analysis.send_policy import RequestedBy, Withheld, reason_not_to_send
 from pyboinc.app_versions import slave_half
 from pyboinc.archive import large_files
 from pyboinc.archive.bundle import Bundle
@@ -58,6 +58,7 @@ from pyboinc.executor.call_reads import (
     with_kind,
 )
 from pyboinc.executor.program_calls import encode_job_input
+from pyboinc.executor.remote.outgoing_files import Selection
 from pyboinc.executor.remote.packing.summary import describe_variables, format_summary
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.program.function_for_volunteers import (
@@ -65,7 +66,7 @@ from pyboinc.executor.remote.program.function_for_volunteers import (
     VolunteerCall,
 )
 from pyboinc.executor.returned_paths import RETURNED_PATHS
-from pyboinc.jobdir.archive_store import ArchiveStore
+from pyboinc.jobdir.archive_store import ArchiveStore, ListedFiles
 from pyboinc.jobdir.paths import JobPaths
 from pyboinc.master.caller import program_arguments
 from pyboinc.master.slave_archives import credentials_in_large_files
@@ -89,12 +90,6 @@ from pyboinc.worker.directory_watcher import walk_directories
 _MAX_FILES_SHOWN = 5
 _MAX_DIRECTORIES = 5_000
 _SHARED_PREFIX = f"{layout.SHARED_VALUES_DIRECTORY}/"
-
-_NOT_REQUESTED_BY_NAME = RequestedBy.SOURCE | RequestedBy.PATTERN
-"""Makes ``reason_not_to_send`` withhold private keys and files with the usual names of secrets.
-
-This applies to the files that a call has read, but that the user has not asked to send.
-"""
 
 
 @dataclass(frozen=True)
@@ -126,6 +121,8 @@ class Needs:
     """The derived patterns, whose matches are among the *included_files* if there is room."""
     imported_variables: list[str] | None = None
     """The variables that a GPU job computes by importing the script; None for other jobs."""
+    are_hosts_private: bool | None = None
+    """For which hosts the files were chosen; None in the archives of earlier releases."""
     derived: DerivedOutputs = field(default_factory=DerivedOutputs, repr=False)
     """What trials have shown about the calls' files.  It grows, so no archive contains it."""
 
@@ -228,7 +225,8 @@ class VolunteerArchive:
             if name not in self.bundle.parts
         }
         directory = self.function.program.job_directory
-        files = _split_files(self._files_for(calls), other_bytes=0, limit=codec.DEFAULT.bytes)
+        paths = self.function.outgoing.select(self._names_for(calls), options.is_trial).sent
+        files = _split_files(paths, other_bytes=0, limit=codec.DEFAULT.bytes)
         guard.check(files.credentials())
         attachments |= {FILE_PREFIX + name: content for name, content in files.small.items()}
         for path in files.large.values():
@@ -281,19 +279,13 @@ class VolunteerArchive:
             and Path(directory, name).is_file()
         }
 
-    def _files_for(self, calls: Sequence[VolunteerCall]) -> dict[str, Path]:
+    def _names_for(self, calls: Sequence[VolunteerCall]) -> list[str]:
         """Return the files that *calls* name or need, and those that are newer than the archive."""
-        directory = self.function.program.job_directory
-        paths = {}
         extra = {
             self.function.program.recorded_name(path) for call in calls for path in call.extra_paths
         }
         names = self.changed_files() | self.added_files | self.named_files(calls)
-        for name in sorted(names | (extra - self.files)):
-            path = Path(directory, name)
-            if path.is_file() and not reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME):
-                paths[relative_name(str(path), directory)] = path
-        return paths
+        return sorted(names | (extra - self.files))
 
 
 def read_bundle(function: FunctionForVolunteers, bundle: Bundle) -> bytes:
@@ -344,8 +336,10 @@ def pack_bundle(
     *destination* is how the summary refers to the receivers, such as "the lab's computers".
     """
     program = function.program
-    data_files, refused = _read_data_files(function, needs)
-    notes = [f"not sent: {shorten_list(refused, _MAX_FILES_SHOWN)}"] if refused else []
+    selection = files_to_send(function, needs.paths)
+    data_files = _read_data_files(function, selection)
+    withheld = selection.withheld | function.derived_inputs.select(needs.input_patterns).withheld
+    notes = [describe_withheld(function, withheld)] if withheld else []
     files = program.sources | data_files.small
     manifest = _manifest(function, needs, data_files.small)
     # List the files near the script, sent or not, so that a host can notice when a call looks for
@@ -437,7 +431,7 @@ def _directory_names(function: FunctionForVolunteers) -> list[str]:
 
 def find_credentials(function: FunctionForVolunteers, needs: Needs) -> Iterator[FoundCredential]:
     """Yield the credentials that the archive for *function* would contain."""
-    data_files, _ = _read_data_files(function, needs)
+    data_files = _read_data_files(function, files_to_send(function, needs.paths))
     yield from data_files._replace(small=function.program.sources | data_files.small).credentials()
     yield from function.credentials_in_variables()
     search = CredentialSearch()
@@ -469,6 +463,16 @@ def load_bundle(function: FunctionForVolunteers, needs: Needs, path: Path) -> Bu
             return None
         shared = [name for name in archive.namelist() if name.startswith(_SHARED_PREFIX)]
     return _bundle(function, needs, path.read_bytes(), map(os.path.basename, shared))
+
+
+def names_in_archive(function: FunctionForVolunteers, needs: Needs, path: Path) -> list[str]:
+    """Return those of the needed files that the stored archive at *path* has, or lists as large."""
+    with ZipFile(path) as archive:
+        members = {*archive.namelist(), *(file.name for file in ListedFiles.of(path).large)}
+    in_archive = function.program.archive_path
+    return [
+        name for name in needs.paths if f"{layout.FILES_DIRECTORY}/{in_archive(name)}" in members
+    ]
 
 
 def _bundle(
@@ -522,33 +526,35 @@ def _manifest(
 
 
 def files_to_send(
-    function: FunctionForVolunteers, reads: Iterable[str], included: Collection[str]
-) -> tuple[dict[str, Path], list[str]]:
-    """Return the data files among *reads*, and those that are withheld, each with the reason."""
+    function: FunctionForVolunteers, reads: Iterable[str], is_for_trial: bool = False
+) -> Selection:
+    """Decide on the data files among *reads*, which may also name directories and modules."""
     program = function.program
-    paths: dict[str, Path] = {}
-    refused = []
-    for read in reads:
-        path = Path(program.job_directory, read)
-        name = relative_name(str(path), program.job_directory)
-        if name in program.sources or not path.is_file():
-            continue
-        reason = reason_not_to_send(name, path, _NOT_REQUESTED_BY_NAME)
-        if reason and read not in included:
-            refused.append(f"{name} ({reason})")
-        else:
-            paths[name] = path
-    return paths, refused
+    names = map(program.name_of, map(program.path_for, reads))
+    data = (name for name in names if name not in program.sources)
+    return function.outgoing.select(data, is_for_trial)
 
 
-def _read_data_files(
-    function: FunctionForVolunteers, needs: Needs
-) -> tuple[_FilesToSend, list[str]]:
-    """Like :func:`files_to_send`, but read those that fit into the archive."""
-    paths, refused = files_to_send(function, needs.paths, needs.included_files)
+def describe_withheld(function: FunctionForVolunteers, withheld: Mapping[str, Withheld]) -> str:
+    """Name the *withheld* files with their reasons, and the setting that sends them anyway."""
+    program = function.program
+    entries = [f"{name} ({reason})" for name, reason in withheld.items()]
+    text = f"not sent: {shorten_list(entries, _MAX_FILES_SHOWN)}"
+    names = [
+        program.name_for_include(name)
+        for name in withheld
+        if not reason_not_to_send(name, Path(program.path_for(name)), RequestedBy.NAME)
+    ]
+    if len(names) > _MAX_FILES_SHOWN:
+        return f"{text}; name those that calls need with include=[...]"
+    return f"{text}; if calls need that, give the pool include={names!r}" if names else text
+
+
+def _read_data_files(function: FunctionForVolunteers, selection: Selection) -> _FilesToSend:
+    """Read those of the selected files that fit into the archive."""
     pickles = function.pickled_variables, function.definitions.pickled
     other_bytes = sum(map(len, (*function.program.sources.values(), *pickles)))
-    return _split_files(paths, other_bytes, MAX_ARCHIVE_BYTES), refused
+    return _split_files(selection.sent, other_bytes, MAX_ARCHIVE_BYTES)
 
 
 def _time_zone() -> str:

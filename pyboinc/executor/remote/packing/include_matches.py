@@ -13,6 +13,7 @@ from operator import is_
 from pathlib import Path
 
 from pyboinc.analysis.include_patterns import IncludeSearch
+from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.config import Settings
 from pyboinc.executor.remote.patterns.output_directories import next_moment
 from pyboinc.executor.remote.patterns.output_settings import declared_outputs
@@ -30,7 +31,8 @@ class IncludeMatches:
     def __init__(self, function: FunctionForVolunteers, settings: Settings) -> None:
         self._program = program = function.program
         self._derived = function.derived_inputs
-        root = os.path.dirname(program.script) or program.working_directory
+        self._outgoing = function.outgoing
+        root = program.include_root
         declared = declared_outputs(settings, program.job_directory)
         outputs = places_of(function.program.output_roots, declared)
         self._searches = [
@@ -50,6 +52,8 @@ class IncludeMatches:
         if not (self._paths and all(map(is_, paths, self._paths))):
             self._paths = paths
             self._named = {program.recorded_name(str(path)): None for path in chain(*paths)}
+            # The searches have already left out what a mere pattern must not send.
+            self._outgoing.request(self._named, RequestedBy.NAME)
         derived = map(program.recorded_name, map(program.path_for, self._derived.files()))
         self._names = self._named | dict.fromkeys(derived)
         self._searched_at = moment

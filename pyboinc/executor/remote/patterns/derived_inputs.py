@@ -6,11 +6,10 @@ import glob
 import os
 from collections.abc import Iterable, Iterator, Set
 from dataclasses import dataclass, field
-from pathlib import Path
 
-from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.executor.remote.outgoing_files import OutgoingFiles, Selection
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
-from pyboinc.executor.remote.patterns.file_patterns import derive_patterns
+from pyboinc.executor.remote.patterns.file_patterns import derive_patterns, has_plain_numbers
 from pyboinc.slave.calls.output_patterns import covers
 from pyboinc.slave.portable_paths import absolute_path
 
@@ -20,9 +19,9 @@ MAX_BYTES_FOR_EACH_HOST = 1_000_000_000
 
 @dataclass
 class DerivedInputs:
-    """Patterns for the inputs of a function's calls, relative to *job_directory*."""
+    """Patterns for the inputs of a function's calls, relative to the job directory."""
 
-    job_directory: str
+    outgoing: OutgoingFiles
     outputs: DerivedOutputs
     patterns: list[str] = field(default_factory=list)
     are_sent_in_advance: bool = True
@@ -40,27 +39,25 @@ class DerivedInputs:
 
     def may_be_asked_for(self, name: str) -> bool:
         """Whether a host gets the file *name* if it says that a call has missed it."""
-        return any(covers(pattern, name) for pattern in self.patterns) and self._may_send(name)
+        is_covered = any(covers(pattern, name) for pattern in self.patterns)
+        return is_covered and bool(self.outgoing.select([name]).sent)
 
     def files(self) -> list[str]:
         """Return the names of the files that every host is to get."""
-        return self.matches(self.patterns) if self.are_sent_in_advance else []
+        return list(self.select(self.patterns).sent) if self.are_sent_in_advance else []
 
-    def matches(self, patterns: Iterable[str]) -> list[str]:
-        names = find_matches(self.job_directory, patterns)
-        return sorted(
-            {name for name in names if not self.outputs.covers(name) and self._may_send(name)}
-        )
-
-    def _may_send(self, name: str) -> bool:
-        path = Path(absolute_path(name, self.job_directory))
-        # What the tried calls have read shows that the pattern's hidden directories are meant.
-        return path.is_file() and not reason_not_to_send(
-            name, path, RequestedBy.PATTERN | RequestedBy.SOURCE
-        )
+    def select(self, patterns: Iterable[str], is_for_trial: bool = False) -> Selection:
+        """Decide on the files that *patterns* match closely, and that are not outputs."""
+        names = {
+            name
+            for pattern in patterns
+            for name in find_matches(self.outgoing.job_directory, [pattern])
+            if has_plain_numbers(pattern, name) and not self.outputs.covers(name)
+        }
+        return self.outgoing.select(sorted(names), is_for_trial)
 
     def size_of(self, names: Iterable[str]) -> int:
-        paths = (absolute_path(name, self.job_directory) for name in names)
+        paths = (absolute_path(name, self.outgoing.job_directory) for name in names)
         return sum(map(os.path.getsize, filter(os.path.isfile, paths)))
 
 

@@ -13,6 +13,7 @@ from __future__ import annotations
 import posixpath
 import re
 from collections.abc import Iterable, Iterator, Sequence, Set
+from fnmatch import fnmatchcase
 from glob import escape
 from itertools import takewhile
 from operator import eq
@@ -60,6 +61,18 @@ def with_any_stem(name: str) -> str:
 
 def with_any_words(pattern: str) -> str:
     return pattern.replace(_ANY_NUMBER, "*").replace("**", "*")
+
+
+def has_plain_numbers(pattern: str, name: str) -> bool:
+    """Whether a *name* that *pattern* matches has nothing but a number for each ``[0-9]*``.
+
+    >>> [has_plain_numbers("s[0-9]*.csv", name) for name in ("s12.5.csv", "s1_addresses.csv")]
+    [True, False]
+    """
+    if _ANY_NUMBER not in pattern:
+        return True
+    with_zeros = _NUMBER_PATTERN.sub("0", pattern.replace(_ANY_NUMBER, "0"))
+    return fnmatchcase(_NUMBER_PATTERN.sub("0", name), with_zeros)
 
 
 def _rotated(items: Sequence[dict[str, str]]) -> list[dict[str, str]]:

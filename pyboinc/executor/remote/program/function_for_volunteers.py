@@ -27,6 +27,8 @@ from types import FunctionType
 from typing import Any
 
 from pyboinc.analysis.imports import top_level_imports
+from pyboinc.analysis.send_policy import RequestedBy
+from pyboinc.analysis.source_trees import is_compiled
 from pyboinc.archive.credential_guard import CredentialSearch, FoundCredential
 from pyboinc.errors import EncodeError
 from pyboinc.executor.local.function_snapshot import FunctionSnapshot, LiveFunction
@@ -37,6 +39,7 @@ from pyboinc.executor.program_calls import (
     placeholder_count,
     split_callable,
 )
+from pyboinc.executor.remote.outgoing_files import OutgoingFiles
 from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
 from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
 from pyboinc.executor.remote.patterns.output_directories import next_moment
@@ -96,7 +99,8 @@ class FunctionForVolunteers(FunctionSnapshot):
         self.encoder = CallEncoder(str(live.directory))
         self.named_directories = self.encoder.named_directories
         self.derived_outputs = DerivedOutputs.load(self.state_directory, self.version)
-        self.derived_inputs = DerivedInputs(str(live.directory), self.derived_outputs)
+        self.outgoing = OutgoingFiles(str(live.directory), self.encoder.use_counts)
+        self.derived_inputs = DerivedInputs(self.outgoing, self.derived_outputs)
         self.loggers = describe_loggers()
         self.late_files = LateFiles(self.name, self.program)
         # The *plain* function lacks the arguments that a partial or a method has bound to it.
@@ -186,7 +190,10 @@ class FunctionForVolunteers(FunctionSnapshot):
         modules = {str(item.__module__) for item in [*functions, *self.definitions.classes()]}
         modules |= {module for module, _ in self.sent_variables()}
         modules |= {origin[0] for origin in self.definitions.imports.values()}
-        return self.late_files.find(functions, modules, files_read)
+        files = self.late_files.find(functions, modules, files_read)
+        self.outgoing.request(map(str, files), RequestedBy.PACKAGE)
+        self.outgoing.request(map(str, filter(_is_code, files)), RequestedBy.NAME)
+        return files
 
     def sent_variables(self) -> dict[VariableName, Any]:
         """Return the variables that the archive contains, by module and name."""
@@ -315,6 +322,10 @@ class _ArgumentCredentials:
             place = f"the argument {name or number} of {self._name}()"
             for finding in self.search.in_value(self._name, place, value, name):
                 self.found.setdefault(place, finding)
+
+
+def _is_code(path: Path) -> bool:
+    return path.suffix == ".py" or is_compiled(path.name)
 
 
 def shown_name(module: str, name: str) -> str:

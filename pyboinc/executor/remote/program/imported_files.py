@@ -148,6 +148,14 @@ class ImportedFiles:
         """Return the file *name* as it is shown to the user: relative to the working directory."""
         return relative_name(self.path_for(name), self.working_directory)
 
+    @property
+    def include_root(self) -> str:
+        """The directory to which the setting ``include`` refers."""
+        return os.path.dirname(self.script) or self.working_directory
+
+    def name_for_include(self, name: str) -> str:
+        return relative_name(self.path_for(name), self.include_root)
+
     def archive_path(self, name: str) -> str:
         """Return the path of the file *name* inside the archive.
 

@@ -19,6 +19,7 @@ from typing import NamedTuple
 from zipfile import ZipFile
 
 from pyboinc.analysis.job_files import MAX_MEMBERS
+from pyboinc.analysis.send_policy import RequestedBy
 from pyboinc.archive.bundle import Bundle
 from pyboinc.backends import Hosts
 from pyboinc.config import Settings
@@ -110,6 +111,9 @@ class CallComparer:
         run = partial(self.launcher.run_in_fork, [call.local_call for call in calls], named)
         may_overlap = _may_overlap(self.settings, self.hosts)
         trial = run(beside.start_or_restart) if beside and may_overlap else run()
+        if not self.hosts.are_private:
+            trial = trial_files.without_listed_files(self.function, trial)
+        self.function.outgoing.request(trial_files.names_read(trial), RequestedBy.CALL)
         for path in trial_files.lasting_writes(self.function, trial):
             self.jobs.written_by_trials.add(path)
             if self.settings.outputs:

@@ -1,8 +1,8 @@
 """Decides which files all hosts get, from those that the tried calls have turned out to need.
 
-For example, two tried calls both read ``grid.txt``, and one each ``in/1.csv`` and ``in/8.csv``.  A
-lab's hosts then get ``grid.txt`` and all that match ``in/[0-9]*.csv``.  Volunteers are strangers,
-who get no file on a guess, so there the user is asked to name such files with ``include``.
+For example, two tried calls both read ``grid.txt``, and one each ``in/1.csv`` and ``in/8.csv``.
+Private hosts then get ``grid.txt`` and all that match ``in/[0-9]*.csv``.  Public hosts get no file
+on a guess, so there the user is asked to name such files with ``include``.
 """
 
 from __future__ import annotations
@@ -25,11 +25,10 @@ from pyboinc.executor.remote.trials.comparison import TriedCalls
 from pyboinc.messages.formatting import shorten_list
 from pyboinc.reuse.record import ReadKind
 from pyboinc.slave.calls.output_patterns import covers
-from pyboinc.slave.portable_paths import relative_name
 
 
 def add_derived_inputs(
-    archive: VolunteerArchive, tried: Sequence[TriedCalls], is_for_strangers: bool
+    archive: VolunteerArchive, tried: Sequence[TriedCalls]
 ) -> tuple[Needs, str | None]:
     """Return the archive's needs with the inputs of all calls, and why it must not be sent, if so.
 
@@ -39,20 +38,19 @@ def add_derived_inputs(
     function = archive.function
     program = function.program
     inputs = function.derived_inputs
-    read = _observe_reads(function, tried)
+    _observe_reads(function, tried)
     first, *others = (each.comparison.supplied for each in tried)
     lacked_by_others = {name for supplied in others for name in supplied.names}
     patterns = inputs.patterns_for(filter(_is_file_of(function), lacked_by_others))
     patterns = _widened_where_unobserved(archive, tried, patterns)
     common = {name for name in first.names if not function.derived_outputs.covers(name)}
-    if is_for_strangers:
+    if not function.outgoing.are_hosts_private:
         listed = {name for supplied in (first, *others) for name in supplied.listed}
-        sent = archive.names_sent([call for each in tried for call in each.calls])
-        if unread := (listed - read) | (set(inputs.matches(patterns)) - sent):
+        wanted = listed | inputs.select(patterns, is_for_trial=True).sent.keys()
+        if unread := wanted - function.outgoing.select(wanted).sent.keys():
             return archive.needs, _ask_for_include(function, unread, [*patterns, *sorted(listed)])
         common |= lacked_by_others
-    else:
-        extend(inputs.patterns, patterns)
+    extend(inputs.patterns, patterns)
 
     needs = _with_reads_of_outputs(archive, tried[0])
     files = set(filter(_is_file_of(function), common))
@@ -95,15 +93,12 @@ def _is_file_of(function: FunctionForVolunteers) -> Callable[[str], bool]:
     return lambda name: os.path.isfile(function.program.path_for(name))
 
 
-def _observe_reads(function: FunctionForVolunteers, tried: Sequence[TriedCalls]) -> set[str]:
-    """Tell the function's derived inputs which files each call has used; return those it read."""
-    all_read: set[str] = set()
+def _observe_reads(function: FunctionForVolunteers, tried: Sequence[TriedCalls]) -> None:
+    """Tell the function's derived inputs which files each call has used."""
     for calls, (trials, _, supplied) in tried:
         for position, (_, lacked) in enumerate(zip_longest(calls, supplied.by_call)):
             read = trial_files.data_files_read(function, trials.local, position)
             function.derived_inputs.observe(read.union(filter(_is_file_of(function), lacked or ())))
-            all_read |= read
-    return all_read
 
 
 def _with_reads_of_outputs(archive: VolunteerArchive, first: TriedCalls) -> Needs:
@@ -139,7 +134,6 @@ def _ask_for_include(function: FunctionForVolunteers, unread: set[str], used: Se
     They are wider than derived ones, because a call that misses a file is not sent it afterwards.
     """
     program = function.program
-    root = os.path.dirname(program.script) or program.working_directory
 
     def widened(name: str) -> str:
         if not (glob.has_magic(name) or os.path.isfile(program.path_for(name))):
@@ -147,9 +141,9 @@ def _ask_for_include(function: FunctionForVolunteers, unread: set[str], used: Se
         directory, file = posixpath.split(name)
         return posixpath.join(directory, with_any_stem(file))
 
-    patterns = sorted({relative_name(program.path_for(widened(name)), root) for name in used})
+    patterns = sorted({program.name_for_include(widened(name)) for name in used})
     shown = shorten_list(sorted(map(program.display_name, unread)))
     return (
-        f"calls of {function.name}() may need {shown}, but volunteers get only files that you name "
-        f"or that a tried call has read; give the pool include={patterns!r}"
+        f"calls of {function.name}() may need {shown}, but public hosts get only files that you "
+        f"name or that a tried call has read; give the pool include={patterns!r}"
     )

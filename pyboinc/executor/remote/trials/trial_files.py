@@ -11,14 +11,15 @@ import glob
 import os
 from collections.abc import Iterator, Sequence, Set
 from contextlib import suppress
+from fnmatch import fnmatchcase
 from itertools import chain, zip_longest
 from tempfile import gettempdir
 from typing import NamedTuple
 
 from pyboinc.analysis.missed_files import find_missed_files, with_directories
-from pyboinc.analysis.send_policy import is_program
+from pyboinc.analysis.send_policy import RequestedBy, is_program
 from pyboinc.codec.output_files import problem_with_name
-from pyboinc.executor.call_reads import Dependency, Reads, of_kind
+from pyboinc.executor.call_reads import Dependency, Reads, as_record, of_kind
 from pyboinc.executor.job_output import JobOutput
 from pyboinc.executor.own_files import Change, content_hash, hash_start
 from pyboinc.executor.remote.packing.archive_for_volunteers import (
@@ -279,11 +280,41 @@ def names_read(trial: Trial) -> set[str]:
     return {name for each in trial.output.records for name in of_kind(each.reads, ReadKind.PATH)}
 
 
+def without_listed_files(function: FunctionForVolunteers, trial: Trial) -> Trial:
+    """Drop from a local *trial*'s reads the files that a search has found, but no call has opened.
+
+    Testing each entry of a directory, as with ``is_file()``, is recorded like reading them all.
+    """
+    records = [
+        record._replace(dependencies=as_record(_without_listed_files(function, record.reads)))
+        for record in trial.output.records
+    ]
+    return trial._replace(output=trial.output._replace(records=records))
+
+
+def _without_listed_files(function: FunctionForVolunteers, reads: Reads) -> Reads:
+    def paths_of(*kinds: ReadKind) -> set[str]:
+        return set(map(function.program.path_for, of_kind(reads, *kinds)))
+
+    examined = paths_of(ReadKind.PATH)
+    opened = paths_of(ReadKind.CONTENT, ReadKind.OPENED, ReadKind.PROGRAM)
+    searches = [pattern.replace("**/", "*") for pattern in paths_of(ReadKind.MATCHES)]
+
+    def is_only_listed(read: Dependency) -> bool:
+        path = function.program.path_for(read.name)
+        if read.kind is not ReadKind.PATH or path in opened or path in function.encoder.use_counts:
+            return False
+        is_found = os.path.dirname(path) in examined or any(fnmatchcase(path, p) for p in searches)
+        return is_found and os.path.isfile(path) and not path.endswith(".py")
+
+    return {read: state for read, state in reads.items() if not is_only_listed(read)}
+
+
 def data_files_read(function: FunctionForVolunteers, trial: Trial, position: int) -> set[str]:
     """Return the names of the files that a local call has read, and that may be sent."""
     records = trial.output.records[position : position + 1]
     reads = (name for record in records for name in of_kind(record.reads, ReadKind.PATH))
-    return set(files_to_send(function, reads, included=())[0])
+    return set(files_to_send(function, reads).sent)
 
 
 def paths_used(function: FunctionForVolunteers, trial: Trial) -> set[str]:
@@ -315,7 +346,7 @@ def unobserved_inputs(archive: VolunteerArchive, call: VolunteerCall, trial: Tri
     opened = {subject for kind, subject in reads if kind is ReadKind.OPENED}
     named = {*archive.needs.included_files, *map(function.program.recorded_name, call.files)}
     named -= {function.program.recorded_name(path) for path in call.extra_paths}
-    paths, _refused = files_to_send(function, opened - named, included=())
+    paths = files_to_send(function, opened - named).sent
     return {name for name, path in paths.items() if not is_program(path)}
 
 
@@ -356,19 +387,22 @@ def find_lacked(
     sent = archive.names_sent(calls) | set(map(program.name_of, written_by_trials))
     own = written_unread(function, trials.local)
 
-    def search(patterns: Sequence[str]) -> set[str]:
+    def search(patterns: Sequence[str], requested_by: RequestedBy) -> set[str]:
         found = find_missed_files((program.job_directory, os.sep), patterns, sent, is_users_file)
-        may_send = files_to_send(function, found, included=())[0]
+        function.outgoing.request(found, requested_by)
+        may_send = files_to_send(function, found, is_for_trial=True).sent
         return {name for name in found if name in may_send or os.path.isdir(program.path_for(name))}
 
     by_call = []
     needed: set[str] = set()
     for position, call in enumerate(calls):
         patterns = remote.report(position).looked_for
-        asked_for = search([each for each in patterns if not glob.has_magic(each)])
+        asked_for = search(
+            [each for each in patterns if not glob.has_magic(each)], RequestedBy.CALL
+        )
         names = asked_for | (data_files_read(function, trials.local, position) - sent)
         needed |= names
-        names |= search([each for each in patterns if glob.has_magic(each)])
+        names |= search([each for each in patterns if glob.has_magic(each)], RequestedBy.GUESS)
         if position not in remote.exceptions:
             names -= own
         if len(calls) == 1 and not archive.needs.sends_named_files:

@@ -1,0 +1,130 @@
+"""Tests each way in which a file can come to be sent, against each kind of host."""
+
+from __future__ import annotations
+
+import pytest
+from pool_files import script
+from served_pools import run
+
+from pyboinc.analysis.missed_files import find_missed_files
+from pyboinc.analysis.send_policy import RequestedBy, reason_not_to_send
+from pyboinc.backends import Backend, hosts
+from pyboinc.backends.lab import hosts_of_lab
+from pyboinc.executor.remote.outgoing_files import OutgoingFiles
+from pyboinc.executor.remote.patterns.derived_inputs import DerivedInputs
+from pyboinc.executor.remote.patterns.derived_outputs import DerivedOutputs
+
+PRIVATE = {
+    "served project": hosts.OWN_COMPUTERS,
+    "lab": hosts_of_lab({"forwards": False}),
+    "earlier lab": hosts_of_lab({}),
+}
+PUBLIC = {
+    "BOINC project": hosts.VOLUNTEERS,
+    "forwarding lab": hosts_of_lab({"forwards": True}),
+    "earlier forwarding lab": hosts_of_lab({"after_adding": ""}),
+    "third party's backend": Backend.describe_hosts(None),
+}
+RECEIVERS = {"all": [*PRIVATE, *PUBLIC], "private": [*PRIVATE], "none": []}
+
+TABLE = """
+                NAME  CALL  PATTERN  SOURCE  PACKAGE  GUESS
+pyboinc.toml    none  none  none     none    none     none
+passwords.txt   all   none  none     none    none     none
+.ssh/config     all   none  none     none    none     none
+.data/a.csv     all   all   none     none    private  private
+token.json      all   all   all      none    private  none
+server.pem      all   all   all      none    private  none
+run.log         all   all   all      none    private  private
+a.csv           all   all   all      all     private  private
+"""
+REQUESTS, *ROWS = map(str.split, TABLE.strip().splitlines())
+CELLS = [(name, *cell) for name, *row in ROWS for cell in zip(REQUESTS, row, strict=True)]
+
+
+@pytest.mark.parametrize(("name", "requested_by", "receivers"), CELLS)
+def test_which_hosts_get_a_file(tmp_path, name, requested_by, receivers):
+    path = tmp_path / name
+    path.parent.mkdir(exist_ok=True)
+    path.touch()
+    request = name, path, RequestedBy[requested_by]
+    assert [
+        kind
+        for kind, its_hosts in (PRIVATE | PUBLIC).items()
+        if not reason_not_to_send(*request, are_hosts_private=its_hosts.are_private)
+    ] == RECEIVERS[receivers]
+
+
+@pytest.mark.parametrize(
+    ("are_private", "in_advance", "on_request"),
+    [(True, ["1.csv", "2.csv", "3.csv"], ["1_addresses.csv"]), (False, ["1.csv", "2.csv"], [])],
+)
+def test_file_without_a_recorded_reason_is_a_guess(tmp_path, are_private, in_advance, on_request):
+    names = ["1.csv", "2.csv", "3.csv", "1_addresses.csv", "1_token.csv"]
+    for name in names:
+        (tmp_path / name).touch()
+    outgoing = OutgoingFiles(str(tmp_path), [str(tmp_path / "2.csv")], are_private)
+    outgoing.request(["1.csv"], RequestedBy.CALL)
+    inputs = DerivedInputs(outgoing, DerivedOutputs(), ["[0-9]*.csv"])
+    assert inputs.files() == in_advance
+    assert list(filter(inputs.may_be_asked_for, names)) == in_advance + on_request
+
+
+def test_hosts_pattern_that_is_longer_than_any_name_is_not_searched(tmp_path):
+    (tmp_path / "a.csv").touch()
+    assert find_missed_files([str(tmp_path)], ["*" * 255], (), bool) == ["a.csv"]
+    assert find_missed_files([str(tmp_path)], ["*" * 256], (), bool) == []
+
+
+def with_data(path, body, arguments):
+    workdir = script(path, body, arguments=arguments)
+    (workdir / "data").mkdir()
+    for name in ("iron", "tin", "zinc", "token"):
+        (workdir / f"data/{name}.json").write_text(f"content of {name}")
+    return workdir
+
+
+def files_sent(workdir):
+    files = (path for path in (workdir / ".pyboinc").rglob("*") if path.is_file())
+    stored = b"".join(path.read_bytes() for path in files)
+    return {path.stem for path in (workdir / "data").iterdir() if path.read_bytes() in stored}
+
+
+READS = "return len(Path(f'data/{argument}.json').read_text())"
+LISTS = "return len(list(Path('data').glob('*n?.json')))"
+TESTS_ENTRIES = "return len(min(filter(Path.is_file, Path('data').iterdir())).read_text())"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("body", "are_public", "sent"),
+    [
+        pytest.param(READS, "no", {"iron", "tin", "zinc"}, id="derived pattern, private"),
+        pytest.param(READS, "yes", set(), id="derived pattern, public"),
+        pytest.param(LISTS, "no", {"zinc"}, id="listed, private"),
+        pytest.param(LISTS, "yes", set(), id="listed, public"),
+        pytest.param(TESTS_ENTRIES, "yes", {"iron"}, id="only tested, public"),
+    ],
+)
+def test_only_private_hosts_get_files_on_a_guess(tmp_path, body, are_public, sent):
+    workdir = with_data(tmp_path, body, ["iron", "tin"])
+    ran = run(workdir, "fit.py", code=0 if sent else 2, PYBOINC_PUBLIC_HOSTS=are_public)
+    assert files_sent(workdir) == sent
+    assert sent or "give the pool include=['data/*.json']" in ran.stderr
+
+
+@pytest.mark.slow
+def test_file_that_a_call_has_missed_goes_to_public_hosts_without_its_like(tmp_path):
+    workdir = with_data(tmp_path, f"{READS} if argument else 0", "['']")
+    with open(workdir / "fit.py", "a") as file:
+        file.write("        print([pool.submit(call, n).result() for n in ('iron', 'tin', 0)])")
+    assert run(workdir, "fit.py", PYBOINC_PUBLIC_HOSTS="yes").stdout == "[0]\n[15, 14, 0]\n"
+    assert files_sent(workdir) == {"iron", "tin"}
+
+
+@pytest.mark.slow
+def test_archive_for_private_hosts_is_not_reused_for_public_ones(tmp_path):
+    workdir = with_data(tmp_path, LISTS, "[os.environ['METAL']]")
+    run(workdir, "fit.py", METAL="iron")
+    ran = run(workdir, "fit.py", code=2, METAL="tin", PYBOINC_PUBLIC_HOSTS="yes")
+    assert "may need data/zinc.json, but public hosts" in ran.stderr
