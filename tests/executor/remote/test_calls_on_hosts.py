@@ -417,3 +417,19 @@ def test_call_that_appends_in_a_new_directory_does_not_find_it_there_already(tmp
         file.write("row")"""
     run(script(tmp_path, body), "fit.py")
     assert [path.read_text() for path in tmp_path.glob("?/trace.txt")] == ["row"] * 3
+
+
+def test_scratch_directories_of_an_earlier_run_do_not_fail_the_next(tmp_path):
+    body = """__import__("shutil").copytree("template", f"case_{argument}")
+    print(os.getpid())
+    return Path(f"case_{argument}/mesh.dat").read_text()"""
+    workdir = script(tmp_path, body)
+    (workdir / "template").mkdir()
+    for mesh in ("coarse", "fine"):
+        (workdir / "template/mesh.dat").write_text(mesh)
+        assert run(workdir, "fit.py").stdout.endswith(f"{[mesh] * 3}\n")
+    assert [path.read_text() for path in tmp_path.glob("case_?/mesh.dat")] == ["fine"] * 3
+
+    (workdir / "case_0/notes.txt").write_text("the user's")
+    assert "FileExistsError" in run(workdir, "fit.py", code=1, PYBOINC_FRESH="1").stderr
+    assert (workdir / "case_0/notes.txt").exists()

@@ -50,6 +50,7 @@ from pyboinc.executor.remote.trials.launcher import (
     TrialLauncher,
     TrialPair,
 )
+from pyboinc.executor.remote.trials.leftovers import find_leftovers, move_aside, obstacle_of
 from pyboinc.executor.remote.trials.trial_files import FileDifferences, LackedFiles
 from pyboinc.jobdir.text_log import TextLog
 from pyboinc.master.slave_archives import SlaveArchives
@@ -111,6 +112,8 @@ class CallComparer:
         run = partial(self.launcher.run_in_fork, [call.local_call for call in calls], named)
         may_overlap = _may_overlap(self.settings, self.hosts)
         trial = run(beside.start_or_restart) if beside and may_overlap else run()
+        if self._clear_way(trial):
+            return self.run_locally(calls)
         if not self.hosts.are_private:
             trial = trial_files.without_listed_files(self.function, trial)
         self.function.outgoing.request(trial_files.names_read(trial), RequestedBy.CALL)
@@ -130,6 +133,17 @@ class CallComparer:
             beside.discard()
             return self.run_locally(calls)
         return trial
+
+    def _clear_way(self, trial: Trial) -> bool:
+        """Move aside an earlier run's output that has failed *trial*; return whether any has."""
+        obstacle = obstacle_of(self.function, trial)
+        if obstacle is None or self.settings.outputs:
+            return False
+        leftovers = find_leftovers(self.function, self.writers)
+        if not move_aside(self.function, obstacle, leftovers):
+            return False
+        self.jobs.written_by_trials |= leftovers  # the other calls must not find theirs either
+        return True
 
     def run_in_sandbox(
         self,

@@ -1,0 +1,49 @@
+"""Clears a trial's way of the scratch directories that an earlier run's calls have returned.
+
+A call that copies a template to ``case_5`` can do so on a host in every run.  But that directory
+comes back unasked, and the next run's trial would fail here because it exists.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+from pathlib import Path
+from tempfile import mkdtemp
+
+from pyboinc.executor.remote.program.function_for_volunteers import FunctionForVolunteers
+from pyboinc.executor.remote.trials.launcher import Trial
+from pyboinc.executor.returned_paths import RETURNED_PATHS
+from pyboinc.filesystem import disk
+from pyboinc.jobdir.paths import JobPaths
+from pyboinc.jobdir.text_log import TextLog
+from pyboinc.messages.log import say
+
+
+def find_leftovers(function: FunctionForVolunteers, writers: TextLog) -> set[str]:
+    """Return the paths of the files that earlier runs of *function* have returned."""
+    paths = (path for path, writer in writers.items() if writer == function.name)
+    return {path for path in paths if path not in RETURNED_PATHS}
+
+
+def obstacle_of(function: FunctionForVolunteers, trial: Trial) -> Path | None:
+    """Return the path that a call of a local *trial* could not create, because it exists."""
+    for error in trial.output.exceptions.values():
+        if isinstance(error, FileExistsError) and isinstance(error.filename, str | Path):
+            return Path(os.path.abspath(Path(function.program.working_directory, error.filename)))
+    return None
+
+
+def move_aside(function: FunctionForVolunteers, path: Path, leftovers: set[str]) -> bool:
+    """Move *path* to the replaced files if it holds only *leftovers*; return whether it does."""
+    entries = [path, *path.rglob("*")] if path.exists() else []
+    files = {str(entry) for entry in entries if entry.is_symlink() or not entry.is_dir()}
+    if not (files and files <= leftovers):
+        return False
+    replaced = JobPaths(Path(function.program.job_directory)).replaced_files
+    with disk.wrap_os_errors("move", path):
+        disk.make_private_directory(replaced)
+        kept = shutil.move(path, mkdtemp(dir=replaced))
+    name = function.program.display_name(str(path))
+    say(f"pyboinc: {function.name}() creates {name} again; an earlier run's is kept as {kept}")
+    return True
