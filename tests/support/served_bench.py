@@ -63,6 +63,7 @@ class ServedBench:
         path: Path,
         clients: int = 0,
         address: Address = HERE,
+        slave: str = "app_slave.py",
     ) -> None:
         self.path = path
         self.address = address
@@ -71,7 +72,8 @@ class ServedBench:
         self.options = DispatchOptions()
         for name in ("new", "old", ".pyboinc/local", ".pyboinc/bundles"):
             (path / name).mkdir(parents=True, exist_ok=True)
-        archive = uncompressed_zip({"app_slave.py": b"pass\n"})
+        self._slave = slave
+        archive = uncompressed_zip({slave: b"pass\n"})
         self.bundle = sha256(archive).hexdigest()
         (path / f".pyboinc/bundles/{self.bundle}.zip").write_bytes(archive)
         (path / ".pyboinc/spool").write_bytes(INPUT)
@@ -115,7 +117,7 @@ class ServedBench:
         first = self.jobs.tally.total
         input_location = 0, len(INPUT), checksum(INPUT)
         for n in range(first, first + number):
-            call = SpooledCall(n, "app_slave.py", self.bundle, 1, {}, *input_location)
+            call = SpooledCall(n, self._slave, self.bundle, 1, {}, *input_location)
             self.jobs.create_job(call, Limits(**{"fpops": 1e9, **limits}))
         self.jobs.commit()
 

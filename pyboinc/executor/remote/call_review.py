@@ -61,7 +61,8 @@ class CallReview:
             call.add_paths(map(function.program.path_for, granted))
             return True
         # A subprocess that lacks its program or its input often just writes nothing.
-        is_empty = not (written or error) and self._expects_files(needs)
+        has_written = written or output.report(position).optional
+        is_empty = not (has_written or error) and self._expects_files(needs)
         if is_empty and self._loss:
             raise own_copy(self._loss)
         if call.was_tried_here or self._fruitless_trials >= _MAX_FRUITLESS_TRIALS:

@@ -35,6 +35,7 @@ from pyboinc.server.batch.records import (
     StoredJob,
     WorkunitDetails,
     is_emulated,
+    was_sent_to_client,
     workunit_id,
 )
 from pyboinc.server.batch.store import Store
@@ -272,7 +273,7 @@ class BatchJobs:
         old_results = job.results
         is_valid = partial(self.outputs.is_valid, job)
         agree = partial(self.outputs.agree, job)
-        if old_workunit.succeeded and old_workunit.min_quorum == 1 and _was_sent_to_client(job):
+        if old_workunit.succeeded and old_workunit.min_quorum == 1 and was_sent_to_client(job):
             # With a quorum of 1, outputs need not agree.  So an output that arrives after the job
             # has succeeded only has to be valid.
             canonical = old_results[old_workunit.canonical_instance or 0].output
@@ -325,6 +326,7 @@ class BatchJobs:
             self.tally.done += 1
             stderr = (job.executions.get(instance) or InstanceExecution()).stderr
             self.set_raised_calls(job, format_of(job.details.slave).count_raised(stderr))
+            self.outputs.drop_disputed_files(job, instance)
             self.uploads.due_deliveries[f"{name}_{instance}"] = f"{name}.out"
         else:
             self.tally.failed += 1
@@ -346,15 +348,6 @@ class BatchJobs:
         for job_id in changed_ids:
             self.release_job(job_id)
         return True
-
-
-def _was_sent_to_client(job: StoredJob) -> bool:
-    """Whether any instance of *job* was sent to a real BOINC client.
-
-    Only such a job accepts a further output that disagrees with its result (see ``settle``).  Jobs
-    that only emulated hosts have run follow BOINC's rules exactly.
-    """
-    return any(result.host and not is_emulated(result.host) for result in job.results)
 
 
 def _always_agree(output: Output, other: Output) -> bool:

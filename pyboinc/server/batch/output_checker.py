@@ -12,10 +12,12 @@ from __future__ import annotations
 import os
 from hashlib import sha256
 
-from pyboinc.project import Output
-from pyboinc.server.batch.records import StoredJob
+from pyboinc.archive.job_kind import JobKind
+from pyboinc.project import Output, ValidateState
+from pyboinc.server.batch.records import StoredJob, was_sent_to_client
 from pyboinc.server.batch.uploads import Uploads
 from pyboinc.validation.job_formats import format_of
+from pyboinc.validation.optional_files import with_agreed_files, without_optional_files
 from pyboinc.validation.output_rules import ValidatorProtocol
 
 
@@ -61,9 +63,29 @@ class OutputChecker:
         other_data = self._read(job, other_digest)
         if data is None or other_data is None:
             return False
+        if _may_have_optional_files(job):
+            outputs = [data, other_data]
+            data, other_data = without_optional_files(outputs, self._max_size) or outputs
         if self._rules.same(data, other_data):
             return True
         return format_of(job.details.slave).are_equivalent(data, other_data)
+
+    def drop_disputed_files(self, job: StoredJob, instance: int) -> None:
+        """Leave in the canonical *instance*'s upload only the files that a majority has."""
+        canonical = job.results[instance]
+        digests = [
+            result.output
+            for result in job.results
+            if result.validate_state == ValidateState.VALID and result is not canonical
+        ]
+        if not _may_have_optional_files(job) or set(digests) == {canonical.output}:
+            return
+        if (data := self._uploads.read(canonical.name, self._max_size)) is None:
+            return
+        others = [self._read(job, digest) or b"" for digest in digests]
+        agreed = with_agreed_files(data, others, job.workunit.min_quorum // 2 + 1, self._max_size)
+        if agreed != data:
+            self._uploads.replace(canonical.name, agreed)
 
     def forget(self, job: StoredJob) -> None:
         for result in job.results:
@@ -81,3 +103,9 @@ class OutputChecker:
                 if data is not None:
                     return data
         return None
+
+
+def _may_have_optional_files(job: StoredJob) -> bool:
+    """Emulated hosts are all alike, so if only their files differ, that is an injected fault."""
+    is_of_pool = JobKind.of(job.details.slave) is JobKind.REMOTE_CALLS
+    return job.workunit.min_quorum > 1 and is_of_pool and was_sent_to_client(job)

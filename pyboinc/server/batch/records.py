@@ -196,3 +196,12 @@ def is_emulated(name: str | None) -> bool:
     """Whether the host *name* is an emulated one, and not a real client's computer."""
     # A lab's computers choose their own names, but the lab adds "#" and a number to each.
     return name is not None and name.startswith(EMULATED_HOST_PREFIX) and "#" not in name
+
+
+def was_sent_to_client(job: StoredJob) -> bool:
+    """Whether any instance of *job* was sent to a real BOINC client.
+
+    Only such a job accepts outputs that differ in ways which do not matter.  Jobs that only
+    emulated hosts have run follow BOINC's rules exactly.
+    """
+    return any(result.host and not is_emulated(result.host) for result in job.results)

@@ -74,6 +74,10 @@ class Uploads:
             raise
         self._unsynced_paths.add(path)
 
+    def replace(self, name: str, data: bytes) -> None:
+        """Change an upload atomically, because the database may refer to it already."""
+        disk.publish(Path(self.path(name)), data)
+
     def read(self, name: str, max_size: int, delivered_name: str | None = None) -> bytes | None:
         """Return the upload *name*; None unless it is a regular file of at most *max_size* bytes.
 

@@ -89,6 +89,10 @@ class CallFiles:
         """Return the files that stay on the host, relative to the working directory."""
         raise NotImplementedError
 
+    def optional_names(self, index: int) -> list[str]:
+        """Return the files of the last call, *index*, on which a quorum need not agree."""
+        return []
+
     def limit_to(self, max_bytes: float) -> None:
         """Give up the files that the user has not asked for, if they exceed *max_bytes*."""
 

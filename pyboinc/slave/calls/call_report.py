@@ -23,6 +23,8 @@ class CallReport(NamedTuple):
     overwritten: Sequence[str] = ()
     #: in a trial, why each of its files cannot be returned
     left: Mapping[str, str] = {}
+    #: under a quorum, its files that need not agree; see ``validation/optional_files.py``
+    optional: Sequence[str] = ()
 
     def encode(self, max_bytes: float = MAX_REPORT_BYTES) -> bytes:
         """Return the report, shortened to *max_bytes*; empty if nothing is left of it."""
@@ -49,6 +51,7 @@ class CallReport(NamedTuple):
             self.looked_for[:keep],
             self.overwritten[:keep],
             dict(list(self.left.items())[:keep]),
+            self.optional[:keep],
         )
 
     @classmethod
@@ -58,8 +61,9 @@ class CallReport(NamedTuple):
             raise RejectedResult(f"a call's messages have more than {MAX_REPORT_BYTES:,} bytes")
         try:
             report = cls(**json.loads(data))
-            _, _, *lists, left = report
-            texts = report.stdout, report.stderr, *report.looked_for, *report.overwritten
+            _, _, *lists, left, optional = report
+            lists.append(optional)
+            texts = report.stdout, report.stderr, *report.looked_for, *report.overwritten, *optional
             are_containers = {*map(type, lists)} <= {list, tuple} and type(left) is dict
             are_records = all(type(record) is dict for record in report.records)
             if are_containers and are_records and all(type(text) is str for text in texts):

@@ -33,7 +33,7 @@ class CallsOutput:
         self._files.collect_after_error(index)
 
     def add_report(self, index: int, report: CallReport) -> None:
-        if data := report.encode():
+        if data := report._replace(optional=self._files.optional_names(index)).encode():
             self._reports[index] = data
             self._report_bytes += len(data) + _BYTES_PER_REPORT
 

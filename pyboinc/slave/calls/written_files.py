@@ -43,6 +43,7 @@ class AllWrittenFiles(CallFiles):
         self._next_search_at = 0.0
         self._has_unseen_writes = self._options.starts_program
         self._has_deferred_call = False
+        self._has_only_files = False  # whether the last call has returned None
         self._early_streams: set[str] | None = None  # those that the first call has left
         self._left: dict[str, None] = {}
 
@@ -52,6 +53,7 @@ class AllWrittenFiles(CallFiles):
             self._stamps.pop(path, None)
 
     def collect(self, index: int, result: object) -> bool:
+        self._has_only_files = result is None
         if not self._collect(index):
             return False
         # After a trial, the submitting program decides, since it can tell scratch files apart.
@@ -64,6 +66,7 @@ class AllWrittenFiles(CallFiles):
 
     def collect_after_error(self, index: int) -> None:
         """Return them too, because they often tell what went wrong."""
+        self._has_only_files = False
         self._collect(index)
 
     def end_calls(self, index: int) -> None:
@@ -161,6 +164,12 @@ class AllWrittenFiles(CallFiles):
 
     def _shown(self, path: str) -> str:
         return relative_name(path, self._working_directory)
+
+    def optional_names(self, index: int) -> list[str]:
+        if self._options.only is None:
+            return []
+        names = sorted(name for _, name, _ in self.by_call.get(index, ()))
+        return [name for name in names if not (self._has_only_files and may_be_result(name))]
 
     def limit_to(self, max_bytes: float) -> None:
         while self.by_call and self.size > max_bytes:

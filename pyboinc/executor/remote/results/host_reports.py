@@ -39,7 +39,17 @@ from pyboinc.slave.files_left import warning_in
 
 _MAX_WARNING_CHARACTERS = 400
 
-_KINDS = "left", "removed", "extended", "missing", "different", "paths", "lacked", "unobserved"
+_KINDS = (
+    "disputed",
+    "left",
+    "removed",
+    "extended",
+    "missing",
+    "different",
+    "paths",
+    "lacked",
+    "unobserved",
+)
 """The kinds of warnings.  Each is stored in a file that is named after it and the archive."""
 
 
@@ -119,6 +129,11 @@ class HostReports:
                 f"adds to {shorten_list(extended)}, but began with an empty file "
                 "on its host; if it should continue such files, copy them back from "
                 ".pyboinc/replaced, name them with include=[...], and run with PYBOINC_FRESH=1"
+            )
+        if disputed := _disputed_files(output):
+            warnings["disputed"] = (
+                f"has written {shorten_list(disputed)}, which is left out because the hosts of its "
+                "quorum differ in it; if you need such files, run without a quorum"
             )
         if names := [*report.with_host_paths]:
             warnings["paths"] = (
@@ -239,6 +254,15 @@ class HostReports:
 
     def _path_of(self, kind: str, archive: str) -> Path:
         return _path_of_warning(self._function.state_directory, kind, archive)
+
+
+def _disputed_files(output: JobOutput) -> list[str]:
+    """Return the optional files that the server has taken out of *output*."""
+    disputed: set[str] = set()
+    for position, report in output.reports.items():
+        returned = (name for _, name, _ in output.returned_files.get(position, ()))
+        disputed |= set(report.optional).difference(returned)
+    return sorted(disputed)
 
 
 def stored_warnings(state_directory: str, archive: str) -> dict[str, str]:
