@@ -72,20 +72,20 @@ class OutputChecker:
 
     def drop_disputed_files(self, job: StoredJob, instance: int) -> None:
         """Leave in the canonical *instance*'s upload only the files that a majority has."""
-        canonical = job.results[instance]
-        digests = [
-            result.output
+        if not _may_have_optional_files(job):
+            return
+        outputs = {
+            result.instance: self._uploads.read(result.name, self._max_size) or b""
             for result in job.results
-            if result.validate_state == ValidateState.VALID and result is not canonical
-        ]
-        if not _may_have_optional_files(job) or set(digests) == {canonical.output}:
+            if result.validate_state == ValidateState.VALID
+        }
+        data = outputs.pop(instance)
+        others = list(outputs.values())
+        if set(others) == {data}:
             return
-        if (data := self._uploads.read(canonical.name, self._max_size)) is None:
-            return
-        others = [self._read(job, digest) or b"" for digest in digests]
         agreed = with_agreed_files(data, others, job.workunit.min_quorum // 2 + 1, self._max_size)
         if agreed != data:
-            self._uploads.replace(canonical.name, agreed)
+            self._uploads.replace(job.results[instance].name, agreed)
 
     def forget(self, job: StoredJob) -> None:
         for result in job.results:
