@@ -24,6 +24,7 @@ SOURCE_GLOBS = (
     "system/__init__.py",
     "system/descriptors.py",
     "system/process_table.py",
+    "system/short_paths.py",
     "system/*task.py",
 )
 """The files that are sent to volunteers, relative to the package."""

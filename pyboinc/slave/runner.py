@@ -21,12 +21,11 @@ from types import TracebackType
 
 from pyboinc import slave
 from pyboinc.errors import ConfigurationError, PyboincError, SlaveError
-from pyboinc.slave import stdout
+from pyboinc.slave import job_environment, stdout
 from pyboinc.slave.files import has_content_of, is_unchanged, large_files_beside, unpack
 from pyboinc.slave.files_left import FilesAbove, report_files_left, stamps_of_files
 from pyboinc.slave.program import SlaveProgram, place_data
 from pyboinc.slave.remedies import remedy
-from pyboinc.slave_detection import IN_SLOT
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:  # the module typing takes longer to import than all of this
@@ -242,7 +241,7 @@ def run_unpacked(
 
     *task* is the connection to the BOINC client; None if no client has started this process.
     """
-    os.environ[IN_SLOT] = slot
+    job_environment.set_up(slot)
     program = SlaveProgram(os.path.join(slot, PROGRAM_DIRECTORY), name, large_file_store)
     program.install()
     instance = slave.create_instance(slot, program.classes, task)

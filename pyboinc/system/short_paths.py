@@ -11,12 +11,38 @@ _STANDARD_DIRECTORIES = "/tmp", "/var/tmp", "/dev/shm"
 """These come before TMPDIR, which batch systems may set to a program's working directory."""
 
 
-def new_short_paths(max_bytes: int) -> list[str]:
-    """Return unused paths of at most *max_bytes* in the temporary directories, the best first."""
-    name = f"pyboinc-{os.urandom(6).hex()}"
+def random_name() -> str:
+    return f"pyboinc-{os.urandom(6).hex()}"
+
+
+def new_short_paths(max_bytes: int, name: str = "") -> list[str]:
+    """Return paths of at most *max_bytes* in the temporary directories, the best first.
+
+    They end in *name*, or else in an unused one.
+    """
+    name = name or random_name()
     directories = filter(os.path.isabs, [*_STANDARD_DIRECTORIES, os.environ.get("TMPDIR", "")])
     paths = (os.path.join(directory, name) for directory in directories)
     return [path for path in paths if len(os.fsencode(path)) <= max_bytes]
+
+
+def link_if_needed(directory: str, max_bytes: int, name: str = "") -> str:
+    """Return a link *name* to *directory*; its own path if that will do, or no link can be made.
+
+    A path with a space, as BOINC's has on macOS, will not do: scripts often omit a shell's quotes.
+    """
+    if len(os.fsencode(directory)) <= max_bytes and " " not in directory:
+        return directory
+    target = os.path.abspath(directory)
+    for link in new_short_paths(max_bytes, name):
+        try:
+            if not os.path.islink(link):  # a killed process leaves its link behind
+                os.symlink(target, link)
+            if os.lstat(link).st_uid == os.geteuid() and os.readlink(link) == target:
+                return link
+        except OSError:
+            continue
+    return directory
 
 
 class ShortPath:
@@ -29,20 +55,14 @@ class ShortPath:
 
     def to(self, directory: str) -> str:
         """Return a short path to *directory*; its own if that is short, or no link can be made."""
-        if len(os.fsencode(directory)) <= self._max_bytes:
-            return directory
         if directory == self._directory and os.path.islink(self._link):
             return self._link
         self.close()
-        for link in new_short_paths(self._max_bytes):
-            try:
-                os.symlink(os.path.abspath(directory), link)
-            except OSError:
-                continue
+        path = link_if_needed(directory, self._max_bytes)
+        if path != directory:
             self._directory = directory
-            self._link = link
-            return link
-        return directory
+            self._link = path
+        return path
 
     def close(self) -> None:
         """Remove the link, if there is one."""

@@ -2,7 +2,8 @@
 
     python -P boot.py ROOT keeper CONNECTION ISOLATION PRELOAD
     python -P boot.py ROOT forkserver ISOLATION PRELOAD
-    python -P boot.py ROOT slave SERVER PRELOAD SLOT DIRECTORY NAME MAX_OUTPUT FAULT SALT RESTART
+    python -P boot.py ROOT slave SERVER PRELOAD TMPDIR SLOT DIRECTORY NAME
+        MAX_OUTPUT FAULT SALT RESTART
 
 ROOT is the directory that contains the ``pyboinc`` package.  CONNECTION is the descriptor of the
 keeper's socket to its parent.  ISOLATION says how each slave is started: "fork" forks the fork

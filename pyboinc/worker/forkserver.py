@@ -23,6 +23,7 @@ from types import ModuleType
 
 from pyboinc import slave
 from pyboinc.archive.job_kind import JobKind
+from pyboinc.slave import job_environment
 from pyboinc.slave.cores import variables_for
 from pyboinc.slave.emulated_instance import SEED_RECORDS, EmulatedInstance
 from pyboinc.slave.gpus import DEVICES_VARIABLE, pin_device
@@ -101,10 +102,6 @@ def _open_lifeline() -> None:
     os.close(reader)
 
 
-def _slot_variables(request: RunRequest) -> dict[str, str]:
-    return processes.slot_variables(request.slot, temporary=request.temporary_directory)
-
-
 def _gpu_variables(request: RunRequest) -> dict[str, str]:
     return {} if request.gpu is None else {DEVICES_VARIABLE: request.gpu}
 
@@ -123,7 +120,7 @@ class _ForkingStarter:
         send_to_stderr()
 
     def start(self, request: RunRequest) -> int:
-        os.environ.update(_slot_variables(request))
+        os.environ.update(processes.slot_variables(request.slot))
         program = self._activate(request)
         slave.set_current(EmulatedInstance(request.slot, program.classes, request.max_output))
         pid = os.fork()
@@ -164,9 +161,7 @@ def _run_forked_slave(program: SlaveProgram, request: RunRequest) -> int:
     os.environ.update(_gpu_variables(request))
     if "numpy.random" in sys.modules:  # unlike `random`, it does not reseed itself after a fork
         sys.modules["numpy.random"].seed()
-    if "tempfile" in sys.modules:
-        # Forget the cached temporary directory, because each slave has its own.
-        vars(sys.modules["tempfile"])["tempdir"] = None
+    job_environment.set_up(request.slot, request.temporary_directory)
     return _run_and_record(program, request.fault, request.salt, request.restart_point)
 
 
@@ -212,10 +207,10 @@ def _spawn_slave(environment: dict[str, str], preload: list[str], request: RunRe
     # The slave imports packages when it needs them.  But PyBOINC's own modules in *preload* install
     # hooks, such as the one that keeps a simulated slave from changing the user's files.
     hooks = [name for name in preload if name.partition(".")[0] in ("pyboinc", "pyboinc_simulator")]
-    command = boot_command("slave", str(os.getpid()), ",".join(hooks))
+    command = boot_command("slave", str(os.getpid()), ",".join(hooks), request.temporary_directory)
     command += [request.slot, request.program_directory, request.slave, str(request.max_output)]
     command += [request.fault or "", str(request.salt), str(request.restart_point)]
-    variables = environment | _slot_variables(request) | variables_for(request.cores)
+    variables = environment | processes.slot_variables(request.slot) | variables_for(request.cores)
     variables |= _gpu_variables(request)
     was_inheritable = os.get_inheritable(LIFELINE)
     os.set_inheritable(LIFELINE, True)
@@ -230,11 +225,13 @@ def run_spawned_slave(arguments: list[str]) -> int:
 
     *arguments* is the command line built by :func:`_spawn_slave`.
     """
-    server, hooks, slot, directory, name, max_output, fault, salt, restart_point = arguments
+    server, hooks, temporary, *request = arguments
+    slot, directory, name, max_output, fault, salt, restart_point = request
     os.set_inheritable(LIFELINE, False)
     processes.die_with_parent(LIFELINE, int(server))
     if gpu := os.environ.get(DEVICES_VARIABLE):
         pin_device(gpu)
+    job_environment.set_up(slot, temporary)
     _import_all(hooks.split(","))
     program = SlaveProgram(directory, name)
     program.install()

@@ -20,7 +20,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from pyboinc.errors import BackendError
-from pyboinc.slave import FILES_DIRECTORY
+from pyboinc.slave import FILES_DIRECTORY, job_environment
 from pyboinc.slave.emulated_instance import VARIABLE_RECORDS
 from pyboinc.slave.files import unpack
 from pyboinc.slave.module_variables import variables_record
@@ -58,6 +58,7 @@ def main(archive: str, script: str, *modules: str) -> None:
     """Import *modules* as *script* would, and write their variables to the current directory."""
     processes.take_stdin_as_lifeline(os.getppid())
     directory = os.getcwd()
+    job_environment.set_up(directory, f"{directory}/{job_environment.EMULATED_TEMPORARY_DIRECTORY}")
     unpack(archive, f"{directory}/program")
     program = SlaveProgram(f"{directory}/program", script)
     program.install()

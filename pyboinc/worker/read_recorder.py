@@ -44,7 +44,7 @@ class ReadRecorder:
         self._job_directory = os.path.dirname(state_directory) + "/"
         self._record_directory = f"{state_directory}/{READ_BY_SLAVES}"
         self._lookups_directory = f"{state_directory}/{LOOKUPS_DIRECTORY}"
-        temporary = os.environ.get("TMPDIR", slot)  # may be a link to the slot
+        temporary = os.environ.get("TMPDIR", slot)  # may be a link into the slot
         own_directories = f"{state_directory}/", f"{real_slots_directory}/", f"{temporary}/"
         self._ignored_prefixes = (*own_directories, *_SYSTEM_PATHS)
         self._stack = CallStack(is_stdlib_file, lambda file: file.startswith(program_directory))

@@ -26,7 +26,7 @@ class RunRequest:
     ``sent`` is the time, in seconds on the project's clock, at which the instance was sent.  The
     slot records it, and if the slot already has this time, the same instance is resuming there.
 
-    The keeper sets ``temporary_directory`` to a short path of the slot, for the slave's TMPDIR.
+    The keeper sets ``temporary_directory`` to a short path for the slave's TMPDIR.
     """
 
     # Not a dataclass: importing that module would take longer than the rest of the fork server's

@@ -17,6 +17,7 @@ import time
 
 from pyboinc.errors import PyboincError
 from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT, OUTPUT_TOO_BIG
+from pyboinc.slave.job_environment import COMMANDS, COMMANDS_DIRECTORY, EMULATED_TEMPORARY_DIRECTORY
 from pyboinc.slave.large_files import is_hard_link_to_stored_file
 
 STDERR = "stderr.txt"
@@ -170,8 +171,10 @@ def has_begun(slot: str, sent_at: float) -> bool:
 
 def _remove(path: str) -> None:
     try:
-        if path == FILES_DIRECTORY:
-            os.rmdir(path)  # the slave's working directory, which most jobs leave empty
+        if path == COMMANDS_DIRECTORY and set(os.listdir(path)) == set(COMMANDS):
+            return  # the next job checks them, which is much quicker than making them again
+        if path in (FILES_DIRECTORY, EMULATED_TEMPORARY_DIRECTORY):
+            os.rmdir(path)  # most jobs leave these empty
         else:
             os.unlink(path)
     except OSError:

@@ -119,6 +119,25 @@ def test_wheels_are_unpacked_once_beside_the_slots(system: Wine, client: Windows
     assert (client.slot.parent / CACHE / f"wheel-{digest[:32]}" / "waves").is_dir()
 
 
+STARTS_PYTHON = """
+import os, subprocess, tempfile
+code = "import sys, tempfile; print(sys.prefix, tempfile.gettempdir(), sep=',', end='')"
+shown = {
+    subprocess.check_output([name, "-c", code], shell=uses_shell, text=True)
+    for name, uses_shell in [("python", True), ("python3", False)]
+}
+assert os.environ["TEMP"] == os.environ["TMP"] == tempfile.gettempdir()
+pyboinc_return_output([os.path.relpath(path, "..") for text in shown for path in text.split(",")])
+"""
+
+
+def test_job_has_its_python_and_a_temporary_directory(client: WindowsClient) -> None:
+    out = client.give_job(SLAVE_PRELUDE + STARTS_PYTHON)
+    assert client.ended(client.begin()) == (0, "")
+    (temporary,) = client.slot.glob("pyboinc-*")
+    assert load_output(out) == ["_runtime", temporary.name]
+
+
 def test_an_example_gives_the_same_bytes_as_on_linux(
     system: Wine, client: WindowsClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

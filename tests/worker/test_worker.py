@@ -284,10 +284,11 @@ pyboinc_return_output([environment, os.getcwd(), sys.stdin.read(), len(descripto
     environment, directory, text, descriptors = computer.answer(program)
     slot = str(computer.slot)
     assert environment == {
-        "PATH": "/usr/local/bin:/usr/bin:/bin",
+        "PATH": f"{slot}/pyboinc..bin:/usr/local/bin:/usr/bin:/bin",
         "LANG": "C.UTF-8",
         "HOME": f"{slot}/files",
-        "TMPDIR": slot,
+        "TMPDIR": f"{slot}/job_tmp",
+        "PYBOINC_SLOT_COMMANDS": f"{slot}/pyboinc..bin",
         "PYBOINC_SLOT": slot,
         "OMP_NUM_THREADS": "1",
         "OPENBLAS_NUM_THREADS": "1",
@@ -337,7 +338,7 @@ pyboinc_return_output(1)
     assert computer.run(HEAD + tampering).exit_status == (1 if os.geteuid() else 0)
     program = "import os\nvalue = pyboinc_get_input()\n"
     program += "pyboinc_return_output([value, os.listdir('.'), sorted(os.listdir('..'))])\n"
-    assert computer.answer(program, 8) == [8, [], ["files", "in"]]
+    assert computer.answer(program, 8) == [8, [], ["files", "in", "job_tmp", "pyboinc..bin"]]
 
 
 def test_a_slot_with_a_deep_tree_is_emptied(tmp_path: Path) -> None:

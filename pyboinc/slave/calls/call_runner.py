@@ -18,7 +18,7 @@ from typing import Any, Callable, Mapping, Sequence
 from pyboinc import slave
 from pyboinc.codec.load_context import Refusal
 from pyboinc.errors import SlaveError
-from pyboinc.slave import ModuleRegistry, portable_paths
+from pyboinc.slave import ModuleRegistry, job_environment, portable_paths
 from pyboinc.slave.call_format import CALLS_BUDGET, Call, calls_and_attachments, split_keys
 from pyboinc.slave.files import (
     mark_as_unchanged,
@@ -31,7 +31,6 @@ from pyboinc.slave.files_left import report_files_left
 from pyboinc.slave.raised_calls import report_raised_calls
 from pyboinc.slave.random_generators import generators_in
 from pyboinc.slave.random_streams import seed_for_call
-from pyboinc.slave_detection import IN_SLOT
 
 from . import DEFINITIONS_FILE, SHARED_VALUES_DIRECTORY, SIGNED_BUDGET, VARIABLES_FILE
 from .by_value import VariableReader
@@ -64,7 +63,8 @@ def run_calls(job: slave.Instance, job_input: tuple[bytes, Any], archive: str) -
     which may be years older, so it may lack recently added methods.
     *archive* is the directory of the unpacked archive.
     """
-    os.environ.setdefault(IN_SLOT, job.slot)
+    if not job_environment.is_set_up():  # the app version is from an earlier release
+        job_environment.set_up(os.path.abspath(job.slot))
     program = ImportedProgram(archive, os.path.abspath(f"{job.slot}/{slave.FILES_DIRECTORY}"))
     keys, packed_calls = job_input
     calls, attachments = calls_and_attachments(packed_calls)

@@ -25,6 +25,7 @@ from typing import Any
 
 from pyboinc import codec
 from pyboinc.errors import NoMasterHere
+from pyboinc.slave import job_environment
 from pyboinc.slave.files import copy_or_link, read_bytes
 from pyboinc.slave.gpus import DEVICES_VARIABLE
 from pyboinc.slave.host_paths import HostPaths
@@ -131,9 +132,11 @@ class ImportedProgram:
 
     def _set_up_process(self, script: str) -> None:
         os.chdir(self.path_of(self.manifest["working_directory"]))
-        for name, value in self.manifest["environment"].items():
-            if name != DEVICES_VARIABLE or name not in os.environ:  # the host assigns its GPUs
-                os.environ[name] = value
+        variables = dict(self.manifest["environment"])
+        if DEVICES_VARIABLE in os.environ:  # the host assigns its GPUs
+            variables.pop(DEVICES_VARIABLE, None)
+        requested = self.manifest.get("needs", {}).get("named_variables", ())
+        job_environment.add_variables(variables, requested)
         if hasattr(time, "tzset"):
             time.tzset()
         sys.argv[:] = [script, *self.manifest["arguments"]]

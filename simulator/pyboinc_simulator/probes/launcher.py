@@ -22,6 +22,7 @@ from pyboinc.slave import FILES_DIRECTORY, INPUT, OUTPUT
 from pyboinc.slave.cores import variables_for
 from pyboinc.slave.files import unpack
 from pyboinc.slave.gpus import DEVICES_VARIABLE
+from pyboinc.slave.job_environment import EMULATED_TEMPORARY_DIRECTORY
 from pyboinc.worker import processes
 from pyboinc.worker.slots import STDERR
 from pyboinc_simulator.probes.probe import (
@@ -143,12 +144,11 @@ class ProbedJob:
         clock_readings: int,
     ) -> int | None:
         home = slot / FILES_DIRECTORY
-        temporary = slot
+        temporary = slot / EMULATED_TEMPORARY_DIRECTORY
         if host is not None:
             home = host / "home"
             temporary = host / "tmp"
             home.mkdir(exist_ok=True)
-            temporary.mkdir(exist_ok=True)
         order = ProbeOrder(
             slot=str(slot),
             program_directory=self.archive.removesuffix(".zip"),
@@ -174,7 +174,7 @@ class ProbedJob:
         environment |= variables_for(self.cores)
         if self.gpu is not None:
             environment[DEVICES_VARIABLE] = self.gpu
-        environment |= processes.slot_variables(str(slot), str(home), str(temporary))
+        environment |= processes.slot_variables(str(slot), str(home))
         with (slot / STDERR).open("wb") as stderr:
             process = processes.start_python(
                 "a probe",

@@ -18,7 +18,7 @@ import os
 import sys
 
 from pyboinc import slave
-from pyboinc.slave import runner, stdout
+from pyboinc.slave import job_environment, runner, stdout
 from pyboinc.slave.program import SlaveProgram
 from pyboinc.worker import processes
 from pyboinc_simulator.probes import clocks, core_count, foreign_host, interruptions, slave_setup
@@ -37,6 +37,7 @@ from pyboinc_simulator.probes.unsent_files import FileSupplier
 
 def main(order: ProbeOrder) -> int:
     processes.take_stdin_as_lifeline(order.parent)
+    job_environment.set_up(order.slot, order.temporary_directory)
     slave_setup.install()
     stop_at_breakpoints(order.debugger)
     program = SlaveProgram(order.program_directory, order.slave)

@@ -184,8 +184,9 @@ class _WindowsHost:
                 'Keep <>:"|?* and names such as aux out of file names',
                 OSError(errno.EINVAL, "Invalid argument", observer.name_of(path)),
             )
-        # The probe's own temporary directory is not Unix-specific, even if it is in /tmp.
-        is_own = path.startswith(observer.order.temporary_directory) or path == os.devnull
+        # The probe's own directories are not Unix-specific, even if they are in /tmp.
+        own_directories = observer.order.slot, observer.order.temporary_directory
+        is_own = path.startswith(own_directories) or path == os.devnull
         if _UNIX_PATH_PATTERN.fullmatch(path) and not is_own and observer.is_called_by_user():
             self.refuse_missing(
                 path, FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)

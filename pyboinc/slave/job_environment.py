@@ -1,0 +1,140 @@
+"""Gives a job and its subprocesses a temporary directory, and the commands python and python3.
+
+Everything that starts a job calls :func:`set_up` in the job's process: an app version, the
+emulator, a pool's trial, the simulator and ``pyboinc replay``.  Only a pool's local jobs do not,
+because they have the environment of the user's program, as with ``multiprocessing``.
+
+All of this is in the slot, beside the working directory.  So it survives a restart, is never taken
+for an output, and is removed with the job.
+
+A compromised server can put files into a slot, but not under a name that contains ``..`` (see
+``package_cache.py``).  Programs may trip over dots in a temporary file's path, so that directory
+has a random name instead.
+"""
+
+from __future__ import annotations
+
+import atexit
+import os
+import sys
+
+from pyboinc.slave.files import read_bytes, write_atomically, write_bytes
+from pyboinc.slave_detection import IN_SLOT
+from pyboinc.system.short_paths import link_if_needed, random_name
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:  # `typing` itself is too slow an import for a slave
+    from collections.abc import Container, Mapping
+
+MAX_TEMPORARY_PATH_BYTES = 64
+"""The longest TMPDIR in which ``multiprocessing`` has room for the paths of its sockets."""
+
+EMULATED_TEMPORARY_DIRECTORY = "job_tmp"
+"""The temporary directory in a slot that no server can write to."""
+
+COMMANDS = ("python", "python3")
+COMMANDS_DIRECTORY = "pyboinc..bin"
+_COMMANDS_VARIABLE = "PYBOINC_SLOT_COMMANDS"
+_TEMPORARY_NAME_FILE = "pyboinc..tmp"
+
+_IS_WINDOWS = os.name == "nt"
+# Elsewhere, TEMP is more likely to be the user's temperature.
+_TEMPORARY_VARIABLES = ("TMPDIR", "TEMP", "TMP") if _IS_WINDOWS else ("TMPDIR",)
+
+
+def set_up(slot: str, temporary: str = "") -> None:
+    """Set up the environment of this process for the job in *slot*, whose packages are installed.
+
+    *temporary* is the path of its temporary directory, if the caller has chosen one.
+    """
+    temporary = temporary or _choose_temporary_directory(slot)
+    # The path may be a link to a directory that does not exist yet.
+    _make_directory(os.readlink(temporary) if os.path.islink(temporary) else temporary)
+    for name in _TEMPORARY_VARIABLES:
+        os.environ[name] = temporary
+    if "tempfile" in sys.modules:
+        vars(sys.modules["tempfile"])["tempdir"] = None  # it has cached another directory
+    if sys.flags.ignore_environment:
+        os.environ.pop("PYTHONHOME", None)  # the host owner's would break the job's `python`
+    os.environ[IN_SLOT] = slot
+    make_commands = _make_windows_commands if _IS_WINDOWS else _make_commands
+    os.environ[_COMMANDS_VARIABLE] = make_commands(slot)
+    _set_search_path(os.environ.get("PATH", os.defpath))
+
+
+def is_set_up() -> bool:
+    return _COMMANDS_VARIABLE in os.environ
+
+
+def add_variables(variables: Mapping[str, str], requested: Container[str]) -> None:
+    """Set *variables* from the user's computer, without undoing :func:`set_up`.
+
+    Only a variable that the user has *requested* to send may move the temporary directory.
+    """
+    for name, value in variables.items():
+        if name == "PATH":
+            _set_search_path(value)
+        elif name in requested or name not in _TEMPORARY_VARIABLES:
+            os.environ[name] = value
+
+
+def _set_search_path(others: str) -> None:
+    os.environ["PATH"] = os.environ[_COMMANDS_VARIABLE] + os.pathsep + others
+
+
+def _make_directory(path: str) -> None:
+    try:
+        os.mkdir(path, 0o700)
+    except FileExistsError:
+        pass  # the job has been restarted
+
+
+def _choose_temporary_directory(slot: str) -> str:
+    """Return a path that is the same after a restart, because a checkpoint may refer to it."""
+    record = os.path.join(slot, _TEMPORARY_NAME_FILE)
+    if not (os.path.exists(record) and os.path.getsize(record)):  # a power cut may empty it
+        write_bytes(record, random_name().encode())
+    name = read_bytes(record).decode()
+    directory = os.path.join(slot, name)
+    if _IS_WINDOWS:
+        return directory
+    path = link_if_needed(directory, MAX_TEMPORARY_PATH_BYTES, name)
+    if path != directory:
+        atexit.register(_remove_link, path, os.getpid())
+    return path
+
+
+def _remove_link(link: str, owner: int) -> None:
+    if os.getpid() == owner and os.path.islink(link):  # the job's forks inherit this handler
+        os.unlink(link)
+
+
+def _make_commands(slot: str) -> str:
+    """Return a directory in which ``python`` and ``python3`` start this interpreter.
+
+    Its own directory is only the last resort.  That may lack one of the names, and on the user's
+    computer it has programs that hosts don't have.
+    """
+    directory = os.path.join(slot, COMMANDS_DIRECTORY)
+    _make_directory(directory)
+    # Started through a link, the interpreter would not find its virtual environment.
+    escaped = sys.executable.replace("'", "'\\''")
+    script = os.fsencode(f"#!/bin/sh\nexec '{escaped}' \"$@\"\n")
+    for name in COMMANDS:
+        path = os.path.join(directory, name)
+        if not (os.access(path, os.R_OK | os.X_OK) and read_bytes(path) == script):
+            write_atomically(path, script)
+            os.chmod(path, 0o755)
+    # The file system may forbid programs.
+    is_usable = os.access(path, os.X_OK) and os.pathsep not in directory
+    return directory if is_usable else os.path.dirname(sys.executable)
+
+
+def _make_windows_commands(slot: str) -> str:
+    """Like :func:`_make_commands`.  Without a shell, Windows finds only an exe by its name."""
+    directory = os.path.dirname(sys.executable)
+    copy = os.path.join(directory, "python3.exe")
+    # An app version unpacks its Python into the slot.  Any other is not ours to change.
+    if os.path.samefile(os.path.dirname(directory), slot) and not os.path.exists(copy):
+        write_bytes(copy, read_bytes(sys.executable))
+    return directory
