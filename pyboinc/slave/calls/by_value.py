@@ -32,6 +32,7 @@ from pyboinc.slave.random_generators import new_generator
 from pyboinc.slave.random_streams import Streams
 
 from . import SIGNED_BUDGET
+from .missing_packages import import_or_stand_in
 
 # The value of ast.PyCF_ALLOW_TOP_LEVEL_AWAIT, which notebook cells need.  `ast` is slow to import.
 _ALLOW_TOP_LEVEL_AWAIT = 0x2000
@@ -278,9 +279,7 @@ class VariableReader:
         if type(reference) is str:
             return decode_path(reference, self._program_directory)
         if len(reference) == len(ModuleId._fields):
-            name = ModuleId(*reference).name
-            __import__(name)
-            return sys.modules[name]
+            return import_or_stand_in(ModuleId(*reference).name)
         generator = GeneratorId(*reference)
         key = generator.name, generator.class_name, generator.bit_generator_name
         if key not in self._generators:

@@ -3,10 +3,6 @@
 As with the "spawn" start method of ``multiprocessing``, ``__name__`` is not ``__main__`` during the
 import.  Afterwards, ``by_value.py`` sets the variables of the script and of the user's other
 modules to their values in the submitting program.
-
-The script may import packages that its function does not use and that volunteers lack, such as
-matplotlib.  It then gets a *stand-in* module that tolerates attribute access, calls, subclassing
-and iteration during the import.  Using it later raises ``ModuleNotFoundError``.
 """
 
 from __future__ import annotations
@@ -14,10 +10,8 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Collection, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Mapping, Sequence
 from functools import reduce
-from importlib import import_module
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
 from types import ModuleType
@@ -35,6 +29,7 @@ from pyboinc.slave.portable_paths import absolute_path, encode_path, encode_text
 from pyboinc.slave.program import compile_file
 
 from . import FILES_DIRECTORY, MANIFEST_FILE
+from .missing_packages import import_or_stand_in, stand_ins_for
 from .output_patterns import matches_outputs
 
 _MAX_TEXT_WITH_PATHS = 10_000
@@ -106,7 +101,7 @@ class ImportedProgram:
         self._set_up_process(script)
         modules = {name: self.path_of(file) for name, file in manifest["modules"].items()}
         sys.meta_path.insert(0, _UserModuleFinder(modules))
-        with _stand_ins_for(manifest["packages"]):
+        with stand_ins_for(manifest["packages"], self.module_names, self.root):
             import_script(script, manifest["package"])
             for module in modules:
                 __import__(module)
@@ -152,7 +147,7 @@ def add_late_imports(imports: Mapping[str, Sequence[str]]) -> None:
     for name, (module, *attributes) in imports.items():
         if name not in variables:
             try:
-                variables[name] = reduce(getattr, attributes, import_module(module))
+                variables[name] = reduce(getattr, attributes, import_or_stand_in(module))
             except Exception as error:  # noqa: BLE001  # a package may raise anything
                 skipped_statements.append(f"import {module}: {type(error).__name__}: {error}")
 
@@ -230,86 +225,3 @@ def _move_to_main(owner: Any, seen: set[int]) -> None:
                 continue
             if isinstance(item, type):
                 _move_to_main(item, seen)
-
-
-class _MissingModule(ModuleType):
-    """Stands in for a missing module, and for any attribute of it."""
-
-    __path__: list[str] = []  # noqa: RUF012  # lets the stand-in act as a package
-    _is_script_imported = False
-    """True once the script's import has finished; any later use of a stand-in is an error."""
-
-    def __getattr__(self, name: str) -> Any:
-        if name.startswith("__") and name.endswith("__"):
-            raise AttributeError(name)
-        self._raise_if_import_finished()
-        return _MissingModule(f"{self.__name__}.{name}")
-
-    def __call__(self, *arguments: Any, **_: Any) -> Any:
-        self._raise_if_import_finished()
-        is_decorator = len(arguments) == 1 and callable(arguments[0])
-        return arguments[0] if is_decorator else _MissingModule(self.__name__)
-
-    def _raise_if_import_finished(self) -> None:
-        if _MissingModule._is_script_imported:
-            package = self.__name__.partition(".")[0]
-            raise ModuleNotFoundError(f"No module named {package!r}", name=package)
-
-    def __mro_entries__(self, _: object) -> tuple[type, ...]:
-        return ()  # allows the script to subclass a class of the missing package
-
-    def __enter__(self) -> Any:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        pass
-
-    def __iter__(self) -> Iterator[Any]:
-        self._raise_if_import_finished()
-        return iter(())
-
-
-class _StandInFinder:
-    """A last-resort import finder and loader that supplies stand-ins for *packages*."""
-
-    def __init__(self, packages: Collection[str]) -> None:
-        self._packages = packages
-
-    def find_spec(self, name: str, path: object = None, target: object = None) -> ModuleSpec | None:
-        package, dot, _ = name.partition(".")
-        # Offer no stand-in for a submodule of an installed package.  The package may supply it with
-        # a finder of its own, which comes after this one in sys.meta_path.
-        is_installed = dot and not isinstance(sys.modules.get(package), _MissingModule)
-        if is_installed or package not in self._packages or _importing_package() in self._packages:
-            return None
-        return ModuleSpec(name, self)  # type: ignore[arg-type]  # it has a loader's methods
-
-    def create_module(self, spec: ModuleSpec) -> ModuleType:
-        return _MissingModule(spec.name)
-
-    def exec_module(self, module: ModuleType) -> None:
-        pass
-
-
-def _importing_package() -> str:
-    """Return the top-level package whose code is running the current import statement.
-
-    An installed package must not get a stand-in for an optional dependency.  It would conclude that
-    the dependency is available, and fail later when it uses it.
-    """
-    frame: Any = sys._getframe(2)
-    while "importlib" in frame.f_globals.get("__name__", "").partition(".")[0]:
-        frame = frame.f_back
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
-
-
-@contextmanager
-def _stand_ins_for(packages: Collection[str]) -> Iterator[None]:
-    """Within this context, importing a missing package among *packages* yields a stand-in."""
-    finder: Any = _StandInFinder(packages)
-    sys.meta_path.append(finder)
-    try:
-        yield
-    finally:
-        sys.meta_path.remove(finder)
-        _MissingModule._is_script_imported = True

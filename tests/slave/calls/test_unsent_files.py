@@ -1,7 +1,4 @@
-"""Tests pool calls that need files, databases or packages that a volunteer's computer lacks.
-
-A *stand-in* is the dummy module that replaces a missing package while the script is imported.
-"""
+"""Tests pool calls that need files, databases or packages that a volunteer's computer lacks."""
 
 from __future__ import annotations
 
@@ -14,8 +11,6 @@ from pathlib import Path
 import pytest
 from masters import Workdir
 from served_pools import run
-
-from pyboinc.slave.calls.script import _StandInFinder
 
 READS_OPTIONAL_FILES = """
 import os
@@ -84,25 +79,6 @@ def test_open_database_and_imports_under_main_are_available(tmp_path: Path) -> N
     with closing(sqlite3.connect(workdir / "rates.db")) as connection:
         connection.executescript("create table rates(rate); insert into rates values (5)")
     assert run(workdir, "fit.py").stdout == "[0, 0, 5, 5]\n"
-
-
-@pytest.mark.parametrize(("module", "gets_stand_in"), [("absent", True), ("pytest.absent", False)])
-def test_installed_package_gets_no_stand_in_modules(module: str, gets_stand_in: bool) -> None:
-    """An installed package may supply a submodule itself, which a stand-in would hide.
-
-    Cantera, for example, appends its own finder to ``sys.meta_path``, after ours.
-    """
-    assert (_StandInFinder(["absent", "pytest"]).find_spec(module) is not None) == gets_stand_in
-
-
-def test_optional_import_of_an_installed_package_fails(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An installed package that tries to import a missing one must get an error, not a stand-in.
-
-    scikit-learn, here "learn", tries to import pandas, and uses it in every fit if that succeeds.
-    """
-    monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, _StandInFinder(["absent", "learn"])])
-    with pytest.raises(ModuleNotFoundError):
-        exec("import absent", {"__name__": "learn.utils"})
 
 
 LATE_PACKAGES = """

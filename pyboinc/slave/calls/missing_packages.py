@@ -1,0 +1,153 @@
+"""Lets the user's script import packages that its calls do not use, and that the host lacks.
+
+The script gets a *stand-in* for such a package, for example matplotlib.  While the script is being
+imported, a stand-in tolerates what scripts do at their top level.  Using it later raises
+``ModuleNotFoundError``.
+
+Only the user's own code gets stand-ins, and none is ever in ``sys.modules``.  A library that found
+one would conclude that its optional dependency is available, and fail when it uses it.  An import
+finder cannot avoid ``sys.modules``, so the import functions are wrapped instead.
+"""
+
+from __future__ import annotations
+
+import builtins
+import importlib
+import os
+import sys
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import contextmanager
+from types import MethodType, ModuleType
+from typing import Any
+
+
+class _MissingModule(ModuleType):
+    """Stands in for a missing module, and for any attribute of it."""
+
+    def __getattr__(self, name: str) -> Any:
+        if name.startswith("__") and name.endswith("__"):
+            raise AttributeError(name)
+        self._raise_if_import_finished()
+        return _MissingModule(f"{self.__name__}.{name}")
+
+    def __call__(self, *arguments: Any, **_: Any) -> Any:
+        self._raise_if_import_finished()
+        is_decorator = len(arguments) == 1 and callable(arguments[0])
+        return arguments[0] if is_decorator else _MissingModule(self.__name__)
+
+    def _operate(self, *_: object) -> Any:
+        self._raise_if_import_finished()
+        return self
+
+    # A function whose annotations fail, such as `pd.DataFrame | None`, would not be defined.
+    __getitem__ = __setitem__ = __or__ = __ror__ = _operate
+
+    def _raise_if_import_finished(self) -> None:
+        if _importer is None or _importer.is_script_imported:
+            package = self.__name__.partition(".")[0]
+            raise ModuleNotFoundError(f"No module named {package!r}", name=package)
+
+    def __mro_entries__(self, _: object) -> tuple[type, ...]:
+        return ()  # allows the script to subclass a class of the missing package
+
+    def __enter__(self) -> Any:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        pass
+
+    def __iter__(self) -> Iterator[Any]:
+        self._raise_if_import_finished()
+        return iter(())
+
+
+class _Importer:
+    """Wraps Python's import functions; :func:`stand_ins_for` explains the arguments."""
+
+    def __init__(self, packages: Collection[str], modules: Collection[str], root: str) -> None:
+        self._packages = packages
+        self._modules = {*modules, "__mp_main__", __name__}  # see `import_or_stand_in`
+        self._root = os.path.join(root, "")
+        self._stand_ins: dict[str, _MissingModule] = {}
+        self._real_import = builtins.__import__
+        self._real_import_module = importlib.import_module
+        self.is_script_imported = False
+
+    def install(self) -> None:
+        vars(builtins)["__import__"] = self._import
+        vars(importlib)["import_module"] = self._import_module
+
+    def uninstall_if_unused(self) -> None:
+        if self._stand_ins:
+            return  # a call may repeat an import
+        # A package may have added a wrapper of its own meanwhile.
+        if builtins.__import__ == self._import:
+            builtins.__import__ = self._real_import
+        # A trial would report the user's `from importlib import import_module` as a difference.
+        for module in sys.modules.keys() & {"importlib", *self._modules}:
+            variables = getattr(sys.modules[module], "__dict__", {})
+            for name, value in list(variables.items()):
+                if type(value) is MethodType and value == self._import_module:
+                    variables[name] = self._real_import_module
+
+    def _import(
+        self, name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0
+    ) -> ModuleType:
+        try:
+            return self._real_import(name, globals, locals, fromlist, level)
+        except ModuleNotFoundError as error:
+            # C code such as pickle passes an empty list, and then looks into `sys.modules`.
+            caller = globals or sys._getframe(1).f_globals
+            if level or fromlist == [] or not self._may_replace(name, error, caller):
+                raise
+        module = self._stand_in(name)
+        return module if fromlist else self._stand_in(name.partition(".")[0])
+
+    def _import_module(self, name: str, package: str | None = None) -> ModuleType:
+        try:
+            return self._real_import_module(name, package)
+        except ModuleNotFoundError as error:
+            if not self._may_replace(name, error, sys._getframe(1).f_globals):
+                raise
+        return self._stand_in(name)
+
+    def _may_replace(self, name: str, error: ImportError, caller: Mapping[str, Any]) -> bool:
+        """Whether the module with the globals *caller* gets a stand-in instead of the *error*."""
+        package = name.partition(".")[0]
+        is_in_root = str(caller.get("__file__")).startswith(self._root)
+        if error.name != package or not (is_in_root or caller.get("__name__") in self._modules):
+            return False
+        # A call's own import may be optional, and must then fail as usual.
+        return name in self._stand_ins if self.is_script_imported else package in self._packages
+
+    def _stand_in(self, name: str) -> _MissingModule:
+        if name not in self._stand_ins:
+            self._stand_ins[name] = _MissingModule(name)
+            parent, _, child = name.rpartition(".")
+            if parent:
+                setattr(self._stand_in(parent), child, self._stand_ins[name])
+        return self._stand_ins[name]
+
+
+_importer: _Importer | None = None
+
+
+@contextmanager
+def stand_ins_for(packages: Collection[str], modules: Collection[str], root: str) -> Iterator[None]:
+    """Give the script, which is imported in this context, stand-ins for missing *packages*.
+
+    The user's code consists of the named *modules*, and the files in the directory *root*.
+    """
+    global _importer
+    _importer = _Importer(packages, modules, root)
+    _importer.install()
+    try:
+        yield
+    finally:
+        _importer.is_script_imported = True
+        _importer.uninstall_if_unused()
+
+
+def import_or_stand_in(name: str) -> ModuleType:
+    """Import a module on behalf of the user's code."""
+    return importlib.import_module(name)
