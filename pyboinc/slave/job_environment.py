@@ -41,6 +41,15 @@ _IS_WINDOWS = os.name == "nt"
 # Elsewhere, TEMP is more likely to be the user's temperature.
 _TEMPORARY_VARIABLES = ("TMPDIR", "TEMP", "TMP") if _IS_WINDOWS else ("TMPDIR",)
 
+_ADD_SCRIPT_DIRECTORY = (
+    b"import os, sys; {'-I', '-P'}.isdisjoint(sys.orig_argv[: -len(sys.argv)]) "
+    b"and sys.path.insert(0, os.path.dirname(os.path.abspath(sys.argv[0])))\n"
+)
+"""A ``.pth`` file that lets a script import the modules beside it, as with any other Python.
+
+An app version for Windows has a ``._pth`` file, which turns that off.
+"""
+
 
 def set_up(slot: str, temporary: str = "") -> None:
     """Set up the environment of this process for the job in *slot*, whose packages are installed.
@@ -133,8 +142,10 @@ def _make_commands(slot: str) -> str:
 def _make_windows_commands(slot: str) -> str:
     """Like :func:`_make_commands`.  Without a shell, Windows finds only an exe by its name."""
     directory = os.path.dirname(sys.executable)
-    copy = os.path.join(directory, "python3.exe")
     # An app version unpacks its Python into the slot.  Any other is not ours to change.
-    if os.path.samefile(os.path.dirname(directory), slot) and not os.path.exists(copy):
-        write_bytes(copy, read_bytes(sys.executable))
+    if os.path.samefile(os.path.dirname(directory), slot):
+        write_bytes(os.path.join(directory, "python3.exe"), read_bytes(sys.executable))
+        packages = os.path.join(directory, "Lib", "site-packages")
+        os.makedirs(packages, exist_ok=True)
+        write_bytes(os.path.join(packages, "pyboinc_script.pth"), _ADD_SCRIPT_DIRECTORY)
     return directory

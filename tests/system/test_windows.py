@@ -121,13 +121,18 @@ def test_wheels_are_unpacked_once_beside_the_slots(system: Wine, client: Windows
 
 STARTS_PYTHON = """
 import os, subprocess, tempfile
-code = "import sys, tempfile; print(sys.prefix, tempfile.gettempdir(), sep=',', end='')"
-shown = {
-    subprocess.check_output([name, "-c", code], shell=uses_shell, text=True)
-    for name, uses_shell in [("python", True), ("python3", False)]
-}
+os.mkdir("tools")
+with open("tools/main.py", "w") as file:
+    file.write("import beside")
+with open("tools/beside.py", "w") as file:
+    file.write("import os, sys, tempfile\\n")
+    file.write("for path in sys.prefix, tempfile.gettempdir(): print(os.path.relpath(path, '..'))")
+shown = subprocess.check_output("python tools/main.py", shell=True, text=True)
+assert subprocess.check_output(["python3", "tools/main.py"], text=True) == shown
+assert subprocess.run(["python", "-I", "tools/main.py"], capture_output=True).returncode == 1
 assert os.environ["TEMP"] == os.environ["TMP"] == tempfile.gettempdir()
-pyboinc_return_output([os.path.relpath(path, "..") for text in shown for path in text.split(",")])
+os.rename("tools", os.environ["TEMP"] + "/tools")
+pyboinc_return_output(shown.split())
 """
 
 
