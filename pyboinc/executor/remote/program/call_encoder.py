@@ -129,6 +129,8 @@ class CallEncoder(LoadedClassRegistry):
         self._checked_names: set[str] = set()
         self.packages: set[str] = set()
         """The packages that define the types of the arguments."""
+        self.method_names: set[str] = set()
+        """The names of the bound methods among the arguments."""
         self.use_counts: Counter[str] = Counter()
         """How many calls refer to each large value and each file."""
         self.functions = _OnDemandFunctions(self)
@@ -202,8 +204,8 @@ class CallEncoder(LoadedClassRegistry):
                 self.definitions[name] = pickles.loads(self._first_states.pop(name))
 
     def definition_count(self) -> int:
-        """Count the functions and classes that calls have referred to so far."""
-        return len(self.by_class) + len(self.definitions)
+        """Count the functions, methods and classes that calls have referred to so far."""
+        return len(self.by_class) + len(self.definitions) + len(self.method_names)
 
     def classes(self) -> list[type]:
         """Return the classes of the objects that the calls so far have contained."""
@@ -298,6 +300,8 @@ class CallEncoder(LoadedClassRegistry):
             or (self.class_id is not None and self._is_refused_callable(item))
         ):
             return self._add_definition(item)
+        if type(item) is MethodType:
+            self.method_names.add(getattr(item, "__name__", ""))
         self.packages.add(type(item).__module__.partition(".")[0])
         if path := self._paths.persistent_id(item):
             return path
