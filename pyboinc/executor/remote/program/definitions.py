@@ -14,6 +14,7 @@ import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from threading import Lock
+from types import FunctionType
 from typing import Any
 
 from pyboinc.codec.class_checks import is_result_class
@@ -27,7 +28,8 @@ from pyboinc.executor.variable_pickler import (
     origins_of_imports,
     pickle_with_variables,
 )
-from pyboinc.reuse.object_keys import is_users_module
+from pyboinc.reuse.object_keys import Dependencies, is_users_module
+from pyboinc.slave.program import names_in
 
 
 class Definitions:
@@ -38,6 +40,11 @@ class Definitions:
         self._encoder = encoder
         self._result_classes: list[type] = []
         self._examined_classes: set[type] = set()
+        self._methods: dict[VariableName, FunctionType] = {}  # of those classes
+        self.packages: set[str] = set()
+        """The packages that the function, the definitions and the arguments' methods use."""
+        self.unbound_names: set[str] = set()
+        """The built-ins that they use, and the modules that they import only when called."""
         self._lock = Lock()  # the program's thread and the master's both add definitions
         self.package_settings: dict[VariableName, Any] = {}
         """Variables of installed packages that the program has changed."""
@@ -91,9 +98,27 @@ class Definitions:
                 for (module, name), function in dependencies.named_functions.items()
                 if (module, name.rpartition(".")[0]) in owners
             }
+            self._methods |= methods
             unsent = dependencies.variables.keys() - self._live.dependencies.variables.keys()
             descriptions = describe_functions(methods) | describe_numbers(unsent)
             self.imported_values = descriptions | self.imported_values
+
+    def _find_packages(self, dependencies: Dependencies) -> None:
+        """Record what the definitions' *dependencies* need, and the methods that calls refer to.
+
+        Other methods, such as one that plots, must not make hosts need their packages.
+        """
+        names = {"__call__", *self._encoder.method_names}
+        unused = dict(self._methods)
+        pending = [self._live.dependencies, dependencies]
+        while pending:
+            found = pending.pop()
+            # These are new sets, because another thread may be reading the old ones.
+            self.packages = self.packages | found.packages
+            self.unbound_names = self.unbound_names | found.unbound_names
+            names.update(*(names_in(function.__code__) for function in found.functions))
+            if used := [key for key in unused if key[1].rpartition(".")[2] in names]:
+                pending.append(find_dependencies([unused.pop(key) for key in used], ""))
 
     def _pickle(self) -> None:
         """Pickle the definitions now, not when they are needed: the program may change them."""
@@ -103,6 +128,7 @@ class Definitions:
             self._examine_new_classes()
             dependencies = find_dependencies(definitions, "", self._live.dependencies.names_read)
             self.functions = dependencies.functions
+            self._find_packages(dependencies)
             named_functions = describe_functions(dependencies.named_functions)
             self.imported_values = named_functions | self.imported_values
             self.imports = origins_of_imports(dependencies.names_read)

@@ -164,12 +164,10 @@ class FunctionForVolunteers(FunctionSnapshot):
         that are imported inside the function, whose own imports are needed too.
         """
         names = names_in_pickle(self.pickled_variables + self.definitions.pickled)
-        names |= self.live.dependencies.packages | self.encoder.packages
+        names |= self.definitions.packages | self.encoder.packages
         names = {name for name in names if name in sys.modules and not is_users_module(name)}
         names = {name for name in names if not _is_users_namespace(sys.modules[name])}
-        imported_by_calls = {
-            name.partition(".")[0] for name in self.live.dependencies.unbound_names
-        }
+        imported_by_calls = {name.partition(".")[0] for name in self.definitions.unbound_names}
         for name in set(files_read) - self.program.sources.keys():
             imported_by_calls |= top_level_imports(Path(self.program.job_directory, name))
         for name in imported_by_calls - vars(builtins).keys():

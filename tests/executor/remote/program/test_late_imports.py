@@ -165,3 +165,43 @@ def test_unused_files_do_not_make_an_archive_too_large(tmp_path: Path) -> None:
     output, messages = run_pool(tmp_path, files)
     assert output == "0 1 2\n"
     assert "are so large that only the modules" in messages
+
+
+PASSES_FUNCTIONS = """
+import click, msgspec, simpy, tzdata
+from importlib import import_module
+from pyboinc import Pool
+
+def load():
+    return simpy.__name__
+
+def load_lazily():
+    import tqdm
+    return tqdm.__name__
+
+class Loader:
+    def __call__(self):
+        return tzdata.__name__
+
+class Model:
+    def load(self):
+        return self.name()
+    def name(self):
+        return msgspec.__name__
+    def show(self):
+        click.echo(self.name())
+
+def train(loader):
+    return import_module(loader()).__name__
+
+if __name__ == "__main__":
+    with Pool() as pool:
+        click.echo(pool.map(train, [load, load_lazily, Loader(), Model().load]))
+"""
+
+
+@pytest.mark.slow
+def test_packages_of_functions_among_the_arguments_are_needed(tmp_path: Path) -> None:
+    ran = run(Workdir(tmp_path, {"fit.py": PASSES_FUNCTIONS}), "fit.py")
+    assert "  they need     msgspec, simpy, tqdm, tzdata" in stderr_messages(ran)
+    assert "import_module" not in ran.stderr, "a host wraps it, but the program has not replaced it"
