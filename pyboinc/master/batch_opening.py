@@ -7,7 +7,7 @@ recorded settings except those that this run gives explicitly.
 from __future__ import annotations
 
 import os
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,7 +19,8 @@ from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
 from pyboinc.errors import CheckpointMismatch, DirectoryDamaged, PyboincError
 from pyboinc.faults.draws import new_seed
-from pyboinc.jobdir import JobDirectory, copies
+from pyboinc.jobdir import JobDirectory, copies, locks
+from pyboinc.jobdir.paths import JobPaths
 from pyboinc.jobdir.run_record import RunRecord
 from pyboinc.master.caller import relative_program_name
 from pyboinc.master.calls import CallRegistrar
@@ -28,6 +29,7 @@ from pyboinc.master.next_command import (
     SERVING_SETTINGS,
     command_for_new_batch,
     directory_suffix,
+    initial_directory,
     master_command,
     save_invocation,
     settings_to_repeat,
@@ -35,7 +37,7 @@ from pyboinc.master.next_command import (
 )
 from pyboinc.master.progress import Display
 from pyboinc.master.remembered_settings import merge_settings
-from pyboinc.messages.formatting import Alert
+from pyboinc.messages.formatting import Alert, shell_quote
 from pyboinc.messages.log import say
 from pyboinc.reuse.read_by_slaves import SlaveReads
 
@@ -103,11 +105,26 @@ class BatchOpener:
                 save_invocation(directory, self.program)
             if not settings.quiet:
                 say(self._banner())
+            with suppress(OSError):  # the working directory is gone, or is another user's
+                self._warn_of_unused_server()
             if has_jobs:
                 self._warn_if_faults_have_no_effect()
                 save_record_and_switch_archives(directory, backend)
             on_error.pop_all()
         return backend
+
+    def _warn_of_unused_server(self) -> None:
+        """Warn if ``pyboinc serve`` runs in the working directory, but not in the job directory."""
+        start = Path(initial_directory())
+        path = self.directory.path
+        is_meant_for_others = self.settings.backend != "local" or self.settings.is_served
+        if is_meant_for_others or locks.has_shared_server(self.directory.paths):
+            return
+        if locks.has_shared_server(JobPaths(start)):
+            self.display.note(
+                f"the server in {start} gets none of these jobs, because their directory is "
+                f"{path}; serve that one instead: {shell_quote('pyboinc', 'serve', path)}"
+            )
 
     def _warn_if_faults_have_no_effect(self) -> None:
         """Warn if this run asks for faults or delays, but earlier runs have finished every job."""

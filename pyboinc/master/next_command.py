@@ -42,7 +42,7 @@ NAMES_WITHOUT_FILE = ("<stdin>", "<string>")
 SERVING_SETTINGS = ("serve", "public_url", "tls_certificate", "tls_key", "boinc_clients")
 """The settings that expose the emulated project to real BOINC clients."""
 
-_LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
+LOCATION_SETTINGS = ("backend", "lab", "project_dir", *SERVING_SETTINGS)
 """The settings that determine where jobs run.  The next command must repeat them."""
 
 
@@ -129,14 +129,14 @@ def master_command(directory: JobDirectory, program: Path | None = None) -> str:
 
 
 def _location_flags_on_command_line() -> list[str]:
-    """Return the flags of this run that say where jobs run; see :data:`_LOCATION_SETTINGS`."""
+    """Return the flags of this run that say where jobs run; see :data:`LOCATION_SETTINGS`."""
     # Flags may have been given to `pyboinc run` or to the program.
     words = [*flags_of_run, *original_arguments()]
     given_flags = split_argv(words, scan_program_flags().flags, may_lack_value=BY_FLAG).flags
     is_served = any(setting.name in SERVING_SETTINGS for setting, _ in given_flags)
     # A project served to BOINC clients has no local workers unless --workers is given, so that flag
     # then also decides where jobs run.
-    names = (*_LOCATION_SETTINGS, "workers") if is_served else _LOCATION_SETTINGS
+    names = (*LOCATION_SETTINGS, "workers") if is_served else LOCATION_SETTINGS
     return [
         setting.flag if setting.is_flag else f"{setting.flag}={text}"
         for setting, text in given_flags

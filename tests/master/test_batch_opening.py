@@ -28,9 +28,10 @@ from pyboinc.cli.common.stored_master import StoredMaster
 from pyboinc.errors import BackendError, CheckpointMismatch, ConfigurationError
 from pyboinc.filesystem import disk
 from pyboinc.jobdir import JobDirectory, RunRecord, cleaning
-from pyboinc.master import master_faults
+from pyboinc.master import batch_opening, master_faults
 from pyboinc.master.changed_slaves import find_slave_changes
 from pyboinc.master.next_command import path_from_here
+from pyboinc.server.serve.server_discovery import ServerDiscovery
 from pyboinc.slave.files import READ_BY_SLAVES
 
 
@@ -107,6 +108,20 @@ def kill_at(
 
 
 # ---------------------------------------------------------------- the banner
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_served", [False, True])
+def test_server_of_the_working_directory_is_not_ignored_silently(
+    directory: Path, tmp_path_factory, monkeypatch, capsys, is_served: bool
+) -> None:
+    elsewhere = tmp_path_factory.mktemp("served")
+    monkeypatch.setattr(batch_opening, "initial_directory", lambda: str(elsewhere))
+    with open(ServerDiscovery(elsewhere).lock_for_shared_server()) as lock:
+        if not is_served:
+            lock.close()
+        run(directory, lambda: None, ignore, backend=None)
+    assert (f"pyboinc serve {directory}" in capsys.readouterr().err) == is_served
 
 
 @pytest.mark.slow

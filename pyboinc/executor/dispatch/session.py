@@ -29,6 +29,7 @@ from pyboinc.executor.local.program_copy import MASTER_THREAD_NAME
 from pyboinc.executor.remote.refusals import Refusals, own_copy, report_at_exit
 from pyboinc.master.background_work import run_before_master
 from pyboinc.master.caller import Caller
+from pyboinc.master.next_command import LOCATION_SETTINGS
 from pyboinc.reuse.listener import LISTENER
 
 _STOP_SECONDS = 10.0
@@ -103,6 +104,19 @@ class Session:
             return settings
         current = _without_workers(self.master.batch.arguments)
         return {name: current[name] for name in current if name not in GPU_LIMITS} | {**settings}
+
+    def mention_kept_hosts(self) -> None:
+        """Say which settings send the calls of a pool without settings to other computers."""
+        batch = self.master.batch
+        given = batch.arguments
+        kept = [f"{name}={given[name]!r}" for name in LOCATION_SETTINGS if given.get(name)]
+        if kept and batch.sends_jobs():
+            is_notebook = self.caller.program is None  # whose cells are read one by one
+            show = batch.show_notes if is_notebook else batch.show_note_once
+            show(
+                f"this pool has no settings, so it keeps {', '.join(kept)} from the previous one; "
+                "to compute on this computer, give it a directory of its own: directory=..."
+            )
 
     def has_other_settings(self, settings: Mapping[str, Any]) -> bool:
         wanted = _without_workers(self.settings_for_pool(settings))
@@ -269,6 +283,8 @@ def session_at(path: Path, settings: Mapping[str, Any], caller: Caller) -> Sessi
         session = _sessions[path] = Session(path, settings, caller)
     elif session.has_other_settings(settings):
         session.master.change_settings(session.settings_for_pool(settings))
+    if not _without_workers(settings):
+        session.mention_kept_hosts()
     session.workers = settings.get("workers")
     if caller.program is None:  # in a notebook, a new pool begins a new run
         session.was_interrupted = False

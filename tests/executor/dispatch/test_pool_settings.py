@@ -107,3 +107,25 @@ def test_other_settings_are_refused_only_while_a_pool_is_open(tmp_path: Path, po
     pool_class(directory=tmp_path, quorum=2)  # it ends by being garbage collected
     with pool_class(directory=tmp_path, quorum=3):
         pass
+
+
+SERVED = {"serve": "127.0.0.1:0"}
+
+
+@pytest.mark.parametrize(
+    ("earlier", "later", "notes"),
+    [
+        (SERVED, {}, 1),
+        (SERVED, {"max_workers": 2}, 1),
+        ({"lab": True}, {}, 1),
+        (SERVED, SERVED, 0),
+        (SERVED, {"quorum": 2}, 0),
+        ({"lab": False, "quorum": 2}, {}, 0),
+        ({"backend": "local"}, {}, 0),
+    ],
+)
+def test_script_is_told_once_that_pools_keep_earlier_hosts(tmp_path, capsys, earlier, later, notes):
+    for settings in (earlier, later, later):
+        ProcessPoolExecutor(directory=tmp_path, **settings).shutdown()
+    name, value = next(iter(earlier.items()))
+    assert capsys.readouterr().err.count(f"keeps {name}={value!r} from") == notes
