@@ -255,6 +255,10 @@ class Backend(Protocol):
         """Say whose computers run the jobs; called often, also before :meth:`begin_batch`."""
         return Hosts()
 
+    def offline_label(self) -> str | None:
+        """Return a label for a run's first line, if :meth:`describe_hosts` might have to wait."""
+        return None
+
     def check_settings(self) -> None:
         """Raise if a new batch would be refused; called before ``--fresh`` discards the old one."""
         return

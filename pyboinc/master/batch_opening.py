@@ -13,7 +13,7 @@ from pathlib import Path
 
 from pyboinc import __version__
 from pyboinc.analysis.include_patterns import IncludedFiles
-from pyboinc.backends import Backend
+from pyboinc.backends import Backend, Hosts
 from pyboinc.backends.finding import BUILT_IN_LAB, backend_name, find_backend
 from pyboinc.config import Settings
 from pyboinc.config.readers import format_value
@@ -104,7 +104,7 @@ class BatchOpener:
             if self.is_pool or not has_jobs:
                 save_invocation(directory, self.program)
             if not settings.quiet:
-                say(self._banner())
+                say(self._banner(backend))
             with suppress(OSError):  # the working directory is gone, or is another user's
                 self._warn_of_unused_server()
             if has_jobs:
@@ -294,13 +294,17 @@ class BatchOpener:
                 flags[name] = os.path.abspath(value) if is_path else format_value(value)
         return flags
 
-    def _banner(self) -> str:
-        """Return the first line that a master prints: version, backend, seed and progress."""
+    def _banner(self, backend: Backend) -> str:
+        """Return the first line that a master prints: version, hosts, seed and progress."""
         record = self.directory.run_record
-        backend = f"{record.backend} ({self.settings.origin('backend')})"
+        hosts = backend.offline_label() or backend.describe_hosts().label
+        if hosts == Hosts.label:  # the backend does not say, and may well compute here
+            hosts = f"the backend {record.backend}"
+        if self.settings.given(["backend"]):
+            hosts += f" ({self.settings.origin('backend')})"
         uses_seed = self.settings.given(["seed", "failure_rate", "fault", "latency"])
         seed = f"  seed={record.seed}" if uses_seed else ""
-        return f"pyboinc {__version__}  backend={backend}{seed}  {self._progress()}".rstrip()
+        return f"pyboinc {__version__}  computed by {hosts}{seed}  {self._progress()}".rstrip()
 
     def _progress(self) -> str:
         directory = self.directory

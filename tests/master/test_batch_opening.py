@@ -130,7 +130,8 @@ def test_banner_shows_the_seed_only_if_it_matters(
 ) -> None:
     run(directory, two_calls, ignore)
     first = capsys.readouterr().err.splitlines()[0]
-    assert first == f"pyboinc {__version__}  backend=scripted (argument)  a new batch"
+    hosts = "computed by the backend scripted (argument)"
+    assert first == f"pyboinc {__version__}  {hosts}  a new batch"
     run(directory, two_calls, ignore, seed=7)
     again = capsys.readouterr().err.splitlines()[0]
     assert again.endswith("seed=7  resume: 2 of 2 handled")
@@ -157,7 +158,20 @@ def test_banner_shows_origin_of_backend_setting(
     for name, value in environ.items():
         monkeypatch.setenv(name, value)
     run(directory, two_calls, ignore, backend=None)
-    assert f"backend=scripted ({origin})" in capsys.readouterr().err
+    assert f"the backend scripted ({origin})" in capsys.readouterr().err
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("settings", "hosts"), [({}, "this computer"), ({"serve": "127.0.0.1:0"}, "your computers")]
+)
+def test_banner_names_the_hosts(
+    directory: Path, capsys, settings: dict[str, str], hosts: str
+) -> None:
+    with pytest.raises(SystemExit):
+        run(directory, sys.exit, ignore, backend=None, **settings)
+    first = capsys.readouterr().err.splitlines()[0]
+    assert first == f"pyboinc {__version__}  computed by {hosts}  a new batch"
 
 
 def test_misspelled_flag_is_reported_before_banner(

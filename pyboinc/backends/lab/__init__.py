@@ -142,6 +142,10 @@ class LabBackend(Backend):
             self._hosts = hosts_of_lab(request("/", {"protocol": PROTOCOL}).fields)
         return self._hosts
 
+    def offline_label(self) -> str | None:
+        # A finished batch can be run again without the lab, so do not wait for it.
+        return LAB.label if self._directory.batch_number else None
+
     def begin_batch(self, token: str) -> str:
         return str(self._in_session(partial(self._ensure_session, token))["batch"])
 

@@ -476,6 +476,9 @@ KEEPS_DEFAULT: dict[str, dict[str, str]] = {
         "simulated": "The simulator's options set the number of hosts.",
         "boinc": "No slave runs on the master's computer.",
     },
+    "offline_label": dict.fromkeys(
+        ("local", "served", "simulated", "boinc"), "It knows its hosts without asking a server."
+    ),
     "start_early": {
         "simulated": "Virtual time passes only while the master waits.",
         "boinc": "Hosts get each job as soon as it exists.",
@@ -649,6 +652,13 @@ def test_set_workers_lets_more_jobs_run_at_once(create_harness: CreateHarness) -
     backend.start()
     harness.wait_until(lambda: backend.counts().running >= 2)
     assert backend.counts() == Counts(total=3, queued=1, running=2)
+
+
+@covers("offline_label")
+def test_hosts_of_a_resumed_batch_have_an_offline_label(create_harness: CreateHarness) -> None:
+    harness = create_harness()
+    harness.open()
+    assert harness.create_backend().offline_label() == "the lab"
 
 
 @covers("start_early")
