@@ -63,7 +63,7 @@ def mirror(folder: Path, runs: bool = True) -> Path:
     for platform in TARGETS:
         tree = WINDOWS if platform == versions.WINDOWS else MACOS
         is_real = runs and platform == THIS_PLATFORM
-        put(folder, platform, dict(_this_python()) if is_real else tree)
+        put(folder, platform, dict(this_python()) if is_real else tree)
     return folder
 
 
@@ -97,7 +97,7 @@ def packed(tree: Mapping[str, bytes], links: Mapping[str, str] = _LINKS) -> byte
     return data.getvalue()
 
 
-def _this_python() -> Iterator[tuple[str, bytes]]:
+def this_python() -> Iterator[tuple[str, bytes]]:
     """Yield the path in an archive and the content of each file of the running Python."""
     program = Path(sys.base_exec_prefix, "bin", f"python{PYTHON_VERSION}")
     yield f"bin/python{PYTHON_VERSION}", program.read_bytes()

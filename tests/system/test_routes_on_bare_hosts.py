@@ -1,0 +1,122 @@
+"""Runs an ordinary script by the routes of ``serve.md`` and ``lab_members.md``, on a bare host.
+
+Emulated hosts and the other tests' clients share this computer's files, programs and ``/tmp``, so
+they cannot show that a job has brought all that it needs.
+"""
+
+from __future__ import annotations
+
+import signal
+import sys
+from pathlib import Path
+
+import mac
+import pythons
+import simpy
+from bare_hosts import BARE_HOST, HOST_NAME, BareHost
+from lab_site import LabSite
+from masters import Workdir
+from served_masters import serve, stop
+
+import pyboinc
+
+pytestmark = BARE_HOST
+
+SCRIPT = """
+import os, socket, subprocess
+from fractions import Fraction
+from pathlib import Path
+
+import pandas  # only for the main block
+import simpy  # only for a function among the arguments
+from pyboinc import Pool
+
+def clock(start):
+    return simpy.Environment(start).now
+
+def study(source, model):
+    name = Path(source).stem
+    start = int(Path(source).read_text())
+    code = f"import simpy; print(simpy.Environment({start}).now)"
+    os.system(f"(python -c '{code}'; python3 -c '{code}') > out/{name}.txt 2>&1")
+    smallest = subprocess.getoutput(f'f=$(mktemp) && echo {start} > "$f" && sort "$f"')
+    print(name, "on", socket.gethostname())
+    return Fraction(model(start) + int(smallest))
+
+if __name__ == "__main__":
+    os.mkdir("out")
+    with Pool(2) as pool:
+        results = pool.starmap(study, [("a.csv", clock), ("b.csv", clock)])
+    print("sum", pandas.Series(results).sum())
+"""
+FILES = {"study.py": SCRIPT, "a.csv": "3", "b.csv": "4"}
+
+LATER_SCRIPT = """
+from pathlib import Path
+from pyboinc import Executor
+
+def read():
+    return Path("bias.txt").read_text()
+
+if __name__ == "__main__":
+    with Executor() as pool:
+        print(pool.submit(read).result())
+"""
+
+
+def check_isolation(host: BareHost, workdir: Workdir) -> None:
+    writing = host.run("mktemp")
+    assert "Read-only file system" in writing.stderr, writing
+    for path in workdir.path, sys.executable, pyboinc.__file__, simpy.__file__, __file__:
+        assert host.run(f"test ! -e '{path}'").returncode == 0, path
+    assert host.run("command -v python").stdout == ""
+
+
+def check_script(workdir: Workdir, *flags: str, **environ: str) -> str:
+    """Run the script, check its results, and return its stderr."""
+    environ["PATH"] = f"{Path(sys.executable).parent}:/usr/bin:/bin"  # an activated environment
+    workdir.timeout = 240
+    run = workdir.run(*flags, environ=environ, command=(sys.executable, "study.py"))
+    lines = [f"a on {HOST_NAME}", f"b on {HOST_NAME}", "sum 14"]
+    assert (run.code, sorted(run.stdout.splitlines())) == (0, lines), run
+    outputs = {path.name: path.read_text() for path in (workdir / "out").iterdir()}
+    assert outputs == {"a.txt": "3\n3\n", "b.txt": "4\n4\n"}
+    assert list(workdir.path.rglob("tmp.*")) == []
+    return run.stderr
+
+
+def test_script_runs_through_a_running_server(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path / "study", FILES)
+    host = BareHost(tmp_path / "host")
+    host.install_python(simpy)
+    check_isolation(host, workdir)
+    for package in "pyboinc", "pandas":
+        assert "ModuleNotFoundError" in host.run(f"python3 -c 'import {package}'").stderr
+
+    server, address = serve(workdir, "--serve", "127.0.0.1:0")
+    try:
+        with host.attached(f"--project_attach {address.url} {address.keys[0]}"):
+            check_script(workdir)
+    finally:
+        stop(server)
+
+
+def test_script_runs_in_a_lab_whose_host_has_no_python(tmp_path: Path) -> None:
+    workdir = Workdir(tmp_path / "study", FILES)
+    host = BareHost(tmp_path / "host")
+    check_isolation(host, workdir)
+    assert host.run("command -v python3").stdout == ""
+
+    pythons.put(tmp_path / "mirror", pythons.THIS_PLATFORM, dict(pythons.this_python()))
+    lab = LabSite(tmp_path, "--while-in-use", makes_keys=True)
+    try:
+        with host.attached(f"--acct_mgr attach {lab.address.url} office {lab.password}"):
+            ann = lab.invite("ann")
+            assert "takes this to the lab's computers" in check_script(workdir, "--lab", **ann)
+            assert "_0_r1" in host.log.read_text(), "it uploads sealed outputs"
+
+            # Attaching takes most of the time, so the same client serves a later pool, from a Mac.
+            later = mac.MacWorkdir(tmp_path, {"fit.py": LATER_SCRIPT, "bias.txt": "1"})
+            assert later.run_script("--lab", **ann).stdout == "1\n"
+    finally:
+        lab.kill(signal.SIGTERM)
