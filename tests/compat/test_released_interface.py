@@ -61,6 +61,8 @@ SETTINGS = {
     "disk": "200000000",
     "fpops": "3000000000",
     "cores": "2",
+    "gpus": "1",
+    "gpu_memory": "4000000000",
     "max_backups": "2",
     "max_output": "1000000",
     "include": "table.csv,*.txt",
@@ -87,6 +89,7 @@ LAB = "lab"
 
 COMMAND_VALUES = {
     "url": "https://lab.example.org/",
+    "--add-account": "ada@example.org",
     "--apps": "/",
     "--hours": "19-7",
     "--output-limit": "1000000",

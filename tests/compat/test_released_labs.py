@@ -37,6 +37,7 @@ from released.http_answers import answer_to, client_values, file_values, lab_val
 from released.read_interface import structure
 from released_data import (
     WITH_FILES,
+    WITH_GPUS,
     WITH_LABS,
     WITH_THREE_POOLS,
     incompatibilities,
@@ -387,6 +388,7 @@ def repeat_batch(master: RecordedMaster, name: str, exchanges: list[Any]) -> Non
             reply = master.send(exchange)
         assert reply.keys() >= earlier.keys(), (name, exchange["fields"], reply)
         same = {"kind", "wanted", "revision", "calls", "checksum", "files_and_cores", "received"}
+        same.add("gpus")
         if name != "files":  # its lab had no Python for hosts, and so took no packages
             same.add("takes_packages")
         if name != "compared" and exchange["fields"].get("what") == "counts":
@@ -429,6 +431,9 @@ def test_lab_keeps_packages_repairs_and_removals(commit: str, tmp_path: Path) ->
             return len(jobs) >= 5
 
         wait_until(has_all_jobs, site.process)
+        if commit in WITH_GPUS:  # those jobs have not been sent yet, for lack of a GPU
+            client.gpus = 1
+            wait_until(lambda: "<coproc>" in client.ask(), site.process)
         removed.ask_lab()
     assert jobs == {0, 1, 5, 6, 7}  # of the batch with packages, and of the repaired one
     assert {name for name in files if name.endswith(".py")} == {"tides.py", "waves/__init__.py"}

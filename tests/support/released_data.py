@@ -36,6 +36,9 @@ WITH_THREE_POOLS = _releases_with("joblib")
 WITH_FILES = _releases_with("files")
 """The releases that had large files, output files, several cores, and measured CPU time."""
 
+WITH_GPUS = _releases_with("gpus_killed")
+"""The releases that had GPU jobs, and derived the files of a pool's calls from its trials."""
+
 BEFORE_FILES = [commit for commit in COMMITS if commit not in WITH_FILES]
 
 MADE_IN = b"/tmp/pyboinc-released/work"

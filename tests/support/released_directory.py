@@ -16,7 +16,7 @@ from measuring import unmeasured
 from released_data import unpack
 
 from pyboinc.archive.zip_writer import uncompressed_zip
-from pyboinc.executor.call_reads import reads_in, state_of
+from pyboinc.executor.call_reads import Dependency, reads_in, state_of
 from pyboinc.executor.local.function_snapshot import IMPORTS_FILE
 from pyboinc.reuse.record import ReadKind
 
@@ -36,6 +36,9 @@ def _adopt_installed_packages(archive: Path) -> None:
         (dependency,) = reads_in({name: ""})
         if dependency.kind is ReadKind.PACKAGE_FILES:
             imports[name] = state_of(dependency, "")
+    packages = imports.get(ReadKind.PACKAGE_FILES.value, {})  # grouped by kind since f9a1ada7
+    for name in packages:
+        packages[name] = state_of(Dependency(ReadKind.PACKAGE_FILES, name), "")
     files[IMPORTS_FILE] = json.dumps(imports).encode()
     archive.write_bytes(uncompressed_zip(files))
 

@@ -10,6 +10,7 @@ from contextlib import nullcontext, suppress
 import pytest
 from masters import TIMEOUT, Workdir
 from served_masters import install_keys
+from variants import sweep_only
 
 from pyboinc.errors import ConfigurationError, JobsFailed
 from pyboinc.executor.remote.refusals import Refusals
@@ -90,10 +91,6 @@ CATCHES_EACH = """pool = Pool()
 FALLS_BACK = "with suppress(Exception), Pool() as pool: list(pool.{}(fit, range(50)))"
 
 
-def rarely(*values):
-    return pytest.param(*values, marks=pytest.mark.sweep)
-
-
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("flags", "main", "code"),
@@ -102,14 +99,14 @@ def rarely(*values):
         (BAD_HOSTS, JOINS.format("") + "; result.successful()", 0),
         (BAD_HOSTS, JOINS.format(", error_callback=id"), 0),
         (BAD_HOSTS, "ProcessPoolExecutor().submit(fit, 1)", 1),
-        rarely(BAD_HOSTS, "with Executor() as pool: pool.map(fit, [1])", 1),
-        rarely(BAD_HOSTS, "with Pool() as pool: pool.apply_async(fit, [1]).wait()", 1),
-        rarely(BAD_HOSTS, "pool = Pool(); pool.imap(fit, [1]); pool.close(); pool.join()", 1),
-        rarely(BAD_HOSTS, CATCHES_EACH, 0),
+        sweep_only(BAD_HOSTS, "with Executor() as pool: pool.map(fit, [1])", 1),
+        sweep_only(BAD_HOSTS, "with Pool() as pool: pool.apply_async(fit, [1]).wait()", 1),
+        sweep_only(BAD_HOSTS, "pool = Pool(); pool.imap(fit, [1]); pool.close(); pool.join()", 1),
+        sweep_only(BAD_HOSTS, CATCHES_EACH, 0),
         (NO_BACKEND, CATCHES_EACH, 2),
         (NO_BACKEND, FALLS_BACK.format("imap"), 0),
-        rarely(NO_BACKEND, FALLS_BACK.format("map"), 0),
-        rarely(NO_BACKEND, "ProcessPoolExecutor().submit(fit, 1)", 2),
+        sweep_only(NO_BACKEND, FALLS_BACK.format("map"), 0),
+        sweep_only(NO_BACKEND, "ProcessPoolExecutor().submit(fit, 1)", 2),
     ],
 )
 def test_exit_code_tells_of_calls_that_the_script_has_overlooked(tmp_path, flags, main, code):

@@ -16,7 +16,7 @@ import signal
 import subprocess
 from pathlib import Path
 
-from make import HERE, PYTHON, SOURCE, WORK, has_files, pack, run, support
+from make import HERE, PYTHON, SOURCE, WORK, has_files, has_gpus, pack, run, support
 
 PROGRAMS = HERE / "programs"
 MASTER = (PYTHON, "app_master.py", "--workers=1", "--quiet")
@@ -72,6 +72,10 @@ def make(data: Path) -> None:
     done_twice(data, begin_pool("pool_on_hosts", "pool_on_hosts"), "measure.py")
     killed_pool(data, begin_pool("pool_on_hosts_killed", "pool_on_hosts"))
     killed_pool(data, begin_large_pool("pool_large_files_killed"), lines=3)
+    if not has_gpus():
+        return  # 30e4dc61
+    killed(data, "gpus_killed", "handled", 3, program="gpus")
+    killed_pool(data, begin_pool("pool_derived_files_killed", "pool_derived_files"))
 
 
 def finished(data: Path) -> None:

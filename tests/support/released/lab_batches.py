@@ -29,6 +29,7 @@ from labs import HERE, MASTER, PYBOINC, WORK, python, running, running_lab, wait
 # `labs` has put the release's own test helpers on the path.
 import pythons
 from lab_site import OfficeComputer
+from make import has_gpus
 
 PLACE = WORK / "lab_batches"
 LAB = PLACE / "lab"
@@ -72,6 +73,8 @@ def main() -> None:
         changed()
         with_packages()
         with_missing_packages()
+        if has_gpus():
+            with_gpus()
         python(*PYBOINC, "lab", LAB, "--remove", "office-0")
     batches = {path.name: labs.read_log(path) for path in sorted(LOGS.iterdir())}
     door = json.loads((WORK / "door.json").read_text())
@@ -143,6 +146,15 @@ def with_missing_packages() -> None:
     with logged("refused"), running(*MASTER, directory=job, NUMBERS="0") as master:
         if master.wait() != 2:
             raise SystemExit("a program with missing packages was not refused")
+
+
+def with_gpus() -> None:
+    """A pool whose jobs are left waiting for a host with a GPU."""
+    job = Path(shutil.copytree(HERE / "programs/lab_pool", WORK / "jobs/gpus"))
+    command = [sys.executable, "measure.py", "--gpus=1", "--gpu-memory=4GB", labs.NO_DEADLINE]
+    with logged("gpus"), subprocess.Popen(command, cwd=job, stdin=subprocess.PIPE) as script:
+        wait_until(lambda: has_sent(lambda request: request["path"].endswith("/news")))
+        script.kill()
 
 
 def install(name: str) -> None:

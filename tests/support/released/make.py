@@ -69,6 +69,11 @@ def has_files() -> bool:
     return (SOURCE / "pyboinc/slave/large_files.py").exists()
 
 
+def has_gpus() -> bool:
+    """Whether the release has GPU jobs and derives a pool's files, as those since f9a1ada7 do."""
+    return (SOURCE / "pyboinc/slave/gpus.py").exists()
+
+
 def record_code(data: Path) -> None:
     """Write the release's package into *data*, since the tests may have no git history."""
     for cache in list(SOURCE.glob("pyboinc/**/__pycache__")):
