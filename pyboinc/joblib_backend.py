@@ -33,6 +33,7 @@ from joblib.parallel import FallbackToBackend, ParallelBackendBase, ThreadingBac
 from pyboinc import system
 from pyboinc.executor.executor import ProcessPoolExecutor
 from pyboinc.executor.local import job_server
+from pyboinc.executor.remote.refusals import note_passed_on
 from pyboinc.messages.log import say
 
 _CLAIMED_PARALLEL_JOBS = 10_000
@@ -176,6 +177,7 @@ class _BatchResults(Future[list[Any]]):
         except BaseException as error:  # noqa: BLE001  # passed on to joblib through the future
             if isinstance(error, ValueError) and "read-only" in str(error):
                 error.add_note(_NOTE_ON_LOST_WRITES)
+            note_passed_on(error)
             self.set_exception(error)
 
 

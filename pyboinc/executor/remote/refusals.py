@@ -22,7 +22,7 @@ from types import TracebackType
 from typing import Any, TypeVar
 from weakref import WeakSet
 
-from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, SlaveError
+from pyboinc.errors import ConfigurationError, EncodeError, JobsFailed, PyboincError, SlaveError
 from pyboinc.master.exits import has_shown_error
 from pyboinc.messages.formatting import printable
 from pyboinc.messages.log import say
@@ -31,12 +31,19 @@ from pyboinc.system.exit_code import replace_exit_code
 _Error = TypeVar("_Error", bound=BaseException)
 
 _seen_failures: WeakSet[JobsFailed] = WeakSet()
+_passed_on: WeakSet[BaseException] = WeakSet()
 
 
 def note_seen(outcome: object) -> None:
     """Note that the program has learned of a call's *outcome* without having it raised."""
     if isinstance(outcome, JobsFailed):
         _seen_failures.add(outcome)
+
+
+def note_passed_on(error: BaseException) -> None:
+    """Note that *error* goes to a library that reads all results, but raises only one error."""
+    if isinstance(error, PyboincError):
+        _passed_on.add(error)
 
 
 def peek_exception(future: Future[Any]) -> BaseException | None:
@@ -99,7 +106,8 @@ class Refusals:
     def _overlooked_refusal(self) -> BaseException | None:
         refusals = list(self._refusals.values())
         met = sum(error.__traceback__ is not traceback for error, traceback in refusals)
-        return None if met == 1 else self.first
+        is_passed_on = any(error in _passed_on for error, _ in refusals)
+        return None if met == 1 or is_passed_on else self.first
 
     def raise_if_overlooked(self) -> None:
         has_news = len(self._refusals) > self._checked_at_shutdown

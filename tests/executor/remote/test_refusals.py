@@ -89,6 +89,9 @@ CATCHES_EACH = """pool = Pool()
     for number in range(3):
         with suppress(Exception): pool.apply(fit, [number])"""
 FALLS_BACK = "with suppress(Exception), Pool() as pool: list(pool.{}(fit, range(50)))"
+JOBLIB_FALLS_BACK = """from joblib import Parallel, delayed
+    from pyboinc.joblib_backend import PyboincBackend
+    with suppress(Exception): Parallel(2, PyboincBackend())(map(delayed(fit), range(50)))"""
 
 
 @pytest.mark.slow
@@ -104,6 +107,7 @@ FALLS_BACK = "with suppress(Exception), Pool() as pool: list(pool.{}(fit, range(
         sweep_only(BAD_HOSTS, "pool = Pool(); pool.imap(fit, [1]); pool.close(); pool.join()", 1),
         sweep_only(BAD_HOSTS, CATCHES_EACH, 0),
         (NO_BACKEND, CATCHES_EACH, 2),
+        pytest.param(NO_BACKEND, JOBLIB_FALLS_BACK, 0, id="joblib"),
         (NO_BACKEND, FALLS_BACK.format("imap"), 0),
         sweep_only(NO_BACKEND, FALLS_BACK.format("map"), 0),
         sweep_only(NO_BACKEND, "ProcessPoolExecutor().submit(fit, 1)", 2),
